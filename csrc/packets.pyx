@@ -198,7 +198,10 @@ def encode_operations(Batch batch not None, index, uint32_t timeout_ms, uint64_t
 
 def encode_reads(Batch batch not None, index):
     cdef Chosen chosen = Chosen(batch, index)
-    cdef const int32_t* latest = <const int32_t*>PyByteArray_AS_STRING(batch.latest)
+    cdef const int32_t* previous = <const int32_t*>PyByteArray_AS_STRING(batch.previous)
+    cdef const uint64_t* before = <const uint64_t*>PyByteArray_AS_STRING(batch.before)
+    cdef uint64_t* stored
+    cdef bytes prints
     cdef Py_ssize_t j, i
     cdef uint8_t* out
     cdef bytes packet = PyBytes_FromStringAndSize(NULL, READS_HEADER + 24 * chosen.count)
@@ -206,12 +209,15 @@ def encode_reads(Batch batch not None, index):
     store32(out, <uint32_t>chosen.count)
     store32(out + 4, 0)
     out = chosen.put_digests(out + READS_HEADER)
+    if batch.writes:
+        # An operation behind a write takes the fingerprint that the first write on its address has found.
+        prints = PyBytes_FromStringAndSize(NULL, 8 * batch.count)
+        stored = <uint64_t*>PyBytes_AS_STRING(prints)
+        for i in range(batch.count):
+            stored[i] = stored[previous[i]] if 0 <= previous[i] < i else before[i]
+        before = stored
     for j in range(chosen.count):
-        i = chosen.index[j]
-        # Replicas merge a batch's writes before they look at its reads.
-        if latest[i] > i and latest[i] < batch.count:
-            i = latest[i]
-        memcpy(out + 8 * j, PyByteArray_AS_STRING(batch.after) + 8 * i, 8)
+        memcpy(out + 8 * j, before + chosen.index[j], 8)
     return packet
 
 

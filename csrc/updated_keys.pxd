@@ -1,9 +1,9 @@
 # The keys of a batch that it updates: the answer of some operation depends on the old value, and clients act on it.
 
 from cpython.bytearray cimport PyByteArray_AS_STRING
-from libc.stdint cimport int64_t, uint8_t, uint64_t
+from libc.stdint cimport int32_t, int64_t, uint8_t, uint64_t
 
-from sadik.kernels.native.batch cimport ADD_KIND, MAKE_KIND, UPDATE_BIT, Batch
+from sadik.kernels.native.batch cimport ADD_KIND, MAKE_KIND, UPDATE_BIT, WRITE_BITS, Batch
 
 cdef enum:
     OF_FIELDS = 2       # typed.HASH
@@ -36,15 +36,18 @@ cdef inline void mark(Updated* updated, const uint8_t* digest) noexcept nogil:
 
 
 cdef inline int mark_updates(Updated* updated, Updated* asking, Batch batch) except -1:
-    """Find the keys with updates, which are `asking`. Those and the keys with an addition to a counter or set are `updated`.
+    """Find the keys that are `asking`: they have an update, or two kinds of writes on one address.
 
-    The fields of a hash are set, like keys."""
+    Keys with an update, or with an addition to a counter or set, are `updated`. The fields of a hash are set, like keys."""
     cdef const uint8_t* kinds = <const uint8_t*>PyByteArray_AS_STRING(batch.kinds)
     cdef const uint8_t* digests = <const uint8_t*>PyByteArray_AS_STRING(batch.digests)
     cdef const int64_t* starts = <const int64_t*>PyByteArray_AS_STRING(batch.payload_starts)
+    cdef const int32_t* previous = <const int32_t*>PyByteArray_AS_STRING(batch.previous)
     cdef const uint8_t* text = batch.text()
     cdef Py_ssize_t i, length = len(batch.data)
     for i in range(batch.count):
+        if kinds[i] & WRITE_BITS and 0 <= previous[i] < i and kinds[previous[i]] != kinds[i]:
+            mark(asking, digests + 16 * i)
         if kinds[i] & UPDATE_BIT:
             mark(asking, digests + 16 * i)
         elif kinds[i] == MAKE_KIND:

@@ -522,9 +522,6 @@ cdef inline int run(Work* work) except -1 nogil:
             continue
         if is_blocked(work, i):
             status = AGAIN_STATUS
-        if work.kinds[i] == ADD_KIND and before >= 0 and work.kinds[before] == DELETE_KIND and work.status[before] == NOTHING_STATUS:
-            # Others may know what was to be deleted: that has to go first.
-            status = AGAIN_STATUS
         if status == OK_STATUS:
             status = see(work, i, &source, &view)
         if work.kinds[i] == KEY_KIND:

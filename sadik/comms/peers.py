@@ -128,8 +128,8 @@ class Peers:
     def on_batch(self, kind: int, handler: BatchHandler) -> None:
         """Hand ``handler`` all messages of a kind that a turn has brought. Replies have ``kind | REPLY``.
 
-        The handler gets one call, with the messages in their order. Kinds come in ascending order, so
-        requests come before replies.
+        The handler gets one call, with the messages in their order. Kinds come in the order of
+        ``Delivery.deliver``, so requests come before replies.
         """
         self._check_free(kind)
         self.inbox.gather(kind)

@@ -11,7 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from sadik.comms.compression import SLOW_NS
-from sadik.comms.messages import DATA, LANES
+from sadik.comms.messages import DATA, LANES, REPLY, Kind
 from sadik.comms.transport import Frame
 from sadik.ids import NodeId
 from sadik.kernels import frames
@@ -25,6 +25,7 @@ log = logging.getLogger("sadik.comms")
 BatchHandler = Callable[[list[tuple[NodeId, Frame]]], None]
 
 _DATA: Final = DATA
+_AHEAD_OF: Final = {Kind.READS | reply: Kind.SETS | reply for reply in (0, REPLY)}
 
 
 class Outbox:
@@ -119,8 +120,15 @@ class Delivery:
         self._take = take
 
     def deliver(self) -> None:
-        """Hand out the messages in ascending order of their kinds. The answers leave together."""
+        """Hand out the messages in ascending order of their kinds. The answers leave together.
+
+        Only READS come before SETS, because a read must not see the later writes of its batch. Their replies
+        keep that order.
+        """
         batches, others = self.inbox.take()
+        for at in range(1, len(batches)):
+            if _AHEAD_OF.get(batches[at][0]) == batches[at - 1][0]:
+                batches[at - 1], batches[at] = batches[at], batches[at - 1]
         self._outbox.hold()
         try:
             for kind, batch in batches:

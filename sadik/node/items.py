@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from array import array
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from sadik.kernels import batch as columns
 from sadik.kernels import digest, packets
@@ -13,6 +13,9 @@ from sadik.node.buckets import Bucket
 
 Item = tuple[bytes, bytes, bytes]
 """(digest, name, set) of one key."""
+
+KEY_DIGEST_BYTES: Final = 8
+"""So many bytes of their digests are the same for a key and its elements."""
 
 WRITE, READ_REPAIR, HINT, EXCHANGE = range(4)
 """The reasons for which version sets are sent (``packets.encode_sets``)."""

@@ -156,13 +156,13 @@ def test_some_of_a_batch_are_sent(twin):
 
 
 @TWINS
-def test_reads_ask_for_what_the_batch_has_written(twin):
-    """Replicas merge the writes of a batch before they look at its reads."""
+def test_reads_ask_for_the_set_from_before_the_batch(twin):
+    """Replicas compare the reads of a batch before they merge its writes."""
     batch = filled(twin, [Operation(b"a"), Operation(b"b"), Operation(b"a", b"1"), Operation(b"a")])
-    set_numbers(batch.after, "Q", [1, 2, 3, 4])
+    set_numbers(batch.before, "Q", [1, 2, 1, 4])
     packets = [twin.encode_reads(batch, int32([0, 1, 3])), twin.encode_reads(batch, int32([1]))]
     count, digests, prints, stops = twin.decode_reads(packets)
-    assert (count, stops, items_of(prints, "Q", 4)) == (4, [3, 4], [3, 2, 4, 2])
+    assert (count, stops, items_of(prints, "Q", 4)) == (4, [3, 4], [1, 2, 1, 2])
     assert bytes(digests) == b"".join(batch.digest(i) for i in (0, 1, 3, 1))
 
 
@@ -305,7 +305,7 @@ def test_bytes_are_pinned(twin):
         "01000000" + "88130000" + "0000000000010000" + "01" + key + "ffffffffffffffff"
         "05000000" + "03000000" + name + b"SET".hex()
     )
-    set_numbers(batch.after, "Q", [258])
+    set_numbers(batch.before, "Q", [258])
     assert twin.encode_reads(batch, int32([0])).hex() == "01000000" + "00000000" + key + "0201000000000000"
     batch.answer(0, columns.OK, b"value")
     assert twin.encode_answers(batch, 0, 1, b"why").hex() == (

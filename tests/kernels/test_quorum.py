@@ -558,7 +558,8 @@ def with_update(twin, kinds):
     """A batch of operations on one key, and a SET of another key behind them."""
     batch = batch_class(twin)()
     for kind in (*kinds, columns.SET):
-        batch.append(kind, b"\x01b\x00\x01k", b"v" if kind & columns.WRITES else b"")
+        has_value = kind & columns.WRITES and kind != columns.DELETE
+        batch.append(kind, b"\x01b\x00\x01k", b"v" if has_value else b"")
     batch.digests[: 16 * batch.count] = bytes(16 * len(kinds)) + bytes(7) + b"\1" + bytes(8)
     batch.link()
     return batch, twin.Tally(batch, [batch.count])
@@ -584,6 +585,19 @@ def test_all_operations_on_a_key_wait_with_its_update(twin):
         asked = [(what, node) for what, node, *_ in tally.ask()]
         assert asked == ([(twin.FORWARD, 0)] if place == columns.OTHER else [])
         assert (tally.take(), tally.finish(int32([0, 1, 2]))) == ([], [0])
+
+
+@TWINS
+def test_a_key_with_two_kinds_of_writes_on_one_address_asks_first(twin):
+    for kinds, place in (
+        ((columns.DELETE, columns.GET, columns.SET), columns.ASKING),
+        ((columns.SET, columns.DELETE, columns.GET), columns.ASKING),
+        ((columns.SET, columns.GET, columns.SET), columns.HERE),
+        ((columns.DELETE, columns.GET, columns.DELETE), columns.HERE),
+    ):
+        batch, tally = with_update(twin, kinds)
+        assert tally.route(0, 4, table_of_three(twin, 1), 2, 2, 0, 0, twin.CLIENT, False) == 0
+        assert list(batch.places) == [place] * 3 + [columns.HERE]
 
 
 @TWINS

@@ -191,15 +191,6 @@ def test_a_key_is_written_again_and_again_under_both_names_of_a_batch() -> None:
     assert bytes(batch.status) == bytes(5)
 
 
-def test_an_increment_waits_for_a_delete_that_found_nothing() -> None:
-    """Other replicas may know what it was to delete."""
-    operations = [(0, LOOK, b""), (0, DELETE, b""), (0, ADD, number(1)), (0, GET, b"")]
-    nothing, again = native_batch.NOTHING, native_batch.AGAIN
-    for columns, twin in ((native_batch, native), (reference_batch, reference)):
-        batch = applied(columns, twin, operations, [b""] * 4)
-        assert list(batch.status) == [nothing, nothing, again, again]
-
-
 decimals = st.from_regex(rb"-?[0-9]{1,15}", fullmatch=True).flatmap(
     lambda text: st.integers(1, len(text)).map(lambda at: text[:at] + b"." + text[at:])
 )

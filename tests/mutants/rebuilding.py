@@ -11,7 +11,7 @@ from sadik.api.resp.script_data import ScriptData
 from sadik.kernels import batch as columns
 from sadik.kernels import replica, typed, versions
 from sadik.node import collection, reduction, store
-from sadik.node.coordinator import read_repair, refusals
+from sadik.node.coordinator import merged_reads, refusals
 from sadik.node.member_index import Kept
 from sadik.node.records import _HIDDEN, Record
 from sadik.node.vnode import Vnodes
@@ -49,14 +49,13 @@ def a_delete_of_which_others_tell_hides_no_element() -> Iterator[None]:
     """The other replicas know of a delete that the coordinator has missed. It looks again at the elements
     that it has read only if the key has another type now. A hash that was deleted and made anew has the
     same type."""
-    show = read_repair._show_elements
+    begin = merged_reads._Read.__init__
 
-    def by_type(flight: Any, key: int, floor: int, now_ms: int) -> None:
-        before, now = (typed.look(one, floor, now_ms) for one in (flight.known(key), flight.merged[key]))
-        if before.kind != now.kind:
-            show(flight, key, floor, now_ms)
+    def by_type(self: Any, flight: Any, i: int, key: typed.View, key_at: int, now_ms: int) -> None:
+        own = typed.look(flight.after(key_at), flight.bucket(i).floor, now_ms) if key_at >= 0 else key
+        begin(self, flight, i, own if own.kind == key.kind else key, key_at, now_ms)
 
-    with replaced(read_repair, "_show_elements", by_type):
+    with replaced(merged_reads._Read, "__init__", by_type):
         yield
 
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from sadik.api.resp import unfinished
+from sadik.api.resp import leftovers
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import typed, versions
 from sadik.node import collection, reduction
-from sadik.node.coordinator import needs, read_repair
+from sadik.node.coordinator import merged_reads, needs, read_repair
 from sadik.node.items import Item, key_bytes
 from sadik.node.repair.hint_replay import HintReplay
 from sadik.node.vnode import Vnodes
@@ -25,7 +25,7 @@ def a_refused_increment_counts() -> Iterator[None]:
     def last(failed: list[bytes], *, whole: bool) -> bytes:
         return failed[0]
 
-    with replaced(unfinished, "refusal_of_parts", last):
+    with replaced(leftovers, "refusal_of_parts", last):
         yield
 
 
@@ -33,7 +33,7 @@ def a_refused_increment_counts() -> Iterator[None]:
 def an_increment_is_written_again_though_it_counts() -> Iterator[None]:
     """A coordinator hears of a DEL that it had missed, and repeats the increments that the DEL has ended. It
     also repeats increments that are newer than the DEL, and these count twice."""
-    with replaced(read_repair, "_series_begins", lambda stored: 0):
+    with replaced(merged_reads, "_series_begins", lambda stored: 0):
         yield
 
 
@@ -122,7 +122,7 @@ def any_replica_counts() -> Iterator[None]:
 def an_increment_is_answered_with_those_behind_it() -> Iterator[None]:
     """A node adds to a counter again before the other replicas have answered for the first time. Their
     answers contain both increments, and so does what the first client is told."""
-    with replaced(read_repair, "_is_later", lambda *arguments: False):
+    with replaced(read_repair, "_is_in_step", lambda *arguments: False):
         yield
 
 

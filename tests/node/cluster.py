@@ -741,6 +741,22 @@ class Cluster:
         vnodes.merge = merge
         return lambda: delattr(vnodes, "merge")
 
+    def snapshot(self, name: str) -> Callable[[], None]:
+        """Note a node's records. The result brings them back, as if the node had missed all later writes."""
+        node = self.node(name)
+        held = list(_entries(node.engine))
+
+        def roll_back() -> None:
+            digests = [entry.digest for entry in _entries(node.engine)]
+            node.engine.remove_many(digests)
+            node.vnodes.member_index.remove(digests)
+            for entry in held:
+                node.engine.put(entry.digest, entry.name, entry.value, entry.space)
+            # An actor must hold all that it has written.
+            node.vnodes._redraw_actor()
+
+        return roll_back
+
     def kept(self, name: str, key: bytes) -> bytes:
         """The version set of a key that a node keeps for others."""
         return self.node(name).hints.sets_for([self.digest(key)])[0]

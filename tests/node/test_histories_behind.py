@@ -12,8 +12,9 @@ from typing import NamedTuple
 
 import pytest
 
+from sadik.node.buckets import BucketProperties
 from tests.api.resp_node import command, reply_end
-from tests.node.cluster import NodeClient, cluster, run
+from tests.node.cluster import BUCKET, NodeClient, cluster, run
 
 KEYS = (b"a", b"b")
 MEMBERS = (b"x", b"y", b"z")
@@ -240,3 +241,48 @@ def test_a_write_behind_a_del_in_one_pipeline_stays(missed: str, write: str) -> 
             assert await other.call(*question.split()) == held
 
     run(story())
+
+
+@pytest.mark.parametrize("lww", [False, True])
+@pytest.mark.parametrize(
+    ("known", "missed", "pipeline"),
+    [
+        ("HSET k kept 0", "HSET k f old", "HDEL k f; HSET k f new; HGET k f"),
+        ("HSET k kept 0", "HSET k f 7", "HDEL k f; HINCRBY k f 1; HGET k f"),
+        ("HSET k kept 0", "HSET k f old", "HGET k f; HSET k f new; HDEL k f; HSET k f last"),
+        ("SADD k kept", "SADD k m", "SREM k m; SADD k m; SISMEMBER k m"),
+        ("ZADD k 0 kept", "ZADD k 1 m", "ZREM k m; ZADD k 2 m; ZCARD k"),
+        ("DEL k", "HSET k f old", "HGET k f; HSET k f new"),
+        ("SET k first", "SET k second", "GET k; SET k third; GET k"),
+        ("SET k 1", "SET k text", "INCR k; SET k 5; INCR k"),
+        ("INCR k", "DEL k", "INCR k; GET k; INCR k; SET k 9; GET k"),
+        ("HSET k f 1", "DEL k", "HGET k f; HSET k f 2; HGET k f; HSET k f 3"),
+    ],
+)
+def test_a_pipeline_on_one_record_keeps_its_order_at_a_node_that_is_behind(
+    known: str, missed: str, pipeline: str, lww: bool
+) -> None:
+    asked = [words.encode().split() for words in pipeline.split(";")]
+    questions = [b"GET k", b"HGET k f", b"SISMEMBER k m", b"ZSCORE k m"]
+
+    async def story(*, is_behind: bool) -> list[bytes]:
+        async with cluster(3) as one:
+            await one.node("n1").coordinator.set_properties(BUCKET, BucketProperties(lww=lww))
+            (key,) = one.keys_of(["n1"])
+            client, other = one.connect("n1"), one.connect("n2")
+
+            def on_key(words: Words) -> Words:
+                return [words[0], key, *words[2:]]
+
+            await other.call(*on_key(known.encode().split()))
+            await one.pass_s(0.1)
+            roll_back = one.snapshot("n1")
+            await other.call(*on_key(missed.encode().split()))
+            await one.pass_s(0.1)
+            if is_behind:
+                roll_back()
+            replies = await answers_of(client, "pipeline" if is_behind else "alone", [*map(on_key, asked)])
+            await one.pass_s(0.3)
+            return replies + [await other.call(*on_key(words.split())) for words in questions]
+
+    assert run(story(is_behind=True)) == run(story(is_behind=False))

@@ -159,7 +159,7 @@ def of_both(*operations: tuple[int, bytes, int]) -> columns.Batch:
 
 def test_reads_are_packed_as_in_the_document() -> None:
     batch = of_both((columns.GET, b"", -1), (columns.GET, b"", -1))
-    memoryview(batch.after).cast("Q")[:] = array("Q", PRINTS)
+    memoryview(batch.before).cast("Q")[:] = array("Q", PRINTS)
     assert packets.encode_reads(batch, array("i", (0, 1))) == example("READS")
     compared = replica.Compared(
         bytearray((replica.SAME, replica.DIFFERENT)), bytearray(SETS[1]), bytearray(array("q", (0, 0, 1)))

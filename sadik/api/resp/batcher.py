@@ -2,7 +2,7 @@
 
 A turn goes in rounds. In each round every connection adds the plain commands at the head of its input to one
 batch. Then comes at most one other command of each connection, with the commands behind it that may share
-its group. ``execution.py`` runs these, and the operations that the batch could not do (``unfinished.py``).
+its group. ``execution.py`` runs these, and the operations that the batch could not do (``leftovers.py``).
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ from sadik.api.resp.connection import Connection
 from sadik.api.resp.execution import Execution
 from sadik.api.resp.instruments import RespInstruments
 from sadik.api.resp.job import GROUP_MAX, NOT_RUN, Item
+from sadik.api.resp.leftovers import Leftovers
 from sadik.api.resp.list_ends import EndRun, ListEnds
 from sadik.api.resp.plain import BatchRuns, Others, PlainTurn
 from sadik.api.resp.replies import error as error_reply
-from sadik.api.resp.unfinished import Unfinished
 from sadik.config import NodeConfig
 from sadik.env.clock import Clock
 from sadik.errors import ProtocolError
@@ -98,7 +98,7 @@ class Batcher(PlainTurn):
             lane.owner.defer(words for _, _, words in resp.commands_of(batch, first, stop))
             first = stop
 
-    def _answer_unfinished(self, runs: BatchRuns, batch: columns.Batch, numbers: Sequence[int]) -> None:
+    def _answer_leftovers(self, runs: BatchRuns, batch: columns.Batch, numbers: Sequence[int]) -> None:
         for number in numbers:
             try:
                 self._answer_run(runs, batch, number)
@@ -110,18 +110,18 @@ class Batcher(PlainTurn):
         """Send the replies of a run some of whose operations have errors, or are not done."""
         first, stop = runs.stops[number - 1] if number else 0, runs.stops[number]
         lane = runs.lanes[number]
-        unfinished = Unfinished(batch, first, stop, resp3=lane.resp3, now_ms=self._clock.wall_ms())
-        if unfinished.rest:
-            lane.owner.defer(unfinished.rest, first=True)
-            metering.give_back(lane.owner.session, unfinished.rest)
+        leftovers = Leftovers(batch, first, stop, resp3=lane.resp3, now_ms=self._clock.wall_ms())
+        if leftovers.rest:
+            lane.owner.defer(leftovers.rest, first=True)
+            metering.give_back(lane.owner.session, leftovers.rest)
 
         def finish(replies: list[bytes]) -> None:
-            answers = unfinished.answers(replies)
+            answers = leftovers.answers(replies)
             if answers:
                 lane.owner.send(b"".join(reply for _, reply in answers))
             self._count(runs, batch, first, [(name, 1) for name, _ in answers])
-            self._instruments.hits.value += unfinished.hits
-            self._instruments.misses.value += unfinished.misses
+            self._instruments.hits.value += leftovers.hits
+            self._instruments.misses.value += leftovers.misses
             for name, reply in answers:
                 if reply.startswith(b"-"):
                     self._instruments.failed(name, reply)
@@ -129,8 +129,8 @@ class Batcher(PlainTurn):
                     self._instruments.ok_replies.value += 1
             self._close(runs, (number,), (lane.owner,))
 
-        if unfinished.again:
-            self._execution.begin_parts(lane.owner.session, unfinished.again, finish)
+        if leftovers.parts:
+            self._execution.begin_parts(lane.owner.session, leftovers.parts, finish)
         else:
             finish([])
 

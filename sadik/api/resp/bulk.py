@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
-from sadik.api.resp.unfinished import Unfinished
+from sadik.api.resp.leftovers import Leftovers
 from sadik.env.awaiting import result_of
 from sadik.kernels import batch as columns
 from sadik.kernels import resp
@@ -49,10 +49,10 @@ async def _run(server: Services, session: Session, batch: columns.Batch) -> list
     if max(batch.status) <= columns.NOTHING:
         return []
     now_ms = server.coordinator.vnodes.clock.wall_ms()
-    unfinished = Unfinished(batch, 0, batch.count, resp3=True, now_ms=now_ms)
-    replies = await server.execute(session, unfinished.again + unfinished.rest)
-    cut = len(unfinished.again)
-    return [*(reply for _, reply in unfinished.answers(replies[:cut])), *replies[cut:]]
+    leftovers = Leftovers(batch, 0, batch.count, resp3=True, now_ms=now_ms)
+    replies = await server.execute(session, leftovers.parts + leftovers.rest)
+    cut = len(leftovers.parts)
+    return [*(reply for _, reply in leftovers.answers(replies[:cut])), *replies[cut:]]
 
 
 async def answered(coordinator: Coordinator, batch: columns.Batch) -> None:

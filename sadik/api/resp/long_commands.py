@@ -14,7 +14,7 @@ from sadik.api.resp.commands.arguments import check_value_bytes
 from sadik.api.resp.commands.services import Services
 from sadik.api.resp.error_replies import refusal_of_parts
 from sadik.api.resp.job import Job, ReplyBudget, Runner
-from sadik.api.resp.unfinished import Unfinished
+from sadik.api.resp.leftovers import Leftovers
 from sadik.config import NodeConfig
 from sadik.env.awaiting import result_of
 from sadik.env.clock import Clock
@@ -79,12 +79,12 @@ class LongCommands:
 
         await result_of(submit)
         now_ms = self._clock.wall_ms()
-        unfinished = Unfinished(batch, 0, batch.count, resp3=session.protocol == 3, now_ms=now_ms)
+        leftovers = Leftovers(batch, 0, batch.count, resp3=session.protocol == 3, now_ms=now_ms)
         if job.budget is not None:
             job.budget.check()
         left = None if job.budget is None else job.budget.bytes_left
-        commands = unfinished.again + unfinished.rest
+        commands = leftovers.parts + leftovers.rest
         replies = await self._runner.run_in_order(session, commands, left, parts=True)
-        reply = replies[0] if unfinished.rest else unfinished.answers(replies)[0][1]
+        reply = replies[0] if leftovers.rest else leftovers.answers(replies)[0][1]
         job.charge(reply)
         return reply

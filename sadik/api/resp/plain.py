@@ -131,7 +131,7 @@ class PlainTurn:
                 connection.send(data)
             if uneven:
                 numbers = [number for number in numbers if number not in uneven]
-                self._answer_unfinished(runs, batch, uneven)
+                self._answer_leftovers(runs, batch, uneven)
             if numbers:
                 counts, hits, misses = runs.take_counts()
                 instruments.hits.value += hits
@@ -183,7 +183,7 @@ class PlainTurn:
     def _hand_back(self, runs: BatchRuns, batch: columns.Batch) -> None:
         raise NotImplementedError
 
-    def _answer_unfinished(self, runs: BatchRuns, batch: columns.Batch, numbers: Sequence[int]) -> None:
+    def _answer_leftovers(self, runs: BatchRuns, batch: columns.Batch, numbers: Sequence[int]) -> None:
         raise NotImplementedError
 
     def _log_slow(self, runs: BatchRuns, batch: columns.Batch, first: int, took_us: int) -> None:

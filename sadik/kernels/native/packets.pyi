@@ -108,7 +108,7 @@ def take_answers(batch: Batch, index: Buffer, packet: bytes, wanted: Buffer | No
     """
 
 def encode_reads(batch: Batch, index: Buffer) -> bytes:
-    """Reads of a batch, each with the fingerprint of the set after the batch's last write to its address."""
+    """Reads of a batch, each with the fingerprint of the set that its address had before the batch."""
 
 def decode_reads(packets: list[bytes]) -> tuple[int, bytearray, bytearray, list[int]]:
     """Count, digests and fingerprints of all packets, and behind the last read of each."""

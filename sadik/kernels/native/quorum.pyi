@@ -132,8 +132,9 @@ class Tally:
     ) -> int:
         """Give operations ``first`` <= i < ``stop`` their places; those with place END stay as they are.
 
-        All operations on a key with an update get the place ASKING instead of HERE, unless this node is
-        alone. They get the place END and the status AGAIN if no primary can take them in a batch.
+        A key is read first if it has an update, or two kinds of writes on one address. All operations on such
+        a key get the place ASKING instead of HERE, unless this node is alone. They get the place END and the
+        status AGAIN if no primary can take them in a batch.
 
         Args:
             full: No hint can be kept: writes that would need one are refused.

@@ -113,13 +113,15 @@ def encode_operations(batch: Batch, index: Buffer, timeout_ms: int, layout: int)
 
 def encode_reads(batch: Batch, index: Buffer) -> bytes:
     chosen = _chosen(batch, index)
-    latest, after = numbers(batch.latest, "i"), numbers(batch.after, "Q")
+    prints = numbers(batch.before, "Q")
+    for i, previous in enumerate(numbers(batch.previous, "i")):
+        if previous >= 0:
+            prints[i] = prints[previous]
     return b"".join(
         [
             _READS_HEADER.pack(len(chosen), 0),
             *(batch.digest(i) for i in chosen),
-            # Replicas merge a batch's writes before they look at its reads.
-            *(struct.pack("<Q", after[max(i, latest[i])]) for i in chosen),
+            *(struct.pack("<Q", prints[i]) for i in chosen),
         ]
     )
 

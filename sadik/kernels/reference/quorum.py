@@ -22,6 +22,7 @@ from sadik.kernels.reference.batch import (
     WRITES,
     Batch,
     column_of,
+    item,
     mark_of,
     numbers,
 )
@@ -151,7 +152,7 @@ class Tally:
         if source == CLIENT and not self._tables:
             self._updated = {mark_of(batch.digest(i)) for i in range(batch.count) if _is_update(batch, i)}
         if source in (CLIENT, PEER) and not self._tables:
-            self._asking = {mark_of(batch.digest(i)) for i in range(batch.count) if batch.kinds[i] & UPDATES}
+            self._asking = {mark_of(batch.digest(i)) for i in range(batch.count) if _must_ask(batch, i)}
         self._knows_enough = source == ASKED
         self._tables.append((first, stop, table))
         self._by_site |= min(r, w, next_w) < 0
@@ -335,6 +336,12 @@ def _count(numbers: list[int], sets: int, change: int) -> None:
     for which in range(len(numbers)):
         if sets >> which & 1:
             numbers[which] += change
+
+
+def _must_ask(batch: Batch, i: int) -> bool:
+    """True for an update, and for a write behind a write of another kind on its address."""
+    kind, before = batch.kinds[i], item(batch.previous, "i", i)
+    return bool(kind & UPDATES or (kind & WRITES and before >= 0 and batch.kinds[before] != kind))
 
 
 def _is_update(batch: Batch, i: int) -> bool:

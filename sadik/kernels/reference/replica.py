@@ -187,13 +187,7 @@ def apply(
         if batch.places[i] != HERE:
             continue
         status, view = columns.AGAIN, None
-        # Others may know what a DELETE has not found here: that has to go before anything is added.
-        follows = (
-            batch.kinds[i] == ADD
-            and before >= 0
-            and (batch.kinds[before], batch.status[before]) == (DELETE, columns.NOTHING)
-        )
-        if current is not None and place not in blocked and not follows:
+        if current is not None and place not in blocked:
             status, view = _see(batch, i, current, key, now_ms)
         exists = view is not None and (view.value is not None or view.total is not None)
         text = b""

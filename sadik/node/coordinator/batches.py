@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Sequence
+from itertools import takewhile
 
 import numpy as np
 
@@ -20,9 +21,9 @@ from sadik.comms.messages import BULK, REPLY, Kind
 from sadik.comms.peers import Peers
 from sadik.config import NodeConfig
 from sadik.errors import Misrouted, Overloaded, StorageError, StorageFailed, Unavailable
-from sadik.ids import NodeId
+from sadik.ids import NodeId, stamp_at
 from sadik.kernels import batch as columns
-from sadik.kernels import packets, quorum, replica
+from sadik.kernels import packets, quorum, replica, versions
 from sadik.members.view import Targets, View
 from sadik.node.bucket_properties import are_updates_anywhere
 from sadik.node.buckets import Bucket
@@ -32,11 +33,12 @@ from sadik.node.coordinator.fitness import Fitness
 from sadik.node.coordinator.flight import Flight, Request, Share, Spared
 from sadik.node.coordinator.hedge import without_writes
 from sadik.node.coordinator.instruments import CoordinatorInstruments
+from sadik.node.coordinator.merged_reads import find_unmade, show_merged
 from sadik.node.coordinator.messages import encode_failures
 from sadik.node.coordinator.missed_writes import MissedWrites
 from sadik.node.coordinator.needs import needs_of, table_of
 from sadik.node.coordinator.options import Options
-from sadik.node.coordinator.read_repair import find_stale, learn_differences, repair_own, show_merged
+from sadik.node.coordinator.read_repair import find_stale, learn_differences, repair_own
 from sadik.node.coordinator.standing_in import StandIn
 from sadik.node.coordinator.turn import NEVER_NS, Replies, Rules, Turn
 from sadik.node.coordinator.updates import Updates
@@ -252,13 +254,58 @@ class Batches(Turn):
         # They may be much larger than the own sets, and stay until the last replica has answered.
         request.flight.size += len(payload)
         self.bytes_held += len(payload)
+        flight, underway = request.flight, self._underway_before(request.flight)
         return learn_differences(
-            request.flight, request.node, request.index, payload, self._vnodes, self._instruments
+            flight, request.node, request.index, payload, self._vnodes, self._instruments, underway
         )
 
-    def _show_merged(self, flight: Flight) -> None:
-        """Answer reads with the merge of all replicas that have answered."""
-        show_merged(flight, self._vnodes.clock.wall_ms())
+    def _underway_before(self, flight: Flight) -> int:
+        """A stamp below the writes of earlier batches that are under way; 0 if there are no such writes."""
+        earlier = takewhile(lambda other: other is not flight, self._flying)
+        oldest = next((other for other in earlier if other.batch.writes), None)
+        if oldest is None:
+            return 0
+        return stamp_at(self._vnodes.clock.wall_ms() - (self.now_ns() - oldest.begun_ns) // 1_000_000 - 1)
+
+    def _show_merged(self, flight: Flight, runs: list[int]) -> bool:
+        """Answer reads with the merge of all replicas that have answered; False if the runs must wait."""
+        now_ms = self._vnodes.clock.wall_ms()
+        if unmade := find_unmade(flight, runs, now_ms):
+            self._make_again(flight, runs, unmade)
+        else:
+            show_merged(flight, runs, now_ms)
+        return not unmade
+
+    def _make_again(self, flight: Flight, runs: list[int], keys: list[int]) -> None:
+        """Repeat the KEY and MAKE of collections that others know are deleted, then answer the runs."""
+        batch, vnodes = flight.batch, self._vnodes
+        items = {batch.digest(i): (batch.digest(i), batch.name(i), flight.merged[i]) for i in keys}
+
+        def end(*, is_made: bool) -> None:
+            made = dict(zip(items, vnodes.sets(list(items)), strict=True))
+            for i, merged in flight.merged.items():
+                if batch.kinds[i] == columns.KEY:
+                    flight.merged[i] = versions.merge(merged, made.get(batch.digest(i)) or b"")
+            for i in keys:
+                batch.status[i + 1] = columns.OK
+                if not is_made:
+                    text = "the collection was deleted, and could not be made again; may have been applied"
+                    refusals.end(batch, i + 1, Unavailable(text, maybe_applied=True))
+            flight.open -= 1
+            self._decide(flight, runs)
+
+        def done(answered: columns.Batch, _: Sequence[int]) -> None:
+            end(is_made=not answered.errors)
+
+        flight.open += 1
+        if not repair_own(vnodes, list(items.values())):
+            end(is_made=False)
+            return
+        pairs = batch.pick(np.array([(i, i + 1) for i in keys], np.int32).tobytes())
+        pairs.link()
+        again = Flight(pairs, [pairs.count], done, self.now_ns(), flight.deadline_ns, flight.options)
+        again.is_internal = True
+        self.run(again, quorum.PEER)
 
     def _repair(self, flight: Flight) -> None:
         """Bring the replicas up to date that the reads of a batch have found behind."""

@@ -49,10 +49,11 @@ class Flight:
         stands_in: This node is none of the primaries, so it writes hints.
         is_far: Some quorum needs a replica in another site.
         is_part: The answers go into another batch, which repeats misrouted operations.
+        is_internal: No client gets the values of the reads, so these need no merge.
         open: The number of requests to other nodes, and to the own disk, that have not ended.
         size: An estimate of the bytes that the batch holds.
         spared: Reads that far replicas have not been sent yet.
-        merged: By operation, the merge of all answers, if replicas differ.
+        merged: By read, the merge of all answers with the set that the read saw, if replicas know more.
         shown: By read that has a late answer, the set that its client saw; None once it counts as stale.
         theirs: By node and operation, the node's set if it differs; None if the node cannot read it.
         answered: (node, operations) of the primaries that have answered reads, the fastest first.
@@ -77,7 +78,7 @@ class Flight:
         self.tally = quorum.Tally(batch, stops)
         self.stored: ReadBatch | None = None
         self.began = 0
-        self.stands_in = self.is_far = self.is_part = False
+        self.stands_in = self.is_far = self.is_part = self.is_internal = False
         self.open = self.size = 0
         self.spared: Spared | None = None
         self.merged: dict[int, bytes] = {}
@@ -91,30 +92,30 @@ class Flight:
         spans: list[Span] = self.batch.spans
         return next(span.bucket for span in spans if index < span.stop)
 
-    def base(self, index: int) -> bytes:
-        """The set that this node has after operation ``index``; ``b""`` if it cannot be read."""
-        batch, stored = self.batch, self.stored
-        links = memoryview(batch.previous).cast("i")
-        at = index
-        while at >= 0:
-            if made := batch.set(at):
-                return made
-            at = links[at]
+    def before(self, index: int) -> bytes:
+        """The set that this node had before the batch at the address of an operation.
+
+        Replicas compare their sets with this one. It is ``b""`` if it cannot be read.
+        """
+        stored = self.stored
         if stored is None or index >= stored.taken or stored.status[index] != STORED:
             return b""
         places = memoryview(stored.offsets).cast("q")
         return bytes(stored.data[places[index] : places[index + 1]])
 
-    def overtaken(self, index: int) -> bool:
-        """Whether a later write of the batch is on the same address.
+    def after(self, index: int) -> bytes:
+        """The set that this node has after an operation."""
+        links = memoryview(self.batch.previous).cast("i")
+        at = index
+        while at >= 0:
+            if made := self.batch.set(at):
+                return made
+            at = links[at]
+        return self.before(index)
 
-        Replicas merge the writes of a batch first, so they are asked about the set after the last write.
-        """
-        return memoryview(self.batch.latest).cast("i")[index] > index
-
-    def known(self, index: int) -> bytes:
-        """The set with which replicas are asked to compare for read ``index``."""
-        return self.base(max(index, memoryview(self.batch.latest).cast("i")[index]))
+    def operations(self, run: int) -> range:
+        """The operations of a run."""
+        return range(self.stops[run - 1] if run else 0, self.stops[run])
 
 
 class Request:

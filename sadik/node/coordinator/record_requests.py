@@ -125,7 +125,7 @@ class RecordRequests:
                 elif not steady:
                     # Replicas have compared with the set that was here then. That hint may have been
                     # delivered since.
-                    others.setdefault(batch.digest(index), flight.base(index))
+                    others.setdefault(batch.digest(index), flight.before(index))
             try:
                 records = self.here(addresses, others)
             except SadikError as failure:
@@ -137,6 +137,7 @@ class RecordRequests:
 
         deadline_ns = batches.deadline_ns(options)
         flight = Flight(batch, [batch.count], answered, batches.now_ns(), deadline_ns, options)
+        flight.is_internal = True
         if (overload := batches.overload()) is not None:
             batches.refuse(flight, overload)
             done(overload)

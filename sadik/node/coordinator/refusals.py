@@ -221,7 +221,7 @@ def name_misses(flight: Flight, view: View, runs: Sequence[int]) -> None:
     reasons = tuple(flight.reasons[:_REASONS_MAX])
     shown: dict[tuple[bool, int, int, int], QuorumMissed] = {}
     for run in runs:
-        for index in range(flight.stops[run - 1] if run else 0, flight.stops[run]):
+        for index in flight.operations(run):
             if batch.status[index] != columns.FAILED or index in batch.errors:
                 continue
             write = bool(batch.kinds[index] & columns.WRITES)

@@ -5,8 +5,8 @@ size. Kernels do the work for each operation. Here is one step for each node tha
 
 - *Route*: one of its primaries coordinates each operation. If that is another node, the operation is sent
   there. An operation that cannot get its quorum now is refused before anything is done.
-- *Apply*: the own replica does its part first. Keys with an update, and new collections, wait until R
-  replicas have been asked for them (``updates.py``).
+- *Apply*: the own replica does its part first. Some keys wait until R replicas have been asked for them
+  (``updates.py``).
 - *Send*: each node gets one message with the sets to store, and one with the reads to compare. Reads ask
   other sites only if nearer sites have too few replicas, or these do not answer.
 - *Count* and *answer*: a run of operations is answered once all of it is decided.
@@ -414,8 +414,8 @@ class Turn:
         missed = tally.missed
         if missed:
             refusals.name_misses(flight, self.view, runs)
-        if flight.merged:
-            self._show_merged(flight)
+        if flight.merged and not flight.is_internal and not self._show_merged(flight, runs):
+            return
         if not tally.waiting and flight.started_ns:
             seconds = (self.now_ns() - flight.started_ns) / 1e9
             reads, writes = tally.reads, tally.writes
@@ -483,7 +483,7 @@ class Turn:
     def _give_up(self, request: Request, reason: str, *, sent: bool = True) -> None:
         raise NotImplementedError
 
-    def _show_merged(self, flight: Flight) -> None:
+    def _show_merged(self, flight: Flight, runs: list[int]) -> bool:
         raise NotImplementedError
 
     def _repair(self, flight: Flight) -> None:

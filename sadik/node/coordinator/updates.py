@@ -2,11 +2,12 @@
 
 An update asks first, and writes then. A write that left at once could hide a value that only other replicas
 know, and nothing would call it back. The write that makes a key a collection is an update for this reason.
-The operations on keys with an update leave their batch, and take two steps at their coordinator:
+A key with two kinds of writes on one address asks first, too. Its first write might have to be done again,
+and would then undo the second one. All operations on such keys leave their batch, and take two steps:
 
 1. One batch reads all their addresses from R replicas. The own replica merges the sets that differ.
-2. The operations run as a batch of their own. The own replica knows enough now, so reads ask nobody again,
-   and no answer needs a correction. Only the writes go to the other replicas.
+2. The operations run as a batch of their own. The own replica knows enough now, so reads ask nobody again.
+   Only the writes go to the other replicas.
 
 Other batches may write the keys between the steps. The second step sees these writes, because it reads the
 own replica anew. So the updates of one coordinator follow each other.
@@ -15,7 +16,6 @@ own replica anew. So the updates of one coordinator follow each other.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final
 
 from sadik.errors import SadikError, StorageError, Unavailable
 from sadik.kernels import batch as columns
@@ -24,10 +24,8 @@ from sadik.node.coordinator import refusals
 from sadik.node.coordinator.fitness import UNREAD
 from sadik.node.coordinator.flight import Flight
 from sadik.node.coordinator.turn import Turn
+from sadik.node.items import KEY_DIGEST_BYTES
 from sadik.node.vnode import Vnodes
-
-_KEY_BYTES: Final = 8
-"""So many bytes of their digests are the same for a key and its elements."""
 
 
 class Updates:
@@ -52,7 +50,7 @@ class Updates:
         batch.link()
         self._vnodes.lay_out(batch)
         flight = Flight(batch, part.stops, self._run, part.started_ns, part.deadline_ns, part.options)
-        self._merged = flight.merged
+        flight.is_internal, self._merged = True, flight.merged
         stored = flight.stored = self._vnodes.read(batch)
         if stored.taken < batch.count:
             refusals.leave(batch, stored.taken)
@@ -72,7 +70,7 @@ class Updates:
             refusals.leave(batch, 0)
         elif unknown := self._learn(question):
             for index in range(batch.count):
-                if (key := batch.digest(index)[:_KEY_BYTES]) in unknown:
+                if (key := batch.digest(index)[:KEY_DIGEST_BYTES]) in unknown:
                     refusals.end(batch, index, unknown[key])
         turn.run(self._part, quorum.ASKED)
 
@@ -94,5 +92,5 @@ class Updates:
             except StorageError:
                 self._turn.fitness.look()
                 failed += self._merged
-        unknown: dict[bytes, SadikError | None] = {question.digest(i)[:_KEY_BYTES]: None for i in failed}
-        return unknown | {question.digest(i)[:_KEY_BYTES]: error for i, error in question.errors.items()}
+        errors: dict[int, SadikError | None] = {**dict.fromkeys(failed), **question.errors}
+        return {question.digest(i)[:KEY_DIGEST_BYTES]: error for i, error in errors.items()}

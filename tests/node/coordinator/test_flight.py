@@ -33,18 +33,15 @@ def payloads(one: bytes) -> list[bytes]:
 
 def test_each_read_has_the_set_of_its_moment() -> None:
     flight = flight_of((GET, b"a"), (SET, b"a"), (GET, b"a"), (SET, b"a"), (GET, b"b"), stored=(b"a",))
-    assert [payloads(flight.base(index)) for index in range(5)] == [[b"before"], [b"1"], [b"1"], [b"3"], []]
+    assert [payloads(flight.after(index)) for index in range(5)] == [[b"before"], [b"1"], [b"1"], [b"3"], []]
 
 
-def test_replicas_are_asked_about_the_last_write_of_the_batch() -> None:
-    """They merge all writes of a batch before they compare."""
-    flight = flight_of((GET, b"a"), (SET, b"a"), (GET, b"a"), (GET, b"b"), stored=(b"a", b"b"))
-    assert [flight.overtaken(index) for index in range(4)] == [True, False, False, False]
-    known = [payloads(flight.known(index)) for index in (0, 2, 3)]
-    assert known == [[b"1"], [b"1"], [b"before"]]
+def test_replicas_compare_with_the_set_from_before_the_batch() -> None:
+    flight = flight_of((GET, b"a"), (SET, b"a"), (GET, b"a"), (GET, b"b"), stored=(b"a",))
+    assert [payloads(flight.before(index)) for index in (0, 2, 3)] == [[b"before"], [b"before"], []]
 
 
 def test_node_without_the_key_compares_with_nothing() -> None:
     flight = flight_of((GET, b"a"), stored=(b"a",))
     flight.stored = None
-    assert flight.base(0) == flight.known(0) == b""
+    assert flight.after(0) == flight.before(0) == b""

@@ -10,13 +10,13 @@ import pytest
 
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
-from sadik.kernels import typed, versions
+from sadik.kernels import versions
 from sadik.members.view import View
 from sadik.node.buckets import BucketProperties
 from sadik.node.coordinator.flight import Flight
 from sadik.node.coordinator.read_repair import find_stale
 from sadik.node.store import Span
-from tests.api.resp_node import bulk, command
+from tests.api.resp_node import command
 from tests.members.layouts import layout_of, nodes_of
 from tests.node.cluster import GET, cluster, run
 from tests.node.cluster import SET as SET_KIND
@@ -48,27 +48,6 @@ def test_a_stand_in_is_not_repaired_for_keys_that_it_is_asked_for_in_anothers_pl
     assert own == []
     assert [name for _, name, _ in stale[other]] == [b"k0"]
     assert counted["missing"].value == 1
-
-
-def test_a_read_does_not_see_the_write_behind_it_when_the_node_has_a_new_actor() -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
-            assert (await one.set("n1", b"k", b"old", w=3)).ok
-            assert (await one.set("n1", b"other", b"old")).ok
-            await one.pass_s(0.1)
-            # The others have a sibling that n1 has missed.
-            stored = one.holds("n1", b"k")
-            ((actor, stamp),) = versions.decode(stored)[0]
-            newer = versions.event(stored, [(actor, stamp)], 7, stamp + 1, 0, 0, -1, b"", b"newer")
-            one.put("n2", b"k", newer)
-            one.put("n3", b"k", newer)
-            request = one.submit("n1", [(GET, b"k", b""), (SET_KIND, b"k", b"future")])
-            # A record that turns out to be unreadable makes it draw a new actor.
-            one.engines["n1"].spoil(one.digest(b"other"))
-            one.submit("n1", [(GET, b"other", b"")])
-            assert (await one.answer(request))[0].value == b"newer"
-
-    run(story())
 
 
 def test_what_one_replica_has_taken_out_as_expired_does_not_come_back_by_a_read() -> None:
@@ -176,67 +155,18 @@ def test_a_read_behind_the_first_write_of_a_batch_repairs_nothing() -> None:
     run(story())
 
 
-def test_a_read_before_an_increment_sees_the_known_sum_and_what_others_have_added() -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
-            (key,) = one.keys_of(["n1"])
-            value = typed.increment(b"", 0, 7, before(one), 41 * 10**17)
-            one.put("n1", key, value)
-            put_behind(one, key, typed.increment(value, 0, 8, before(one) + 1, 5 * 10**17))
-            client = one.connect("n1")
-            client.send(command(b"GET", key) + command(b"INCR", key))
-            assert await client.wait(2) == [bulk(b"46"), b":47\r\n"]
-
-    run(story())
-
-
-def test_a_node_that_has_missed_a_new_life_of_a_hash_reads_and_writes_in_the_new_one() -> None:
-    """The clock of the node that has deleted the hash is ahead, so the first try of a write is too old."""
+def test_a_replica_that_gets_a_write_and_a_later_read_in_one_turn_is_not_repaired() -> None:
+    """The replica compares the read first, so it seems to lack the write."""
 
     async def story() -> None:
         async with cluster(3) as one:
-            client, other = one.connect("n1"), one.connect("n2")
-            for key in (b"written", b"read"):
-                await client.call(b"HSET", key, b"old", b"v")
-            await one.wait_until(one.equal)
-            hear = one.deafen("n1")
-            one.lives["n2"].clock.offset_ms = 300
-            for key in (b"written", b"read"):
-                await other.call(b"DEL", key)
-                await other.call(b"HSET", key, b"new", b"v")
-            hear()
-            assert await client.call(b"HSET", b"written", b"late", b"v") == b":1\r\n"
-            assert await other.call(b"HGET", b"written", b"late") == bulk(b"v")
-            assert await client.call(b"HGET", b"read", b"old") == bulk(None)
-
-    run(story())
-
-
-def test_a_counter_that_was_taken_for_nothing_keeps_its_sum() -> None:
-    """A node that has missed the counter is asked for a hash. The counter's own node adds to it meanwhile."""
-
-    async def story() -> None:
-        async with cluster(3) as one:
-            counter = typed.increment(b"", 0, 7, before(one), 5 * 10**17)
-            put_behind(one, b"k", counter)
-            client = one.connect("n1")
-            assert (await client.call(b"HSET", b"k", b"f", b"v")).startswith(b"-WRONGTYPE")
-            later = typed.increment(counter, 0, 7, before(one) + 1, 10**17)
-            one.put("n3", b"k", versions.merge(one.holds("n3", b"k"), later))
-            assert (await one.get("n1", b"k", r=3)).value == b"6"
-
-    run(story())
-
-
-def test_a_delete_is_not_done_again_because_of_the_write_behind_it() -> None:
-    """The others differ by an old delete alone, so the DEL has nothing to remove."""
-
-    async def story() -> None:
-        async with cluster(3) as one:
-            put_behind(one, b"k", versions.event(b"", (), 7, before(one), versions.TOMBSTONE))
-            client = one.connect("n1")
-            client.send(command(b"DEL", b"k") + command(b"SET", b"k", b"new"))
-            assert await client.wait(2) == [b":0\r\n", b"+OK\r\n"]
-            assert await client.call(b"GET", b"k") == bulk(b"new")
+            assert (await one.set("n1", b"k", b"old", w=3)).ok
+            peers = one.node("n1").coordinator.batches._peers
+            peers.hold()
+            requests = [one.submit("n1", [(SET_KIND, b"k", b"new")]), one.submit("n1", [(GET, b"k", b"")])]
+            peers.flush()
+            assert [(await one.answer(request))[0].ok for request in requests] == [True, True]
+            await one.pass_s(0.01)
+            assert not any(found.value for found in one.node("n1").instruments.repaired.values())
 
     run(story())

@@ -32,7 +32,7 @@ def test_reader_gets_fingerprints_instead_of_values() -> None:
     flight = flight_of((GET, b"a"), (GET, b"b"), (GET, b"c"), stored=(b"b",))
     count, digests, prints, _ = packets.decode_reads([encode_share(flight, quorum.READ, INDEX, None, 0, 7)])
     assert (count, bytes(digests)) == (2, flight.batch.digest(1) + flight.batch.digest(2))
-    held = versions.fingerprint(flight.batch.digest(1), flight.base(1))
+    held = versions.fingerprint(flight.batch.digest(1), flight.before(1))
     assert bytes(prints) == held.to_bytes(8, "little") + bytes(8)
 
 

@@ -1,0 +1,118 @@
+"""The replies of a run in which some operations have an error, or are left to the handlers.
+
+A kernel does only the usual case of a command. It leaves an operation undone if its key has another type, if
+its record cannot be read, or if the batch has read too much already. The later operations on that address are
+not done either. So the handlers can run these parts of the commands afterwards, in their order.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import groupby
+from typing import Final
+
+from sadik.api.resp.commands import table
+from sadik.api.resp.error_replies import doubted, refusal, refusal_of_parts
+from sadik.kernels import batch as columns
+from sadik.kernels import resp
+
+_UNDONE: Final = bytes((columns.AGAIN, columns.LIMIT, columns.CLOCK))
+"""Statuses of operations that the batch has not done."""
+
+
+class Leftovers:
+    """The commands of one run.
+
+    Attributes:
+        parts: The parts of commands that handlers must run, in this order.
+        rest: The commands at the end that the batch has not begun. They run like new ones.
+        hits, misses: The numbers of keys that were read, and were there or not.
+    """
+
+    def __init__(self, batch: columns.Batch, first: int, stop: int, *, resp3: bool, now_ms: int) -> None:
+        self.parts: list[list[bytes]] = []
+        self.rest: list[list[bytes]] = []
+        self.hits = self.misses = 0
+        self._batch = batch
+        self._resp3 = resp3
+        self._now_ms = now_ms
+        self._unwritten: set[bytes] = set()
+        # The name of each command, and the replies of its parts. A handler gives a reply that is None here.
+        self._commands: list[tuple[bytes, list[bytes | None]]] = []
+        end = first + len(batch.status[first:stop].rstrip(_UNDONE))
+        for start, behind, words in resp.commands_of(batch, first, stop):
+            if start >= end:
+                self.rest.append(words)
+            else:
+                self._commands.append((words[0].lower(), list(self._replies(range(start, behind)))))
+
+    def answers(self, replies: list[bytes]) -> list[tuple[str, bytes]]:
+        """The name and the reply of each command, given the replies to ``parts``."""
+        given = iter(replies)
+        answers = []
+        for name, found in self._commands:
+            command, parts = table.COMMANDS[name], [next(given) if one is None else one for one in found]
+            if failed := [reply for reply in parts if reply.startswith(b"-")]:
+                whole = len(failed) == len(parts) or "write" not in command.flags
+                answers.append((command.name, refusal_of_parts(failed, whole=whole)))
+            else:
+                answers.append((command.name, command.combine(parts) if command.combine else parts[0]))
+        return answers
+
+    def _replies(self, command: range) -> Iterator[bytes | None]:
+        """The replies of the parts of a command. Elements that follow each other share a handler."""
+        is_on_elements = self._batch.kinds[command.start] == columns.KEY
+        if is_on_elements and (error := self._error(command)):
+            yield error
+            return
+        for is_done, group in groupby(self._steps(command), self._is_done):
+            steps = list(group)
+            if is_on_elements and not is_done:
+                steps = [range(steps[0].start, steps[-1].stop)]
+            for step in steps:
+                yield self._error(step) or (self._reply(step) if is_done else self._leave(step))
+
+    def _steps(self, command: range) -> Iterator[range]:
+        """The operations for each key or element. Those of the first element begin with the KEY."""
+        kinds = self._batch.kinds[command.start : command.stop]
+        leading = len(kinds) - len(kinds.lstrip(bytes((columns.KEY, columns.MAKE))))
+        # An increment has a read behind it. Other writes may have a look before them.
+        has_look = kinds[leading] == columns.LOOK and kinds[-1] != columns.LOOK
+        each = 2 if has_look or kinds[leading] == columns.ADD else 1
+        for stop in range(command.start + leading + each, command.stop + 1, each):
+            yield range(command.start if stop - each == command.start + leading else stop - each, stop)
+
+    def _is_done(self, step: range) -> bool:
+        """True if the batch has answered a step. A read must not be answered before an earlier write."""
+        batch, address = self._batch, self._batch.digest(step[-1])
+        writes = any(batch.kinds[i] & columns.WRITES for i in step)
+        if any(batch.status[i] in _UNDONE for i in step):
+            if writes:
+                self._unwritten.add(address)
+            return False
+        return writes or address not in self._unwritten
+
+    def _error(self, operations: range) -> bytes | None:
+        batch = self._batch
+        failed = [batch.errors[i] for i in reversed(operations) if batch.status[i] == columns.FAILED]
+        if not failed:
+            return None
+        reply = refusal_of_parts(map(refusal, failed), whole=True)
+        done = [i for i in operations if batch.status[i] == columns.OK]
+        return doubted(reply) if any(batch.kinds[i] & columns.WRITES for i in done) else reply
+
+    def _reply(self, step: range) -> bytes:
+        batch = self._batch
+        if not any(batch.kinds[i] & columns.WRITES for i in step):
+            self.hits += batch.status[step[-1]] == columns.OK
+            self.misses += batch.status[step[-1]] != columns.OK
+        return resp.encode_run(batch, step.start, step.stop, self._resp3, self._now_ms)
+
+    def _leave(self, operations: range) -> None:
+        """Leave some operations to a handler."""
+        batch = self._batch
+        (_, _, words), *others = resp.commands_of(batch, operations.start, operations.stop)
+        if any(batch.kinds[i] == columns.ADD and batch.status[i] == columns.OK for i in operations):
+            # The increment is done, and only its sum is missing.
+            words[-1] = b"0"
+        self.parts.append([*words, *(word for _, _, more in others for word in more[2:])])

@@ -1,0 +1,187 @@
+"""The answers of a batch, if other replicas know more than the coordinator.
+
+The coordinator has run the batch on its own sets, and the writes have left at once. The other replicas have
+compared their sets before they merged these writes. So each read sees the merge of their sets with the set
+that the batch had made up to there.
+
+No write that counts runs twice. A write may turn out to have no effect:
+
+- A delete has left a value that only others knew.
+- An increment has gone to a counter that others know has ended, or to a value that is no number.
+- An element is older than a delete of its key that only others knew.
+
+Such a write gets the status AGAIN, and so do the later operations on its address. No write that counts is
+among them, because a key with two kinds of writes on one address is read first (``updates.py``).
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterable
+from typing import Final
+
+from sadik.kernels import batch as columns
+from sadik.kernels import typed, versions
+from sadik.node import amounts
+from sadik.node.coordinator.flight import Flight
+from sadik.node.items import KEY_DIGEST_BYTES, key_bytes
+
+_LOOK: Final = struct.Struct("=qq")
+"""The value of a LOOK: the expiry, and the length."""
+_NOTHING: Final = typed.look(b"", 0, 0)
+
+
+def find_unmade(flight: Flight, runs: Iterable[int], now_ms: int) -> list[int]:
+    """The KEYs of writes to a collection that is deleted, as only other replicas knew.
+
+    The elements of these writes count once their collection is made again.
+    """
+    batch, decided = flight.batch, [flight.operations(run) for run in runs]
+    return [
+        i
+        for i in sorted(flight.merged)
+        if batch.kinds[i : min(i + 2, batch.count)] == bytes((columns.KEY, columns.MAKE))
+        and batch.status[i : i + 2] == bytes((columns.OK, columns.NOTHING))
+        and any(i in run for run in decided)
+        and _is_empty(typed.look(flight.merged[i], flight.bucket(i).floor, now_ms))
+    ]
+
+
+def show_merged(flight: Flight, runs: Iterable[int], now_ms: int) -> None:
+    """Answer the reads of some runs from the merge of all replicas that have answered."""
+    batch = flight.batch
+    keys = {batch.digest(i)[:KEY_DIGEST_BYTES] for i in flight.merged}
+    for run in runs:
+        # The addresses with a write that has had no effect.
+        undone: set[bytes] = set()
+        key, key_at = _NOTHING, -1
+        for i in flight.operations(run):
+            address = batch.digest(i)
+            if address[:KEY_DIGEST_BYTES] not in keys or not _is_answered_read(batch, i):
+                continue
+            if batch.kinds[i] == columns.KEY:
+                key, key_at = typed.look(_seen(flight, i), flight.bucket(i).floor, now_ms), i
+                continue
+            read = _Read(flight, i, key, key_at, now_ms)
+            if address in undone or (read.kind and batch.digest(key_at) in undone) or not read.answer():
+                batch.status[i] = columns.AGAIN
+                if read.write >= 0 and not read.is_counted():
+                    batch.status[read.write] = columns.AGAIN
+                    undone.add(address)
+
+
+class _Read:
+    """A GET or LOOK, with the write that belongs to it.
+
+    Args:
+        key, key_at: The merged view of the last KEY before the read, and the number of that operation.
+
+    Attributes:
+        kind: The kind of collection of an element; 0 for a key.
+        write: The ADD before a GET, or the write of an element or the DELETE behind a LOOK; -1 for none.
+    """
+
+    def __init__(self, flight: Flight, i: int, key: typed.View, key_at: int, now_ms: int) -> None:
+        batch, name = flight.batch, flight.batch.name(i)
+        element = name[key_bytes(name) :]
+        self._flight, self._batch, self._i, self._now_ms = flight, batch, i, now_ms
+        self._key, self._key_differs = key, key_at in flight.merged
+        self.kind = element[0] if element else 0
+        self._floor = key.bottom if self.kind else flight.bucket(i).floor
+        self._view = typed.look(_seen(flight, i), self._floor, now_ms, bool(self.kind))
+        if batch.kinds[i] == columns.GET:
+            other, kinds = i - 1, [columns.ADD]
+        else:
+            other, kinds = i + 1, [columns.DELETE, columns.SET] if self.kind else [columns.DELETE]
+        is_pair = 0 <= other < batch.count and batch.digest(other) == batch.digest(i)
+        is_done = is_pair and batch.status[other] <= columns.NOTHING
+        self.write = other if is_done and batch.kinds[other] in kinds else -1
+        self._change = batch.kinds[other] if self.write >= 0 else None
+
+    def answer(self) -> bool:
+        """Give the read its value; False if a handler must answer, or the write has had no effect."""
+        batch, view = self._batch, self._view
+        if self.kind not in (0, self._key.kind):
+            if not _is_empty(self._key) or self._change in (columns.SET, columns.ADD):
+                return False
+            view = _NOTHING
+        elif not self._has_effect():
+            return False
+        elif view.kind:
+            # Only a handler finds out whether a collection has an element. A DELETE has ended it anyway.
+            return self._change == columns.DELETE
+        payload = amounts.shown(view)
+        if payload is None:
+            batch.answer(self._i, columns.NOTHING)
+            if self._change == columns.DELETE and self.kind and self._key_differs:
+                # The key has hidden the element before, so this delete counts nothing.
+                batch.status[self.write] = columns.NOTHING
+        elif batch.kinds[self._i] == columns.LOOK:
+            batch.answer(self._i, columns.OK, _LOOK.pack(view.expires_at_ms, len(payload)))
+        else:
+            batch.answer(self._i, columns.OK, payload if self._change is None else payload.partition(b".")[0])
+        return True
+
+    def is_counted(self) -> bool:
+        """True for an increment that nothing has ended. Such an increment must not be done again."""
+        if self._change != columns.ADD or self._view.kind:
+            return False
+        is_number = amounts.units_of(amounts.shown(self._view) or b"") is not None
+        return is_number and _series_begins(self._batch.set(self.write)) > self._view.bottom
+
+    def _has_effect(self) -> bool:
+        """True if the merge shows the write of this read, and if there is no such write."""
+        if self._change is None:
+            return True
+        if self._change == columns.ADD:
+            return self.is_counted()
+        made = self._batch.set(self.write)
+        if self._change == columns.SET:
+            return versions.stamp_max(made) > self._floor
+        left = versions.merge(self._flight.merged.get(self._i) or self._flight.after(self._i), made)
+        if self._batch.newest_only[self._i]:
+            left = versions.keep_newest(left)
+        if not typed.is_typed(left):
+            return not versions.siblings(left, self._floor, self._now_ms)
+        return _is_empty(typed.look(left, self._floor, self._now_ms, bool(self.kind)))
+
+
+def _is_answered_read(batch: columns.Batch, i: int) -> bool:
+    """True for a read that the own replica has answered."""
+    is_read = not batch.kinds[i] & columns.WRITES
+    return is_read and batch.places[i] == columns.HERE and batch.status[i] <= columns.NOTHING
+
+
+def _is_empty(view: typed.View) -> bool:
+    return not view.kind and view.value is None and view.total is None
+
+
+def _series_begins(stored: bytes) -> int:
+    """The stamp at which the series of a set's newest increment began; 0 for a set without values."""
+    newest = max(versions.decode(stored)[1], key=lambda value: value.stamp, default=None)
+    if newest is None:
+        return 0
+    return int.from_bytes(newest.payload[:8], "little") if newest.kind == typed.TOTAL else newest.stamp
+
+
+def _seen(flight: Flight, i: int) -> bytes:
+    """The set that read ``i`` sees. A pipeline never sees its own later writes.
+
+    A replica may have got these writes before the read, from a relay or by a repair. A replica of an earlier
+    version always merges first.
+    """
+    merged, latest = flight.merged.get(i), memoryview(flight.batch.latest).cast("i")[i]
+    if merged is None:
+        return flight.after(i)
+    if latest < i or not (last := flight.batch.set(latest)) or versions.merge(merged, last) != merged:
+        return merged
+    own = flight.after(i)
+    newest = versions.stamp_max(own)
+    later = {(one.actor, one.stamp) for one in versions.decode(last)[1] if one.stamp > newest}
+    entries, values = versions.decode(merged)
+    seen: dict[tuple[int, int], versions.Value] = {}
+    for value in sorted([*versions.decode(own)[1], *values], key=lambda value: value.stamp):
+        if (value.actor, value.stamp) not in later:
+            # Of a series of increments only the newest total counts.
+            seen[value.actor, 0 if value.kind == typed.TOTAL else value.stamp] = value
+    return versions.encode(entries, sorted(seen.values()))

@@ -1,0 +1,225 @@
+"""Answers of a coordinator that knows less than the other replicas."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from sadik.comms.messages import Kind
+from sadik.kernels import typed, versions
+from sadik.node.buckets import BucketProperties
+from tests.api.resp_node import bulk, command
+from tests.node.cluster import BUCKET, GET, Cluster, cluster, run
+from tests.node.cluster import SET as SET_KIND
+from tests.node.test_histories_behind import answers_of
+from tests.node.test_types_behind import before, put_behind
+
+
+def test_a_read_does_not_see_the_write_behind_it_when_the_node_has_a_new_actor() -> None:
+    async def story() -> None:
+        async with cluster(3) as one:
+            assert (await one.set("n1", b"k", b"old", w=3)).ok
+            assert (await one.set("n1", b"other", b"old")).ok
+            await one.pass_s(0.1)
+            # The others have a sibling that n1 has missed.
+            stored = one.holds("n1", b"k")
+            ((actor, stamp),) = versions.decode(stored)[0]
+            newer = versions.event(stored, [(actor, stamp)], 7, stamp + 1, 0, 0, -1, b"", b"newer")
+            one.put("n2", b"k", newer)
+            one.put("n3", b"k", newer)
+            request = one.submit("n1", [(GET, b"k", b""), (SET_KIND, b"k", b"future")])
+            # A record that turns out to be unreadable makes it draw a new actor.
+            one.engines["n1"].spoil(one.digest(b"other"))
+            one.submit("n1", [(GET, b"other", b"")])
+            assert (await one.answer(request))[0].value == b"newer"
+
+    run(story())
+
+
+def test_a_read_before_an_increment_sees_the_known_sum_and_what_others_have_added() -> None:
+    async def story() -> None:
+        async with cluster(3) as one:
+            (key,) = one.keys_of(["n1"])
+            value = typed.increment(b"", 0, 7, before(one), 41 * 10**17)
+            one.put("n1", key, value)
+            put_behind(one, key, typed.increment(value, 0, 8, before(one) + 1, 5 * 10**17))
+            client = one.connect("n1")
+            client.send(command(b"GET", key) + command(b"INCR", key))
+            assert await client.wait(2) == [bulk(b"46"), b":47\r\n"]
+
+    run(story())
+
+
+def test_a_node_that_has_missed_a_new_life_of_a_hash_reads_and_writes_in_the_new_one() -> None:
+    """The clock of the node that has deleted the hash is ahead, so the first try of a write is too old."""
+
+    async def story() -> None:
+        async with cluster(3) as one:
+            client, other = one.connect("n1"), one.connect("n2")
+            for key in (b"written", b"read"):
+                await client.call(b"HSET", key, b"old", b"v")
+            await one.wait_until(one.equal)
+            hear = one.deafen("n1")
+            one.lives["n2"].clock.offset_ms = 300
+            for key in (b"written", b"read"):
+                await other.call(b"DEL", key)
+                await other.call(b"HSET", key, b"new", b"v")
+            hear()
+            assert await client.call(b"HSET", b"written", b"late", b"v") == b":1\r\n"
+            assert await other.call(b"HGET", b"written", b"late") == bulk(b"v")
+            assert await client.call(b"HGET", b"read", b"old") == bulk(None)
+
+    run(story())
+
+
+def test_a_counter_that_was_taken_for_nothing_keeps_its_sum() -> None:
+    """A node that has missed the counter is asked for a hash. The counter's own node adds to it meanwhile."""
+
+    async def story() -> None:
+        async with cluster(3) as one:
+            counter = typed.increment(b"", 0, 7, before(one), 5 * 10**17)
+            put_behind(one, b"k", counter)
+            client = one.connect("n1")
+            assert (await client.call(b"HSET", b"k", b"f", b"v")).startswith(b"-WRONGTYPE")
+            later = typed.increment(counter, 0, 7, before(one) + 1, 10**17)
+            one.put("n3", b"k", versions.merge(one.holds("n3", b"k"), later))
+            assert (await one.get("n1", b"k", r=3)).value == b"6"
+
+    run(story())
+
+
+def test_a_delete_is_not_done_again_because_of_the_write_behind_it() -> None:
+    """The others differ by an old delete alone, so the DEL has nothing to remove."""
+
+    async def story() -> None:
+        async with cluster(3) as one:
+            put_behind(one, b"k", versions.event(b"", (), 7, before(one), versions.TOMBSTONE))
+            client = one.connect("n1")
+            client.send(command(b"DEL", b"k") + command(b"SET", b"k", b"new"))
+            assert await client.wait(2) == [b":0\r\n", b"+OK\r\n"]
+            assert await client.call(b"GET", b"k") == bulk(b"new")
+
+    run(story())
+
+
+def merge_first(one: Cluster, name: str) -> None:
+    """Let a node compare reads a turn late, so that the node has merged the writes of their batch."""
+    handlers = one.node(name).coordinator.batches._peers._delivery.handlers
+    compare = handlers[Kind.READS]
+    handlers[Kind.READS] = lambda messages: one.loop.call_soon(compare, messages)
+
+
+@pytest.mark.parametrize(
+    ("pipeline", "replies"),
+    [
+        ("GET; SET 7; GET; SET 8", [bulk(b"46"), b"+OK\r\n", bulk(b"7"), b"+OK\r\n"]),
+        ("GET; INCR; INCR; GET", [bulk(b"46"), b":47\r\n", b":48\r\n", bulk(b"48")]),
+        ("EXISTS; DEL; EXISTS", [b":1\r\n", b":1\r\n", b":0\r\n"]),
+    ],
+)
+def test_a_pipeline_does_not_see_its_later_writes_at_replicas_that_have_them_already(pipeline, replies):
+    """Replicas of an earlier version merge first, and so may one that gets the writes from a relay."""
+
+    async def story() -> None:
+        async with cluster(3) as one:
+            (key,) = one.keys_of(["n1"])
+            value = typed.increment(b"", 0, 7, before(one), 41 * 10**17)
+            one.put("n1", key, value)
+            put_behind(one, key, typed.increment(value, 0, 8, before(one) + 1, 5 * 10**17))
+            for name in ("n2", "n3"):
+                merge_first(one, name)
+            client, asked = one.connect("n1"), [words.encode().split() for words in pipeline.split(";")]
+            client.send(b"".join(command(name, key, *rest) for name, *rest in asked))
+            assert await client.wait(len(asked)) == replies
+
+    run(story())
+
+
+async def with_a_missed_delete(one: Cluster) -> bytes:
+    """The key of a hash that n1 coordinates. Only the other nodes know that the hash is deleted."""
+    (key,) = one.keys_of(["n1"])
+    await one.connect("n2").call(b"HSET", key, b"old", b"1")
+    await one.pass_s(0.1)
+    roll_back = one.snapshot("n1")
+    await one.connect("n2").call(b"DEL", key)
+    await one.pass_s(0.1)
+    roll_back()
+    return key
+
+
+def test_a_collection_that_others_have_deleted_is_made_again_and_its_increments_count_once() -> None:
+    async def story() -> None:
+        async with cluster(3) as one:
+            key, client = await with_a_missed_delete(one), one.connect("n1")
+            client.send(command(b"HINCRBY", key, b"n", b"5") * 2)
+            assert await client.wait(2) == [b":5\r\n", b":10\r\n"]
+            one.crash("n1")
+            assert await one.connect("n2").call(b"HGETALL", key) == b"*2\r\n" + bulk(b"n") + bulk(b"10")
+
+    run(story())
+
+
+def test_a_write_is_unknown_if_its_collection_cannot_be_made_again() -> None:
+    async def story() -> None:
+        async with cluster(3) as one:
+            key = await with_a_missed_delete(one)
+            one.node("n1").vnodes.merge_items = lambda items: bytearray(b"\4")
+            reply = await one.connect("n1").call(b"HSET", key, b"f", b"v")
+            assert reply.endswith(b"could not be made again; may have been applied\r\n")
+
+    run(story())
+
+
+FORMS = (
+    "HSET f N, HSET g N f N, HDEL f, HDEL g f, HINCRBY f N, HGET f, HMGET f g, HEXISTS f, DEL",
+    "SADD f, SADD g f, SREM f, SREM f g, SISMEMBER f, SMISMEMBER f g, DEL",
+    "ZADD N f, ZREM f, ZINCRBY N f, ZSCORE f, DEL",
+    "INCRBY N, INCR, SET N, SET text, GET, GET, STRLEN, EXISTS, SETNX N, DEL",
+)
+"""Commands without their key, for each type. N stands for a number."""
+REMOVALS = (b"DEL", b"HDEL", b"SREM", b"ZREM")
+
+
+def told(seed: int, *, is_behind: bool) -> list[tuple[list[list[bytes]], list[bytes]]]:
+    """For some keys: a pipeline, its replies, and the key's data afterwards."""
+    rng = random.Random(seed)
+
+    def some(forms: str, key: bytes, most: int) -> list[list[bytes]]:
+        chosen = [one.encode().split() for one in rng.choices(forms.split(","), k=rng.randint(1, most))]
+        numbered = [[b"%d" % rng.randint(1, 9) if word == b"N" else word for word in one] for one in chosen]
+        return [[name, key, *rest] for name, *rest in numbered]
+
+    async def story() -> list[tuple[list[list[bytes]], list[bytes]]]:
+        async with cluster(3) as one:
+            await one.node("n1").coordinator.set_properties(BUCKET, BucketProperties(lww=seed % 2 == 1))
+            client, other = one.connect("n1"), one.connect("n2")
+            forms = {key: rng.choice(FORMS) for key in one.keys_of(["n1"], 25)}
+
+            async def play(most: int) -> None:
+                for words in [words for key in forms for words in some(forms[key], key, most)]:
+                    await other.call(*words)
+                await one.pass_s(0.1)
+
+            await play(4)
+            roll_back = one.snapshot("n1")
+            await play(3)
+            if is_behind:
+                roll_back()
+            found = []
+            for key in forms:
+                asked = some(forms[key], key, 6)
+                replies = await answers_of(client, "pipeline" if is_behind else "alone", asked)
+                # A removal counts a value that any of R replicas has.
+                replies = [one for words, one in zip(asked, replies, strict=True) if words[0] not in REMOVALS]
+                for name, *rest in ([b"GET"], [b"HMGET", b"f", b"g"], [b"SCARD"], [b"ZSCORE", b"f"]):
+                    replies.append(await other.call(name, key, *rest))
+                found.append((asked, replies))
+            return found
+
+    return run(story())
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_pipelines_on_one_key_are_answered_as_by_a_node_that_knows_all(seed: int) -> None:
+    assert told(seed, is_behind=True) == told(seed, is_behind=False)
