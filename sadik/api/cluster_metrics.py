@@ -17,10 +17,10 @@ from sadik.ids import node_of
 from sadik.members.distances import round_trips
 from sadik.metrics.instruments import CHILDREN_MAX
 from sadik.metrics.registry import Registry
-from sadik.node.coordinator.instruments import REPLICA_SECONDS
-from sadik.node.coordinator.staleness import OPERATIONS, Measured, predict
 from sadik.node.exact.report import standing_of
+from sadik.node.instruments import REPLICA_SECONDS
 from sadik.node.node import Node
+from sadik.node.staleness import OPERATIONS, Measured, predict
 
 LINKS_MAX: Final = CHILDREN_MAX
 """Links that are exported, one for each lane; the first by node id."""

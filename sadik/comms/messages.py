@@ -92,7 +92,7 @@ class Kind(IntEnum):
     """Asks a node how far its part of a move is, or limits it (``node/moves/overview.py``)."""
 
     MEMBERS = 39
-    """Compares what two replicas have of a whole collection (``node/coordinator/members.py``)."""
+    """Compares what two replicas have of a whole collection (``node/elements/reading.py``)."""
     OVERVIEW = 40
     """Asks a node for its report (``api/overview/overview.py``)."""
 
@@ -111,11 +111,11 @@ class Kind(IntEnum):
 
     WATCH = 45
     """Clients of the sender wait for an element of a collection; without a reply
-    (``node/coordinator/watches.py``)."""
+    (``node/elements/watches.py``)."""
     WAKE = 46
     """A collection that the receiver watches has elements; without a reply."""
     OWNER = 47
-    """A request for the owner of an exact partition (``node/coordinator/exact_records.py``)."""
+    """A request for the owner of an exact partition (``node/exact/records.py``)."""
 
     GOSSIP = 48
     JOIN = 49

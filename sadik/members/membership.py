@@ -45,7 +45,7 @@ from sadik.members.distances import nearest_first
 from sadik.members.gossip import Gossip, Learned, Shared
 from sadik.members.health import Health
 from sadik.members.layout import STEP_NEWS, Layout
-from sadik.members.moves import Report, Reports
+from sadik.members.move_reports import Report, Reports
 from sadik.members.ordering import Ordering
 from sadik.members.own_record import OwnRecord, admission
 from sadik.members.persistence import ALIVE, Persistence

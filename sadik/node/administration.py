@@ -19,7 +19,7 @@ from sadik.errors import InvalidRequest, Unavailable
 from sadik.ids import NodeId, node_of, process_name
 from sadik.members.layout import COPYING
 from sadik.members.membership import Members
-from sadik.members.moves import changes_of, most_away
+from sadik.members.move_reports import changes_of, most_away
 from sadik.members.plan import Plan
 from sadik.members.staging import Change
 from sadik.node import whole_nodes

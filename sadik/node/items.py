@@ -5,11 +5,18 @@ from __future__ import annotations
 
 from array import array
 from collections.abc import Sequence
-from typing import Final, NamedTuple
+from typing import Annotated, Final, NamedTuple, TypeAlias
+
+import msgspec
 
 from sadik.kernels import batch as columns
-from sadik.kernels import digest, packets
+from sadik.kernels import digest, packets, typed
 from sadik.node.buckets import Bucket
+from sadik.storage.engine import DIGEST_BYTES
+
+Digest: TypeAlias = Annotated[bytes, msgspec.Meta(min_length=DIGEST_BYTES, max_length=DIGEST_BYTES)]
+BucketName: TypeAlias = Annotated[bytes, msgspec.Meta(min_length=1, max_length=255)]
+CollectionKind: TypeAlias = Annotated[int, msgspec.Meta(ge=typed.SET, le=typed.STREAM)]
 
 Item = tuple[bytes, bytes, bytes]
 """(digest, name, set) of one key."""

@@ -45,7 +45,7 @@ from sadik.node.birth import (
 from sadik.node.buckets import BucketRegistry
 from sadik.node.collection import Collector, Horizon
 from sadik.node.coordinator.coordinator import Coordinator
-from sadik.node.coordinator.instruments import CoordinatorInstruments
+from sadik.node.instruments import CoordinatorInstruments
 from sadik.node.items import Item
 from sadik.node.key_placement import KeyPlacement
 from sadik.node.moves.copy_source import CopySource

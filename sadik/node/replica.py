@@ -18,9 +18,9 @@ from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import packets, replica, versions
 from sadik.members.view import View
-from sadik.node.coordinator.instruments import CoordinatorInstruments
-from sadik.node.coordinator.relays import Relays
+from sadik.node.instruments import CoordinatorInstruments
 from sadik.node.items import HINT
+from sadik.node.relays import Relays
 from sadik.node.repair.hints import HintStore
 from sadik.node.serving import Messages, Serving
 from sadik.node.store import NOT_STORED

@@ -22,7 +22,7 @@ from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import packets, replica
 from sadik.node import items
-from sadik.node.coordinator.instruments import CoordinatorInstruments
+from sadik.node.instruments import CoordinatorInstruments
 from sadik.node.repair.hints import HintStore
 from sadik.node.store import Store
 from sadik.storage.service import SyncService

@@ -23,7 +23,7 @@ from sadik.members.layout import Layout
 from sadik.members.view import NOBODY, Targets, View
 from sadik.node import whole_nodes
 from sadik.node.buckets import BucketProperties
-from sadik.node.coordinator.needs import needs_of
+from sadik.node.needs import needs_of
 
 _Counts = npt.NDArray[np.int64]
 _NOBODY_IN_PARTICULAR: Final = NodeId("")

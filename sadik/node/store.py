@@ -18,7 +18,7 @@ from sadik.kernels import batch as columns
 from sadik.kernels import deadlines, replica
 from sadik.kernels.buffers import Buffer
 from sadik.node.buckets import Bucket, BucketRegistry
-from sadik.node.member_index import MemberIndex
+from sadik.node.elements.index import MemberIndex
 from sadik.node.records import draw_actor
 from sadik.node.repair.trees import Trees
 from sadik.node.stamps import StampBound

@@ -18,8 +18,8 @@ from sadik.kernels import batch as columns
 from sadik.kernels import segment, typed, versions
 from sadik.members.copies import Copies
 from sadik.node.buckets import ELEMENTS, Bucket, BucketRegistry
+from sadik.node.elements.index import range_of
 from sadik.node.items import Item, Named, digest_in
-from sadik.node.member_index import range_of
 from sadik.node.records import Record
 from sadik.node.store import Store
 from sadik.storage.engine import DIGEST_BYTES, ERROR, STORED, VALUE_BYTES_MAX, Engine, Entry

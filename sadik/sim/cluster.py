@@ -18,8 +18,8 @@ from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import digest, typed, versions
 from sadik.node.buckets import BucketProperties
-from sadik.node.coordinator.options import Options
 from sadik.node.node import Node
+from sadik.node.options import Options
 from sadik.sim.elements import shown_elements
 from sadik.sim.exact.steps import EXACT
 from sadik.sim.files import SimFiles

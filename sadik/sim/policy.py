@@ -8,9 +8,9 @@ from typing import Any
 
 from sadik.api.resp.gathering import Gathering
 from sadik.client.answers import Sibling
+from sadik.comms.hedge import Hedge
 from sadik.ids import NodeId
 from sadik.node.coordinator.flight import Flight
-from sadik.node.coordinator.hedge import Hedge
 from sadik.sim.node import SimNode
 
 

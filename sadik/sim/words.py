@@ -20,7 +20,7 @@ from sadik.errors import ProtocolError
 from sadik.kernels import batch as columns
 from sadik.kernels import digest, packets, versions
 from sadik.kernels.buffers import Buffer
-from sadik.node.coordinator.messages import CallRequest
+from sadik.node.coordinator.calls import CallRequest
 from sadik.node.exact.messages import (
     DECODER,
     Ask,

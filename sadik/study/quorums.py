@@ -20,7 +20,7 @@ from typing import Final
 
 import numpy as np
 
-from sadik.node.coordinator.staleness import Prediction
+from sadik.node.staleness import Prediction
 from sadik.sim.latency import Latency, Times
 from sadik.study.interface import Random
 

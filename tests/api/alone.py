@@ -24,10 +24,10 @@ from sadik.kernels import batch as columns
 from sadik.kernels import digest, versions
 from sadik.node.buckets import Bucket, BucketProperties, BucketRegistry
 from sadik.node.coordinator.coordinator import Coordinator
-from sadik.node.coordinator.options import Options
-from sadik.node.coordinator.outcomes import Explanation, KeyPage
+from sadik.node.options import Options
 from sadik.node.records import Record
 from sadik.node.vnode import Vnodes
+from sadik.node.whole_buckets.messages import Explanation, KeyPage
 from sadik.settings import Address
 from sadik.storage.memory_engine import MemoryEngine
 from sadik.storage.service import SyncService

@@ -16,8 +16,9 @@ from sadik.errors import InvalidContext, LimitReached
 from sadik.ids import stamp_at
 from sadik.kernels import versions
 from sadik.node.buckets import BucketProperties, check_properties
-from sadik.node.coordinator.options import Options
-from sadik.node.coordinator.outcomes import Explanation, KeyPage, ReadOutcome, ReplicaView, WriteOutcome
+from sadik.node.coordinator.coordinator import ReadOutcome, WriteOutcome
+from sadik.node.options import Options
+from sadik.node.whole_buckets.messages import Explanation, KeyPage, ReplicaView
 
 ACTOR = 0xA11CE
 WALL_MS = 1_700_000_000_000

@@ -26,10 +26,10 @@ from sadik.errors import InvalidContext, InvalidRequest, SadikError
 from sadik.kernels.reference import digest, versions
 from sadik.metrics.registry import Registry
 from sadik.node.buckets import BucketProperties
-from sadik.node.coordinator.options import Options
-from sadik.node.coordinator.outcomes import Explanation, KeyPage, ReplicaView
+from sadik.node.options import Options
 from sadik.node.records import Record
 from sadik.node.rights import OPERATOR, User
+from sadik.node.whole_buckets.messages import Explanation, KeyPage, ReplicaView
 
 REDIS_SERVER = shutil.which("redis-server")
 ACTOR = 0xA5A5

@@ -17,7 +17,7 @@ from sadik.ids import NodeId
 from sadik.members.gossip import Gossip, GossipMessage
 from sadik.members.layout import Layout, LayoutNode
 from sadik.members.membership import QUIET_MAX
-from sadik.members.moves import Report, Reports
+from sadik.members.move_reports import Report, Reports
 from sadik.members.records import MEMBERS_MAX
 from sadik.members.staging import Change, LayoutState
 from sadik.members.state import Member, MemberTable, raised

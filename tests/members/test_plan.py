@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from sadik.ids import NodeId
 from sadik.members.layout import Layout, LayoutNode
-from sadik.members.moves import CopiesChange, most_away
+from sadik.members.move_reports import CopiesChange, most_away
 from sadik.members.plan import gains, owners_change, violations
 from sadik.members.staging import Change, LayoutState
 from tests.members.layouts import changed, clusters, layout_of, nodes_of

@@ -9,12 +9,12 @@ import msgspec
 
 from sadik.api.resp.exact import ExactCommands
 from sadik.ids import stamp_at
-from sadik.node.coordinator.exact_records import ExactRecords
 from sadik.node.exact import following, upkeep, voting
 from sadik.node.exact.bucket import ExactBucket
 from sadik.node.exact.copying import Copying
 from sadik.node.exact.ledger import Ledger
 from sadik.node.exact.messages import Confirm
+from sadik.node.exact.records import ExactRecords
 from sadik.node.exact.term import Term
 from sadik.node.exact.voting import MIXED, SOUND, Voter
 from sadik.node.vnode import Vnodes

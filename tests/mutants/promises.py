@@ -25,14 +25,14 @@ from sadik.node import store
 from sadik.node.buckets import BucketRegistry
 from sadik.node.collection import Horizon
 from sadik.node.coordinator import batches
-from sadik.node.coordinator.bucket_requests import BucketRequests
 from sadik.node.coordinator.coordinator import Coordinator
-from sadik.node.coordinator.listing import Listing
-from sadik.node.coordinator.needs import Needs, needs_of
-from sadik.node.coordinator.options import Options
-from sadik.node.coordinator.record_requests import RecordRequests
 from sadik.node.coordinator.standing_in import StandIn
+from sadik.node.coordinator.updates import Updates
+from sadik.node.needs import Needs, needs_of
+from sadik.node.options import Options
 from sadik.node.replica import Replica
+from sadik.node.whole_buckets.listing import Listing
+from sadik.node.whole_buckets.requests import BucketRequests
 from sadik.storage.recovery import Recovery
 from sadik.storage.service import SyncService
 from tests.mutants.mutant import Shim, mutant, replaced
@@ -105,15 +105,15 @@ def a_hint_goes_before_its_owner_has_synced() -> Iterator[None]:
 @mutant("Q1", caught_by=("Q1",), profiles=("absence",))
 def a_delete_is_acknowledged_too_early() -> Iterator[None]:
     """A delete is acknowledged once the coordinator's own replica has its tombstone."""
-    commit = RecordRequests.commit
+    commit = Updates.commit
 
-    def early(self: RecordRequests, records: Any, options: Options, done: Any, **how: Any) -> None:
+    def early(self: Updates, records: Any, options: Options, done: Any, **how: Any) -> None:
         changed = [one for one in records if one.changed]
         if changed and all(versions.is_dead(one.stored) for one in changed):
             options = replace(options, w=1)
         commit(self, changed, options, done, **how)
 
-    with replaced(RecordRequests, "commit", early):
+    with replaced(Updates, "commit", early):
         yield
 
 
@@ -148,19 +148,19 @@ def pexpire_answers_and_does_nothing() -> Iterator[None]:
 def a_node_that_was_away_takes_no_more_writes() -> Iterator[None]:
     """A node that starts with data on its disk refuses SADIK.PUT, DEL and EXPIRE for ever. It still reads,
     and stores the writes of others."""
-    start, commit = Coordinator.start, RecordRequests.commit
+    start, commit = Coordinator.start, Updates.commit
 
     def begin(self: Any) -> None:
         self.batches.behind = bool(self.vnodes.engine.scan(b"", b"\xff" * 16, 1))
         start(self)
 
     def refuse(self: Any, records: Any, options: Options, done: Any, **how: Any) -> None:
-        if getattr(self._batches, "behind", False) and any(one.changed for one in records):
+        if getattr(self._turn, "behind", False) and any(one.changed for one in records):
             done(Overloaded("the node is not ready yet; nothing was done"))
         else:
             commit(self, records, options, done, **how)
 
-    with replaced(Coordinator, "start", begin), replaced(RecordRequests, "commit", refuse):
+    with replaced(Coordinator, "start", begin), replaced(Updates, "commit", refuse):
         yield
 
 

@@ -7,7 +7,7 @@ from typing import Any
 
 from sadik.api.resp import forwarding, list_batches
 from sadik.api.resp.commands import list_positions, list_writes
-from sadik.node.coordinator.loans import Loans
+from sadik.node.elements.loans import Loans
 from tests.mutants.mutant import mutant, replaced
 
 

@@ -12,7 +12,7 @@ from sadik.kernels import batch as columns
 from sadik.kernels import replica, typed, versions
 from sadik.node import collection, reduction, store
 from sadik.node.coordinator import merged_reads, refusals
-from sadik.node.member_index import Kept
+from sadik.node.elements.index import Kept
 from sadik.node.records import _HIDDEN, Record
 from sadik.node.vnode import Vnodes
 from tests.mutants.mutant import Shim, mutant, replaced

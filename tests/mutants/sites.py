@@ -12,7 +12,7 @@ from sadik.node import node as assembly
 from sadik.node.coordinator import turn
 from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.flight import Request
-from sadik.node.coordinator.missed_writes import MissedWrites
+from sadik.node.coordinator.standing_in import MissedWrites
 from sadik.node.repair.pushes import push
 from tests.mutants.mutant import mutant, replaced
 

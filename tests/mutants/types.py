@@ -10,7 +10,7 @@ from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import typed, versions
 from sadik.node import collection, reduction
-from sadik.node.coordinator import merged_reads, needs, read_repair
+from sadik.node.coordinator import merged_reads, read_repair, routing
 from sadik.node.items import Item, key_bytes
 from sadik.node.repair.hint_replay import HintReplay
 from sadik.node.vnode import Vnodes
@@ -114,7 +114,7 @@ def any_replica_counts() -> Iterator[None]:
     def anywhere(view: Any, targets: Any, unfit: Any) -> Any:
         return targets.coordinator
 
-    with replaced(needs, "updaters", anywhere):
+    with replaced(routing, "updaters", anywhere):
         yield
 
 

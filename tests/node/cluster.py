@@ -32,8 +32,8 @@ from sadik.kernels import digest, replica, versions
 from sadik.metrics.registry import Registry
 from sadik.node import birth as births
 from sadik.node.birth import BirthRecord
-from sadik.node.coordinator.options import Options
 from sadik.node.node import Node
+from sadik.node.options import Options
 from sadik.node.quotas import Quotas
 from sadik.node.records import Record
 from sadik.settings import Address

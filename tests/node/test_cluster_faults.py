@@ -15,7 +15,7 @@ import pytest
 
 from sadik.errors import InvalidRequest, SadikError
 from sadik.ids import NodeId
-from sadik.node.coordinator.options import Options
+from sadik.node.options import Options
 from sadik.sim.files import SimFiles
 from tests.node.cluster import (
     GET,

@@ -9,8 +9,8 @@ import random
 from sadik.errors import Overloaded, QuorumMissed, SadikError, StorageError, StorageFailed, StorageFull
 from sadik.ids import NodeId
 from sadik.node.buckets import BucketProperties
-from sadik.node.coordinator.options import Options
 from sadik.node.items import Item
+from sadik.node.options import Options
 from sadik.node.repair.hint_records import OwnerRange
 from tests.node.cluster import BUCKET, GET, SET, Cluster, cluster, dots, payloads, run
 

@@ -16,7 +16,7 @@ import pytest
 from sadik.errors import WrongFormat
 from sadik.ids import NodeId
 from sadik.kernels import versions
-from sadik.node.coordinator.options import Options
+from sadik.node.options import Options
 from sadik.node.records import Record
 from sadik.settings import Address
 from sadik.sim.files import Fault, SimFiles

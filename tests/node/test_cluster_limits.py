@@ -16,7 +16,7 @@ from sadik.kernels import digest, packets
 from sadik.members.layout import Layout
 from sadik.members.view import View
 from sadik.node.buckets import Bucket, BucketRegistry
-from sadik.node.coordinator.options import Options
+from sadik.node.options import Options
 from tests.node.cluster import BUCKET, Cluster, cluster, run
 
 KEY = b"k"

@@ -8,7 +8,7 @@ import pytest
 from sadik.errors import CorruptRecord, QuorumMissed
 from sadik.kernels import batch as columns
 from sadik.node.buckets import BucketProperties
-from sadik.node.coordinator.options import Options
+from sadik.node.options import Options
 from tests.node.cluster import BUCKET, GET, SET, Cluster, cluster, payloads, run
 
 KEY = b"k"

@@ -25,7 +25,7 @@ from sadik.kernels import frames
 from sadik.members.bootstrap import JoinRequest
 from sadik.metrics.registry import Registry
 from sadik.node.buckets import BucketProperties
-from sadik.node.coordinator.options import Options
+from sadik.node.options import Options
 from sadik.node.quotas import Quotas, Use
 from tests import hostile
 from tests.kernels.fuzz_resp import command

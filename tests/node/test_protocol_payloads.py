@@ -18,16 +18,17 @@ from sadik.errors import Overloaded
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import digest, packets, replica
-from sadik.members import bootstrap, gossip, layout, moves, staging, state, voting
+from sadik.members import bootstrap, gossip, layout, move_reports, staging, state, voting
 from sadik.node import buckets
-from sadik.node.coordinator import member_comparison, members
-from sadik.node.coordinator import messages as requests
+from sadik.node.coordinator import calls, refusals
+from sadik.node.elements import comparison, reading
 from sadik.node.exact import messages as exact
 from sadik.node.items import EXCHANGE, HINT, READ_REPAIR, WRITE, encode_items
 from sadik.node.moves import overview
 from sadik.node.quotas import Use
 from sadik.node.repair import exchange_messages as messages
 from sadik.node.store import NOT_STORED
+from sadik.node.whole_buckets import messages as requests
 
 TEXT = (Path(__file__).resolve().parents[2] / "docs" / "protocol.md").read_text()
 CONTROL = TEXT.split("## Control payloads")[1].split("\n## ")[0]
@@ -37,13 +38,13 @@ NAMES = (digest.address_name(b"0", b"a"), digest.address_name(b"0", b"bc"))
 SETS = (b"\0\1\2", b"\3")
 
 ANSWERED = {
-    Kind.WRITE: (requests.WriteRequest, requests.WriteReply),
+    Kind.WRITE: (calls.WriteRequest, calls.WriteReply),
     Kind.SCAN: (requests.ScanRequest, requests.ScanReply),
     Kind.COUNT: (requests.CountRequest, requests.CountReply),
     Kind.EXPLAIN: (requests.ExplainRequest, requests.ExplainReply),
     Kind.TRUNCATE: (requests.TruncateRequest, requests.TruncateReply),
-    Kind.NEWS: (member_comparison.Questions, member_comparison.Answers),
-    Kind.MEMBERS: (members.MembersRequest, members.MembersReply),
+    Kind.NEWS: (comparison.Questions, comparison.Answers),
+    Kind.MEMBERS: (reading.MembersRequest, reading.MembersReply),
     Kind.GOSSIP: (gossip.GossipMessage, gossip.GossipMessage),
     Kind.JOIN: (bootstrap.JoinRequest, bootstrap.JoinAnswer),
     Kind.VOTE: (voting.VoteRequest, voting.VoteAnswer),
@@ -79,7 +80,7 @@ def test_control_payloads_have_the_fields_of_the_document(kind: Kind) -> None:
 
 
 def test_payloads_without_a_struct_on_one_side() -> None:
-    assert f"| CALL | {fields(requests.CallRequest)} | the encoded RESP reply itself |" in CONTROL
+    assert f"| CALL | {fields(calls.CallRequest)} | the encoded RESP reply itself |" in CONTROL
     assert f"| MOVES | {fields(overview.MovesRequest)} | a map of figures |" in CONTROL
     assert f"| PUBLISH | {fields(Published)} | |" in CONTROL
     assert f"| USE | {fields(Use)} | |" in CONTROL
@@ -88,8 +89,8 @@ def test_payloads_without_a_struct_on_one_side() -> None:
 
 
 def test_questions_on_collections_have_the_fields_of_the_document() -> None:
-    assert f"each question is an array of: {fields(member_comparison.Question)}." in CONTROL
-    assert f"Each answer is an array of: {fields(member_comparison.Answer)}." in CONTROL
+    assert f"each question is an array of: {fields(comparison.Question)}." in CONTROL
+    assert f"Each answer is an array of: {fields(comparison.Answer)}." in CONTROL
 
 
 def test_exports_have_the_fields_of_the_document() -> None:
@@ -97,7 +98,7 @@ def test_exports_have_the_fields_of_the_document() -> None:
     assert f"(an array: {fields(layout._Stored)}; in format 2" in CONTROL
     assert fields(layout._Moving) == f"{fields(layout._Stored)}, step, before, resized, takes_back"
     assert "while its data moves, also: step, before, resized, takes_back)" in CONTROL
-    assert f"| moves | an array of reports: {fields(moves.Report)} |" in CONTROL
+    assert f"| moves | an array of reports: {fields(move_reports.Report)} |" in CONTROL
     assert f"(arrays: {fields(staging.Change)})" in CONTROL
     assert f"| buckets | an array of: {fields(buckets._Shared)} (" in CONTROL
 
@@ -180,10 +181,10 @@ def test_answers_are_packed_as_in_the_document() -> None:
     batch = of_both((columns.GET, b"", -1), (columns.SET, b"xyz", 60_000))
     batch.answer(0, columns.OK, b"old")
     batch.answer(1, columns.FAILED)
-    failures = requests.encode_failures({1: Overloaded("full")}, 0, 2)
+    failures = refusals.encode_failures({1: Overloaded("full")}, 0, 2)
     packet = packets.encode_answers(batch, 0, 2, failures)
     assert packet == example("reply, a value, and a refusal")
-    told = requests.decode_failures(packets.take_answers(batch, array("i", (0, 1)), packet), NodeId("n2"))
+    told = refusals.decode_failures(packets.take_answers(batch, array("i", (0, 1)), packet), NodeId("n2"))
     assert isinstance(told[1], Overloaded)
     statuses = (columns.OK, columns.NOTHING, columns.AGAIN, columns.LIMIT, columns.CLOCK, columns.FAILED)
     assert statuses == tuple(range(6))

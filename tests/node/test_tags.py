@@ -6,7 +6,7 @@ import pytest
 
 from sadik.errors import InvalidRequest, Unavailable
 from sadik.node.buckets import BucketProperties
-from sadik.node.coordinator.options import Options
+from sadik.node.options import Options
 from tests.api.resp_node import OK, bulk
 from tests.node.cluster import Cluster, cluster, run
 

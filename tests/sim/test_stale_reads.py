@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from sadik.node.coordinator.instruments import CoordinatorInstruments
+from sadik.node.instruments import CoordinatorInstruments
 from sadik.sim.latency import Constant
 from sadik.sim.load import Load, Mixed
 from sadik.sim.testbed import Testbed, measure, steady

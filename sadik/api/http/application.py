@@ -55,7 +55,7 @@ from sadik.api.traces import Note, Tracer, hidden
 from sadik.env.clock import Clock
 from sadik.errors import InvalidContext, InvalidRequest, LimitReached, SadikError, WrongType
 from sadik.metrics import Registry
-from sadik.node.coordinator.options import Options, parse_options
+from sadik.node.options import Options, parse_options
 from sadik.node.rights import OPERATOR, Level, Right, User
 
 if TYPE_CHECKING:

@@ -37,9 +37,9 @@ from sadik.client.replies import ErrorReply, Parser
 from sadik.decoding import from_json, utf8_of
 from sadik.errors import InvalidRequest, LimitReached, SadikError
 from sadik.kernels import typed
-from sadik.node.coordinator.listing import CURSOR_BITS
-from sadik.node.coordinator.options import Options
 from sadik.node.items import Named
+from sadik.node.options import Options
+from sadik.node.whole_buckets.listing import CURSOR_BITS
 
 if TYPE_CHECKING:
     from sadik.env.clock import Clock

@@ -14,7 +14,7 @@ import numpy.typing as npt
 
 from sadik.members.view import NOBODY, Targets, View
 from sadik.node.buckets import BucketProperties
-from sadik.node.coordinator.needs import needs_of
+from sadik.node.needs import needs_of
 
 _Flags = npt.NDArray[np.bool_]
 

@@ -12,7 +12,7 @@ import msgspec
 
 from sadik.env.clock import Clock
 from sadik.metrics.instruments import SECONDS, HistogramChild
-from sadik.node.coordinator.instruments import CoordinatorInstruments
+from sadik.node.instruments import CoordinatorInstruments
 
 EVERY_S: Final = 1.0
 RATED_LOOKS: Final = 10

@@ -16,10 +16,10 @@ from sadik.config import NodeConfig
 from sadik.env.platforms import count_open_files, resident_bytes
 from sadik.members.copies import Copies
 from sadik.members.distances import round_trips
-from sadik.node.coordinator.staleness import OPERATIONS
 from sadik.node.exact.report import Standing, standing_of
 from sadik.node.moves.statistics import MoveStatistics
 from sadik.node.node import Node
+from sadik.node.staleness import OPERATIONS
 
 
 class _Status(msgspec.Struct):

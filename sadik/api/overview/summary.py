@@ -16,9 +16,9 @@ from sadik.api.overview.report import Report
 from sadik.env.clock import Clock
 from sadik.ids import NodeId
 from sadik.metrics.instruments import SECONDS
-from sadik.node.coordinator.instruments import REPLICA_SECONDS
-from sadik.node.coordinator.staleness import OPERATIONS, Measured, predict
 from sadik.node.exact.report import without_majority
+from sadik.node.instruments import REPLICA_SECONDS
+from sadik.node.staleness import OPERATIONS, Measured, predict
 
 EXACT_SUMS: Final = ("owned", "ownerless", "behind")
 """The counts of ``Standing`` that a report shows, summed over all exact buckets."""

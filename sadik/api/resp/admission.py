@@ -15,7 +15,7 @@ from sadik.api.resp.commands.containers import find
 from sadik.api.resp.commands.unsupported import CLUSTER_COMMANDS, NO_CLUSTER, unknown_command_error
 from sadik.api.resp.error_replies import refusal
 from sadik.errors import LimitReached, SadikError
-from sadik.node.coordinator.options import Options
+from sadik.node.options import Options
 from sadik.node.vnode import Address
 
 KEY_BYTES_MAX = 65535

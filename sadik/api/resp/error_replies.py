@@ -18,8 +18,8 @@ from sadik.errors import (
     StorageFull,
     Unavailable,
 )
-from sadik.node.coordinator.bucket_requests import NOTHING_DONE
-from sadik.node.coordinator.fitness import UNREAD
+from sadik.node.fitness import UNREAD
+from sadik.node.whole_buckets.requests import NOTHING_DONE
 
 log = logging.getLogger("sadik.resp")
 

@@ -22,7 +22,7 @@ from sadik.api.resp.script_run import SCATTERED
 from sadik.comms.messages import encode
 from sadik.errors import Unavailable
 from sadik.node.coordinator.coordinator import Coordinator
-from sadik.node.coordinator.exact_records import AtHome
+from sadik.node.exact.records import AtHome
 from sadik.node.exact.term import outcome_of
 from sadik.node.rights import OPERATOR
 from sadik.node.vnode import Address

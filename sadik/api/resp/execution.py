@@ -34,7 +34,7 @@ from sadik.env.clock import Clock
 from sadik.errors import Misrouted, SadikError
 from sadik.ids import NodeId
 from sadik.node.coordinator.coordinator import Coordinator
-from sadik.node.coordinator.options import Options
+from sadik.node.options import Options
 from sadik.node.records import Record
 
 if TYPE_CHECKING:

@@ -13,9 +13,9 @@ from typing import Final
 from sadik.api.resp.job import RUN_BYTES, Job, Replies, ReplyBudget, Runner
 from sadik.api.resp.session import Session
 from sadik.env.clock import Clock
+from sadik.node.coordinator.calls import CallsOfClient
 from sadik.node.coordinator.coordinator import Coordinator
-from sadik.node.coordinator.messages import CallsOfClient
-from sadik.node.coordinator.options import Options
+from sadik.node.options import Options
 
 _WAIT_S: Final = 0.005
 """Messages wait so long at most for the group before them, which may be waiting for a slow node."""

@@ -19,8 +19,8 @@ from sadik.api.resp.job import NOT_RUN, Job, Runner, runs_of
 from sadik.env.clock import Clock
 from sadik.errors import SadikError
 from sadik.ids import NodeId
+from sadik.node.coordinator.calls import CallsOfClient
 from sadik.node.coordinator.coordinator import Coordinator
-from sadik.node.coordinator.messages import CallsOfClient
 
 _MS: Final = 1_000_000
 

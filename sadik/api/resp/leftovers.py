@@ -70,7 +70,11 @@ class Leftovers:
             if is_on_elements and not is_done:
                 steps = [range(steps[0].start, steps[-1].stop)]
             for step in steps:
-                yield self._error(step) or (self._reply(step) if is_done else self._leave(step))
+                if (error := self._error(step)) or is_done:
+                    yield error or self._reply(step)
+                else:
+                    self._leave(step)
+                    yield None
 
     def _steps(self, command: range) -> Iterator[range]:
         """The operations for each key or element. Those of the first element begin with the KEY."""

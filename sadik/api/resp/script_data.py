@@ -26,7 +26,7 @@ from sadik.kernels import members as kernel
 from sadik.kernels import typed
 from sadik.node import amounts
 from sadik.node.coordinator.coordinator import Coordinator
-from sadik.node.coordinator.exact_records import is_owned
+from sadik.node.exact.records import is_owned
 from sadik.node.items import Named
 from sadik.node.records import Record
 from sadik.node.vnode import Address

@@ -28,8 +28,8 @@ from sadik.errors import LimitReached, SadikError
 from sadik.ids import NodeId
 from sadik.kernels import members as kernel
 from sadik.kernels import typed
-from sadik.node.coordinator.exact_records import mark_of
-from sadik.node.coordinator.options import Options
+from sadik.node.exact.records import mark_of
+from sadik.node.options import Options
 from sadik.node.records import Record
 from sadik.node.vnode import Address
 

@@ -30,10 +30,10 @@ from sadik.env.clock import Clock
 from sadik.errors import Misrouted, SadikError, WrongType
 from sadik.ids import NodeId
 from sadik.kernels import members as kernel
-from sadik.node.coordinator.bucket_requests import NOTHING_DONE
-from sadik.node.coordinator.exact_records import is_owned
+from sadik.node.exact.records import is_owned
 from sadik.node.records import Record
 from sadik.node.vnode import Address
+from sadik.node.whole_buckets.requests import NOTHING_DONE
 
 if TYPE_CHECKING:
     from sadik.api.resp.execution import Execution

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Protocol
 
 from sadik.errors import SadikError
-from sadik.node.coordinator.options import Options
+from sadik.node.options import Options
 from sadik.node.rights import OPERATOR, User
 
 if TYPE_CHECKING:

@@ -1,7 +1,7 @@
 """Clients that wait for an element of a list, a sorted set or a stream.
 
 A client waits at the node that it talks to, in a line for each of its keys. The node asks the key's
-coordinator once to tell it of elements (``node/coordinator/watches.py``). The first clients of the line then
+coordinator once to tell it of elements (``node/elements/watches.py``). The first clients of the line then
 try their pops. So a waiting client costs only memory, and no other node holds anything for it.
 """
 
@@ -17,7 +17,7 @@ from typing import Final, TypeVar
 from sadik.api.resp.session import Session
 from sadik.env.clock import Clock
 from sadik.node.coordinator.coordinator import Coordinator
-from sadik.node.coordinator.watches import Watched
+from sadik.node.elements.watches import Watched
 
 T = TypeVar("T")
 

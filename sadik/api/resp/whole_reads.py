@@ -19,7 +19,7 @@ from sadik.api.resp.turn_groups import TurnGroups
 from sadik.env.clock import Clock
 from sadik.errors import SadikError
 from sadik.node.coordinator.coordinator import Coordinator
-from sadik.node.coordinator.options import Options
+from sadik.node.options import Options
 
 _STEP_NS: Final = 5_000_000
 """Time after which other clients get a turn. A command that has begun is finished first."""

@@ -19,7 +19,7 @@ from sadik.ids import NodeId
 from sadik.kernels import packets, replica, versions
 from sadik.members.copies import Copies
 from sadik.members.view import View
-from sadik.node.coordinator.exact_records import ExactRecords
+from sadik.node.exact.records import ExactRecords
 from sadik.node.exact.restoring import Piece, pieces_of
 from sadik.node.items import Item, hash_names, key_bytes
 from sadik.node.pace import Pace

@@ -2,7 +2,7 @@
 
 - An update needs the old value, so its key is read first.
 - A primary is down, so another node stands in, or gets a hint.
-- A bucket is exact, so the owner of each partition runs the operations (``exact_batches.py``).
+- A bucket is exact, so the owner of each partition runs the operations (``node/exact/batches.py``).
 - Replicas differ. A read shows the merge of their answers, and repairs them once all have answered.
 - An answer is a refusal, comes too late, or never comes.
 
@@ -16,6 +16,7 @@ from collections.abc import Callable, Sequence
 from itertools import takewhile
 
 import numpy as np
+import numpy.typing as npt
 
 from sadik.comms.messages import BULK, REPLY, Kind
 from sadik.comms.peers import Peers
@@ -28,22 +29,21 @@ from sadik.members.view import Targets, View
 from sadik.node.bucket_properties import are_updates_anywhere
 from sadik.node.buckets import Bucket
 from sadik.node.coordinator import refusals
-from sadik.node.coordinator.exact_batches import ExactBatches
-from sadik.node.coordinator.fitness import Fitness
 from sadik.node.coordinator.flight import Flight, Request, Share, Spared
-from sadik.node.coordinator.hedge import without_writes
-from sadik.node.coordinator.instruments import CoordinatorInstruments
 from sadik.node.coordinator.merged_reads import find_unmade, show_merged
-from sadik.node.coordinator.messages import encode_failures
-from sadik.node.coordinator.missed_writes import MissedWrites
-from sadik.node.coordinator.needs import needs_of, table_of
-from sadik.node.coordinator.options import Options
 from sadik.node.coordinator.read_repair import find_stale, learn_differences, repair_own
-from sadik.node.coordinator.standing_in import StandIn
+from sadik.node.coordinator.refusals import encode_failures
+from sadik.node.coordinator.routing import table_of
+from sadik.node.coordinator.standing_in import MissedWrites, StandIn
 from sadik.node.coordinator.turn import NEVER_NS, Replies, Rules, Turn
 from sadik.node.coordinator.updates import Updates
+from sadik.node.exact.batches import ExactBatches
 from sadik.node.exact.service import Exact
+from sadik.node.fitness import Fitness
+from sadik.node.instruments import CoordinatorInstruments
 from sadik.node.items import READ_REPAIR, encode_items
+from sadik.node.needs import needs_of
+from sadik.node.options import Options
 from sadik.node.repair.hints import HintStore
 from sadik.node.store import Span
 from sadik.node.vnode import Vnodes
@@ -56,6 +56,7 @@ class Batches(Turn):
     """Runs batches, whatever goes wrong.
 
     Attributes:
+        updates: Reads keys from R replicas, and writes them then.
         forwards_updates: All members take updates in a batch.
         on_behind: Called with a node whose request shows that it knows another layout than this node.
     """
@@ -79,6 +80,7 @@ class Batches(Turn):
         self._vnodes = vnodes
         self._stand_in = stand_in
         self._exact = ExactBatches(exact, vnodes, instruments, self._take_own, config.limits.value_bytes_max)
+        self.updates = Updates(self, vnodes, stand_in, instruments.refused)
         self._missed = MissedWrites(hints, instruments.hints_lost)
         # Operations that their coordinator has refused because the layout changes, with their batches.
         self._misrouted: list[tuple[Flight, bytes]] = []
@@ -143,7 +145,7 @@ class Batches(Turn):
         """Run the operations on keys with an update, after a read of these keys."""
         index = _with_place(flight.batch, columns.ASKING)
         question = flight.batch.pick(index, reading=True)
-        flight.is_far |= Updates(self, self._vnodes, self._part_of(flight, index), question).ask()
+        flight.is_far |= self.updates.run(self._part_of(flight, index), question)
 
     def _route_exact(self, flight: Flight, span: Span, source: int) -> None:
         """Give each operation to the owner of its partition, or to ``_run_exact``."""
@@ -370,7 +372,7 @@ class Batches(Turn):
         """Have forwarded reads done from here, whatever their coordinator may still answer."""
         flight, index = request.flight, request.index
         chosen = np.frombuffer(index, np.int32)
-        chosen = without_writes(flight, chosen[np.frombuffer(flight.tally.undecided(index), np.bool_)])
+        chosen = _without_writes(flight, chosen[np.frombuffer(flight.tally.undecided(index), np.bool_)])
         if len(chosen):
             self._instruments.hedged.value += len(chosen)
             for i in chosen.tolist():
@@ -428,3 +430,17 @@ def _with_place(batch: columns.Batch, place: int) -> bytes:
     """The operations that have a place, int32 each."""
     places = np.frombuffer(batch.places, np.uint8, batch.count)
     return np.flatnonzero(places == place).astype(np.int32).tobytes()
+
+
+def _without_writes(flight: Flight, index: npt.NDArray[np.int32]) -> npt.NDArray[np.int32]:
+    """Those of the operations ``index`` whose run only reads.
+
+    In other runs a second read would see the writes that follow the first read.
+    """
+    batch = flight.batch
+    kinds = np.frombuffer(batch.kinds, np.uint8, batch.count)
+    writes = np.concatenate(([0], np.cumsum(kinds & columns.WRITES > 0)))
+    stops = np.asarray(flight.stops)
+    written = writes[stops] > writes[np.concatenate(([0], stops[:-1]))]
+    chosen: npt.NDArray[np.int32] = index[~written[np.searchsorted(stops, index, side="right")]]
+    return chosen

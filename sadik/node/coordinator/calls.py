@@ -4,21 +4,85 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Final, TypeAlias, TypeVar
+from typing import Annotated, Final, TypeAlias, TypeVar
 
-from sadik.comms.messages import Kind, decoded, encode
+import msgspec
+
+from sadik.comms.messages import Kind, Packed, decoded, encode
 from sadik.comms.peers import Peers
 from sadik.errors import Misrouted, SadikError, Unavailable
 from sadik.ids import NodeId
 from sadik.node.coordinator.batches import Batches
-from sadik.node.coordinator.messages import CallRequest, CallsOfClient, CallsReply, CallsRequest
-from sadik.node.coordinator.options import Options
 from sadik.node.coordinator.routing import Routing
+from sadik.node.exact.conditions import Condition
+from sadik.node.items import BucketName
+from sadik.node.options import Options
+from sadik.node.quorums import Quorum
 
 TICK_MS: Final = 50
 """A coordinator looks this often for overdue requests, and repeats misrouted ones."""
 
 T = TypeVar("T")
+
+
+class CallRequest(Packed, array_like=True, frozen=True):
+    """One Redis command for the coordinator of its key by ``layout``; the reply is the encoded RESP reply.
+
+    ``options`` are those of the client's connection.
+    """
+
+    bucket: BucketName
+    protocol: Annotated[int, msgspec.Meta(ge=2, le=3)]
+    arguments: list[bytes]
+    timeout_ms: int
+    layout: int = 0
+    options: Options | None = None
+
+
+class CallsOfClient(Packed, array_like=True, frozen=True):
+    """Redis commands of one connection, in their order."""
+
+    bucket: BucketName
+    protocol: Annotated[int, msgspec.Meta(ge=2, le=3)]
+    commands: list[list[bytes]]
+
+
+class CallsRequest(Packed, array_like=True, frozen=True):
+    """Commands for the coordinator of their keys by ``layout``."""
+
+    clients: list[CallsOfClient]
+    layout: int
+
+
+class CallsReply(Packed, array_like=True, frozen=True):
+    """The encoded RESP replies, in the order of the commands."""
+
+    replies: list[bytes]
+
+
+class WriteRequest(Packed, array_like=True, frozen=True):
+    """One write with context, from HTTP; ``payload`` None records a delete."""
+
+    bucket: bytes
+    key: bytes
+    payload: bytes | None
+    context: bytes | None
+    metadata: bytes
+    w: Quorum | None
+    pw: int | None
+    timeout_ms: int
+    ttl_ms: int | None
+    layout: int = 0
+    condition: Condition | None = None
+
+
+class WriteReply(Packed, array_like=True, frozen=True):
+    """The fields of ``WriteOutcome``."""
+
+    context: bytes | None
+    version: bytes = b""
+
+
 RunCommand: TypeAlias = Callable[[bytes, int, list[bytes], Options | None], Awaitable[bytes]]
 """(bucket, protocol, arguments, options of the connection) -> the encoded reply."""
 RunCalls: TypeAlias = Callable[[list[CallsOfClient]], Awaitable[list[bytes]]]

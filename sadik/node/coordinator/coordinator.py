@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
-from typing import Any, TypeVar, cast
+from typing import Any, NamedTuple, TypeVar, cast
 
 import numpy as np
 
@@ -28,31 +28,50 @@ from sadik.members.view import NOBODY, View
 from sadik.node.about import About
 from sadik.node.buckets import BucketProperties
 from sadik.node.coordinator.batches import Batches
-from sadik.node.coordinator.bucket_changes import LEVEL, BucketChanges
-from sadik.node.coordinator.bucket_requests import BucketRequests
-from sadik.node.coordinator.calls import TICK_MS, Calls
-from sadik.node.coordinator.conditions import Condition, version_of
-from sadik.node.coordinator.exact_records import ExactRecords
-from sadik.node.coordinator.fitness import is_refusal
+from sadik.node.coordinator.calls import TICK_MS, Calls, WriteReply, WriteRequest
 from sadik.node.coordinator.forwards import Forwards
-from sadik.node.coordinator.instruments import CoordinatorInstruments
-from sadik.node.coordinator.key_reads import KeyReads, Read
-from sadik.node.coordinator.loans import Loans
-from sadik.node.coordinator.members import MemberRequests
-from sadik.node.coordinator.messages import WriteReply, WriteRequest
-from sadik.node.coordinator.options import Options
-from sadik.node.coordinator.outcomes import ReadOutcome, WriteOutcome
-from sadik.node.coordinator.record_requests import RecordRequests
 from sadik.node.coordinator.routing import Routing, node_hint
 from sadik.node.coordinator.standing_in import StandIn
-from sadik.node.coordinator.watches import Watches
+from sadik.node.coordinator.updates import Read
+from sadik.node.elements.loans import Loans
+from sadik.node.elements.reading import MemberRequests
+from sadik.node.elements.watches import Watches
+from sadik.node.exact.conditions import Condition, version_of
+from sadik.node.exact.records import ExactRecords
 from sadik.node.exact.service import Exact
+from sadik.node.fitness import is_refusal
+from sadik.node.instruments import CoordinatorInstruments
+from sadik.node.options import Options
 from sadik.node.records import Record, require_values
 from sadik.node.repair.hints import HintStore
 from sadik.node.vnode import Address, Vnodes
+from sadik.node.whole_buckets.changes import LEVEL, BucketChanges
+from sadik.node.whole_buckets.requests import BucketRequests
 from sadik.storage.service import SyncService
 
 T = TypeVar("T")
+
+
+class ReadOutcome(NamedTuple):
+    """Live siblings, newest first, and the context a following write hands back.
+
+    ``context`` is text-safe bytes, and is ``b""`` only if nothing is known of the key. A deleted or flushed
+    key has a context, but no siblings. Counters and values of exact buckets have a ``version``.
+    """
+
+    siblings: list[versions.Value]
+    context: bytes
+    version: bytes = b""
+
+
+class WriteOutcome(NamedTuple):
+    """The result of a write. It has no context if siblings remain that the client has not seen.
+
+    A value that was written to an exact bucket has a ``version`` (``conditions.version_of``).
+    """
+
+    context: bytes | None
+    version: bytes = b""
 
 
 class Coordinator(Calls):
@@ -127,7 +146,7 @@ class Coordinator(Calls):
             exact=self.exact,
             instruments=instruments,
         )
-        self._collections = MemberRequests(batches, vnodes, hints, peers, self._read_record)
+        self._collections = MemberRequests(batches, vnodes, hints, peers, self._ask_holder)
         self.exact_records = ExactRecords(
             self.exact, vnodes, peers, self._collections.indexed, batches.deadline_ns, instruments
         )
@@ -142,8 +161,6 @@ class Coordinator(Calls):
         self.on_link_down = self.batches.on_link_down
         self._forwards = Forwards(self.batches, peers, instruments)
         self._stale_reads = instruments.stale_reads
-        self._records = RecordRequests(self.batches, vnodes, hints, self.stand_in)
-        self._key_reads = KeyReads(self._records.read, lambda: self.has_others, self._has_elements)
         self.loans = Loans(self.batches.now_ns, 2 * config.limits.request_timeout_ms)
         self.watches = Watches(self.batches, routing, vnodes, peers, self.loans)
         self._whole = BucketRequests(
@@ -189,7 +206,7 @@ class Coordinator(Calls):
 
     def stop(self) -> None:
         self._open = False
-        self._key_reads.stop()
+        self._collections.stop()
         self.exact_records.stop()
         if self._ticker is not None:
             self._ticker.cancel()
@@ -313,11 +330,6 @@ class Coordinator(Calls):
         await confirm(writes=writes)
         return result
 
-    async def _read_record(self, bucket: bytes, key: bytes, kind: int, options: Options) -> Record:
-        """The record of a key. A collection of the given kind is not searched for elements."""
-        read = partial(self.read_records, [(bucket, key)], options, kinds={(bucket, key): kind})
-        return cast(Record, (await result_of(read))[bucket, key])
-
     async def write(
         self,
         bucket: bytes,
@@ -440,11 +452,11 @@ class Coordinator(Calls):
         quorum: bool = True,
         kinds: Mapping[Address, int] | None = None,
     ) -> None:
-        """``KeyReads.read``, or ``ExactRecords.read``."""
+        """``MemberRequests.read_records``, or ``ExactRecords.read``."""
         if addresses and self.is_exact(addresses[0][0]):
             self.exact_records.read(addresses, options, done, quorum=quorum)
         else:
-            self._key_reads.read(addresses, options, done, quorum=quorum, kinds=kinds)
+            self._collections.read_records(addresses, options, done, quorum=quorum, kinds=kinds)
 
     def commit(
         self,
@@ -454,12 +466,12 @@ class Coordinator(Calls):
         *,
         deadline_ns: int | None = None,
     ) -> None:
-        """``RecordRequests.commit``, or ``ExactRecords.commit``."""
+        """``Updates.commit``, or ``ExactRecords.commit``."""
         changed = [record for record in records if record.changed]
         if any(self.is_exact(record.bucket) for record in changed):
             self.exact_records.commit(changed, done, deadline_ns or self.deadline_ns(options))
         else:
-            self._records.commit(changed, options, done, deadline_ns=deadline_ns)
+            self.batches.updates.commit(changed, options, done, deadline_ns=deadline_ns)
 
     async def members(self, bucket: bytes, key: bytes, kind: int, options: Options) -> kernel.Members | None:
         """``MemberRequests.members``, or ``ExactRecords.members``."""
@@ -515,13 +527,12 @@ class Coordinator(Calls):
 
         return cast(T, await result_of(start))
 
-    async def _has_elements(self, record: Record, options: Options) -> bool:
-        """Whether the collection of a key has an element, as R replicas know it."""
-        node = self.holder(record.bucket, record.key)
+    async def _ask_holder(self, bucket: bytes, key: bytes, options: Options) -> bool | None:
+        node = self.holder(bucket, key)
         if node is None:
-            return await self.members(record.bucket, record.key, record.kind, options) is not None
+            return None
         timeout_ms = options.timeout_ms or self._limits.request_timeout_ms
-        reply = await self.forward_command(node, record.bucket, 2, [b"EXISTS", record.key], timeout_ms)
+        reply = await self.forward_command(node, bucket, 2, [b"EXISTS", key], timeout_ms)
         if reply[:1] != b":":
             raise Unavailable(f"node {node} does not say what is in a collection: {reply[1:-2].decode()}")
         return reply == b":1\r\n"

@@ -12,7 +12,7 @@ from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import quorum
 from sadik.node.buckets import Bucket
-from sadik.node.coordinator.options import Options
+from sadik.node.options import Options
 from sadik.node.store import Span
 from sadik.storage.engine import STORED, ReadBatch
 

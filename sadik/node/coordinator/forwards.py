@@ -23,8 +23,8 @@ from sadik.kernels import batch as columns
 from sadik.kernels import packets, quorum
 from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.flight import Flight
-from sadik.node.coordinator.instruments import CoordinatorInstruments
-from sadik.node.coordinator.messages import encode_failures
+from sadik.node.coordinator.refusals import encode_failures
+from sadik.node.instruments import CoordinatorInstruments
 
 log = logging.getLogger("sadik.coordinator")
 

@@ -18,7 +18,7 @@ from sadik.kernels import packets, replica, typed, versions
 from sadik.members.view import View
 from sadik.metrics.instruments import CounterChild
 from sadik.node.coordinator.flight import Flight
-from sadik.node.coordinator.instruments import CoordinatorInstruments
+from sadik.node.instruments import CoordinatorInstruments
 from sadik.node.items import Item
 from sadik.node.vnode import Vnodes
 

@@ -3,21 +3,31 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
+import msgspec
 import numpy as np
 
-from sadik.errors import ClockError, Misrouted, QuorumMissed, SadikError, StorageFull, Unavailable
+from sadik.comms.failure import decode_failure, encode_failure
+from sadik.decoding import DECODE_ERRORS
+from sadik.errors import (
+    ClockError,
+    Misrouted,
+    ProtocolError,
+    QuorumMissed,
+    SadikError,
+    StorageFull,
+    Unavailable,
+)
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import quorum, replica
 from sadik.members.view import NOBODY, Targets, View
-from sadik.node.coordinator.fitness import Fitness, is_refusal
 from sadik.node.coordinator.flight import Flight
-from sadik.node.coordinator.messages import decode_failures
-from sadik.node.coordinator.needs import Needs, needs_of
-from sadik.node.coordinator.options import Options
+from sadik.node.fitness import Fitness, is_refusal
+from sadik.node.needs import Needs, needs_of
+from sadik.node.options import Options
 from sadik.node.store import NOT_STORED
 
 _REASONS_MAX: Final = 16
@@ -259,3 +269,24 @@ def name_failures(
             if isinstance(error, Misrouted):
                 misrouted.append(i)
     return misrouted
+
+
+def encode_failures(found: Mapping[int, SadikError], first: int, stop: int) -> bytes:
+    """The errors of operations ``first`` <= i < ``stop``, counted from the first; ``b""`` for none."""
+    if not found:
+        return b""
+    failures = [(i - first, encode_failure(error)) for i, error in found.items() if first <= i < stop]
+    return msgspec.msgpack.encode(failures) if failures else b""
+
+
+def decode_failures(payload: bytes, sender: NodeId) -> dict[int, SadikError]:
+    """Errors by the place of their operation.
+
+    Raises:
+        ProtocolError: The payload is no list of failures.
+    """
+    try:
+        failures = msgspec.msgpack.decode(payload, type=list[tuple[int, bytes]])
+    except DECODE_ERRORS as error:
+        raise ProtocolError(f"errors of forwarded operations cannot be read: {error}") from None
+    return {place: decode_failure(failure, sender) for place, failure in failures}

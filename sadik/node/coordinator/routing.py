@@ -14,11 +14,11 @@ import numpy.typing as npt
 
 from sadik.causality.context import decode_hint
 from sadik.ids import NodeId
-from sadik.kernels import digest
+from sadik.kernels import digest, quorum
 from sadik.members.view import NOBODY, Targets, View
 from sadik.node.bucket_properties import are_updates_anywhere
 from sadik.node.buckets import BucketRegistry
-from sadik.node.coordinator.fitness import Fitness
+from sadik.node.fitness import Fitness
 from sadik.node.items import Named
 
 
@@ -97,6 +97,39 @@ class Routing:
         if not found.is_exact and (view.alone or view.targets(found.properties.n, bucket).everywhere):
             return -1
         return view.partition_of(Named.of(found, key).digest)
+
+
+def table_of(
+    view: View,
+    targets: Targets,
+    unfit: Collection[NodeId] = (),
+    *,
+    anywhere: bool = False,
+    forwards_updates: bool = True,
+) -> quorum.Table:
+    """The targets of a view, as a table for the kernel. An ``unfit`` node coordinates only if no other can.
+
+    Args:
+        anywhere: Updates are coordinated like other operations.
+        forwards_updates: All nodes take updates in a batch.
+    """
+    also = targets.also
+    coordinators = view.coordinators(targets, unfit) if unfit else targets.coordinator
+    return quorum.Table(
+        targets.n,
+        view.me,
+        len(view.nodes),
+        view.partition_bits,
+        targets.primaries.tobytes(),
+        targets.reachable.tobytes(),
+        coordinators.tobytes(),
+        also.n if also else 0,
+        also.primaries.tobytes() if also else None,
+        also.reachable.tobytes() if also else None,
+        bytes([min(site, quorum.SITES_MAX - 1) for site in view.sites]),
+        None if anywhere or view.alone else updaters(view, targets, unfit).tobytes(),
+        forwards_updates,
+    )
 
 
 def updaters(view: View, targets: Targets, unfit: Collection[NodeId]) -> npt.NDArray[np.uint16]:

@@ -1,8 +1,8 @@
-"""Writes and reads of keys without any primary that can be reached.
+"""Hints for primaries that a write has not reached, and keys without any primary that can be reached.
 
-This node then coordinates on the hints that it keeps for the primaries, apart from its own data. It mints
-under a separate actor. The reason: an actor may mint for a key only while its node holds all that the actor
-has minted for the key, and hints leave for their owners.
+For such a key this node coordinates on the hints that it keeps for the primaries, apart from its own data. It
+mints under a separate actor, because hints leave for their owners. An actor may mint for a key only while its
+node holds all that the actor has minted for the key.
 """
 
 from __future__ import annotations
@@ -14,16 +14,18 @@ import numpy as np
 
 from sadik.env.entropy import Entropy
 from sadik.errors import LimitReached, StorageError
+from sadik.ids import NodeId
 from sadik.kernels import batch as columns
-from sadik.kernels import replica
+from sadik.kernels import replica, versions
 from sadik.members.view import Targets, View
+from sadik.metrics.instruments import CounterChild
 from sadik.node.coordinator.flight import Flight
 from sadik.node.coordinator.refusals import end, leave
-from sadik.node.items import Item
+from sadik.node.items import Item, Named
 from sadik.node.records import Record, draw_actor
 from sadik.node.repair.hints import HintStore
-from sadik.node.vnode import Vnodes
-from sadik.storage.engine import ABSENT, STORED, ReadBatch
+from sadik.node.vnode import Address, Vnodes
+from sadik.storage.engine import ABSENT, ERROR, STORED, ReadBatch
 from sadik.storage.service import SyncService
 
 log = logging.getLogger("sadik.coordinator")
@@ -96,6 +98,69 @@ class StandIn:
                 batch.status[i] = columns.AGAIN
         return ticket
 
+    def strangers(self, addresses: Sequence[Address], view: View) -> dict[bytes, None]:
+        """The digests of those addresses of which this node is no primary."""
+        found: dict[bytes, None] = {}
+        for name, *place in addresses:
+            bucket = self._vnodes.buckets.get(name)
+            targets = view.targets(bucket.properties.n, bucket.name)
+            if view.me >= 0 and targets.everywhere:
+                continue
+            digest = Named.of(bucket, *place).digest
+            if view.me not in targets.primaries[view.partition_of(digest)]:
+                found[digest] = None
+        return found
+
+    def records(
+        self, addresses: Sequence[Address], others: dict[bytes, bytes], view: View
+    ) -> dict[Address, Record]:
+        """This node's records, like ``Vnodes.records``, merged with the version sets ``others`` (by digest).
+
+        If this node is no primary of a key, the record includes the node's hints of the key. Otherwise a
+        write would drop these hints as seen. The actor of the stand-in mints such a write, because that actor
+        has minted the hints.
+        """
+        vnodes, strange = self._vnodes, self.strangers(addresses, view)
+        if strange and self._hints.has_sets:
+            kept = self._hints.sets_for(list(strange), vnodes.read_bytes_max)
+            if len(kept) < len(strange):
+                raise vnodes.too_much()
+            for digest, one in zip(strange, kept, strict=True):
+                if one:
+                    others[digest] = versions.merge(others.get(digest, b""), one)
+        records = vnodes.records([(vnodes.buckets.get(name), *place) for name, *place in addresses], others)
+        for record in records.values() if strange else ():
+            if record.digest in strange:
+                record.mint = self
+        return records
+
+    def is_involved(self, batch: columns.Batch) -> bool:
+        """True if the own data alone may not be this node's answer to a routed batch of reads."""
+        return self._hints.has_sets or batch.places.count(columns.HERE) < batch.count
+
+    def held(self, batch: columns.Batch) -> ReadBatch:
+        """Read this node's sets of the keys, merged with its hints.
+
+        A record that cannot be read gets no hints. Fewer keys are read if their sets are too large together.
+        The node's copy of a key counts only if the node is a replica of the key.
+        """
+        digests, limit = [batch.digest(i) for i in range(batch.count)], self._vnodes.read_bytes_max
+        sets = self._vnodes.sets(digests, limit)
+        kept = (
+            self._hints.sets_for(digests[: len(sets)], limit) if self._hints.has_sets else [b""] * len(sets)
+        )
+        held: list[bytes] = []
+        for place, mine, other in zip(batch.places, sets, kept, strict=False):
+            if place != columns.HERE or mine is None:
+                held.append(b"")
+            else:
+                held.append(versions.merge(mine, other) if mine and other else mine or other)
+        found = read_batch_of(held)
+        for i in range(found.taken):
+            if sets[i] is None and batch.places[i] == columns.HERE:
+                found.status[i] = ERROR
+        return found
+
     def keep(self, records: Iterable[Record], view: View) -> int:
         """Keep records that were written here as hints for their primaries; returns the ticket.
 
@@ -151,3 +216,33 @@ def read_batch_of(sets: Sequence[bytes]) -> ReadBatch:
         b"".join(sets),
         bytearray(offsets.astype(np.int64).tobytes()),
     )
+
+
+class MissedWrites:
+    """Keeps hints for batches. ``lost`` counts the hints that cannot be kept."""
+
+    def __init__(self, hints: HintStore, lost: CounterChild) -> None:
+        self._hints = hints
+        self._lost = lost
+
+    def keep(self, flight: Flight, owner: NodeId, index: bytes) -> None:
+        """Remember that ``owner`` lacks the writes of these operations."""
+        if not index:
+            return
+        batch = flight.batch
+        try:
+            if flight.stands_in:
+                chosen = np.frombuffer(index, np.int32).tolist()
+                self._hints.add_sets(owner, [(batch.digest(i), batch.name(i), batch.set(i)) for i in chosen])
+            else:
+                one = batch.pick(index)
+                self._hints.add_keys(
+                    owner, one.count, one.digests, one.data, one.name_starts, one.name_lengths
+                )
+        except (LimitReached, StorageError) as error:
+            # Other replicas have acknowledged the write, or its client is told "unknown". An exchange finds
+            # the replicas that lack it.
+            count = len(index) // 4
+            self._hints.given_up += count
+            self._lost.value += count
+            log.warning("%d hints for %s are not kept: %s", count, owner, error)

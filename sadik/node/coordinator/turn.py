@@ -22,6 +22,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
+from sadik.comms.hedge import Hedge
 from sadik.comms.messages import REPLY, Kind
 from sadik.comms.peers import Peers
 from sadik.comms.transport import Frame
@@ -34,12 +35,11 @@ from sadik.members.view import View
 from sadik.node import items
 from sadik.node.buckets import Bucket, BucketProperties
 from sadik.node.coordinator import refusals
-from sadik.node.coordinator.fitness import Fitness
 from sadik.node.coordinator.flight import Done, Flight, Request, Share
-from sadik.node.coordinator.hedge import Hedge
-from sadik.node.coordinator.instruments import CoordinatorInstruments
-from sadik.node.coordinator.options import Options
-from sadik.node.coordinator.relays import Relayed, by_relay, pass_on
+from sadik.node.fitness import Fitness
+from sadik.node.instruments import CoordinatorInstruments
+from sadik.node.options import Options
+from sadik.node.relays import Relayed, by_relay, pass_on
 from sadik.node.repair.hints import HintStore
 from sadik.node.store import Span, Store
 from sadik.storage.service import SyncService

@@ -9,4 +9,7 @@ copying.py    how a replica gets the same records as another one
 restoring.py  how the owner writes the keys of a backup
 bucket.py     this node's roles in one bucket
 service.py    all exact buckets of this node, and their messages
+batches.py    the operations of batches, at their owner
+records.py    records and collections for the handlers of commands
+conditions.py the conditions of writes
 """

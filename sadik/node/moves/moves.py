@@ -25,13 +25,13 @@ from sadik.ids import NodeId, node_of
 from sadik.members.copies import Copies, in_order, owners_of
 from sadik.members.layout import COPYING, STEP_NAMES, Layout
 from sadik.members.membership import Members
-from sadik.members.moves import CopiesChange, changes_of, incoming, waits_for
+from sadik.members.move_reports import CopiesChange, changes_of, incoming, waits_for
 from sadik.members.view import View
 from sadik.node.buckets import BucketProperties, BucketRegistry
-from sadik.node.coordinator.needs import needs_of
 from sadik.node.moves.copying import Copying
 from sadik.node.moves.giving_back import GivingBack
 from sadik.node.moves.statistics import MoveStatistics
+from sadik.node.needs import needs_of
 from sadik.node.pace import Pace
 
 RETURNED: Final = "returned"

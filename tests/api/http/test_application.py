@@ -9,7 +9,7 @@ import pytest
 import uvloop
 
 from sadik.api.http.paths import unescape
-from sadik.node.coordinator.options import Options
+from sadik.node.options import Options
 from tests.api.fake_coordinator import WALL_MS
 from tests.api.http_harness import Harness, run
 

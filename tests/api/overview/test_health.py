@@ -10,7 +10,7 @@ from sadik.members.layout import COPYING, Layout
 from sadik.members.staging import Change, LayoutState
 from sadik.members.view import View
 from sadik.node.buckets import BucketProperties
-from sadik.node.coordinator.needs import needs_of
+from sadik.node.needs import needs_of
 from tests.members.layouts import layout_of, nodes_of
 
 DEFAULT = BucketProperties()

@@ -7,7 +7,7 @@ import pytest
 from sadik.api.resp.admission import Admitted, Oversized, admit, kinds_of
 from sadik.api.resp.commands.call import Session
 from sadik.kernels import typed
-from sadik.node.coordinator.options import Options
+from sadik.node.options import Options
 from sadik.node.rights import Level, User
 
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from typing import Any
 
 from sadik.errors import StorageFull
-from sadik.node.coordinator.options import Options
+from sadik.node.options import Options
 from sadik.node.records import Record
 from tests.api.resp_harness import Harness
 from tests.api.resp_node import OK, HandClock, HandWorker, bulk, command, configuration, running

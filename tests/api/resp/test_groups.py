@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from sadik.api.resp.commands.call import DEFAULT
 from sadik.errors import QuorumMissed, StorageFull
-from sadik.node.coordinator.options import Options
+from sadik.node.options import Options
 from tests.api.alone import running_told
 from tests.api.resp.test_execution import run
 from tests.api.resp_node import OK, bulk, command

@@ -15,8 +15,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from sadik.kernels import digest, versions
-from sadik.node.coordinator.options import Options
 from sadik.node.items import digest_in
+from sadik.node.options import Options
 from sadik.node.records import Record
 from sadik.sim.files import Fault, SimFiles
 from tests.api.resp_node import (

@@ -21,8 +21,8 @@ from sadik.members.view import View
 from sadik.metrics.registry import Registry
 from sadik.node.buckets import BucketRegistry
 from sadik.node.coordinator.batches import Batches
-from sadik.node.coordinator.instruments import CoordinatorInstruments
 from sadik.node.coordinator.standing_in import StandIn
+from sadik.node.instruments import CoordinatorInstruments
 from sadik.node.repair.hints import HintStore
 from sadik.node.vnode import Vnodes
 from sadik.storage.memory_engine import MemoryEngine

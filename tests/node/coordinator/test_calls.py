@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from sadik.errors import Unavailable
-from sadik.node.coordinator.messages import CallsOfClient
+from sadik.node.coordinator.calls import CallsOfClient
 from tests.api.resp_node import OK, bulk
 from tests.node.cluster import BUCKET, cluster, run
 

@@ -15,8 +15,8 @@ from sadik.kernels import replica, versions
 from sadik.members.layout import Layout
 from sadik.members.view import View
 from sadik.node.buckets import BucketProperties
-from sadik.node.coordinator.options import Options
 from sadik.node.items import Item
+from sadik.node.options import Options
 from sadik.node.repair.pushes import push
 from tests.node.cluster import BUCKET, GET, SET, Cluster, cluster, payloads, run
 

@@ -15,7 +15,7 @@ from sadik.kernels import batch as columns
 from sadik.members.view import View
 from sadik.node.buckets import BucketProperties
 from sadik.node.coordinator.coordinator import node_hint
-from sadik.node.coordinator.options import Options
+from sadik.node.options import Options
 from sadik.settings import Address
 from tests.api.resp_node import OK, bulk, command
 from tests.node.cluster import BUCKET, GET, SET, Cluster, cluster, dots, payloads, run

@@ -2,16 +2,23 @@
 
 from __future__ import annotations
 
+from array import array
 from itertools import combinations
 
 import pytest
 
 from sadik.ids import NodeId
 from sadik.kernels import digest, versions
+from sadik.metrics.instruments import CounterChild
 from sadik.node.buckets import BucketProperties
-from sadik.node.coordinator.options import Options
+from sadik.node.coordinator.standing_in import MissedWrites
+from sadik.node.options import Options
+from sadik.node.repair.hints import Hint, HintStore
+from sadik.storage.memory_engine import MemoryEngine
 from tests.api.resp_node import bulk, command
 from tests.node.cluster import BUCKET, GET, Cluster, cluster, payloads, run
+from tests.node.coordinator.test_flight import SET, flight_of
+from tests.node.vnodes import Wall
 
 KEYS = [b"key-%d" % number for number in range(500)]
 
@@ -136,3 +143,37 @@ def test_the_answer_of_a_fallback_counts_at_once() -> None:
             assert one.loop.time() - began_s < 0.1
 
     run(story())
+
+
+OWNER = NodeId("n3")
+INDEX = array("i", [0, 2]).tobytes()
+
+
+def kept(store: HintStore) -> list[Hint]:
+    return sorted(store.take(OWNER, b"", 10, 1 << 20).hints)
+
+
+@pytest.mark.parametrize("stands_in", [False, True])
+def test_hint_names_the_key_or_has_the_set_where_that_is_nowhere_else(stands_in: bool) -> None:
+    """A primary has the set among its own data; who stands in for one has not."""
+    store, lost = HintStore(MemoryEngine(), Wall(), bytes_max=1 << 20, age_ms=1 << 30), CounterChild()
+    flight = flight_of((SET, b"a"), (SET, b"b"), (SET, b"c"))
+    flight.stands_in = stands_in
+    writes = MissedWrites(store, lost)
+    writes.keep(flight, OWNER, b"")
+    assert kept(store) == []
+    writes.keep(flight, OWNER, INDEX)
+    wanted = {flight.batch.digest(index): flight.batch.set(index) if stands_in else b"" for index in (0, 2)}
+    assert {hint.digest: hint.set for hint in kept(store)} == wanted
+    assert lost.value == 0
+
+
+@pytest.mark.parametrize("stands_in", [False, True])
+def test_full_store_does_not_fail_the_batch(stands_in: bool, caplog: pytest.LogCaptureFixture) -> None:
+    """Its client has an answer by then; exchange finds what is missing."""
+    store, lost = HintStore(MemoryEngine(), Wall(), bytes_max=1, age_ms=1 << 30), CounterChild()
+    flight = flight_of((SET, b"a"), (SET, b"b"), (SET, b"c"))
+    flight.stands_in = stands_in
+    MissedWrites(store, lost).keep(flight, OWNER, INDEX)
+    assert lost.value == 2
+    assert "2 hints for n3 are not kept" in caplog.text

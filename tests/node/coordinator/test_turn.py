@@ -6,9 +6,9 @@ from array import array
 
 import pytest
 
+from sadik.comms.hedge import FIRST_NS, LEAST_NS
 from sadik.ids import NodeId
 from sadik.kernels import packets, quorum, versions
-from sadik.node.coordinator.hedge import FIRST_NS, LEAST_NS
 from sadik.node.coordinator.turn import encode_share
 from sadik.node.items import HINT, WRITE
 from tests.node.cluster import cluster, run

@@ -8,8 +8,8 @@ import random
 import pytest
 
 from sadik.errors import StorageFull
-from sadik.node.coordinator.exact_records import Clear
 from sadik.node.exact.messages import Compare
+from sadik.node.exact.records import Clear
 from sadik.node.exact.talks import Talk
 from sadik.node.vnode import Vnodes
 from sadik.sim.files import SimFiles

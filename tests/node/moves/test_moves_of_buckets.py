@@ -15,8 +15,8 @@ from sadik.backup.merging import above
 from sadik.errors import Unavailable
 from sadik.kernels import versions
 from sadik.node.buckets import BucketProperties
-from sadik.node.coordinator.bucket_requests import NOTHING_DONE
 from sadik.node.moves import copy_source, giving_back, moves
+from sadik.node.whole_buckets.requests import NOTHING_DONE
 from tests.node.cluster import Cluster, cluster, run
 from tests.node.moves.test_moves import change
 

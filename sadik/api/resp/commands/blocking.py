@@ -22,7 +22,7 @@ from sadik.api.resp.commands.sorted_set_ranges import pairs_reply
 from sadik.api.resp.replies import NOTHING, array, bulk, bulk_array, null, null_array, texts_of
 from sadik.errors import Unavailable
 from sadik.kernels import typed
-from sadik.node.coordinator.watches import Watched
+from sadik.node.elements.watches import Watched
 
 T = TypeVar("T")
 

@@ -17,7 +17,7 @@ from sadik.api.resp.session import CommandError as CommandError
 from sadik.api.resp.session import Session as Session
 from sadik.errors import SadikError
 from sadik.kernels import typed
-from sadik.node.coordinator.options import Options
+from sadik.node.options import Options
 from sadik.node.records import Record
 from sadik.node.rights import Right
 

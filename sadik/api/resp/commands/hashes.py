@@ -22,7 +22,7 @@ from sadik.api.resp.replies import EMPTY_ARRAY, OK, ZERO, array, bulk, integer, 
 from sadik.errors import WrongType
 from sadik.kernels import members as kernel
 from sadik.kernels import typed
-from sadik.node.coordinator.options import Options
+from sadik.node.options import Options
 from sadik.node.records import Record
 
 

@@ -28,9 +28,9 @@ from sadik.api.resp.commands.glob import matcher
 from sadik.api.resp.replies import OK, ONE, array, bulk, bulk_array, integer, null, simple, text
 from sadik.ids import stamp_ms
 from sadik.kernels import typed, versions
-from sadik.node.coordinator.listing import CURSOR_BITS, Partitions
 from sadik.node.key_placement import DATABASES
 from sadik.node.rights import Right
+from sadik.node.whole_buckets.listing import CURSOR_BITS, Partitions
 
 SCAN_COUNT_DEFAULT: Final = 10
 SCAN_COUNT_MAX: Final = 10_000

@@ -23,14 +23,14 @@ from sadik.api.resp.replies import OK, array, bulk, integer, mapping, null, text
 from sadik.errors import InvalidRequest, Unavailable
 from sadik.ids import stamp_ms
 from sadik.kernels import versions
-from sadik.node.coordinator.conditions import ANY, Condition, failed
-from sadik.node.coordinator.options import Options, parse_options
-from sadik.node.coordinator.outcomes import Explanation, ReplicaView
+from sadik.node.exact.conditions import ANY, Condition, failed
 from sadik.node.exact.voting import Ballot
+from sadik.node.options import Options, parse_options
 from sadik.node.quorums import Quorum
 from sadik.node.records import Record, require_values
 from sadik.node.rights import Right
 from sadik.node.vnode import Address
+from sadik.node.whole_buckets.messages import Explanation, ReplicaView
 
 _QUORUMS: Final = frozenset({"r", "w", "pr", "pw"})
 _READ_OPTIONS: Final = frozenset({"r", "pr", "timeout_ms"})

@@ -25,7 +25,7 @@ from sadik.api.resp.commands.scores import (
 from sadik.api.resp.commands.strings import mget_reply
 from sadik.api.resp.replies import array, integer, null
 from sadik.kernels import typed
-from sadik.node.coordinator.options import Options
+from sadik.node.options import Options
 
 _ZADD_WORDS: Final = frozenset({b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR"})
 _LONG: Final = 1024

@@ -41,7 +41,7 @@ from sadik.api.resp.replies import (
 )
 from sadik.kernels import members as kernel
 from sadik.kernels import typed
-from sadik.node.coordinator.watches import Watched
+from sadik.node.elements.watches import Watched
 
 _PART_MAX: Final = (1 << 64) - 1
 _ID_MAX: Final = (1 << 128) - 1

@@ -23,7 +23,7 @@ from sadik.api.resp.commands.arguments import (
 from sadik.api.resp.commands.call import DEFAULT, Call, Command, CommandError
 from sadik.api.resp.commands.expiry import UNITS, change_expiry, getex_expiry, parse_expiry, write_expiring
 from sadik.api.resp.replies import EMPTY_BULK, OK, ONE, ZERO, array, bulk, integer, null
-from sadik.node.coordinator.options import Options
+from sadik.node.options import Options
 from sadik.node.records import Record
 
 _COMPARISONS: Final = (b"IFEQ", b"IFNE")

@@ -7,7 +7,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from sadik.node.amounts import UNIT
-from sadik.node.coordinator.options import Options
+from sadik.node.options import Options
 from tests.api.resp_harness import Redis, decode
 from tests.api.typed_replies import beside_redis, expected, flat, needs_redis, replies, words
 from tests.node.cluster import cluster, run

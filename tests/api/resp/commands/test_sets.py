@@ -8,7 +8,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from sadik.node.coordinator.options import Options
+from sadik.node.options import Options
 from tests.api.resp_harness import Redis, decode
 from tests.api.resp_node import command
 from tests.api.typed_replies import beside_redis, expected, flat, needs_redis, replies

@@ -1,0 +1,45 @@
+"""How long a forwarded read may take before this node does the read itself.
+
+A coordinator asks all replicas at once, so a slow replica costs a read nothing. But a node without the key
+forwards the read to one coordinator, and that one may stand still. So the read is *hedged*: it is done a
+second time once it has taken longer than nearly all reads do (Dean, Barroso: The Tail at Scale, 2013). Writes
+are never hedged, because they might happen twice.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sadik.ids import NodeId
+
+FIRST_NS: Final = 1_000_000_000
+"""The time to wait for a node whose answers have not been measured yet."""
+LEAST_NS: Final = 50_000_000
+"""The shortest wait. If an answer is only a little late, a second read costs more than it saves."""
+
+
+class Hedge:
+    """The time to wait for each node.
+
+    The time is the node's smoothed answer time plus four times the smoothed deviation, like the time-out of
+    TCP (RFC 6298). So a cluster that is slow everywhere waits longer for each node.
+    """
+
+    def __init__(self) -> None:
+        self._times: dict[NodeId, tuple[int, int]] = {}
+
+    def observe(self, node: NodeId, took_ns: int) -> None:
+        """A node has answered a batch."""
+        if node not in self._times:
+            self._times[node] = took_ns, took_ns // 2
+            return
+        time_ns, deviation_ns = self._times[node]
+        off_ns = took_ns - time_ns
+        self._times[node] = time_ns + off_ns // 8, deviation_ns + (abs(off_ns) - deviation_ns) // 4
+
+    def patience_ns(self, node: NodeId) -> int:
+        """After so long without an answer, this node does the forwarded reads itself."""
+        if node not in self._times:
+            return FIRST_NS
+        time_ns, deviation_ns = self._times[node]
+        return max(LEAST_NS, time_ns + 4 * deviation_ns)

@@ -1,0 +1,482 @@
+"""Whole collections as R replicas know them, for commands on all elements or on their order.
+
+This node takes its own elements from its index in memory (``node/elements/index.py``). The other replicas
+compare one fingerprint with theirs. If the fingerprints differ, both nodes compare the collection by parts,
+and find the elements that differ. This node stores the version sets that it lacked, and sends the replica
+those that the replica lacks.
+
+The record of a key says only that the key is a collection. If this node holds no live element, another node
+may. So ``read_records`` asks for the elements before it says that the key does not exist.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
+from typing import Final, NamedTuple
+
+import numpy as np
+
+from sadik.comms.messages import BULK, Kind, Packed, Unsigned, decoded, encode
+from sadik.comms.peers import Peers
+from sadik.env.awaiting import result_of
+from sadik.errors import (
+    CorruptRecord,
+    InvalidRequest,
+    ProtocolError,
+    QuorumMissed,
+    SadikError,
+    WrongType,
+)
+from sadik.ids import NodeId
+from sadik.kernels import members as kernel
+from sadik.kernels import versions
+from sadik.node import amounts
+from sadik.node.coordinator.batches import Batches
+from sadik.node.coordinator.read_repair import repair_own
+from sadik.node.coordinator.updates import Read
+from sadik.node.elements.comparison import MemberComparison, is_element
+from sadik.node.items import READ_REPAIR, CollectionKind, Item, Named, encode_items
+from sadik.node.needs import needs_of, replies_of
+from sadik.node.options import Options
+from sadik.node.records import Record
+from sadik.node.repair.hints import HintStore
+from sadik.node.vnode import Address, Vnodes
+
+_PART_ELEMENTS: Final = 32
+"""A part has about so many elements. If a part differs, the fingerprints of its elements are sent."""
+_BITS_MAX: Final = 12
+_PRINTS_MAX: Final = 4096
+_REPLY_BYTES: Final = 4 * 1024 * 1024
+_PRINT_BYTES: Final = 16
+_TRIES_MAX: Final = 5
+
+AskHolder = Callable[[bytes, bytes, Options], Awaitable[bool | None]]
+
+
+class MembersRequest(Packed, array_like=True, frozen=True):
+    """Asks whether a replica shows the same elements of a collection above ``floor``.
+
+    Attributes:
+        fingerprint: The fingerprint of the asker's elements.
+        bits, parts, prints: The next question if the fingerprints differ. ``parts`` names some of ``2**bits``
+            parts. ``prints`` has 16 bytes for each of their elements: the second half of the digest, and the
+            fingerprint. The reply has the replica's version sets of the elements that differ.
+    """
+
+    bucket: bytes
+    key: bytes
+    kind: CollectionKind
+    floor: Unsigned
+    fingerprint: Unsigned
+    bits: int = 0
+    parts: tuple[int, ...] = ()
+    prints: bytes = b""
+
+
+class MembersReply(Packed, array_like=True, frozen=True):
+    """A replica's answer to a comparison of a collection.
+
+    Attributes:
+        floor: The replica's floor, if that is above the asker's. The asker must then begin anew.
+        bits, fingerprints: The fingerprints of ``2**bits`` parts; none if all is the same.
+        taken: How many of the wanted parts were looked at.
+        items: The second half of the digest, the name and the version set of each element that differs.
+            They are empty if nothing is stored.
+    """
+
+    floor: Unsigned
+    bits: int = 0
+    fingerprints: bytes = b""
+    life: Unsigned = 0
+    mark: Unsigned = 0
+    taken: int = 0
+    items: tuple[tuple[bytes, bytes, bytes], ...] = ()
+
+
+class Held(NamedTuple):
+    """This node's part of a collection.
+
+    Attributes:
+        shown: The elements that clients see. They are not ``is_whole`` if a record cannot be read.
+        is_replica: This node should hold the key.
+        apart: By digest, the name and version set of elements outside the node's own data. These are its
+            hints, and the answers of other nodes if this node is no replica.
+    """
+
+    shown: kernel.Members
+    is_replica: bool
+    apart: dict[bytes, tuple[bytes, bytes]]
+
+
+class MemberRequests:
+    """Reads whole collections, and answers other nodes that do.
+
+    Args:
+        ask_holder: Asks a node that holds a key whether the key exists. Gives None if this node must look.
+    """
+
+    def __init__(
+        self, batches: Batches, vnodes: Vnodes, hints: HintStore, peers: Peers, ask_holder: AskHolder
+    ) -> None:
+        self._batches = batches
+        self._vnodes = vnodes
+        self._hints = hints
+        self._buckets = vnodes.buckets
+        self._peers = peers
+        self._ask_holder = ask_holder
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._comparison = MemberComparison(vnodes, peers)
+        self._loading: dict[bytes, asyncio.Future[None]] = {}
+        peers.serve(Kind.MEMBERS, self._serve)
+
+    def stop(self) -> None:
+        """Cancel the reads under way, because their clients are gone."""
+        for task in self._tasks:
+            task.cancel()
+
+    def read_records(
+        self,
+        addresses: Sequence[Address],
+        options: Options,
+        done: Read,
+        *,
+        quorum: bool = True,
+        kinds: Mapping[Address, int] | None = None,
+    ) -> None:
+        """Read records like ``Updates.read``. A collection exists if any replica has an element of it.
+
+        Args:
+            quorum: False asks no other node for elements either.
+            kinds: By key, a kind of collection that need not be searched for elements.
+        """
+        read = self._batches.updates.read
+        if not quorum or self._batches.view.alone:
+            read(addresses, options, done, quorum=False)
+            return
+        known: dict[Address, bool] = {}
+
+        def ready(found: dict[Address, Record] | SadikError) -> None:
+            unsure: dict[Address, Record] = {}
+            for address, record in () if isinstance(found, SadikError) else found.items():
+                if record.element or not record.readable or not record.kind:
+                    continue
+                if known.get(address):
+                    record.has_elements = lambda record: True
+                elif address not in known and (kinds or {}).get(address) != record.kind and not record.exists:
+                    unsure[address] = record
+            if not unsure:
+                done(found)
+                return
+            task = asyncio.get_running_loop().create_task(learn(unsure))
+            self._tasks.add(task)
+            task.add_done_callback(self._tasks.discard)
+
+        async def learn(unsure: dict[Address, Record]) -> None:
+            try:
+                answers = await asyncio.gather(*(self._has_elements(one, options) for one in unsure.values()))
+            except SadikError as failure:
+                done(failure)
+                return
+            known.update(zip(unsure, answers, strict=True))
+            read(addresses, options, ready)
+
+        read(addresses, options, ready)
+
+    async def _has_elements(self, record: Record, options: Options) -> bool:
+        """True if the collection of a key has an element, as R replicas know it."""
+        if (answer := await self._ask_holder(record.bucket, record.key, options)) is not None:
+            return answer
+        try:
+            return await self.members(record.bucket, record.key, record.kind, options) is not None
+        except WrongType:
+            # The key has just changed its type. The next read shows the new type.
+            return False
+
+    async def members(self, bucket: bytes, key: bytes, kind: int, options: Options) -> kernel.Members | None:
+        """A collection as R replicas know it; None if there is none, or no element is left.
+
+        Writes keep the result up to date. So a caller that awaits something else may find it changed.
+
+        Raises:
+            WrongType: The key holds something else.
+            LimitReached: It takes too much memory.
+            QuorumMissed: Fewer than R replicas answered.
+        """
+        named = Named.of(self._buckets.get(bucket), key)
+        if (found := await self._usual(named, kind, options)) is not None:
+            return found if len(found) else None
+        read = partial(self.read_records, [(bucket, key)], options, kinds={(bucket, key): kind})
+        for _ in range(_TRIES_MAX):
+            record: Record = (await result_of(read))[bucket, key]
+            if record.kind != kind:
+                if record.exists:
+                    raise WrongType
+                return None
+            found = await self._agreed(named, kind, record.view.bottom, options)
+            if found is not None:
+                return found if len(found) else None
+        raise QuorumMissed("the key was deleted again and again while it was read; nothing was read")
+
+    async def usual(self, bucket: bytes, key: bytes, kind: int, options: Options) -> kernel.Members | None:
+        """Like ``members`` if one short question is enough; else None.
+
+        The result may be empty. R replicas have the same record of the key as this node.
+        """
+        return await self._usual(Named.of(self._buckets.get(bucket), key), kind, options)
+
+    async def _usual(self, named: Named, kind: int, options: Options) -> kernel.Members | None:
+        """The collection if it is in memory and enough replicas have little to add; else None."""
+        index, view, now_ms = self._vnodes.member_index, self._batches.view, self._vnodes.clock.wall_ms()
+        kept = None if self._hints.has_sets else index.current(named, kind, now_ms)
+        if kept is None or view.alone:
+            return None if kept is None else kept.members
+        others = self._comparison.others(view, named)
+        if not others:
+            return None
+        properties = named.bucket.properties
+        targets = view.targets(properties.n, named.bucket.name)
+        needs = needs_of(properties, options, targets.n)
+        need, among = replies_of(needs.r, view, targets, view.partition_of(named.digest))
+        if needs.r < 0:
+            others = [node for node in others if view.nodes.index(node) in among]
+        if not await self._comparison.is_known(named, kept, others, max(need, needs.pr) - 1):
+            return None
+        # The collection may have been dropped from memory, or deleted, meanwhile.
+        return kept.members if index.current(named, kind, now_ms) is kept else None
+
+    async def _here(self, named: Named, kind: int, floor: int) -> Held:
+        view = self._batches.view
+        targets = view.targets(named.bucket.properties.n, named.bucket.name)
+        is_replica = view.me in targets.primaries[view.partition_of(named.digest)]
+        if is_replica:
+            shown = await self.indexed(named, kind, floor)
+        else:
+            shown = kernel.Members(named.name, kind, floor, amounts.add_up)
+            shown.is_whole = True
+        held = Held(shown, is_replica, {})
+        if self._hints.has_sets:
+            held.apart.update(self._hints.elements(named.digest))
+            for key, (name, _) in held.apart.items():
+                shown.put(key, name, self._sets(held, [key])[key][1])
+        return held
+
+    async def indexed(self, named: Named, kind: int, floor: int) -> kernel.Members:
+        """This node's own elements of a collection, which are read into memory if need be."""
+        index = self._vnodes.member_index
+        while True:
+            if (kept := index.find(named, kind, floor)) is not None:
+                return kept.members
+            if (other := self._loading.get(named.digest)) is not None:
+                await other
+                continue
+            found: kernel.Members | None = None
+            done = self._loading[named.digest] = asyncio.get_running_loop().create_future()
+            try:
+                for part in index.read(named, kind, floor):
+                    found = part
+                    await asyncio.sleep(0)
+            finally:
+                del self._loading[named.digest]
+                done.set_result(None)
+            assert found is not None
+            return found
+
+    def _sets(self, held: Held, digests: Sequence[bytes]) -> dict[bytes, tuple[bytes, bytes]]:
+        """The name and version set of each of these elements that this node knows."""
+        found: dict[bytes, tuple[bytes, bytes]] = {}
+        if held.is_replica:
+            for entry in self._vnodes.engine.entries(b"".join(digests)):
+                found[entry.digest] = (entry.name, entry.value or b"")
+        for key in digests if held.apart else ():
+            if key in held.apart:
+                name, one = held.apart[key]
+                found[key] = (name, versions.merge(found[key][1], one) if key in found else one)
+        return found
+
+    async def _agreed(self, named: Named, kind: int, floor: int, options: Options) -> kernel.Members | None:
+        """The collection above a floor, once R replicas have answered; None if one has a later floor."""
+        view, properties = self._batches.view, named.bucket.properties
+        targets = view.targets(properties.n, named.bucket.name)
+        partition = view.partition_of(named.digest)
+        needs = needs_of(properties, options, targets.n)
+        held = await self._here(named, kind, floor)
+        need, live = replies_of(needs.r, view, targets, partition)
+        got = int(view.me in live and held.shown.is_whole)
+        if got < need:
+            timeout_ms = max(1, (self._batches.deadline_ns(options) - self._batches.now_ns()) // 1_000_000)
+            primaries = {view.nodes[number] for number in targets.primaries[partition].tolist()}
+            asked = {
+                asyncio.ensure_future(self._compare(node, named, held, timeout_ms, node in primaries)): node
+                for node in (view.nodes[number] for number in live if number != view.me)
+            }
+            if not await self._answered(asked, need, got):
+                return None
+        return held.shown
+
+    async def _answered(self, asked: dict[asyncio.Task[bool], NodeId], need: int, got: int) -> bool:
+        """Wait until enough replicas are compared; False if one of them knows a later floor."""
+        reasons: list[tuple[str, str]] = []
+        try:
+            while asked and got < need:
+                answered, _ = await asyncio.wait(asked, return_when=asyncio.FIRST_COMPLETED)
+                for one in answered:
+                    node = asked.pop(one)
+                    error = one.exception()
+                    if error is None:
+                        if not one.result():
+                            return False
+                        got += 1
+                    elif isinstance(error, SadikError):
+                        reasons.append((node, str(error)))
+                    else:
+                        raise error
+        finally:
+            for one in asked:
+                one.cancel()
+        if got < need:
+            raise QuorumMissed(
+                f"{got} of {need} replicas answered; nothing was read",
+                required=need,
+                received=got,
+                reasons=tuple(reasons),
+            )
+        return True
+
+    # One other replica.
+
+    async def _ask(self, node: NodeId, request: MembersRequest, timeout_ms: int) -> MembersReply:
+        payload = await self._peers.call(node, Kind.MEMBERS, encode(request), timeout_ms=timeout_ms)
+        return decoded(payload, MembersReply)
+
+    async def _compare(
+        self, node: NodeId, named: Named, held: Held, timeout_ms: int, is_primary: bool
+    ) -> bool:
+        """Exchange the differing elements with another replica; False if the replica knows a later floor."""
+        found = held.shown
+        place = (named.bucket.name, named.key, found.kind, found.floor)
+        reply = await self._ask(node, MembersRequest(*place, found.fingerprint), timeout_ms)
+        if reply.floor > found.floor:
+            return False
+        if reply.fingerprints and not await self._differ(node, named, held, reply, timeout_ms, is_primary):
+            return False
+        kept = self._vnodes.member_index.get(named.digest)
+        if kept is not None and kept.members is found and reply.life:
+            kept.known[node] = (reply.life, reply.mark, 0)
+        return True
+
+    async def _differ(
+        self,
+        node: NodeId,
+        named: Named,
+        held: Held,
+        reply: MembersReply,
+        timeout_ms: int,
+        is_primary: bool,
+    ) -> bool:
+        """The rest of ``_compare``, if the fingerprints differ."""
+        found = held.shown
+        place = (named.bucket.name, named.key, found.kind, found.floor)
+        if not 0 <= reply.bits <= _BITS_MAX or len(reply.fingerprints) != 8 << reply.bits:
+            raise ProtocolError(f"node {node} sent fingerprints that are none")
+        own = np.frombuffer(found.fingerprints(reply.bits), np.uint64)
+        parts = np.flatnonzero(own != np.frombuffer(reply.fingerprints, np.uint64)).tolist()
+        while parts:
+            prints, count = b"", 0
+            while count < len(parts) and len(prints) < _PRINTS_MAX * _PRINT_BYTES:
+                prints += packed(found.prints(reply.bits, parts[count]))
+                count += 1
+            request = MembersRequest(*place, 0, reply.bits, tuple(parts[:count]), prints)
+            part = await self._ask(node, request, timeout_ms)
+            if part.floor > found.floor:
+                return False
+            if part.taken < 1:
+                raise ProtocolError(f"node {node} does not say what it has")
+            stale = self._merge(node, named, held, part.items)
+            if stale and is_primary:
+                payload = encode_items(stale, READ_REPAIR)
+                self._peers.send(node, Kind.SETS, self._peers.next_request(), (payload,), BULK)
+            parts = parts[part.taken :]
+        return True
+
+    def _merge(
+        self, node: NodeId, named: Named, held: Held, items: Sequence[tuple[bytes, bytes, bytes]]
+    ) -> list[Item]:
+        """Merge another replica's version sets of some elements; returns the sets that the replica lacks."""
+        digests = [named.digest[:8] + low for low, _, _ in items]
+        known = self._sets(held, digests)
+        own: list[Item] = []
+        stale: list[Item] = []
+        for key, (_, name, theirs) in zip(digests, items, strict=True):
+            known_name, mine = known.get(key, (name, b""))
+            name = name or known_name
+            if not is_element(named.name, key, name):
+                raise ProtocolError(f"node {node} sent an element that nobody asked for")
+            merged = versions.merge(mine, theirs)
+            if merged != mine:
+                own.append((key, name, merged))
+            if merged != theirs:
+                stale.append((key, name, merged))
+        if held.is_replica and own:
+            repair_own(self._vnodes, own)
+        for key, name, merged in own:
+            held.shown.put(key, name, merged)
+            if not held.is_replica:
+                held.apart[key] = (name, merged)
+        return stale
+
+    # Other nodes' questions.
+
+    async def _serve(self, peer: NodeId, payload: bytes) -> bytes:
+        request = decoded(payload, MembersRequest)
+        bucket = self._buckets.get(request.bucket)
+        named = Named.of(bucket, request.key)
+        (record,) = self._vnodes.records([(bucket, request.key)]).values()
+        if record.readable and record.view.bottom > request.floor:
+            return encode(MembersReply(record.view.bottom))
+        held = await self._here(named, request.kind, request.floor)
+        found = held.shown
+        if not found.is_whole:
+            raise CorruptRecord("a record of this collection cannot be read")
+        if request.parts:
+            return encode(self._answer(named, held, request))
+        kept = self._vnodes.member_index.get(named.digest)
+        place = (0, 0) if kept is None or kept.members is not found else (kept.life, found.mark())
+        if found.fingerprint == request.fingerprint:
+            return encode(MembersReply(0, 0, b"", *place))
+        bits = min(_BITS_MAX, (len(found) // _PART_ELEMENTS).bit_length())
+        return encode(MembersReply(0, bits, bytes(found.fingerprints(bits)), *place))
+
+    def _answer(self, named: Named, held: Held, request: MembersRequest) -> MembersReply:
+        """This node's sets of elements that differ, in as many parts as one reply takes."""
+        if len(request.prints) % _PRINT_BYTES or not 0 <= request.bits <= _BITS_MAX:
+            raise ProtocolError("fingerprints of elements that are none")
+        theirs: dict[int, set[bytes]] = {part: set() for part in request.parts}
+        for at in range(0, len(request.prints), _PRINT_BYTES):
+            one = request.prints[at : at + _PRINT_BYTES]
+            part = int.from_bytes(one[:8], "big") >> (64 - request.bits)
+            if part not in theirs:
+                raise ProtocolError("fingerprints of elements in other parts")
+            theirs[part].add(one)
+        items: list[tuple[bytes, bytes, bytes]] = []
+        size = taken = 0
+        for part, prints in theirs.items():
+            if size >= _REPLY_BYTES:
+                break
+            if not 0 <= part < 1 << request.bits:
+                raise InvalidRequest(f"there is no part {part} of 2**{request.bits}")
+            text = packed(held.shown.prints(request.bits, part))
+            own = {text[at : at + _PRINT_BYTES] for at in range(0, len(text), _PRINT_BYTES)}
+            digests = [named.digest[:8] + low for low in sorted({one[:8] for one in own ^ prints})]
+            known = self._sets(held, digests)
+            found = [(key[8:], *known.get(key, (b"", b""))) for key in digests]
+            size += sum(len(name) + len(one) for _, name, one in found)
+            items += found
+            taken += 1
+        return MembersReply(0, taken=taken, items=tuple(items))
+
+
+def packed(prints: Sequence[tuple[bytes, int]]) -> bytes:
+    """Second half of the digest and fingerprint of each element."""
+    return b"".join([low + one.to_bytes(8, "little") for low, one in prints])

@@ -1,0 +1,227 @@
+"""Tells nodes whose clients wait for a collection that it has elements.
+
+A node that waits sends one WATCH to the key's coordinator. The coordinator answers with one WAKE when the
+collection has an element, and at once if it has one already. So no element is missed between a pop that has
+found nothing and the WATCH. The node whose client has waited longest is told first.
+
+A WAKE promises nothing. A node also wakes itself if the coordinator is lost, or the key gets another one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Sequence
+from typing import Final, NamedTuple
+
+from sadik.comms.messages import Kind, Packed, Unsigned, decoded, encode
+from sadik.comms.peers import Peers
+from sadik.comms.transport import Frame
+from sadik.errors import SadikError
+from sadik.ids import NodeId
+from sadik.kernels import batch as columns
+from sadik.node.coordinator.batches import Batches
+from sadik.node.coordinator.routing import Routing
+from sadik.node.elements.loans import Loans, token_of
+from sadik.node.items import BucketName, CollectionKind, Named
+from sadik.node.vnode import Vnodes
+
+log = logging.getLogger("sadik.coordinator")
+
+_EVERYBODY: Final = 1 << 30
+"""An entry of a stream counts as so many elements, because all readers get the entry."""
+_POLL_NS: Final = 500_000_000
+"""The time between two tries of a client if no coordinator can tell it of elements."""
+
+
+class Watched(NamedTuple):
+    """A key, and the kind of collection that clients wait for. Entries of a stream count ``after`` a name."""
+
+    bucket: bytes
+    key: bytes
+    kind: int
+    after: bytes = b""
+
+
+class Watch(Packed, array_like=True, frozen=True):
+    """The payload of WATCH and WAKE.
+
+    Attributes:
+        number: In a WATCH, the wall clock at which the oldest client came; 0 if no client waits any more. In
+            a WAKE, the number of elements.
+    """
+
+    bucket: BucketName
+    key: bytes
+    kind: CollectionKind
+    after: bytes
+    number: Unsigned
+
+
+class Watches:
+    """The watches of this node's clients, and those that this node keeps as a coordinator."""
+
+    def __init__(
+        self, batches: Batches, routing: Routing, vnodes: Vnodes, peers: Peers, loans: Loans
+    ) -> None:
+        self._batches = batches
+        self._routing = routing
+        self._vnodes = vnodes
+        self._peers = peers
+        self._loans = loans
+        # Of this node's clients: the coordinator that was asked, and the call that wakes them.
+        self._own: dict[Watched, tuple[NodeId, Callable[[int], None]]] = {}
+        self._routed_by: tuple[object, object] = None, None
+        # As a coordinator, by the token of the key: the nodes that wait, each with its oldest arrival.
+        self._kept: dict[int, dict[Watched, dict[NodeId, int]]] = {}
+        self._changed: dict[int, None] = {}
+        self._unsettled: dict[int, None] = {}
+        # Watches that no write will wake, with their nodes.
+        self._polled: dict[tuple[NodeId, Watched], None] = {}
+        self._polled_ns = 0
+        peers.on_batch(Kind.WATCH, self._on_watches)
+        peers.on_batch(Kind.WAKE, self._on_wakes)
+        peers.watch(lambda peer: None, self._on_link_down)
+
+    def __len__(self) -> int:
+        return len(self._own) + len(self._kept)
+
+    # The node whose clients wait.
+
+    def begin(self, place: Watched, since_ms: int, wake: Callable[[int], None]) -> None:
+        """Have ``wake`` called once, later, with the number of elements. This replaces an earlier watch."""
+        node = self._coordinator_of(place)
+        if place in self._own and self._own[place][0] != node:
+            self.end(place)
+        self._own[place] = node, wake
+        if not self._send(node, Kind.WATCH, place, max(since_ms, 1)):
+            self._polled[self._batches.node, place] = None
+
+    def end(self, place: Watched) -> None:
+        """Nobody waits for a key any more."""
+        if (own := self._own.pop(place, None)) is not None:
+            self._send(own[0], Kind.WATCH, place, 0)
+
+    def _coordinator_of(self, place: Watched) -> NodeId:
+        return self._routing.route(place.bucket, place.key) or self._batches.node
+
+    def _wake(self, place: Watched, elements: int = 1) -> None:
+        if (own := self._own.pop(place, None)) is not None:
+            own[1](max(elements, 1))
+
+    # Messages.
+
+    def _send(self, node: NodeId, kind: Kind, place: Watched, number: int) -> bool:
+        if node != self._batches.node:
+            return self._peers.send(node, kind, self._peers.next_request(), (encode(Watch(*place, number)),))
+        if kind == Kind.WATCH:
+            self._keep(node, place, number)
+        else:
+            self._wake(place, number)
+        return True
+
+    def _on_watches(self, messages: Sequence[tuple[NodeId, Frame]]) -> None:
+        self._receive(messages, self._keep)
+
+    def _on_wakes(self, messages: Sequence[tuple[NodeId, Frame]]) -> None:
+        self._receive(messages, lambda node, place, elements: self._wake(place, elements))
+
+    def _receive(
+        self, messages: Sequence[tuple[NodeId, Frame]], take: Callable[[NodeId, Watched, int], None]
+    ) -> None:
+        for node, frame in messages:
+            try:
+                one = decoded(frame.payload, Watch)
+                take(node, Watched(one.bucket, one.key, one.kind, one.after), one.number)
+            except SadikError as error:
+                log.warning("node %s sent a malformed watch: %s", node, error)
+
+    def _on_link_down(self, node: NodeId, reason: str) -> None:
+        for place in [place for place, (asked, _) in self._own.items() if asked == node]:
+            self._polled[self._batches.node, place] = None
+        for token, places in list(self._kept.items()):
+            for place in list(places):
+                self._drop(token, place, node)
+
+    def on_tick(self, now_ns: int) -> None:
+        """Wake the clients that no write wakes, and look again at elements that nobody has taken."""
+        view, unfit = self._batches.view, self._batches.fitness.unfit
+        if view is not self._routed_by[0] or unfit is not self._routed_by[1]:
+            self._routed_by = view, unfit
+            for place in [place for place, own in self._own.items() if own[0] != self._coordinator_of(place)]:
+                self._send(self._own[place][0], Kind.WATCH, place, 0)
+                self._wake(place)
+        if self._polled and now_ns - self._polled_ns > _POLL_NS:
+            polled, self._polled, self._polled_ns = self._polled, {}, now_ns
+            for node, place in polled:
+                self._send(node, Kind.WAKE, place, 1)
+        self._changed |= self._unsettled | dict.fromkeys(self._loans.end_overdue(now_ns))
+        self._unsettled.clear()
+        self._look()
+
+    # The coordinator.
+
+    def _keep(self, node: NodeId, place: Watched, since_ms: int) -> None:
+        named = Named.of(self._vnodes.buckets.get(place.bucket), place.key)
+        token, view = token_of(named.digest), self._batches.view
+        targets = view.targets(named.bucket.properties.n, place.bucket)
+        if not since_ms:
+            self._drop(token, place, node)
+        elif view.me not in targets.primaries[view.partition_of(named.digest)]:
+            # A stand-in stores no element in its own data.
+            self._polled[node, place] = None
+        else:
+            self._kept.setdefault(token, {}).setdefault(place, {})[node] = since_ms
+            self._vnodes.member_index.listen(self._on_stored)
+            self._note([token])
+
+    def _drop(self, token: int, place: Watched, node: NodeId) -> None:
+        places = self._kept.get(token, {})
+        if places.get(place, {}).pop(node, None) is None or places[place]:
+            return
+        del places[place]
+        if not places:
+            del self._kept[token]
+        if not self._kept:
+            self._vnodes.member_index.listen(None)
+
+    def _on_stored(self, batch: columns.Batch) -> None:
+        tokens = memoryview(batch.digests)[: 16 * batch.count].cast("Q")[::2]
+        if written := self._kept.keys() & tokens:
+            self._note(sorted(written))
+
+    def _note(self, tokens: Sequence[int]) -> None:
+        """Look at some keys when the present turn has ended."""
+        if not self._changed:
+            asyncio.get_running_loop().call_soon(self._look)
+        self._changed |= dict.fromkeys(tokens)
+
+    def _look(self) -> None:
+        changed, self._changed = self._changed, {}
+        for token in changed:
+            for place, nodes in list(self._kept.get(token, {}).items()):
+                if (elements := self._count(place)) <= 0:
+                    continue
+                # A node that is told may have no client any more, so the others are told a tick later.
+                self._unsettled[token] = None
+                first = sorted(nodes, key=nodes.__getitem__)[:elements]
+                for node in first:
+                    if self._send(node, Kind.WAKE, place, elements - len(first) + 1):
+                        self._drop(token, place, node)
+
+    def _count(self, place: Watched) -> int:
+        """The elements that pops can take; one at least if the number is unknown."""
+        vnodes = self._vnodes
+        named = Named.of(vnodes.buckets.get(place.bucket), place.key)
+        try:
+            kept = vnodes.member_index.current(named, place.kind, vnodes.clock.wall_ms())
+            if kept is not None and place.after:
+                first, stop = kept.members.by_name(place.after, None)
+                return _EVERYBODY * (first < stop)
+            if kept is not None:
+                return len(kept.members) - sum(name in kept.members for name in self._loans.of(named.digest))
+            (record,) = vnodes.records([(named.bucket, place.key)]).values()
+            return record.kind == place.kind and record.exists
+        except SadikError:
+            # The pop gets the error, or the answer of other replicas.
+            return 1

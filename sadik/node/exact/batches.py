@@ -1,0 +1,170 @@
+"""Plain operations in exact buckets.
+
+The routing kernel sends each operation to the owner of its partition, like any forwarded operation. The
+operations that no other node gets come here as one share. Those of an open term run as a batch of their own,
+and their answers wait for the term's majority. All others are repeated, or refused.
+"""
+
+from __future__ import annotations
+
+from array import array
+from collections.abc import Callable
+from functools import partial
+from itertools import pairwise
+
+from sadik.errors import Misrouted, SadikError, StorageError, Unavailable
+from sadik.kernels import batch as columns
+from sadik.kernels import packets, quorum, replica, versions
+from sadik.members.view import View
+from sadik.node.coordinator import refusals
+from sadik.node.coordinator.flight import Flight
+from sadik.node.coordinator.refusals import encode_failures
+from sadik.node.exact import upkeep
+from sadik.node.exact.bucket import ExactBucket, Place
+from sadik.node.exact.ledger import STAMP_LIMIT
+from sadik.node.exact.service import Exact
+from sadik.node.exact.term import Term, outcome_of
+from sadik.node.instruments import CoordinatorInstruments
+from sadik.node.items import Item, key_bytes
+from sadik.node.vnode import Vnodes
+from sadik.storage.engine import ReadBatch
+
+Answer = Callable[[Flight, bytes, bytes], None]
+"""Gets a batch, some of its operations, and their encoded answers."""
+
+
+def no_owner(bucket: ExactBucket, partition: int) -> Unavailable:
+    """The refusal of a request that no owner can take now."""
+    return bucket.shortage(partition) or Misrouted(
+        f"partition {partition} of the exact bucket has no owner now; nothing was done"
+    )
+
+
+class ExactBatches:
+    """Routes and runs the operations of exact buckets."""
+
+    def __init__(
+        self,
+        exact: Exact,
+        vnodes: Vnodes,
+        instruments: CoordinatorInstruments,
+        answer: Answer,
+        value_bytes_max: int,
+    ) -> None:
+        self._exact = exact
+        self._vnodes = vnodes
+        self._instruments = instruments
+        self._answer = answer
+        self._value_bytes_max = value_bytes_max
+        self._tables: dict[tuple[bytes, bool], tuple[list[Place], View, quorum.Table]] = {}
+
+    def table(self, name: bytes, view: View, *, is_passed: bool) -> quorum.Table:
+        """The owner of each partition. The number after the view's last node stands for ``run``."""
+        places = self._exact.buckets[name].places(is_passed=is_passed)
+        known = self._tables.get((name, is_passed))
+        if known is None or known[0] is not places or known[1] is not view:
+            here = len(view.nodes)
+            numbers: dict[Place, int] = {node: number for number, node in enumerate(view.nodes)}
+            owners = array("H", [numbers.get(place, here) for place in places])
+            table = quorum.Table(1, -1, here + 1, view.partition_bits, owners, owners, owners)
+            known = self._tables[name, is_passed] = places, view, table
+        return known[2]
+
+    def run(self, flight: Flight, index: bytes, view: View) -> None:
+        """Answer some operations of a batch, now or later."""
+        batch, chosen = flight.batch, memoryview(index).cast("i").tolist()
+        partitions = view.partitions_of(batch.count, batch.digests).tolist()
+        shares: dict[Term, array[int]] = {}
+        for span in batch.spans:
+            if (bucket := self._exact.buckets.get(span.bucket.name)) is None:
+                continue
+            places = bucket.places()
+            own = chosen if len(batch.spans) == 1 else [i for i in chosen if span.first <= i < span.stop]
+            terms = [places[partitions[i]] for i in own]
+            refused = array("i")
+            for term in dict.fromkeys(terms):
+                share = [i for i, one in zip(own, terms, strict=True) if one == term]
+                if isinstance(term, Term):
+                    shares.setdefault(term, array("i")).extend(share)
+                else:
+                    refused.extend(share)
+            if refused:
+                self._refuse(flight, refused.tobytes(), [no_owner(bucket, partitions[i]) for i in refused])
+        for term, numbers in shares.items():
+            self._run_here(term, flight, numbers.tobytes())
+
+    def _refuse(self, flight: Flight, index: bytes, errors: list[Unavailable]) -> None:
+        part = flight.batch.pick(index)
+        part.link()
+        for i, error in enumerate(errors):
+            refusals.end(part, i, error)
+            self._instruments.refused.value += not isinstance(error, Misrouted)
+        # Other clients must not wait for an election.
+        flight.is_far = True
+        flight.open += 1
+        self._end(flight, index, part)
+
+    def _run_here(self, term: Term, flight: Flight, index: bytes) -> None:
+        part = flight.batch.pick(index)
+        part.link()
+        flight.open += 1
+        try:
+            self._apply(term, part)
+        except SadikError as error:
+            refusals.refuse(part, error)
+            self._end(flight, index, part)
+            return
+        term.confirm(partial(self._on_confirmed, flight, index, part), flight.deadline_ns)
+        term.flush()
+
+    def _apply(self, term: Term, part: columns.Batch) -> None:
+        """Run operations on this node's records. Raises a ``SadikError`` if nothing is done."""
+        vnodes = self._vnodes
+        if not term.is_open:
+            raise Misrouted("the owner of the exact partition has just changed; nothing was done")
+        term.use()
+        vnodes.lay_out(part)
+        now_ms = vnodes.clock.wall_ms()
+        stored = vnodes.read(part)
+        if expired := _expired(part, stored, now_ms):
+            upkeep.delete(term, expired)
+            stored = vnodes.read(part)
+        if stored.taken < part.count:
+            refusals.leave(part, stored.taken)
+        stamp = term.stamp_above(0)
+        stamp = replica.apply(part, stored, term.actor, stamp, STAMP_LIMIT, now_ms, self._value_bytes_max)
+        if stamp:
+            try:
+                term.write(part, upkeep.packet_of(part), stamp=stamp)
+            except StorageError as error:
+                refusals.fail_writes(part, error)
+
+    def _on_confirmed(
+        self, flight: Flight, index: bytes, part: columns.Batch, error: Unavailable | None
+    ) -> None:
+        took_ns = self._vnodes.clock.monotonic_ns() - flight.begun_ns
+        self._instruments.count_confirmed(error is None, took_ns, part.count - part.writes, part.writes)
+        if error is not None:
+            unknown, unread = outcome_of(error, wrote=True), outcome_of(error, wrote=False)
+            for i in range(part.count):
+                if part.status[i] <= columns.NOTHING:
+                    refusals.end(part, i, unknown if part.set(i) else unread)
+        self._end(flight, index, part)
+
+    def _end(self, flight: Flight, index: bytes, part: columns.Batch) -> None:
+        failures = encode_failures(part.errors, 0, part.count)
+        self._answer(flight, index, packets.encode_answers(part, 0, part.count, failures))
+
+
+def _expired(part: columns.Batch, stored: ReadBatch, now_ms: int) -> list[Item]:
+    """The keys of a batch that have expired, and have no delete yet."""
+    found: dict[bytes, Item] = {}
+    data, offsets = bytes(stored.data), memoryview(stored.offsets).cast("q").tolist()
+    next_expiry = versions.next_expiry
+    for i, (start, stop) in enumerate(pairwise(offsets[: stored.taken + 1])):
+        one = data[start:stop]
+        if next_expiry(one, -1) >= 0 and upkeep.has_expired(one, now_ms):
+            name = part.name(i)
+            if key_bytes(name) == len(name):
+                found[name] = part.digest(i), name, one
+    return list(found.values())

@@ -1,0 +1,106 @@
+"""Counters and histograms of the coordinator and its replica: added up per batch, exported at scrape time."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sadik.kernels import quorum
+from sadik.metrics.instruments import SECONDS
+from sadik.metrics.registry import Registry
+from sadik.node.staleness import OPERATIONS, LastHour
+
+REPLICA_SECONDS: Final = tuple(
+    round(step * 10.0**power, 9) for power in range(-5, 1) for step in (1, 1.5, 2.2, 3.3, 4.7, 6.8)
+)
+"""Upper bounds, 10 us to 6.8 s, close enough to each other to predict from."""
+
+
+class CoordinatorInstruments:
+    """Instruments of one node's coordinator."""
+
+    def __init__(self, registry: Registry) -> None:
+        outcomes = registry.counter(
+            "sadik_quorum_operations_total",
+            "Operations coordinated here, by outcome: done; missed (no quorum in time: a write may "
+            "have been applied); refused (nothing was done, because too few replicas could be reached"
+            " or too many requests were waiting).",
+            labels=("outcome",),
+        )
+        self.done = outcomes.labels("done")
+        self.missed = outcomes.labels("missed")
+        self.refused = outcomes.labels("refused")
+        seconds = registry.histogram(
+            "sadik_quorum_seconds",
+            "Time from the start of an operation to its quorum: R replies for a read, W for a write. "
+            "A batch is answered as a whole.",
+            SECONDS,
+            labels=("operation",),
+        )
+        self.read_seconds = seconds.labels("read")
+        self.write_seconds = seconds.labels("write")
+        self.replicas = registry.histogram(
+            "sadik_replica_seconds",
+            "Time from the start of an operation until one replica has done its part, also after the "
+            "quorum. The node's own disk counts where a write waits for it.",
+            REPLICA_SECONDS,
+            labels=("operation",),
+        )
+        names = {quorum.READ: "read", quorum.WRITE: "write", quorum.DISK: "disk"}
+        self.replica_seconds = {what: self.replicas.labels(name) for what, name in names.items()}
+        self.stale_reads = registry.counter(
+            "sadik_stale_reads_total",
+            "Reads answered without a write that had begun before, as a later answer of another "
+            "replica showed.",
+        ).child
+        self.sloppy = registry.counter(
+            "sadik_sloppy_writes_total", "Writes sent to a fallback because a primary was down."
+        ).child
+        self.hints_lost = registry.counter(
+            "sadik_hints_not_kept_total",
+            "Hints that could not be stored. The exchange repairs their replicas.",
+        ).child
+        repaired = registry.counter(
+            "sadik_read_repairs_total",
+            "Replicas repaired by reads, by fault: stale, missing, unreadable, or own (the "
+            "coordinator's replica was wrong).",
+            labels=("reason",),
+        )
+        self.repaired = {name: repaired.labels(name) for name in ("stale", "missing", "unreadable", "own")}
+        forwarded = registry.counter(
+            "sadik_forwarded_operations_total",
+            "Operations passed on to a primary, by direction: out (from here) or in (to here).",
+            labels=("direction",),
+        )
+        self.forwarded_out = forwarded.labels("out")
+        self.forwarded_in = forwarded.labels("in")
+        self.hedged = registry.counter(
+            "sadik_hedged_reads_total",
+            "Reads passed to a primary and then also done from here, because the primary was slow or lost.",
+        ).child
+        self.far_reads = registry.counter(
+            "sadik_far_reads_total",
+            "Reads that had to ask other sites, because a nearer replica did not answer in time.",
+        ).child
+        merged = registry.counter(
+            "sadik_replica_sets_total",
+            "Version sets received from other nodes, by the reason for sending them.",
+            labels=("reason",),
+        )
+        self.received = [merged.labels(name) for name in ("write", "read_repair", "hint", "exchange")]
+        self.reads_served = registry.counter(
+            "sadik_replica_reads_total", "Keys read here for other coordinators."
+        ).child
+        self.last_hour = LastHour(self._staleness_counts)
+
+    def _staleness_counts(self) -> list[int]:
+        """Reads, stale reads, and the histogram of replicas' times for each operation."""
+        times = [count for operation in OPERATIONS for count in self.replicas.labels(operation).counts]
+        return [sum(self.read_seconds.counts), int(self.stale_reads.value), *times]
+
+    def count_confirmed(self, is_confirmed: bool, took_ns: int, reads: int, writes: int) -> None:
+        """Count operations for which the owner of an exact partition has asked its majority."""
+        (self.done if is_confirmed else self.missed).value += reads + writes
+        if reads:
+            self.read_seconds.observe(took_ns / 1e9, reads)
+        if writes:
+            self.write_seconds.observe(took_ns / 1e9, writes)

@@ -1,0 +1,314 @@
+"""Listing of a bucket: pages of its keys in digest order, from the nodes that hold a part of them.
+
+One live replica lists each partition, and this node does so if it is a replica. A page is read in rounds over
+1, 2, 4, ... partitions of other nodes, which are asked at once. So a full bucket costs little more than its
+page, and an empty bucket takes a few rounds.
+
+The owner lists a partition of an exact bucket, and a majority confirms the list.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator, Sequence
+from functools import partial
+from itertools import pairwise
+from typing import Final
+
+import msgspec
+import numpy as np
+import numpy.typing as npt
+
+from sadik.comms.messages import Kind, decoded, encode
+from sadik.comms.peers import Peers
+from sadik.env.awaiting import result_of
+from sadik.errors import InvalidRequest, ProtocolError, Unavailable
+from sadik.ids import NodeId
+from sadik.kernels import typed
+from sadik.members.view import NOBODY, View
+from sadik.node.buckets import Bucket
+from sadik.node.coordinator.batches import Batches
+from sadik.node.exact.bucket import Place
+from sadik.node.exact.service import Exact
+from sadik.node.exact.term import Term, outcome_of
+from sadik.node.items import Named
+from sadik.node.repair.exchange_messages import pack, unpack
+from sadik.node.repair.trees import digest_range
+from sadik.node.vnode import Vnodes
+from sadik.node.whole_buckets.messages import KeyPage, ScanReply, ScanRequest
+from sadik.storage.engine import DIGEST_BYTES, Entry
+
+CURSOR_BITS: Final = 52
+"""A cursor is the first bits of the next digest, its *position*.
+
+JavaScript and JSON can hold whole numbers of 52 bits. Keys with the same position are on one page.
+"""
+COUNT_MAX: Final = 10_000
+"""The most keys of a page."""
+PAGE_BYTES: Final = 1 << 20
+"""Bytes of keys that fill a page; keys may be 64 KiB each."""
+_ROUNDS_MAX: Final = 256
+"""A page ends after so many rounds, even if it is empty.
+
+Hidden keys cost rounds, and so do nodes that list all buckets.
+"""
+_STEP_KEYS: Final = 512
+"""The keys, and the calls of the engine, of one step. A step takes half a millisecond."""
+_STEP_BYTES: Final = 4 * 1024 * 1024
+_LOOK_KEYS: Final = 50_000
+_LOOK_BYTES: Final = 16 * 1024 * 1024
+"""Keys, and bytes of their values, that a node looks at for one request."""
+
+Found = dict[bytes, bytes]
+"""Keys by their digests, in digest order."""
+Partitions = npt.NDArray[np.bool_]
+"""By partition, whether it is meant."""
+
+
+class Listing:
+    """Lists buckets for clients, and partitions of them for other nodes."""
+
+    def __init__(self, batches: Batches, vnodes: Vnodes, exact: Exact, peers: Peers, timeout_ms: int) -> None:
+        self._exact = exact.buckets
+        self._batches = batches
+        self._vnodes = vnodes
+        self._buckets = vnodes.buckets
+        self._peers = peers
+        self._timeout_ms = timeout_ms
+        peers.serve(Kind.SCAN, self._serve)
+
+    async def page(self, bucket: bytes, cursor: int, count: int, only: Partitions | None = None) -> KeyPage:
+        """About ``count`` existing keys from a cursor on; fewer at the end, or if the keys are large.
+
+        Nothing is kept between calls, so a cursor survives restarts and changes of nodes. A key that exists
+        all the time is in exactly one page. With ``only``, the keys of other partitions are left out.
+
+        Raises:
+            InvalidRequest: A cursor outside 0 .. 2**52 - 1, or ``count`` < 1.
+            Unavailable: No replica of the next partition can be reached.
+        """
+        if not 0 <= cursor < 1 << CURSOR_BITS:
+            raise InvalidRequest("invalid cursor")
+        if count < 1:
+            raise InvalidRequest("count must be at least 1")
+        count = min(count, COUNT_MAX)
+        keys: list[bytes] = []
+        size, width = 0, 1
+        for _ in range(_ROUNDS_MAX):
+            view = self._batches.view
+            shift = CURSOR_BITS - view.partition_bits
+            wanted = np.arange(cursor >> shift, 1 << view.partition_bits)
+            if only is not None:
+                wanted = wanted[only[wanted]]
+                if not wanted.size:
+                    return KeyPage(keys, 0)
+                cursor = max(cursor, int(wanted[0]) << shift)
+            shares = self._shares(view, bucket, wanted, width)
+            if not shares:
+                if keys:
+                    break
+                raise Unavailable(f"no replica of partition {cursor >> shift} can be reached")
+            found, cursor, is_whole = await self._round(view, bucket, cursor, count - len(keys), shares)
+            keys += found.values()
+            size += sum(map(len, found.values()))
+            if cursor == 1 << CURSOR_BITS:
+                return KeyPage(keys, 0)
+            if len(keys) >= count or size >= PAGE_BYTES or (keys and not is_whole):
+                break
+            width += width * is_whole
+        return KeyPage(keys, cursor)
+
+    def _shares(
+        self, view: View, bucket: bytes, wanted: npt.NDArray[np.int64], width: int
+    ) -> dict[int, list[int]]:
+        """Assign the first ``wanted`` partitions to the nodes that list them. Keys are numbers of nodes.
+
+        Other nodes get up to ``width`` partitions, and this node gets its own between them. The result is
+        empty if no node can list the first partition.
+        """
+        targets = view.targets(self._buckets.get(bucket).properties.n, bucket)
+        # A node that stands in for all primaries does not know their keys.
+        numbers = np.where(targets.live_primaries, targets.coordinator, np.uint16(NOBODY))[wanted]
+        if bucket in self._exact:
+            # An owner has all acknowledged writes.
+            known: dict[Place, int] = {None: NOBODY} | {
+                node: number for number, node in enumerate(view.nodes)
+            }
+            places = self._exact[bucket].places()
+            numbers = np.array([known.get(place, view.me % (NOBODY + 1)) for place in places], np.uint16)[
+                wanted
+            ]
+        ends = [len(numbers), *np.flatnonzero(numbers != view.me)[width : width + 1].tolist()]
+        ends += np.flatnonzero(numbers == NOBODY)[:1].tolist()
+        numbers = numbers[: min(ends)]
+        return {
+            number: wanted[np.flatnonzero(numbers == number)].tolist()
+            for number in np.unique(numbers).tolist()
+        }
+
+    async def _round(
+        self, view: View, bucket: bytes, cursor: int, count: int, shares: dict[int, list[int]]
+    ) -> tuple[Found, int, bool]:
+        """Up to ``count`` keys of these partitions, the next cursor, and whether no key is left out."""
+        after = ((cursor << (128 - CURSOR_BITS)) - 1).to_bytes(DIGEST_BYTES, "big") if cursor else b""
+        total = sum(map(len, shares.values()))
+        stop = max(partitions[-1] for partitions in shares.values()) + 1
+        _, last = digest_range(stop - 1, view.partition_bits)
+        end = stop << (CURSOR_BITS - view.partition_bits)
+        asked = []
+        for number, partitions in shares.items():
+            # Keys are spread evenly, so twice a node's share of the page is seldom too little.
+            wanted = min(count, 2 * count * len(partitions) // total + 8)
+            is_range = len(shares) == 1 and stop - partitions[0] == total
+            packed = b"" if is_range else pack(partitions, 2)
+            request = ScanRequest(bucket, after, last, wanted, packed)
+            asked.append(self._here(request) if number == view.me else self._ask(view.nodes[number], request))
+        found: Found = {}
+        following = end
+        for keys, reached in [await asked[0]] if len(asked) == 1 else await asyncio.gather(*asked):
+            found |= keys
+            if reached:
+                following = min(following, (int.from_bytes(reached, "big") + 1) >> (128 - CURSOR_BITS))
+        if len(asked) == 1 and view.me in shares:
+            return found, following, following == end
+        ordered = sorted(found)
+        if len(ordered) > count:
+            # Keys of one position stay together.
+            following = min(following, _position(ordered[count - 1]) + 1)
+        chosen = {key: found[key] for key in ordered if _position(key) < following}
+        return chosen, following, following == end
+
+    async def _ask(self, node: NodeId, request: ScanRequest) -> tuple[Found, bytes]:
+        payload = await self._peers.call(node, Kind.SCAN, encode(request), timeout_ms=self._timeout_ms)
+        reply = decoded(payload, ScanReply)
+        if reply.last and not request.after < reply.last <= request.stop:
+            raise ProtocolError(f"node {node} lists keys up to {reply.last.hex()}, which was not asked for")
+        bucket = self._buckets.get(request.bucket)
+        return {Named.of(bucket, key).digest: key for key in reply.keys}, reply.last
+
+    async def _here(self, request: ScanRequest) -> tuple[Found, bytes]:
+        """The existing keys of this node, and the last digest that it has read; ``b""`` at the end."""
+        return await (self._of_owners if request.bucket in self._exact else self._stored)(request)
+
+    async def _stored(self, request: ScanRequest) -> tuple[Found, bytes]:
+        bucket = self._buckets.get(request.bucket)
+        scan = self._vnodes.engine.scan
+        found: Found = {}
+        looked = read = size = steps = 0
+        for after, last in self._ranges(request) if bucket.stored else ():
+            is_full = False
+            while True:
+                wanted = _STEP_KEYS if is_full else min(_STEP_KEYS, request.count - len(found))
+                page = scan(after, last, wanted, _STEP_BYTES, bucket.space)
+                names = sum([len(entry.name) for entry in page])
+                if size + names > PAGE_BYTES:
+                    page = page[: max(1, len(page) * (PAGE_BYTES - size) // max(1, names))]
+                living = self._living(bucket, page)
+                found |= living
+                looked += len(page)
+                read += sum([len(entry.value or b"") for entry in page])
+                size += sum(map(len, living.values()))
+                steps += len(page) + 1
+                if steps >= _STEP_KEYS:
+                    steps = 0
+                    await asyncio.sleep(0)
+                if not page:
+                    break
+                after = page[-1].digest
+                if not is_full and (
+                    len(found) >= request.count
+                    or size >= PAGE_BYTES
+                    or looked >= _LOOK_KEYS
+                    or read >= _LOOK_BYTES
+                ):
+                    # Keys of one position stay together.
+                    is_full = True
+                    last = min(last, _end_of(_position(after)))
+            if is_full:
+                # If no key follows, this page is the last one. The client gets no empty page.
+                return found, last if scan(last, request.stop, 1, _STEP_BYTES, bucket.space) else b""
+        return found, b""
+
+    async def _of_owners(self, request: ScanRequest) -> tuple[Found, bytes]:
+        """The confirmed keys of exact partitions. A follower passes the request on to its owner."""
+        exact = self._exact[request.bucket]
+        ledger, places = exact.ledger, exact.places(is_passed=True)
+        first = (int.from_bytes(request.after, "big") + 1) >> (128 - ledger.partition_bits)
+        shares: dict[NodeId | None, list[int]] = {}
+        terms: dict[Term, None] = {}
+        for one in unpack(request.partitions, 2) or range(first, ledger.partition_of(request.stop) + 1):
+            if one >= len(places):
+                raise ProtocolError(f"partitions must be below {len(places)}")
+            if (place := places[one]) is None:
+                raise Unavailable(f"partition {one} of the exact bucket has no owner now; nothing was read")
+            if isinstance(place, Term):
+                terms[place] = None
+            shares.setdefault(None if isinstance(place, Term) else place, []).append(one)
+        found: Found = {}
+        ends: list[bytes] = []
+        for node, partitions in shares.items():
+            part = msgspec.structs.replace(request, partitions=pack(partitions, 2))
+            keys, end = await (self._stored(part) if node is None else self._ask(node, part))
+            found |= keys
+            ends += [end] if end else []
+        deadline_ns = self._batches.now_ns() + self._timeout_ms * 1_000_000
+        try:
+            await asyncio.gather(*(result_of(partial(one.confirm, deadline_ns=deadline_ns)) for one in terms))
+        except Unavailable as error:
+            raise outcome_of(error, wrote=False) from None
+        last = min(ends, default=request.stop)
+        return {one: found[one] for one in sorted(found) if one <= last}, last if ends else b""
+
+    def _living(self, bucket: Bucket, page: Sequence[Entry]) -> Found:
+        """The keys of a page that exist. A collection exists if it has a live element."""
+        look, floor, now_ms = typed.look, bucket.floor, self._vnodes.clock.wall_ms()
+        start = len(bucket.prefix) + 2
+        found: Found = {}
+        for entry in page:
+            if entry.value is None:
+                continue
+            view = look(entry.value, floor, now_ms)
+            if view.kind:
+                named = Named(bucket, entry.name[start:], entry.name, entry.digest)
+                exists = self._vnodes.record_of(named, entry.value, base=entry.value).exists
+            else:
+                exists = view.value is not None or view.total is not None
+            if exists:
+                found[entry.digest] = entry.name[start:]
+        return found
+
+    def _ranges(self, request: ScanRequest) -> Iterator[tuple[bytes, bytes]]:
+        """The ranges of digests to read. Neighbouring partitions are one range."""
+        if not request.partitions:
+            yield request.after, request.stop
+            return
+        bits = self._batches.view.partition_bits
+        partitions = unpack(request.partitions, 2)
+        if partitions[-1] >> bits or any(first >= second for first, second in pairwise(partitions)):
+            raise ProtocolError(f"partitions must ascend, and be below {1 << bits}")
+        first = stop = partitions[0]
+        for partition in (*partitions, -1):
+            if partition != stop:
+                after, last = digest_range(first, bits, stop)
+                if last > request.after:
+                    yield max(after, request.after), min(last, request.stop)
+                first = partition
+            stop = partition + 1
+
+    async def _serve(self, peer: NodeId, payload: bytes) -> bytes:
+        request = decoded(payload, ScanRequest)
+        if len(request.after) not in (0, DIGEST_BYTES) or len(request.stop) != DIGEST_BYTES:
+            raise ProtocolError("a scan without a range")
+        if request.count < 1:
+            raise ProtocolError(f"a scan of {request.count} keys")
+        found, last = await self._here(request)
+        return encode(ScanReply(list(found.values()), last))
+
+
+def _position(key: bytes) -> int:
+    return int.from_bytes(key[:8], "big") >> (64 - CURSOR_BITS)
+
+
+def _end_of(position: int) -> bytes:
+    """The last digest of a position."""
+    return (((position + 1) << (128 - CURSOR_BITS)) - 1).to_bytes(DIGEST_BYTES, "big")

@@ -1,0 +1,133 @@
+"""Messages about whole buckets and about all replicas of a key, and the results for clients.
+
+The messages are MessagePack arrays.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from sadik.comms.messages import Packed, Unsigned
+from sadik.node.exact.report import Ownership, ReplicaState
+from sadik.node.quorums import Quorum
+
+
+class ScanRequest(Packed, array_like=True, frozen=True):
+    """About ``count`` existing keys of a bucket with ``after`` < digest <= ``stop``.
+
+    ``partitions`` limits the keys to these partitions, uint16 each and ascending; empty for all. A node that
+    does not know this field gives the keys of other partitions, too.
+    """
+
+    bucket: bytes
+    after: bytes
+    stop: bytes
+    count: int
+    partitions: bytes = b""
+
+
+class ScanReply(Packed, array_like=True, frozen=True):
+    """Keys, and the digest looked at last; ``b""`` when the end was reached."""
+
+    keys: list[bytes]
+    last: bytes
+
+
+class CountRequest(Packed, array_like=True, frozen=True):
+    """Number of keys that a node stores of a bucket."""
+
+    bucket: bytes
+
+
+class CountReply(Packed, array_like=True, frozen=True):
+    keys: int
+
+
+class ExplainRequest(Packed, array_like=True, frozen=True):
+    """Asks a node for its record of one key."""
+
+    bucket: bytes
+    key: bytes
+
+
+class ExplainReply(Packed, array_like=True, frozen=True):
+    """A node's record of a key.
+
+    ``state`` is stored, absent, error or hinted. ``holds`` and ``exact`` are those of ``ReplicaView``.
+    """
+
+    state: str
+    entries: list[tuple[int, int]]
+    siblings: int
+    size: int
+    holds: str = ""
+    exact: ReplicaState | None = None
+
+
+class TruncateRequest(Packed, array_like=True, frozen=True):
+    """A step of FLUSHDB.
+
+    Without a stamp it asks how high the stamp must be. With a stamp it tells the node to hide all values up
+    to that stamp.
+
+    Attributes:
+        facts: Facts of buckets in the format of gossip, which the node merges first; ``b""`` for none.
+    """
+
+    bucket: bytes
+    stamp: Unsigned = 0
+    facts: bytes = b""
+
+
+class TruncateReply(Packed, array_like=True, frozen=True):
+    """The greatest stamp that this node may hold in the bucket, or the stamp that was applied.
+
+    Attributes:
+        limit: The greatest stamp that the node would take now; 0 from a node that does not say.
+    """
+
+    stamp: Unsigned
+    limit: Unsigned = 0
+
+
+class KeyPage(NamedTuple):
+    """A page of a bucket's keys in digest order; ``cursor`` is 0 at the end (and to start)."""
+
+    keys: list[bytes]
+    cursor: int
+
+
+class ReplicaView(NamedTuple):
+    """One replica's state of a key, for explain."""
+
+    node: str
+    role: str
+    """``primary``, ``fallback``, ``next`` or ``former``.
+
+    A next replica gets writes, and no reads yet. A former replica is still a voter of an exact partition.
+    """
+    up: bool
+    state: str
+    """``stored``, ``absent`` or ``error``."""
+    entries: list[tuple[int, int]]
+    siblings: int
+    bytes: int
+    holds: str = ""
+    """``string``, ``counter``, ``set``, ``hash`` or ``zset``; empty where there is no value."""
+    exact: ReplicaState | None = None
+    """None in a plain bucket, and if the replica does not answer."""
+
+
+class Explanation(NamedTuple):
+    """The nodes that hold a key, each with the versions it has."""
+
+    bucket: bytes
+    key: bytes
+    digest: str
+    token: int
+    partition: int
+    n: int
+    r: Quorum
+    w: Quorum
+    replicas: list[ReplicaView]
+    exact: Ownership | None = None

@@ -1,0 +1,354 @@
+"""Requests on a whole bucket, or on every replica of a key: count, FLUSHDB and explain.
+
+Counts are approximate, because each node tells the number that it has at that moment. ``listing.py`` lists
+the keys.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from itertools import chain
+from typing import Final, TypeVar
+
+import msgspec
+
+from sadik.causality.clock import STAMP_MAX
+from sadik.comms.messages import Kind, decoded, encode
+from sadik.comms.peers import Peers
+from sadik.env.entropy import Entropy
+from sadik.errors import InvalidRequest, SadikError, Unavailable
+from sadik.ids import NodeId, stamp_at
+from sadik.kernels import typed, versions
+from sadik.members.view import NOBODY
+from sadik.node.buckets import BucketProperties
+from sadik.node.coordinator.batches import Batches
+from sadik.node.exact.report import Ownership, ownership_of, state_of
+from sadik.node.exact.service import Exact
+from sadik.node.exact.voting import nodes_of
+from sadik.node.items import Named
+from sadik.node.needs import needs_of
+from sadik.node.options import Options
+from sadik.node.quorums import name_of
+from sadik.node.records import Record
+from sadik.node.repair.hints import HintStore
+from sadik.node.vnode import Vnodes
+from sadik.node.whole_buckets.listing import CURSOR_BITS, Listing
+from sadik.node.whole_buckets.messages import (
+    CountReply,
+    CountRequest,
+    ExplainReply,
+    ExplainRequest,
+    Explanation,
+    ReplicaView,
+    TruncateReply,
+    TruncateRequest,
+)
+from sadik.storage.service import SyncService
+
+_COLLECTIONS: Final = {
+    typed.SET: "set",
+    typed.HASH: "hash",
+    typed.SORTED: "zset",
+    typed.LIST: "list",
+    typed.STREAM: "stream",
+}
+NOTHING_DONE: Final = "nothing was done"
+
+_Reply = TypeVar("_Reply", bound=msgspec.Struct)
+
+
+def _sorted_out(stamp: int, limit: int) -> tuple[int, int]:
+    """A node's greatest stamp as (stamp, 0), or as (0, stamp) if an earlier clock wrote it too far ahead."""
+    return (stamp, 0) if stamp <= limit else (0, stamp)
+
+
+class BucketRequests:
+    """Requests over all nodes, and this node's part in those of others.
+
+    Attributes:
+        scan: ``Listing.page``.
+    """
+
+    def __init__(
+        self,
+        batches: Batches,
+        vnodes: Vnodes,
+        sync: SyncService,
+        peers: Peers,
+        hints: HintStore,
+        exact: Exact,
+        entropy: Entropy,
+        timeout_ms: int,
+    ) -> None:
+        self._batches = batches
+        self._vnodes = vnodes
+        self._buckets = vnodes.buckets
+        self._sync = sync
+        self._peers = peers
+        self._hints = hints
+        self._exact = exact.buckets
+        self._entropy = entropy
+        self._timeout_ms = timeout_ms
+        self.scan = Listing(batches, vnodes, exact, peers, timeout_ms).page
+        peers.serve(Kind.COUNT, self._serve_count)
+        peers.serve(Kind.EXPLAIN, self._serve_explain)
+        peers.serve(Kind.TRUNCATE, self._serve_truncate)
+
+    async def _ask(self, node: NodeId, kind: Kind, request: msgspec.Struct, reply: type[_Reply]) -> _Reply:
+        payload = await self._peers.call(node, kind, encode(request), timeout_ms=self._timeout_ms)
+        return decoded(payload, reply)
+
+    async def random_key(self, bucket: bytes) -> bytes | None:
+        """Some existing key: the first one after a random position, or the first of all."""
+        start = int.from_bytes(self._entropy.random_bytes(8), "big") >> (64 - CURSOR_BITS)
+        for first in (start, 0):
+            page = await self.scan(bucket, first, 1)
+            while not page.keys and page.cursor:
+                page = await self.scan(bucket, page.cursor, 1)
+            if page.keys:
+                return page.keys[0]
+        return None
+
+    async def count(self, bucket: bytes) -> int:
+        """The approximate number of keys in a bucket.
+
+        The number is the stored keys of all live nodes, divided by the replicas of a key. Expired keys count
+        until they are removed, and replicas may differ.
+        """
+        view = self._batches.view
+        if view.alone:
+            return self.keys_here(bucket)
+        # While data moves, new replicas have only a part of their keys. So only the nodes of reads count.
+        holders = view.holders
+        asked = [
+            self._ask(view.nodes[number], Kind.COUNT, CountRequest(bucket), CountReply)
+            for number in holders
+            if number != view.me and view.up[number]
+        ]
+        counts = [reply.keys for reply in await asyncio.gather(*asked)]
+        if view.me in holders:
+            counts.append(self.keys_here(bucket))
+        if not counts:
+            raise Unavailable("no node of the layout can be reached")
+        n = view.targets(self._buckets.get(bucket).properties.n, bucket).n
+        if n == len(holders):
+            return max(counts)
+        return round(sum(counts) * len(holders) / (len(counts) * n))
+
+    def keys_here(self, bucket: bytes) -> int:
+        """Keys of a bucket that this node stores."""
+        found = self._buckets.get(bucket)
+        return self._vnodes.engine.count(found.space) if found.stored else 0
+
+    async def _serve_count(self, peer: NodeId, payload: bytes) -> bytes:
+        return encode(CountReply(self.keys_here(decoded(payload, CountRequest).bucket)))
+
+    # FLUSHDB.
+
+    async def flush(self, bucket: bytes) -> None:
+        """Hide everything that is in the bucket now, on every live node, before this returns.
+
+        A flush is O(1), except in the first moments after a restart. Nodes that are down learn of the flush
+        before they serve again.
+
+        Raises:
+            ClockError: No stamp can be minted above all stored ones, because some wall clock went back.
+            Unavailable: A live node did not answer, or its wall clock is too far behind, and nothing was
+                done. Or a node did not confirm, and the outcome at that node is unknown.
+        """
+        view = self._batches.view
+        if view.alone and not self._buckets.get(bucket).stored:
+            return
+        others = [
+            node for node, up in zip(view.nodes, view.up, strict=True) if up and node != self._batches.node
+        ]
+        highest, ahead = _sorted_out(await self._highest(bucket), self._vnodes.hybrid.limit())
+        limits: dict[NodeId, tuple[int, int]] = {}
+        for node in others:
+            try:
+                reply = await self._ask(node, Kind.TRUNCATE, TruncateRequest(bucket), TruncateReply)
+            except SadikError as error:
+                text = f"node {node} does not say how high its stamps are: {error}; {NOTHING_DONE}"
+                raise Unavailable(text) from error
+            limits[node] = reply.limit or STAMP_MAX, self._vnodes.clock.monotonic_ns()
+            found = _sorted_out(reply.stamp, limits[node][0])
+            highest, ahead = max(highest, found[0]), max(ahead, found[1])
+        stamp = self._vnodes.stamp_above(highest)
+        now_ns = self._vnodes.clock.monotonic_ns()
+        for node, (limit, told_ns) in limits.items():
+            # Gossip would spread the flush to this node, and the node could not write until its clock has
+            # reached the stamp.
+            if stamp > limit + stamp_at((now_ns - told_ns) // 1_000_000 + 1):
+                raise Unavailable(
+                    f"the clocks of node {self._batches.node} and node {node} are too far apart; "
+                    f"{NOTHING_DONE}"
+                )
+        if ahead:
+            stamp = max(stamp, ahead + 1)
+        ticket = self._buckets.truncate(bucket, stamp)
+        self._vnodes.ticket_last = ticket
+        for node in others:
+            try:
+                await self._ask(node, Kind.TRUNCATE, TruncateRequest(bucket, stamp), TruncateReply)
+            except SadikError as error:
+                raise Unavailable(
+                    f"node {node} did not confirm the flush: {error}; it is done elsewhere, and spreads",
+                    maybe_applied=True,
+                ) from error
+        await self._sync.durable(ticket)
+
+    async def check_placement(self, bucket: bytes, name: str) -> None:
+        """Raise the errors with which ``change_placement`` refuses to begin."""
+        view = self._batches.view
+        if await self.random_key(bucket) is not None:
+            raise InvalidRequest(f"{name} can be changed in an empty bucket only, and this one has keys")
+        down = [node for node, up in zip(view.nodes, view.up, strict=True) if not up]
+        if down:
+            raise Unavailable(f"all nodes must know of it, and {down[0]} cannot be reached; {NOTHING_DONE}")
+
+    async def change_placement(self, bucket: bytes, properties: BucketProperties, name: str) -> None:
+        """Switch tags, slots or consistent in an empty bucket, and replace its other properties.
+
+        Each changes the way to a key, so all nodes must learn of the change first. The keys that were written
+        meanwhile are dropped.
+
+        Raises:
+            InvalidRequest: The bucket has keys.
+            Unavailable: A node does not answer. Unless the error says that nothing was done, the properties
+                must be set again before the bucket is used.
+        """
+        view = self._batches.view
+        await self.check_placement(bucket, name)
+        ticket = self._buckets.set_properties(bucket, properties, self._vnodes.stamp_above(0))
+        request = TruncateRequest(bucket, facts=self._buckets.export([bucket]))
+        for node in view.nodes:
+            if node != self._batches.node:
+                try:
+                    await self._ask(node, Kind.TRUNCATE, request, TruncateReply)
+                except SadikError as error:
+                    raise Unavailable(
+                        f"node {node} did not confirm: {error}; set it again before the bucket is used",
+                        maybe_applied=True,
+                    ) from error
+        if not properties.consistent:
+            await self.flush(bucket)
+        await self._sync.durable(ticket)
+
+    async def _highest(self, bucket: bytes) -> int:
+        """A stamp that nothing in the bucket exceeds here."""
+        vnodes = self._vnodes
+        if vnodes.stamp_above(0) <= vnodes.bound.at_start:
+            # An earlier run may have minted higher stamps, right after a restart or if the wall clock went
+            # back. The stored stamps tell. A jump ahead would drive the stamps away from the wall clock.
+            greatest = 0
+            for stamp in vnodes.stamps_greatest(self._buckets.get(bucket)):
+                greatest = max(greatest, stamp)
+                await asyncio.sleep(0)
+            return max(vnodes.hybrid.last, greatest)
+        return max(vnodes.hybrid.last, self._buckets.get(bucket).newest)
+
+    async def _serve_truncate(self, peer: NodeId, payload: bytes) -> bytes:
+        request = decoded(payload, TruncateRequest)
+        if request.facts:
+            self._buckets.merge(request.facts)
+        if not request.stamp:
+            return encode(TruncateReply(await self._highest(request.bucket), self._vnodes.hybrid.limit()))
+        # Later writes of this node must have higher stamps, or the flush would hide them. A stamp beyond the
+        # clock's limit holds for this bucket alone.
+        if request.stamp <= self._vnodes.hybrid.limit():
+            self._vnodes.hybrid.observe(request.stamp)
+        ticket = self._buckets.raise_floor(request.bucket, request.stamp)
+        if ticket:
+            self._vnodes.ticket_last = ticket
+            await self._sync.durable(ticket)
+        return encode(TruncateReply(request.stamp))
+
+    # Explain.
+
+    async def explain(self, bucket: bytes, key: bytes) -> Explanation:
+        """The nodes that hold a key, each with the versions it has."""
+        view = self._batches.view
+        found = self._buckets.get(bucket)
+        named = Named.of(found, key)
+        targets = view.targets(found.properties.n, bucket)
+        partition = view.partition_of(named.digest)
+        copies = found.properties.n
+        roles = dict.fromkeys(view.preference(partition, targets.n, copies), "primary")
+        for node in view.owners(partition, copies, bucket):
+            roles.setdefault(node, "next")
+        if not found.is_exact:
+            # The next two fallbacks are asked, too, and all nodes that stand in now.
+            asked = [one.reachable[partition].tolist() for one in (targets, targets.also) if one]
+            stand_ins = [view.nodes[number] for number in chain(*asked) if number != NOBODY]
+            for node in (*view.preference(partition, targets.n + 2, copies), *stand_ins):
+                roles.setdefault(node, "fallback")
+        needs = needs_of(found.properties, Options(), targets.n)
+        request = ExplainRequest(bucket, key)
+        replicas = [await self._replica(node, role, request) for node, role in roles.items()]
+        ownership = None
+        if found.is_exact:
+            former = [node for node in nodes_of(_ownership(replicas).voters) if node not in roles]
+            replicas += [await self._replica(node, "former", request) for node in former]
+            ownership = _ownership(replicas)
+        return Explanation(
+            bucket=bucket,
+            key=key,
+            digest=named.digest.hex(),
+            token=int.from_bytes(named.digest[:8], "big"),
+            partition=partition,
+            n=targets.n,
+            r=name_of(needs.r),
+            w=name_of(needs.w),
+            replicas=replicas,
+            exact=ownership,
+        )
+
+    async def _replica(self, node: NodeId, role: str, request: ExplainRequest) -> ReplicaView:
+        view = self._batches.view
+        up = view.up[view.nodes.index(node)] if node in view.nodes else self._peers.is_up(node)
+        reply = ExplainReply("unknown", [], 0, 0)
+        if node == self._batches.node:
+            up, reply = True, self._explain_here(request)
+        elif up:
+            try:
+                reply = await self._ask(node, Kind.EXPLAIN, request, ExplainReply)
+            except SadikError:
+                up = False
+        return ReplicaView(
+            node, role, up, reply.state, reply.entries, reply.siblings, reply.size, reply.holds, reply.exact
+        )
+
+    def _explain_here(self, request: ExplainRequest) -> ExplainReply:
+        reply = self._explain_record(request)
+        if (exact := self._exact.get(request.bucket)) is None:
+            return reply
+        partition = exact.ledger.partition_of(Named.of(exact.ledger.bucket, request.key).digest)
+        return msgspec.structs.replace(reply, exact=state_of(exact, partition))
+
+    def _explain_record(self, request: ExplainRequest) -> ExplainReply:
+        address = (self._buckets.get(request.bucket), request.key)
+        (record,) = self._vnodes.records([address]).values()
+        if not record.readable:
+            return ExplainReply("error", [], 0, 0)
+        if record.stored:
+            count = int(record.exists) if record.kind else len(record.siblings())
+            return ExplainReply("stored", record.context(), count, len(record.stored), _held(record))
+        (kept,) = self._hints.sets_for([record.digest])
+        if kept:
+            siblings = versions.siblings(kept, record.floor, self._vnodes.clock.wall_ms())
+            return ExplainReply("hinted", versions.context(kept), len(siblings), len(kept))
+        return ExplainReply("absent", [], 0, 0)
+
+    async def _serve_explain(self, peer: NodeId, payload: bytes) -> bytes:
+        return encode(self._explain_here(decoded(payload, ExplainRequest)))
+
+
+def _ownership(replicas: list[ReplicaView]) -> Ownership:
+    return ownership_of({one.node: one.exact for one in replicas if one.exact is not None})
+
+
+def _held(record: Record) -> str:
+    """The type of a key, in one word."""
+    if record.kind:
+        return _COLLECTIONS[record.kind]
+    return "counter" if record.view.total is not None else "string" if record.exists else ""

@@ -1,0 +1,81 @@
+"""Errors of forwarded operations on their way back to the node that forwarded them."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from sadik.comms.messages import decoded
+from sadik.errors import (
+    ClockError,
+    Overloaded,
+    ProtocolError,
+    QuorumMissed,
+    SadikError,
+    StorageFull,
+    Unavailable,
+)
+from sadik.ids import NodeId
+from sadik.node.coordinator.calls import CallRequest
+from sadik.node.coordinator.refusals import decode_failures, encode_failures
+from sadik.node.elements.comparison import Question
+from sadik.node.elements.reading import MembersRequest
+from sadik.node.relays import Passing
+from sadik.node.whole_buckets.messages import ScanReply, TruncateRequest
+
+NODE = NodeId("n2")
+ERRORS = [
+    QuorumMissed("1 of 2", maybe_applied=True, required=2, received=1, reasons=(("n2", "down"),)),
+    Overloaded("queue full"),
+    ClockError("ahead"),
+    StorageFull("no room", maybe_applied=False),
+]
+
+
+@pytest.mark.parametrize("error", ERRORS, ids=lambda error: type(error).__name__)
+def test_errors_survive_the_way_between_nodes(error: SadikError) -> None:
+    """With all that a client is told."""
+    told = decode_failures(encode_failures({1: error}, 0, 2), NODE)[1]
+    assert type(told) is type(error)
+    assert (str(told), vars(told)) == (str(error), vars(error))
+
+
+def test_each_node_is_told_of_its_own_operations() -> None:
+    """Many nodes' operations are one batch; each counts from its own first one."""
+    found: dict[int, SadikError] = {index: Unavailable(f"{index}") for index in (1, 2, 5)}
+    told = decode_failures(encode_failures(found, 2, 6), NODE)
+    assert {place: str(error) for place, error in told.items()} == {0: "2", 3: "5"}
+    assert encode_failures(found, 3, 5) == b""
+
+
+@given(data=st.binary(max_size=80))
+def test_garbage_is_a_protocol_error_and_nothing_else(data: bytes) -> None:
+    """Whatever a node sends instead of failures, or of a message."""
+    for read in (lambda: decode_failures(data, NODE), lambda: decoded(data, ScanReply)):
+        try:
+            read()
+        except ProtocolError:
+            continue
+
+
+@pytest.mark.parametrize(
+    ("kind", "fields"),
+    [
+        (CallRequest, [b"", 2, [b"GET", b"a"], 1]),
+        (CallRequest, [b"b", 4, [b"GET", b"a"], 1]),
+        (CallRequest, [b"b", 2, [b"GET", b"a"], 1, 0, {"w": -1}]),
+        (TruncateRequest, [b"b", -1]),
+        (Passing, ["n1", -1, b""]),
+        (MembersRequest, [b"b", b"k", 6, 0, 0]),
+        (Question, [b"short", 1, 0, 0, 0, 0]),
+    ],
+    ids=lambda value: value.__name__ if isinstance(value, type) else "",
+)
+def test_fields_that_no_node_would_send_are_refused_where_they_come_in(kind: type, fields: list[Any]) -> None:
+    """Later they would fail in a turn that other nodes and clients share."""
+    with pytest.raises(ProtocolError, match=f"a {kind.__name__} cannot be read"):
+        decoded(msgspec.msgpack.encode(fields), kind)
