@@ -80,7 +80,7 @@ class Kind(IntEnum):
     """Any message between the replicas of an exact bucket (``node/exact/messages.py``)."""
 
     CALL = 32
-    """One Redis command for a coordinator that is a primary of its key (``CallRequest``)."""
+    """One Redis command with its reply in RESP, while not all members know CALLS (``CallRequest``)."""
     WRITE = 33
     """One write with context, from HTTP (``WriteRequest``)."""
     SCAN = 34
@@ -106,8 +106,7 @@ class Kind(IntEnum):
     """Asks a node for the last hour of the cluster."""
 
     CALLS = 44
-    """Redis commands of several clients, for a coordinator that is a primary of their keys
-    (``CallsRequest``)."""
+    """Calls of command handlers, for the coordinator of their keys (``CallsRequest``)."""
 
     WATCH = 45
     """Clients of the sender wait for an element of a collection; without a reply

@@ -20,7 +20,7 @@ from sadik.errors import ProtocolError
 from sadik.kernels import batch as columns
 from sadik.kernels import digest, packets, versions
 from sadik.kernels.buffers import Buffer
-from sadik.node.coordinator.calls import CallRequest
+from sadik.node.coordinator.calls import CallRequest, CallsRequest
 from sadik.node.exact.messages import (
     DECODER,
     Ask,
@@ -167,9 +167,10 @@ class Captions:
                 keys, words = zip(*self._operations(payload), strict=True)
                 return f"FORWARD {', '.join(words)}", list(keys)
             case Kind.CALL:
-                arguments = msgspec.msgpack.decode(payload, type=CallRequest).arguments
-                shown = " ".join(text(one) for one in arguments[:2])
-                return f"CALL {shown}", [shown]
+                return _calls("CALL", [msgspec.msgpack.decode(payload, type=CallRequest).arguments])
+            case Kind.CALLS:
+                clients = msgspec.msgpack.decode(payload, type=CallsRequest).clients
+                return _calls("CALLS", [words for client in clients for words in client.commands])
             case Kind.COPY:
                 partitions = unpack(decode_request(payload).partitions, 2)
                 return f"COPY partitions {', '.join(map(str, partitions))}", []
@@ -291,3 +292,9 @@ def _position(position: Position) -> str:
 
 def _numbers(data: Buffer) -> memoryview:
     return memoryview(data).cast("B").cast("q")
+
+
+def _calls(name: str, commands: list[list[bytes]]) -> tuple[str, list[str]]:
+    """A message with commands, and the name and key of each command."""
+    shown = [" ".join(text(one) for one in words[:2]) for words in commands]
+    return f"{name} {', '.join(shown)}", shown

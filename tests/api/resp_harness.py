@@ -21,7 +21,8 @@ from sadik.api.resp.commands.call import Call, CommandError, Session
 from sadik.api.resp.commands.settings import DEFAULTS
 from sadik.api.resp.instruments import RespInstruments
 from sadik.api.resp.pubsub import PubSub
-from sadik.api.resp.replies import error
+from sadik.api.resp.replies import encode
+from sadik.api.resp.values import Failure, Reply
 from sadik.errors import InvalidContext, InvalidRequest, SadikError
 from sadik.kernels.reference import digest, versions
 from sadik.metrics.registry import Registry
@@ -204,8 +205,8 @@ class Harness:
     def reset_statistics(self) -> None:
         self.resets += 1
 
-    async def execute(self, session: Session, commands: Sequence[list[bytes]]) -> list[bytes]:
-        return [self.run(session, arguments) for arguments in commands]
+    async def execute(self, session: Session, commands: Sequence[list[bytes]]) -> list[Reply]:
+        return [self.reply(session, arguments) for arguments in commands]
 
     def take_together(self, session: Session, commands: Sequence[list[bytes]]) -> None:
         """Nobody has limits here."""
@@ -225,9 +226,13 @@ class Harness:
         return session
 
     def run(self, session: Session, arguments: list[bytes]) -> bytes:
+        """The encoded reply of one command."""
+        return encode(self.reply(session, arguments), session.protocol)
+
+    def reply(self, session: Session, arguments: list[bytes]) -> Reply:
         """One command as the server runs it: a failed one leaves its records as they were."""
         admitted = admission.admit(session, arguments)
-        if isinstance(admitted, bytes):
+        if not isinstance(admitted, admission.Admitted):
             return admitted
         records = {key: self.coordinator.record(session.bucket, key) for key in admitted.keys}
         bucket = session.bucket
@@ -248,9 +253,9 @@ class Harness:
                 assert command.awaited is not None
                 reply = finished(command.awaited(call))
         except CommandError as failure:
-            return error(str(failure))
+            return Failure(str(failure))
         except SadikError as failure:
-            return error(f"{failure.code} {failure}")
+            return Failure(f"{failure.code} {failure}")
         for key, record in records.items():
             if record.changed:
                 self.coordinator.sets[bucket, key] = record.stored
@@ -266,12 +271,12 @@ def values_of(sadik: Harness, key: bytes, bucket: bytes = b"0") -> list[versions
     return versions.decode(sadik.coordinator.sets[bucket, key])[1]
 
 
-def finished(work: Awaitable[bytes]) -> bytes:
+def finished(work: Awaitable[Reply]) -> Reply:
     """The result of a coroutine that has nothing to wait for."""
     try:
         work.__await__().send(None)
     except StopIteration as end:
-        reply: bytes = end.value
+        reply: Reply = end.value
         return reply
     raise AssertionError("the store of these tests never waits")
 

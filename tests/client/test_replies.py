@@ -7,6 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from sadik.api.resp import replies as server
+from sadik.api.resp.values import Unordered, Verbatim
 from sadik.client.replies import DEPTH_MAX, LINE_BYTES_MAX, ErrorReply, Parser, encode
 from sadik.errors import ProtocolError
 from tests.api.resp_harness import decode
@@ -66,12 +67,10 @@ def test_pushes_and_attributes_are_dropped():
 def test_what_our_servers_encode_is_read():
     """The two ends of the protocol agree, in both versions."""
     made = [
-        server.array([server.bulk(b"context"), server.array([server.bulk(b"value"), server.integer(-1)])]),
-        server.mapping([(server.text("a"), server.integer(1))], 3),
-        server.unordered([server.text("a")], 3),
-        server.verbatim("text", 3),
-        server.null(2),
-        server.null(3),
+        *(server.encode(one, 3) for one in ([b"context", [b"value", -1]], {"a": 1}, Unordered(["a"]))),
+        server.encode(Verbatim("text"), 3),
+        server.encode(None, 2),
+        server.encode(None, 3),
         server.error("BUSY try\r\nlater"),
     ]
     found = Parser(ROOM).feed(b"".join(made))

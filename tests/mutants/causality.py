@@ -199,7 +199,7 @@ def an_update_is_made_from_a_stale_value() -> Iterator[None]:
     values that R replicas know. Writes that the coordinator has missed are lost."""
     run = Groups.run_handler
 
-    def stale(self: Groups, job: Job, records: list[Record], *rest: Any) -> bytes:
+    def stale(self: Groups, job: Job, records: list[Record], *rest: Any) -> Any:
         for record in records if job.item.writes else ():
             if record.readable and record.base and not record.changed and record.exists:
                 own = versions.newest(record.base, record.floor, record._now_ms)

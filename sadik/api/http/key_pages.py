@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 from sadik.api.http.paths import Target, escape, parse_query
 from sadik.api.http.typed_routes import Run
 from sadik.client.answers import failure_of
-from sadik.client.replies import ErrorReply, Parser
+from sadik.client.replies import ErrorReply
 from sadik.errors import InvalidRequest
 
 if TYPE_CHECKING:
@@ -26,7 +26,6 @@ _SIZES: Final = {
     b"list": b"LLEN",
     b"stream": b"XLEN",
 }
-_REPLY_BYTES_MAX: Final = 1 << 20
 
 
 async def answer(coordinator: Coordinator, run: Run, target: Target) -> dict[str, object]:
@@ -95,7 +94,7 @@ async def _details(run: Run, bucket: bytes, keys: list[bytes]) -> dict[bytes, di
 
 
 async def _ask(run: Run, bucket: bytes, commands: list[list[bytes]]) -> list[Any]:
-    replies = Parser(_REPLY_BYTES_MAX).feed(b"".join(await run(bucket, commands))) if commands else []
+    replies = await run(bucket, commands)
     for reply in replies:
         if isinstance(reply, ErrorReply):
             raise failure_of(reply)

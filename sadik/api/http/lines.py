@@ -33,7 +33,7 @@ from sadik.api.http.problems import Problem, from_error
 from sadik.api.http.typed_routes import Run, Score
 from sadik.api.resp.replies import bulk_array, texts_of
 from sadik.client.answers import failure_of
-from sadik.client.replies import ErrorReply, Parser
+from sadik.client.replies import ErrorReply
 from sadik.decoding import from_json, utf8_of
 from sadik.errors import InvalidRequest, LimitReached, SadikError
 from sadik.kernels import typed
@@ -47,7 +47,7 @@ if TYPE_CHECKING:
     from sadik.node.coordinator.coordinator import Coordinator
     from sadik.node.records import Record
 
-FindRefused = Callable[[bytes, Sequence[list[bytes]]], Awaitable[tuple[int, bytes] | None]]
+FindRefused = Callable[[bytes, Sequence[list[bytes]]], Awaitable[tuple[int, ErrorReply] | None]]
 """Runs commands on a bucket in order; number and reply of the first that failed (``api.resp.bulk``)."""
 
 PAGE_KEYS: Final = 1000
@@ -57,8 +57,6 @@ PART_KEYS: Final = 100
 """Read or written at once: some 3 ms of work."""
 ELEMENTS: Final = 1000
 """Of a collection, in one line."""
-_REPLY_BYTES_MAX: Final = 1 << 30
-"""The server that makes the replies has limits of its own."""
 _SCANS: Final = {typed.SET: b"SSCAN", typed.HASH: b"HSCAN", typed.SORTED: b"ZSCAN"}
 
 
@@ -175,7 +173,7 @@ class Lines:
             return
         while True:
             command = [_SCANS[kind], record.key, cursor, b"COUNT", b"%d" % ELEMENTS]
-            reply = Parser(_REPLY_BYTES_MAX).feed(b"".join(await self._run(record.bucket, [command])))[0]
+            (reply,) = await self._run(record.bucket, [command])
             if isinstance(reply, ErrorReply):
                 raise failure_of(reply)
             assert isinstance(reply, list), "a scan gives a cursor and elements"
@@ -233,9 +231,7 @@ class Lines:
 
     async def _run_all(self, bucket: bytes, orders: Sequence[_Order]) -> None:
         if failed := await self._find_refused(bucket, [order.command for order in orders]):
-            reply = Parser(_REPLY_BYTES_MAX).feed(failed[1])[0]
-            assert isinstance(reply, ErrorReply), "only errors are refusals"
-            raise _about(orders[failed[0]].line, failure_of(reply))
+            raise _about(orders[failed[0]].line, failure_of(failed[1]))
 
     async def _write_values(
         self, bucket: bytes, key: bytes, values: Sequence[tuple[bytes, Sibling]], now_ms: int

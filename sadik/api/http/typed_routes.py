@@ -20,17 +20,17 @@ from sadik.api.http.bodies import decode_document
 from sadik.api.http.paths import Route, Target, escape, parse_query
 from sadik.api.http.problems import Problem, from_error
 from sadik.client.answers import failure_of
-from sadik.client.replies import ErrorReply, Parser
+from sadik.client.replies import ErrorReply
 from sadik.client.types import CONDITIONS
 from sadik.errors import InvalidRequest, SadikError, WrongType
 
 
 class Run(Protocol):
-    """Runs commands on a bucket in order, and gives their replies in RESP3 (``RespServer.run``)."""
+    """Runs commands on a bucket in order, and gives their plain values (``RespServer.run``)."""
 
     def __call__(
         self, bucket: bytes, commands: Sequence[list[bytes]], is_gone: Callable[[], bool] | None = None, /
-    ) -> Awaitable[list[bytes]]: ...
+    ) -> Awaitable[list[Any]]: ...
 
 
 WAIT_MS_MAX: Final = 60_000
@@ -44,8 +44,6 @@ TYPES: Final = {
     Route.LIST: b"list",
 }
 """The name that TYPE replies for the keys of each route."""
-_REPLY_BYTES_MAX: Final = 1 << 30
-"""The server that makes the replies has limits of its own."""
 _NUMBER_MAX: Final = (1 << 63) - 1
 
 Score = float | Literal["inf", "-inf"]
@@ -230,14 +228,12 @@ class _Key:
 
     async def replies(self, commands: Iterable[Sequence[bytes]]) -> list[Any]:
         target = self.target
-        replies = await self.run(target.bucket, [[name, target.key, *rest] for name, *rest in commands])
-        return Parser(_REPLY_BYTES_MAX).feed(b"".join(replies))
+        return await self.run(target.bucket, [[name, target.key, *rest] for name, *rest in commands])
 
     async def wait_for(self, end: bytes, count: int, wait_ms: int) -> list[bytes]:
         """Pop elements of a list, as soon as there is one."""
         words = [b"BLMPOP", b"%.3f" % (wait_ms / 1000), b"1", self.target.key, end, b"COUNT", b"%d" % count]
-        replies = await self.run(self.target.bucket, [words], self.is_gone)
-        reply: Any = Parser(_REPLY_BYTES_MAX).feed(b"".join(replies))[0]
+        (reply,) = await self.run(self.target.bucket, [words], self.is_gone)
         if isinstance(reply, ErrorReply):
             raise await self.failure(reply)
         return reply[1] if reply else []

@@ -14,6 +14,10 @@ from sadik.api.resp.commands.call import DEFAULT, Command, CommandError, Session
 from sadik.api.resp.commands.containers import find
 from sadik.api.resp.commands.unsupported import CLUSTER_COMMANDS, NO_CLUSTER, unknown_command_error
 from sadik.api.resp.error_replies import refusal
+from sadik.api.resp.values import (
+    Failure,
+    Status,
+)
 from sadik.errors import LimitReached, SadikError
 from sadik.node.options import Options
 from sadik.node.vnode import Address
@@ -28,6 +32,10 @@ _FOR_LISTENERS = frozenset(
 )
 _BARRIERS = frozenset({"publish", "reset", "sadik.quorum", "sadik.use", "select"})
 """They change the bucket, or tell others of what was stored before."""
+
+
+Answered = Failure | Status
+"""The reply of a command that is refused, or queued."""
 
 
 class Oversized(list[bytes]):
@@ -116,7 +124,7 @@ def admit(
     *,
     loading: bool = False,
     is_new: bool = False,
-) -> Admitted | bytes:
+) -> Admitted | Answered:
     """The command to run, or its reply where it is queued or refused.
 
     Args:
@@ -134,7 +142,7 @@ def admit(
 
 def _admit(
     session: Session, arguments: list[bytes], queue_bytes_max: int, loading: bool, is_new: bool
-) -> Admitted | bytes:
+) -> Admitted | Answered:
     if isinstance(arguments, Oversized):
         session.last_command = b""
         raise LimitReached(f"{arguments.reason}; nothing was done")

@@ -13,15 +13,20 @@ from functools import partial
 from typing import Final
 
 from sadik.api.resp import metering
-from sadik.api.resp.admission import Admitted
+from sadik.api.resp.admission import Admitted, Answered
 from sadik.api.resp.connection import Connection
 from sadik.api.resp.execution import Execution
 from sadik.api.resp.instruments import RespInstruments
-from sadik.api.resp.job import GROUP_MAX, NOT_RUN, Item
+from sadik.api.resp.job import GROUP_MAX, Item
 from sadik.api.resp.leftovers import Leftovers
 from sadik.api.resp.list_ends import EndRun, ListEnds
 from sadik.api.resp.plain import BatchRuns, Others, PlainTurn
-from sadik.api.resp.replies import error as error_reply
+from sadik.api.resp.replies import encode
+from sadik.api.resp.values import (
+    NOT_RUN,
+    Failure,
+    Reply,
+)
 from sadik.config import NodeConfig
 from sadik.env.clock import Clock
 from sadik.errors import ProtocolError
@@ -58,12 +63,12 @@ class CommandRun:
     def __init__(self, connection: Connection, commands: list[list[bytes]]) -> None:
         self.connection = connection
         self.commands = commands
-        self.replies: dict[int, bytes] = {}
+        self.replies: dict[int, Reply] = {}
         self.left = self.answered = 0
         self.is_grouped = False
         self.blocks = self.confirms = False
 
-    def take(self, replies: list[bytes]) -> list[bytes]:
+    def take(self, replies: list[Reply]) -> list[Reply]:
         """The replies of the commands that have run. The other commands go back to their connection."""
         self.left = 0
         if NOT_RUN in replies:
@@ -115,15 +120,17 @@ class Batcher(PlainTurn):
             lane.owner.defer(leftovers.rest, first=True)
             metering.give_back(lane.owner.session, leftovers.rest)
 
-        def finish(replies: list[bytes]) -> None:
+        def finish(replies: list[Reply]) -> None:
             answers = leftovers.answers(replies)
             if answers:
-                lane.owner.send(b"".join(reply for _, reply in answers))
+                lane.owner.send(
+                    b"".join([encode(reply, lane.owner.session.protocol) for _, reply in answers])
+                )
             self._count(runs, batch, first, [(name, 1) for name, _ in answers])
             self._instruments.hits.value += leftovers.hits
             self._instruments.misses.value += leftovers.misses
             for name, reply in answers:
-                if reply.startswith(b"-"):
+                if isinstance(reply, Failure):
                     self._instruments.failed(name, reply)
                 else:
                     self._instruments.ok_replies.value += 1
@@ -223,9 +230,9 @@ class Batcher(PlainTurn):
             return
         self._instruments.protocol_errors.value += 1
         if connection.session.reply_mode == "on":
-            reply = error_reply(f"ERR {text}")
+            reply = Failure(f"ERR {text}")
             self._instruments.error(reply)
-            connection.send(reply)
+            connection.send(encode(reply, 2))
             self._observe(arrived_ns, 1)
         connection.linger_after_replies(text)
 
@@ -243,20 +250,20 @@ class Batcher(PlainTurn):
         awaited = None if self._coordinator.has_sites else object()
         unanswered = 0
 
-        def finish(number: int, reply: bytes) -> None:
+        def finish(number: int, reply: Reply) -> None:
             run, place = places[number]
             run.replies[place] = reply
             run.left -= 1
             if not run.left:
                 answer(run, [run.replies[place] for place in range(len(run.commands))])
 
-        def answer(run: CommandRun, replies: list[bytes]) -> None:
+        def answer(run: CommandRun, replies: list[Reply]) -> None:
             nonlocal unanswered
             connection = run.connection
             session = connection.session
             replies = run.take(replies)
-            if session.reply_mode == "on" or (run.confirms and not replies[0].startswith(b"-")):
-                connection.send(b"".join(replies))
+            if session.reply_mode == "on" or (run.confirms and not isinstance(replies[0], Failure)):
+                connection.send(b"".join([encode(reply, session.protocol) for reply in replies]))
             if session.reply_mode == "skipping":
                 session.reply_mode = "on"
             if in_flight:
@@ -281,20 +288,20 @@ class Batcher(PlainTurn):
             if session.reply_mode == "skip":
                 session.reply_mode = "skipping"
             item = self._execution.admit(session, run.commands[0], loading=loading, is_new=True)
-            if isinstance(item, bytes) and run.connection.is_metered and item.startswith(b"-THROTTLED"):
+            if isinstance(item, Failure) and run.connection.is_metered and item.code == "THROTTLED":
                 metering.let_rest(run.connection)
             admitted = [item] if loading else self._lengthen(run, item, most)
             run.left = len(run.commands)
             if not admitted:
-                assert not isinstance(item, bytes), "a refusal is no push or pop"
+                assert isinstance(item, Admitted), "a refusal is no push or pop"
                 run.is_grouped = True
                 ends.append(EndRun(session, item, run.commands, partial(answer, run)))
                 continue
             items += [(session, one) for one in admitted]
             places += [(run, place) for place in range(len(admitted))]
-            run.is_grouped = not isinstance(item, bytes) and item.command.runs_with != ""
-            run.blocks = not isinstance(item, bytes) and "blocking" in item.command.flags
-            run.confirms = not isinstance(item, bytes) and item.command.confirms
+            run.is_grouped = isinstance(item, Admitted) and item.command.runs_with != ""
+            run.blocks = isinstance(item, Admitted) and "blocking" in item.command.flags
+            run.confirms = isinstance(item, Admitted) and item.command.confirms
         if items:
             self._execution.run(items, finish, arrived_ns)
         if ends:
@@ -311,16 +318,16 @@ class Batcher(PlainTurn):
         if unanswered and awaited is not None:
             self.gathering.on_sent(awaited)
 
-    def _lengthen(self, run: CommandRun, first: Admitted | bytes, most: int) -> list[Admitted | bytes]:
+    def _lengthen(self, run: CommandRun, first: Admitted | Answered, most: int) -> list[Admitted | Answered]:
         """The first command, and those behind it that may share its group; none for an ``EndRun``."""
         connection, session = run.connection, run.connection.session
         # Commands that a batch could not do are pending, and run one by one.
         has_more = connection.uses_batch and connection.lane.buffered() and not connection.pending
-        is_at_end = not isinstance(first, bytes) and self._list_ends.takes(first)
+        is_at_end = isinstance(first, Admitted) and self._list_ends.takes(first)
         if not (has_more and (is_at_end or self._execution.may_share(session, first))):
             return [] if is_at_end else [first]
-        assert not isinstance(first, bytes), "a refusal shares no group"
-        admitted: list[Admitted | bytes] = [first]
+        assert isinstance(first, Admitted), "a refusal shares no group"
+        admitted: list[Admitted | Answered] = [first]
         arguments = connection.next_command() if most > 1 else None
         if is_at_end:
             arguments = self._take_alike(run, first, arguments, most)

@@ -6,6 +6,10 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
 from sadik.api.resp.leftovers import Leftovers
+from sadik.api.resp.values import (
+    Failure,
+    Reply,
+)
 from sadik.env.awaiting import result_of
 from sadik.kernels import batch as columns
 from sadik.kernels import resp
@@ -18,7 +22,7 @@ if TYPE_CHECKING:
 
 async def find_refused(
     server: Services, session: Session, commands: Sequence[list[bytes]]
-) -> tuple[int, bytes] | None:
+) -> tuple[int, Failure] | None:
     """Run writes in order, as if a client had sent them together; number and reply of the first that failed.
 
     Those behind it may have been done, too.
@@ -37,13 +41,13 @@ async def find_refused(
             stop += 1
             replies = await server.execute(session, commands[start:stop])
         for number, reply in enumerate(replies):
-            if reply.startswith(b"-"):
+            if isinstance(reply, Failure):
                 return start + number, reply
         start = stop
     return None
 
 
-async def _run(server: Services, session: Session, batch: columns.Batch) -> list[bytes]:
+async def _run(server: Services, session: Session, batch: columns.Batch) -> list[Reply]:
     """The replies to a batch's commands; none where all of them are done."""
     await answered(server.coordinator, batch)
     if max(batch.status) <= columns.NOTHING:

@@ -6,8 +6,13 @@ import logging
 from collections.abc import Iterable
 from typing import Final
 
-from sadik.api.resp.replies import error, is_reply
+from sadik.api.resp.replies import is_reply
 from sadik.api.resp.session import CommandError
+from sadik.api.resp.values import (
+    Encoded,
+    Failure,
+    Reply,
+)
 from sadik.errors import (
     ClockError,
     InternalError,
@@ -26,18 +31,16 @@ log = logging.getLogger("sadik.resp")
 UNKNOWN: Final = "may have been applied"
 """Text of every error after which a write may have happened; clients look for it before they repeat one."""
 
-_OF_NODES: Final = tuple(
-    f"-{kind.code} ".encode() for kind in (Unavailable, Overloaded, ClockError, StorageError, StorageFull)
-)
+_OF_NODES: Final = {kind.code for kind in (Unavailable, Overloaded, ClockError, StorageError, StorageFull)}
 
 
-def refusal(failure: SadikError) -> bytes:
+def refusal(failure: SadikError) -> Failure:
     """The error reply for a failure: a ``CommandError`` as it is, others behind the code of their class.
 
     It says so where the write may have been applied nevertheless.
     """
     if isinstance(failure, CommandError):
-        return error(str(failure))
+        return Failure(str(failure))
     text = str(failure)
     if isinstance(failure, QuorumMissed) and failure.reasons:
         # Each replica's reason goes before the last part, which tells the outcome.
@@ -45,10 +48,10 @@ def refusal(failure: SadikError) -> bytes:
         text = f"{what} ({', '.join(f'{node}: {reason}' for node, reason in failure.reasons)}); {outcome}"
     if getattr(failure, "maybe_applied", False) and UNKNOWN not in text:
         text += f"; it {UNKNOWN}"
-    return error(f"{failure.code} {text}")
+    return Failure(f"{failure.code} {text}")
 
 
-def reply_of(name: str, failure: Exception) -> bytes:
+def reply_of(name: str, failure: Exception) -> Failure:
     """The reply for any exception of a command; one that is no ``SadikError`` is a bug, and logged."""
     if isinstance(failure, SadikError):
         return refusal(failure)
@@ -56,37 +59,51 @@ def reply_of(name: str, failure: Exception) -> bytes:
     return refusal(InternalError(f"an internal error; it {UNKNOWN}"))
 
 
-def is_node_refusal(reply: bytes) -> bool:
-    """Whether a node has done nothing of a write, for reasons that need not hold for another one."""
-    return reply.startswith(_OF_NODES) and UNKNOWN.encode() not in reply and UNREAD.encode() not in reply
+def is_node_refusal(reply: Reply) -> bool:
+    """True if a node has done nothing of a write, for reasons that need not hold for another node."""
+    if not isinstance(reply, Failure):
+        return False
+    return reply.code in _OF_NODES and UNKNOWN not in reply.value and UNREAD not in reply.value
 
 
-def checked(reply: bytes) -> bytes:
-    """The reply that another node has given, or an error where it is none: its client would take the replies
-    behind it for those of other commands.
+def checked(reply: Reply) -> Reply:
+    """The reply of another node, or an error if it is malformed.
+
+    The client would take the replies behind a malformed one for those of other commands.
     """
-    if is_reply(reply):
+    if not isinstance(reply, Encoded) or is_reply(reply.value):
         return reply
     return refusal(Unavailable("another node has answered with what is no reply", maybe_applied=True))
 
 
-def doubted(reply: bytes, what: str = "it") -> bytes:
+def raised(reply: Reply) -> Reply:
+    """A reply that is no error. Raises an error as ``CommandError``."""
+    if isinstance(reply, Failure):
+        raise CommandError(reply.value)
+    return reply
+
+
+def failures_in(replies: Iterable[Reply]) -> list[Failure]:
+    return [reply for reply in replies if isinstance(reply, Failure)]
+
+
+def doubted(reply: Failure, what: str = "it") -> Failure:
     """An error reply that says that the command, or ``what`` of it, may have been applied nevertheless."""
-    text = reply[1:-2].decode("latin-1")
+    text = reply.value
     if UNKNOWN in text:
         return reply
     if what == "it":
         # One of its reads or writes has done nothing, and says so.
         text = text.removesuffix(f"; {NOTHING_DONE}")
-    return error(f"{text}; {what} {UNKNOWN}")
+    return Failure(f"{text}; {what} {UNKNOWN}")
 
 
-def refusal_of_parts(failed: Iterable[bytes], *, whole: bool) -> bytes:
+def refusal_of_parts(failed: Iterable[Failure], *, whole: bool) -> Failure:
     """One error for all that parts of a command have met, at least one.
 
     Args:
         whole: Every part has failed; else others were done, and the error says that too.
     """
     # An unknown outcome is worse than a write that surely did not happen.
-    worst = min(failed, key=lambda reply: UNKNOWN.encode() not in reply)
+    worst = min(failed, key=lambda reply: UNKNOWN not in reply.value)
     return worst if whole else doubted(worst, "other keys of it")

@@ -13,12 +13,19 @@ from collections.abc import Callable, Sequence
 from dataclasses import asdict, replace
 from typing import Final
 
-from sadik.api.resp.admission import Admitted
+from sadik.api.resp.admission import Admitted, Answered
 from sadik.api.resp.commands.call import CommandError, Session
 from sadik.api.resp.commands.services import Atomic
 from sadik.api.resp.error_replies import refusal
-from sadik.api.resp.job import NOT_RUN, Job, Runner
+from sadik.api.resp.job import Job, Runner
+from sadik.api.resp.replies import from_resp
 from sadik.api.resp.script_run import SCATTERED
+from sadik.api.resp.values import (
+    NOT_RUN,
+    Encoded,
+    Failure,
+    Reply,
+)
 from sadik.comms.messages import encode
 from sadik.errors import Unavailable
 from sadik.node.coordinator.coordinator import Coordinator
@@ -27,7 +34,7 @@ from sadik.node.exact.term import outcome_of
 from sadik.node.rights import OPERATOR
 from sadik.node.vnode import Address
 
-_CROSSES: Final = b"-" + SCATTERED.split()[0].encode()
+_CROSSES: Final = SCATTERED.split()[0]
 _OWN_WAY: Final = ("sadik", "scripting")
 """Groups of commands that are one step already."""
 _WATCH_SCATTERED: Final = (
@@ -60,7 +67,7 @@ class ExactCommands:
     def _partitions(self, bucket: bytes, keys: Sequence[bytes]) -> set[int]:
         return {0} if len(keys) == 1 else {self._records.partition_of(bucket, key) for key in keys}
 
-    def finish(self, job: Job, reply: bytes, end: Callable[[Job, bytes], None]) -> None:
+    def finish(self, job: Job, reply: Reply, end: Callable[[Job, Reply], None]) -> None:
         """Call ``end`` with the reply once it is confirmed, or with an error."""
         item = job.item
         # A blocking command sees data only through other commands, which are confirmed by themselves.
@@ -79,20 +86,22 @@ class ExactCommands:
 
     # Transactions.
 
-    async def run_whole(self, job: Job) -> bytes | None:
-        """The reply of a command with several keys; None if it cannot or need not run as one step."""
+    async def run_whole(self, job: Job) -> list[Reply]:
+        """The one reply of a command with several keys; none if it cannot or need not run as one step."""
         item, command = job.item, job.item.command
         has_several = len(item.keys) > 1 or command.count_at or command.name == "sort"
         if not has_several or "blocking" in command.flags or command.group in _OWN_WAY:
-            return None
+            return []
         if not item.writes and ("readonly" not in command.flags or item.options.r == 1):
-            return None
+            return []
         reply = await self.run_transaction(job.session, [item.arguments], {})
-        return reply if reply is None else reply.removeprefix(b"*1\r\n")
+        if isinstance(reply, Encoded):
+            return [from_resp(reply.value.removeprefix(b"*1\r\n"))]
+        return [] if reply is None else reply if isinstance(reply, list) else [reply]
 
     async def run_transaction(
         self, session: Session, commands: Sequence[list[bytes]], watched: dict[Address, object]
-    ) -> bytes | None:
+    ) -> Reply:
         """The reply of EXEC; None if the commands cannot run as one step, and no key is watched.
 
         Raises:
@@ -103,24 +112,24 @@ class ExactCommands:
         for words in commands:
             item = self._runner.admit(session, words)
             obstacle = obstacle or _obstacle_of(item)
-            keys += [] if isinstance(item, bytes) else item.keys
+            keys += [] if not isinstance(item, Admitted) else item.keys
         if not obstacle and len(self._partitions(session.bucket, keys)) == 1:
             states = [(key, repr(state)) for (_, key), state in watched.items()]
             # The user's rights are checked. The owner may be another node, which does not know the user.
             inner = replace(session, user=OPERATOR, is_gone=None)
             words = [b"SADIK.EXEC", keys[0], encode(Atomic(states, list(commands)))]
             (reply,) = await self._runner.run_in_order(inner, [words], parts=True)
-            if not reply.startswith(_CROSSES):
+            if not (isinstance(reply, Failure) and reply.code == _CROSSES):
                 return reply
         if watched:
             raise CommandError(obstacle or _WATCH_SCATTERED)
         return None
 
 
-def _obstacle_of(item: Admitted | bytes) -> str:
+def _obstacle_of(item: Admitted | Answered) -> str:
     """The error of a transaction with WATCH if a command cannot be a part of one step; empty if it can."""
-    if isinstance(item, bytes):
-        return f"EXECABORT Transaction discarded because of: {item[1:-2].decode('latin-1')}"
+    if not isinstance(item, Admitted):
+        return f"EXECABORT Transaction discarded because of: {item.value}"
     command = item.command
     if "noscript" in command.flags or (not item.keys and item.is_barrier and command.name != "publish"):
         return f"EXECABORT in an exact bucket, {command.name} cannot be in a transaction with WATCH"

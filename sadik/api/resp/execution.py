@@ -15,7 +15,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from sadik.api.resp import admission, metering
-from sadik.api.resp.admission import Admitted
+from sadik.api.resp.admission import Admitted, Answered
 from sadik.api.resp.commands.call import DEFAULT, Call, Session
 from sadik.api.resp.error_replies import refusal, reply_of
 from sadik.api.resp.exact import ExactCommands
@@ -23,25 +23,28 @@ from sadik.api.resp.forwarded import Forwarded
 from sadik.api.resp.forwarding import Forwarding
 from sadik.api.resp.groups import Groups
 from sadik.api.resp.instruments import RespInstruments
-from sadik.api.resp.job import NOT_RUN, RUN_BYTES, Item, Job, Replies, ReplyBudget, joined, runs_of
+from sadik.api.resp.job import RUN_BYTES, Item, Job, Replies, ReplyBudget, joined, runs_of
 from sadik.api.resp.long_commands import LongCommands, is_long
 from sadik.api.resp.pops import Pops, is_pop
 from sadik.api.resp.script_data import ScriptData
 from sadik.api.resp.stretches import Stretch
+from sadik.api.resp.values import (
+    NOT_RUN,
+    Failure,
+    Reply,
+)
 from sadik.api.resp.whole_reads import WholeReads
 from sadik.config import NodeConfig
 from sadik.env.clock import Clock
-from sadik.errors import Misrouted, SadikError
+from sadik.errors import SadikError
 from sadik.ids import NodeId
+from sadik.node.coordinator.calls import until_routed
 from sadik.node.coordinator.coordinator import Coordinator
 from sadik.node.options import Options
 from sadik.node.records import Record
 
 if TYPE_CHECKING:
     from sadik.api.resp.server import RespServer
-
-_RETRY_S: Final = 0.05
-"""The pause before a command runs again, if its key has got another coordinator."""
 
 _SHOW: Final = frozenset({"getdel", "getex", "getset", "hgetdel", "lpop", "rpop", "sadik.lend", "sadik.pop"})
 """Writes whose reply may be a large value. SET with GET is one more."""
@@ -78,31 +81,31 @@ class Execution:
         self._groups = Groups(
             coordinator, self, instruments, self._is_here, self._begin_awaited, config.resp.batch_bytes_max
         )
-        self._whole_reads = WholeReads(coordinator, self, clock)
+        self._whole_reads = WholeReads(coordinator, self, clock, config.limits.request_timeout_ms)
         self._long_commands = LongCommands(server, coordinator, self, config, clock)
         self._pops = Pops(self, self._run_awaited)
         self._exact_buckets = coordinator.exact.buckets
         self.exact = ExactCommands(coordinator, self)
 
-    def admit(self, session: Session, arguments: list[bytes], **facts: bool) -> Admitted | bytes:
+    def admit(self, session: Session, arguments: list[bytes], **facts: bool) -> Admitted | Answered:
         """``admission.admit`` of this server; refusals are counted."""
         item = self._admit(session, arguments, **facts)
-        if isinstance(item, bytes) and item.startswith(b"-"):
+        if isinstance(item, Failure):
             self._instruments.rejected(session.last_command.decode(), item)
         return item
 
-    def _admit(self, session: Session, arguments: list[bytes], **facts: bool) -> Admitted | bytes:
+    def _admit(self, session: Session, arguments: list[bytes], **facts: bool) -> Admitted | Answered:
         item = admission.admit(session, arguments, self._queue_bytes_max, **facts)
-        if session.bucket in self._exact_buckets and not isinstance(item, bytes):
+        if session.bucket in self._exact_buckets and isinstance(item, Admitted):
             return self.exact.placed(session, item)
         return item
 
-    def may_share(self, session: Session, item: Admitted | bytes) -> bool:
+    def may_share(self, session: Session, item: Admitted | Answered) -> bool:
         """Whether a command may be in a run.
 
         A run is commands of one connection in one group. Each command sees the changes of those before it.
         """
-        if isinstance(item, bytes) or not item.keys:
+        if not isinstance(item, Admitted) or not item.keys:
             return False
         if item.command.whole:
             return self._whole_reads.may_share(session, item)
@@ -115,7 +118,7 @@ class Execution:
     def follow(self, session: Session, before: Admitted, arguments: list[bytes]) -> Admitted | None:
         """The command that continues a run; None if the command must wait until the run has ended."""
         item = self._admit(session, arguments)
-        if isinstance(item, bytes) or not self.may_share(session, item):
+        if not isinstance(item, Admitted) or not self.may_share(session, item):
             return None
         one, other = self._companions(session, before), self._companions(session, item)
         return item if one == other and metering.passes(session, item.command, arguments) else None
@@ -133,7 +136,7 @@ class Execution:
             return kind if self._is_here(Job(session, item)) else (*kind, item.keys[0])
         return *kind, None
 
-    def run(self, items: Sequence[Item], finish: Callable[[int, bytes], None], arrived_ns: int) -> None:
+    def run(self, items: Sequence[Item], finish: Callable[[int, Reply], None], arrived_ns: int) -> None:
         """Run commands of several connections. Each connection has one command, or a run (``may_share``).
 
         Args:
@@ -144,7 +147,7 @@ class Execution:
         budgets: dict[int, ReplyBudget] = {}
         jobs: list[Job] = []
         for number, (session, item) in enumerate(items):
-            if isinstance(item, bytes):
+            if not isinstance(item, Admitted):
                 finish(number, item)
                 continue
             follows = session is (items[number - 1][0] if number else None)
@@ -187,7 +190,7 @@ class Execution:
         self,
         session: Session,
         commands: Sequence[list[bytes]],
-        done: Callable[[list[bytes]], None],
+        done: Callable[[list[Reply]], None],
     ) -> None:
         """Run parts of one connection's commands in order, in a task, and hand over their replies."""
 
@@ -203,7 +206,7 @@ class Execution:
         reply_bytes_max: int | None = None,
         *,
         parts: bool = False,
-    ) -> list[bytes]:
+    ) -> list[Reply]:
         """The replies of commands that run in order. Each command sees the changes of those before it.
 
         Args:
@@ -211,11 +214,11 @@ class Execution:
             parts: The commands are parts of others, which the metrics count as a whole.
         """
         budget = None if reply_bytes_max is None else ReplyBudget(reply_bytes_max)
-        replies: list[bytes] = [b""] * len(commands)
+        replies: list[Reply] = [None] * len(commands)
         stretch = Stretch(self._forwarding)
         for number, arguments in enumerate(commands):
             item = self.admit(session, arguments)
-            if isinstance(item, bytes):
+            if not isinstance(item, Admitted):
                 replies[number] = item
                 continue
             finish = partial(replies.__setitem__, number)
@@ -251,13 +254,17 @@ class Execution:
 
     # One command.
 
-    async def run_alone(self, job: Job) -> bytes:
+    async def run_alone(self, job: Job) -> Reply:
         """The reply of one command."""
         return (await _replies_of(self.start, [job]))[0]
 
+    async def ask(self, node: NodeId, session: Session, words: list[bytes], timeout_ms: int) -> Reply:
+        """``Forwarding.ask``."""
+        return await self._forwarding.ask(node, session, words, timeout_ms)
+
     def run_for_script(
         self, session: Session, item: Admitted, records: list[Record], now_ms: int, data: ScriptData
-    ) -> bytes:
+    ) -> Reply:
         """The reply of one command of a script, which changes its records and commits nothing."""
         return self._groups.run_handler(Job(session, item, part=True), records, now_ms, data)
 
@@ -303,27 +310,27 @@ class Execution:
             may_wait=job.may_wait,
         )
 
-    def finish(self, job: Job, reply: bytes) -> None:
+    def finish(self, job: Job, reply: Reply) -> None:
         """End a command with its reply."""
         if job.session.bucket in self._exact_buckets:
             self.exact.finish(job, reply, self._end)
         else:
             self._end(job, reply)
 
-    def _end(self, job: Job, reply: bytes) -> None:
+    def _end(self, job: Job, reply: Reply) -> None:
         if job.earlier:
             reply = joined(job.item.command, job.earlier, reply)
         if not job.part and reply is not NOT_RUN:
             self._count(job, reply)
         job.finish(reply)
 
-    def _count(self, job: Job, reply: bytes) -> None:
+    def _count(self, job: Job, reply: Reply) -> None:
         """Count a command that ends."""
         name, instruments = job.item.command.name, self._instruments
         # A wait for an element is no work.
         took_ns = 0 if "blocking" in job.item.command.flags else self._clock.monotonic_ns() - job.begun_ns
         instruments.ran(name, took_ns)
-        if reply.startswith(b"-"):
+        if isinstance(reply, Failure):
             instruments.failed(name, reply)
         else:
             instruments.ok_replies.value += 1
@@ -345,7 +352,7 @@ class Execution:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def _run_task(self, job: Job, run: Callable[[Job], Awaitable[bytes]]) -> None:
+    async def _run_task(self, job: Job, run: Callable[[Job], Awaitable[Reply]]) -> None:
         """Answer a command with the result of ``run``, or with its error."""
         try:
             reply = await run(job)
@@ -354,7 +361,7 @@ class Execution:
         job.charge(reply)
         self.finish(job, reply)
 
-    async def _await_handler(self, job: Job) -> bytes:
+    async def _await_handler(self, job: Job) -> Reply:
         command = job.item.command
         assert command.awaited is not None
         if job.budget is not None:
@@ -364,26 +371,25 @@ class Execution:
     def _begin_awaited(self, job: Job) -> None:
         self.spawn(self._run_task(job, self._run_awaited))
 
-    async def _run_awaited(self, job: Job) -> bytes:
+    async def _run_awaited(self, job: Job) -> Reply:
         """Run an awaited command. If the command writes a single key, the key's coordinator runs it."""
         item = job.item
-        if job.session.bucket in self._exact_buckets and (reply := await self.exact.run_whole(job)):
-            return reply
+        if job.session.bucket in self._exact_buckets and (replies := await self.exact.run_whole(job)):
+            return replies[0]
         if not item.writes or len(item.written) != 1 or "blocking" in item.command.flags:
             return await self._await_handler(job)
-        deadline_ns = self._coordinator.deadline_ns(job.item.options)
-        while self._is_here(job):
-            try:
-                return await self._await_handler(job)
-            except Misrouted:
-                if self._clock.monotonic_ns() > deadline_ns:
-                    raise
-            await asyncio.sleep(_RETRY_S)
-            job = job._replace(forwarded=False)
-        return await self._forwarding.run(job)
+
+        async def attempt(left_ms: int) -> Reply:
+            nonlocal job
+            tried, job = job, job._replace(forwarded=False)
+            return await (self._await_handler if self._is_here(tried) else self._forwarding.run)(tried)
+
+        return await until_routed(
+            attempt, self._clock.monotonic_ns, self._coordinator.deadline_ns(item.options)
+        )
 
 
-async def _replies_of(run: Callable[[Sequence[Job]], None], jobs: Sequence[Job]) -> list[bytes]:
+async def _replies_of(run: Callable[[Sequence[Job]], None], jobs: Sequence[Job]) -> list[Reply]:
     """Begin commands by ``run``, and return their replies in the place of finishing them."""
     replies = Replies(len(jobs))
     run([job._replace(finish=partial(replies.put, place)) for place, job in enumerate(jobs)])

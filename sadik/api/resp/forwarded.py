@@ -10,8 +10,14 @@ import asyncio
 from functools import partial
 from typing import Final
 
+from sadik.api.resp.admission import Admitted
 from sadik.api.resp.job import RUN_BYTES, Job, Replies, ReplyBudget, Runner
+from sadik.api.resp.replies import encode
 from sadik.api.resp.session import Session
+from sadik.api.resp.values import (
+    Reply,
+    pack,
+)
 from sadik.env.clock import Clock
 from sadik.node.coordinator.calls import CallsOfClient
 from sadik.node.coordinator.coordinator import Coordinator
@@ -32,27 +38,33 @@ class Forwarded:
         # The number of commands of groups that are under way.
         self._open = 0
         coordinator.run_command = self._run_command
-        coordinator.run_calls = self._take
+        coordinator.run_calls = self._run_calls
 
     async def _run_command(
         self, bucket: bytes, protocol: int, arguments: list[bytes], quorums: Options | None = None
     ) -> bytes:
-        """Run a command that has come alone, and return its reply."""
-        session = self._session_of(0, bucket, protocol)
-        session.quorums = quorums
-        item = self._runner.admit(session, arguments)
-        if isinstance(item, bytes):
-            return item
-        return await self._runner.run_alone(Job(session, item, self._clock.monotonic_ns(), forwarded=True))
+        """Run a command of an earlier version's node, and return its reply in RESP."""
+        return encode(
+            await self._run_alone(CallsOfClient(bucket, protocol, [], quorums), arguments), protocol
+        )
 
-    def _take(self, clients: list[CallsOfClient]) -> asyncio.Future[list[bytes]]:
-        """Add a group to those that wait, and return its replies."""
+    async def _run_calls(self, clients: list[CallsOfClient], is_grouped: bool) -> bytes:
+        """Run the commands of a message, and return their packed replies."""
+        if not is_grouped:
+            return pack([await self._run_alone(one, words) for one in clients for words in one.commands])
         loop = asyncio.get_running_loop()
         replies = Replies(sum(len(client.commands) for client in clients))
         self._waiting.append((clients, replies))
         if self._timer is None:
             self._timer = loop.call_later(_WAIT_S, self._run) if self._open else loop.call_soon(self._run)
-        return replies.all
+        return pack(await replies.all)
+
+    async def _run_alone(self, client: CallsOfClient, words: list[bytes]) -> Reply:
+        session = self._session_of(0, client)
+        item = self._runner.admit(session, words)
+        if not isinstance(item, Admitted):
+            return item
+        return await self._runner.run_alone(Job(session, item, self._clock.monotonic_ns(), forwarded=True))
 
     def _run(self) -> None:
         if self._timer is not None:
@@ -65,10 +77,10 @@ class Forwarded:
             # The replies must fit into one message. The sender repeats the commands that have not run.
             budget, place = ReplyBudget(RUN_BYTES, is_run=True), 0
             for client in clients:
-                session = self._session_of(-len(jobs) - 1, client.bucket, client.protocol)
+                session = self._session_of(-len(jobs) - 1, client)
                 for words in client.commands:
                     item = self._runner.admit(session, words)
-                    if isinstance(item, bytes):
+                    if not isinstance(item, Admitted):
                         replies.put(place, item)
                     else:
                         self._open += 1
@@ -77,21 +89,13 @@ class Forwarded:
                     place += 1
         self._runner.start(jobs)
 
-    def _end(self, replies: Replies, place: int, reply: bytes) -> None:
+    def _end(self, replies: Replies, place: int, reply: Reply) -> None:
         replies.put(place, reply)
         self._open -= 1
         if not self._open and self._waiting:
             self._run()
 
-    def _session_of(self, number: int, bucket: bytes, protocol: int) -> Session:
-        """The session of another node's client. Commands with the same ``number`` keep their order."""
-        return Session(
-            id=number,
-            address="a node",
-            local_address="a node",
-            created_ms=self._clock.wall_ms(),
-            authenticated=True,
-            protocol=protocol,
-            bucket=bucket,
-            from_node=True,
-        )
+    def _session_of(self, number: int, client: CallsOfClient) -> Session:
+        session = Session.of_node(number, client.bucket, client.protocol, self._clock.wall_ms())
+        session.quorums = client.options
+        return session

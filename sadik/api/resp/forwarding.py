@@ -5,19 +5,39 @@ travels alone, in parts if its keys have several coordinators.
 
 A node may refuse commands for reasons of its own, such as a full disk. If it has done nothing, another
 replica is tried.
+
+The replies come back as values. Nodes of an earlier version take only single commands, and answer in RESP.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Final
 
 from sadik.api.resp.admission import Admitted
-from sadik.api.resp.error_replies import checked, is_node_refusal, refusal, refusal_of_parts, reply_of
-from sadik.api.resp.job import NOT_RUN, Job, Runner, runs_of
+from sadik.api.resp.error_replies import (
+    checked,
+    failures_in,
+    is_node_refusal,
+    refusal,
+    refusal_of_parts,
+    reply_of,
+)
+from sadik.api.resp.job import Job, Runner, runs_of
+from sadik.api.resp.replies import from_resp, is_reply
+from sadik.api.resp.session import Session
+from sadik.api.resp.values import (
+    NOT_RUN,
+    Encoded,
+    Failure,
+    Reply,
+    plain,
+    unpack,
+)
 from sadik.env.clock import Clock
-from sadik.errors import SadikError
+from sadik.errors import ProtocolError, SadikError, Unavailable
 from sadik.ids import NodeId
 from sadik.node.coordinator.calls import CallsOfClient
 from sadik.node.coordinator.coordinator import Coordinator
@@ -52,6 +72,7 @@ class Forwarding:
         self._clock = clock
         self._timeout_ms = timeout_ms
         self._source = source
+        coordinator.exists_at = self._exists_at
 
     # The choice of a node. None stands for this node.
 
@@ -102,7 +123,7 @@ class Forwarding:
             commands = [self._words_of(job.item, scripts) for job in run]
             clients.append(CallsOfClient(session.bucket, session.protocol, commands))
         try:
-            replies = await self._coordinator.forward_calls(node, clients, self._timeout_ms)
+            replies = await self._replies(node, clients, self._timeout_ms, is_grouped=True)
         except Exception as failure:  # noqa: BLE001  A bug must not leave clients without an answer.
             replies = [reply_of("a group of commands", failure)] * sum(map(len, runs))
         given = iter(replies)
@@ -111,11 +132,21 @@ class Forwarding:
             done = answers.index(NOT_RUN) if NOT_RUN in answers else len(run)
             if self._is_passed_over(node, run, answers):
                 done = 0
-            for job, reply in zip(run[:done], map(checked, answers), strict=False):
+            for job, reply in zip(run[:done], answers, strict=False):
                 job.charge(reply)
                 self._runner.finish(job, reply)
             if done < len(run):
                 self._runner.one_by_one(run[done:])
+
+    async def _replies(
+        self, node: NodeId, clients: list[CallsOfClient], timeout_ms: int, *, is_grouped: bool
+    ) -> list[Reply]:
+        payload = await self._coordinator.forward_calls(node, clients, timeout_ms, is_grouped=is_grouped)
+        with suppress(ProtocolError):
+            replies = unpack(payload)
+            if len(replies) == sum(len(client.commands) for client in clients):
+                return [checked(reply) for reply in replies]
+        raise Unavailable(f"node {node} has not answered each command", maybe_applied=True)
 
     def _words_of(self, item: Admitted, scripts: set[bytes]) -> list[bytes]:
         """A command for another node. That node may lack a script, so each message has its text once.
@@ -129,7 +160,7 @@ class Forwarding:
         scripts.add(words[1])
         return [b"EVAL", source, *words[2:]]
 
-    def _is_passed_over(self, node: NodeId, run: Sequence[Job], replies: Sequence[bytes]) -> bool:
+    def _is_passed_over(self, node: NodeId, run: Sequence[Job], replies: Sequence[Reply]) -> bool:
         """Whether a node has refused all writes of a connection, and another replica can do them in time.
 
         If the node has done one write, no other write may be repeated, because the order would change.
@@ -147,7 +178,7 @@ class Forwarding:
 
     # Single commands.
 
-    async def run(self, job: Job) -> bytes:
+    async def run(self, job: Job) -> Reply:
         """The reply of a write that this node may not run."""
         item = job.item
         parts: dict[NodeId | None, list[int]] = {}
@@ -162,22 +193,40 @@ class Forwarding:
         replies = await asyncio.gather(
             *(self._run_at(node, job._replace(item=item.with_keys(keys))) for node, keys in parts.items())
         )
-        failed = [reply for reply in replies if reply.startswith(b"-")]
+        failed = failures_in(replies)
         if failed:
             return refusal_of_parts(failed, whole=len(failed) == len(replies))
         return combine(replies)
 
-    async def _run_at(self, node: NodeId | None, job: Job) -> bytes:
+    async def _run_at(self, node: NodeId | None, job: Job) -> Reply:
         """The reply of a node, or of another replica if the node refuses."""
         if node is not None:
-            session, timeout_ms = job.session, job.item.options.timeout_ms or self._timeout_ms
-            words = self._words_of(job.item, set())
+            timeout_ms = job.item.options.timeout_ms or self._timeout_ms
             try:
-                reply = await self._coordinator.forward_command(
-                    node, session.bucket, session.protocol, words, timeout_ms, session.quorums
-                )
+                reply = await self.ask(node, job.session, self._words_of(job.item, set()), timeout_ms)
             except SadikError as failure:
                 reply = refusal(failure)
             if not self._is_passed_over(node, [job], [reply]):
-                return checked(reply)
+                return reply
         return await self._runner.run_alone(job)
+
+    async def ask(self, node: NodeId, session: Session, words: list[bytes], timeout_ms: int) -> Reply:
+        """Have a node run one command by itself, and return the reply.
+
+        Raises:
+            Unavailable: The error says whether the command may have been applied.
+        """
+        bucket, protocol, quorums = session.bucket, session.protocol, session.quorums
+        if self._coordinator.takes_calls:
+            client = CallsOfClient(bucket, protocol, [words], quorums)
+            return (await self._replies(node, [client], timeout_ms, is_grouped=False))[0]
+        data = await self._coordinator.forward_command(node, bucket, protocol, words, timeout_ms, quorums)
+        return from_resp(data) if is_reply(data) else checked(Encoded(data))
+
+    async def _exists_at(self, node: NodeId, bucket: bytes, key: bytes, timeout_ms: int) -> bool:
+        """``Calls.exists_at``."""
+        session = Session.of_node(0, bucket, 3, self._clock.wall_ms())
+        reply = await self.ask(node, session, [b"EXISTS", key], timeout_ms)
+        if isinstance(reply, Failure):
+            raise Unavailable(f"node {node} does not say what is in a collection: {reply.value}")
+        return bool(plain(reply))

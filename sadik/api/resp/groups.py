@@ -16,9 +16,15 @@ from sadik.api.resp.admission import kinds_of
 from sadik.api.resp.commands.call import NeedsMore, Partial
 from sadik.api.resp.error_replies import refusal, reply_of
 from sadik.api.resp.instruments import RespInstruments
-from sadik.api.resp.job import NOT_RUN, Job, Runner, runs_of
+from sadik.api.resp.job import Job, Runner, runs_of
 from sadik.api.resp.list_groups import Compared, Done, ListGroups
 from sadik.api.resp.script_data import ScriptData, Whole
+from sadik.api.resp.values import (
+    NOT_RUN,
+    Failure,
+    Reply,
+    size_of,
+)
 from sadik.errors import Misrouted, Overloaded, SadikError
 from sadik.node.coordinator.coordinator import Coordinator
 from sadik.node.records import Record
@@ -32,14 +38,15 @@ class _Ran(NamedTuple):
     """A command whose handler has run.
 
     Attributes:
-        reply: None if the handler needs more than its records.
+        needs_more: The handler needs more than its records, and has given no reply.
         is_touched: The reply holds only if the commit succeeds.
     """
 
     job: Job
-    reply: bytes | None
+    reply: Reply
     is_touched: bool = False
     wrote: bool = False
+    needs_more: bool = False
 
 
 class Groups:
@@ -106,7 +113,7 @@ class Groups:
 
     def run_handler(
         self, job: Job, own: list[Record], now_ms: int | None = None, data: ScriptData | None = None
-    ) -> bytes:
+    ) -> Reply:
         """The reply of one command, which changes its records and commits nothing.
 
         Raises:
@@ -171,7 +178,7 @@ class Groups:
             committed = partial(self._on_commit, touched, left)
             self._coordinator.commit(changed, jobs[0].item.options, committed, deadline_ns=deadline_ns)
         for one in ran:
-            if one.reply is None:
+            if one.needs_more:
                 self._run_awaited(one.job)
             elif not one.is_touched:
                 self._runner.finish(one.job, one.reply)
@@ -200,7 +207,7 @@ class Groups:
             try:
                 reply = self.run_handler(job, own, None, data)
             except NeedsMore:
-                ran.append(_Ran(job, None))
+                ran.append(_Ran(job, None, needs_more=True))
                 if data is not None and data.is_rehearsal:
                     # A record is missing, which the next command may ask for too.
                     return ran, jobs[number + 1 :]
@@ -215,7 +222,7 @@ class Groups:
                 continue
             # The record of a key does not show the changes of its elements.
             ran.append(_Ran(job, reply, True, job.item.writes))
-            if reply.startswith(b"-"):
+            if isinstance(reply, Failure):
                 data.note_restored(own)
             size += (len(records) - known) * self._bytes_max // _ELEMENTS_MAX
             size += sum(map(len, job.item.arguments))
@@ -236,13 +243,12 @@ class Groups:
             jobs = [*(one.job for one in touched), *left]
             self._run_apart([job._replace(forwarded=job.forwarded and not misrouted) for job in jobs])
             return
-        for job, reply, _, wrote in touched:
-            assert reply is not None, "a command without a reply has touched nothing"
+        for job, reply, _, wrote, _ in touched:
             if failure is not None and (wrote or surely_not):
                 self._runner.finish(job, refusal(failure))
             elif isinstance(reply, Partial):
                 rest = job.item._replace(arguments=reply.rest)
-                left = [job._replace(item=rest, earlier=[*job.earlier, bytes(reply)]), *left]
+                left = [job._replace(item=rest, earlier=[*job.earlier, reply.value]), *left]
             else:
                 self._runner.finish(job, reply)
         if left:
@@ -264,6 +270,6 @@ class Groups:
 
 def _refund(ran: Sequence[_Ran]) -> None:
     """Give back the bytes of replies that are dropped."""
-    for job, reply, *_ in ran:
-        if job.budget is not None and reply is not None and reply is not NOT_RUN:
-            job.budget.bytes_left += len(reply)
+    for one in ran:
+        if one.job.budget is not None and not one.needs_more and one.reply is not NOT_RUN:
+            one.job.budget.bytes_left += size_of(one.reply)

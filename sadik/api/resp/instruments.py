@@ -6,6 +6,9 @@ import re
 from typing import Final
 
 from sadik.api.resp.statistics import CommandFigures, SlowLog
+from sadik.api.resp.values import (
+    Failure,
+)
 from sadik.env.on_demand import OnDemand
 from sadik.metrics.instruments import COUNTS, SECONDS, CounterChild
 from sadik.metrics.registry import Registry
@@ -20,7 +23,7 @@ KINDS: Final = frozenset(
 """First words of the errors that nodes give."""
 INVENTED_MAX: Final = 128
 """First words beside them that are counted by name: scripts of clients may invent any number."""
-_KIND: Final = re.compile(rb"-([A-Za-z][A-Za-z0-9_]{0,30}) ")
+_KIND: Final = re.compile(r"([A-Za-z][A-Za-z0-9_]{0,30}) ")
 
 
 class RespInstruments:
@@ -95,26 +98,26 @@ class RespInstruments:
         """
         self.figures[name].observe(took_ns // 1000, count)
 
-    def failed(self, name: str, reply: bytes, count: int = 1) -> None:
+    def failed(self, name: str, reply: Failure, count: int = 1) -> None:
         """Count an error reply to ``count`` commands that ran."""
         self.figures[name].failed += count
         self.error(reply, count)
 
-    def rejected(self, name: str, reply: bytes) -> None:
+    def rejected(self, name: str, reply: Failure) -> None:
         """Count an error reply to a command that did not run; ``name`` is empty for an unknown one."""
         if name:
             self.figures[name].rejected += 1
         self.error(reply)
 
-    def error(self, reply: bytes, count: int = 1) -> None:
+    def error(self, reply: Failure, count: int = 1) -> None:
         """Count an error reply, whatever it is to, that was given ``count`` times."""
         self.error_replies.value += count
         self._errors.labels(self._kind_of(reply)).value += count
 
-    def _kind_of(self, reply: bytes) -> str:
+    def _kind_of(self, reply: Failure) -> str:
         """The first word of an error, or ERR where it has none or there are too many others."""
-        found = _KIND.match(reply)
-        kind = "ERR" if found is None else found[1].decode()
+        found = _KIND.match(reply.value)
+        kind = "ERR" if found is None else found[1]
         if kind not in KINDS and kind not in self._invented:
             if len(self._invented) == INVENTED_MAX:
                 return "ERR"

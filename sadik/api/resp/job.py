@@ -7,15 +7,18 @@ from collections.abc import Callable, Coroutine, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple, Protocol
 
-from sadik.api.resp.admission import Admitted
+from sadik.api.resp.admission import Admitted, Answered
 from sadik.api.resp.commands.call import Call, Command
 from sadik.api.resp.error_replies import doubted
 from sadik.api.resp.session import Session
+from sadik.api.resp.values import (
+    Failure,
+    Reply,
+    size_of,
+)
 from sadik.errors import LimitReached
+from sadik.ids import NodeId
 from sadik.node.records import Record
-
-NOT_RUN: Final = b"-NOTRUN"
-"""Given instead of a reply: the command is to run once the replies before it have been sent."""
 
 GROUP_MAX: Final = 512
 """The most commands in a group. They take some ten milliseconds, in which no other client is served."""
@@ -23,7 +26,7 @@ GROUP_MAX: Final = 512
 RUN_BYTES: Final = 1 << 20
 """The most bytes of replies in a run. Further commands run once the client has taken the replies."""
 
-Item = tuple[Session, Admitted | bytes]
+Item = tuple[Session, Admitted | Answered]
 """A command to run, or its reply where it was queued or refused."""
 
 
@@ -46,7 +49,7 @@ class ReplyBudget:
             raise LimitReached("not run: what this request answers exceeds the output limit")
 
 
-def _ignore(reply: bytes) -> None: ...
+def _ignore(reply: Reply) -> None: ...
 
 
 class Job(NamedTuple):
@@ -67,14 +70,14 @@ class Job(NamedTuple):
     session: Session
     item: Admitted
     begun_ns: int = 0
-    finish: Callable[[bytes], None] = _ignore
+    finish: Callable[[Reply], None] = _ignore
     budget: ReplyBudget | None = None
     forwarded: bool = False
     part: bool = False
     direct: bool = False
     may_wait: bool = False
     is_repeated: bool = False
-    earlier: Sequence[bytes] = ()
+    earlier: Sequence[Reply] = ()
 
     @property
     def is_held_back(self) -> bool:
@@ -86,19 +89,19 @@ class Job(NamedTuple):
             and not self.earlier
         )
 
-    def charge(self, reply: bytes) -> None:
+    def charge(self, reply: Reply) -> None:
         """Take a reply from the budget."""
         if self.budget is not None:
-            self.budget.bytes_left -= len(reply)
+            self.budget.bytes_left -= size_of(reply)
 
 
-def joined(command: Command, earlier: Sequence[bytes], last: bytes) -> bytes:
+def joined(command: Command, earlier: Sequence[Reply], last: Reply) -> Reply:
     """The reply of a command whose handler has run in parts."""
     if not earlier:
         return last
     assert command.combine is not None, f"{command.name} has run in parts"
     reply = command.combine([*earlier, last])
-    return doubted(reply, "a part of it") if reply.startswith(b"-") else reply
+    return doubted(reply, "a part of it") if isinstance(reply, Failure) else reply
 
 
 def runs_of(jobs: Iterable[Job]) -> list[list[Job]]:
@@ -117,11 +120,11 @@ class Replies:
     """
 
     def __init__(self, count: int) -> None:
-        self.all: asyncio.Future[list[bytes]] = asyncio.get_running_loop().create_future()
-        self._replies = [b""] * count
+        self.all: asyncio.Future[list[Reply]] = asyncio.get_running_loop().create_future()
+        self._replies: list[Reply] = [None] * count
         self._left = count
 
-    def put(self, place: int, reply: bytes) -> None:
+    def put(self, place: int, reply: Reply) -> None:
         self._replies[place] = reply
         self._left -= 1
         # The server's stop may have cancelled the waiting task.
@@ -132,13 +135,13 @@ class Replies:
 class Runner(Protocol):
     """The methods of ``Execution`` that its parts call."""
 
-    def admit(self, session: Session, arguments: list[bytes]) -> Admitted | bytes: ...
+    def admit(self, session: Session, arguments: list[bytes]) -> Admitted | Answered: ...
 
     def start(self, jobs: Sequence[Job]) -> None: ...
 
     def one_by_one(self, jobs: Sequence[Job]) -> None: ...
 
-    async def run_alone(self, job: Job) -> bytes: ...
+    async def run_alone(self, job: Job) -> Reply: ...
 
     async def run_in_order(
         self,
@@ -147,10 +150,12 @@ class Runner(Protocol):
         reply_bytes_max: int | None = None,
         *,
         parts: bool = False,
-    ) -> list[bytes]: ...
+    ) -> list[Reply]: ...
+
+    async def ask(self, node: NodeId, session: Session, words: list[bytes], timeout_ms: int) -> Reply: ...
 
     def call_of(self, job: Job, records: Sequence[Record] = ()) -> Call: ...
 
-    def finish(self, job: Job, reply: bytes) -> None: ...
+    def finish(self, job: Job, reply: Reply) -> None: ...
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> None: ...

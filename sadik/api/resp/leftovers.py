@@ -7,12 +7,19 @@ not done either. So the handlers can run these parts of the commands afterwards,
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import groupby
-from typing import Final
+from typing import Final, TypeGuard
 
 from sadik.api.resp.commands import table
-from sadik.api.resp.error_replies import doubted, refusal, refusal_of_parts
+from sadik.api.resp.error_replies import doubted, failures_in, refusal, refusal_of_parts
+from sadik.api.resp.values import (
+    NOT_RUN,
+    Encoded,
+    Failure,
+    Reply,
+)
+from sadik.errors import WrongType
 from sadik.kernels import batch as columns
 from sadik.kernels import resp
 
@@ -37,8 +44,10 @@ class Leftovers:
         self._resp3 = resp3
         self._now_ms = now_ms
         self._unwritten: set[bytes] = set()
-        # The name of each command, and the replies of its parts. A handler gives a reply that is None here.
-        self._commands: list[tuple[bytes, list[bytes | None]]] = []
+        # The name of each command, and the replies of its parts. Those that a handler gives are NOT_RUN.
+        self._commands: list[tuple[bytes, list[Reply]]] = []
+        # The numbers of the parts whose increment is done.
+        self._counted: set[int] = set()
         end = first + len(batch.status[first:stop].rstrip(_UNDONE))
         for start, behind, words in resp.commands_of(batch, first, stop):
             if start >= end:
@@ -46,20 +55,25 @@ class Leftovers:
             else:
                 self._commands.append((words[0].lower(), list(self._replies(range(start, behind)))))
 
-    def answers(self, replies: list[bytes]) -> list[tuple[str, bytes]]:
+    def answers(self, replies: Sequence[Reply]) -> list[tuple[str, Reply]]:
         """The name and the reply of each command, given the replies to ``parts``."""
-        given = iter(replies)
-        answers = []
+        given = (
+            doubted(reply) if number in self._counted and _is_unanswered(reply) else reply
+            for number, reply in enumerate(replies)
+        )
+        answers: list[tuple[str, Reply]] = []
         for name, found in self._commands:
-            command, parts = table.COMMANDS[name], [next(given) if one is None else one for one in found]
-            if failed := [reply for reply in parts if reply.startswith(b"-")]:
+            command, parts = table.COMMANDS[name], [next(given) if one is NOT_RUN else one for one in found]
+            if failed := failures_in(parts):
                 whole = len(failed) == len(parts) or "write" not in command.flags
                 answers.append((command.name, refusal_of_parts(failed, whole=whole)))
+            elif len(parts) == 1 or command.combine is None:
+                answers.append((command.name, parts[0]))
             else:
-                answers.append((command.name, command.combine(parts) if command.combine else parts[0]))
+                answers.append((command.name, command.combine(parts)))
         return answers
 
-    def _replies(self, command: range) -> Iterator[bytes | None]:
+    def _replies(self, command: range) -> Iterator[Reply]:
         """The replies of the parts of a command. Elements that follow each other share a handler."""
         is_on_elements = self._batch.kinds[command.start] == columns.KEY
         if is_on_elements and (error := self._error(command)):
@@ -74,7 +88,7 @@ class Leftovers:
                     yield error or self._reply(step)
                 else:
                     self._leave(step)
-                    yield None
+                    yield NOT_RUN
 
     def _steps(self, command: range) -> Iterator[range]:
         """The operations for each key or element. Those of the first element begin with the KEY."""
@@ -96,7 +110,7 @@ class Leftovers:
             return False
         return writes or address not in self._unwritten
 
-    def _error(self, operations: range) -> bytes | None:
+    def _error(self, operations: range) -> Failure | None:
         batch = self._batch
         failed = [batch.errors[i] for i in reversed(operations) if batch.status[i] == columns.FAILED]
         if not failed:
@@ -105,12 +119,12 @@ class Leftovers:
         done = [i for i in operations if batch.status[i] == columns.OK]
         return doubted(reply) if any(batch.kinds[i] & columns.WRITES for i in done) else reply
 
-    def _reply(self, step: range) -> bytes:
+    def _reply(self, step: range) -> Reply:
         batch = self._batch
         if not any(batch.kinds[i] & columns.WRITES for i in step):
             self.hits += batch.status[step[-1]] == columns.OK
             self.misses += batch.status[step[-1]] != columns.OK
-        return resp.encode_run(batch, step.start, step.stop, self._resp3, self._now_ms)
+        return Encoded(resp.encode_run(batch, step.start, step.stop, self._resp3, self._now_ms))
 
     def _leave(self, operations: range) -> None:
         """Leave some operations to a handler."""
@@ -119,4 +133,10 @@ class Leftovers:
         if any(batch.kinds[i] == columns.ADD and batch.status[i] == columns.OK for i in operations):
             # The increment is done, and only its sum is missing.
             words[-1] = b"0"
+            self._counted.add(len(self.parts))
         self.parts.append([*words, *(word for _, _, more in others for word in more[2:])])
+
+
+def _is_unanswered(reply: Reply) -> TypeGuard[Failure]:
+    """True for an error that says nothing about the key's value."""
+    return isinstance(reply, Failure) and reply.code not in ("ERR", WrongType.code)

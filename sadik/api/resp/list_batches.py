@@ -26,8 +26,11 @@ from sadik.api.resp.commands.list_writes import (
 from sadik.api.resp.commands.members import PART_BYTES
 from sadik.api.resp.error_replies import refusal, refusal_of_parts
 from sadik.api.resp.job import Job, Runner
-from sadik.api.resp.replies import bulk_array, integer
 from sadik.api.resp.script_data import Whole
+from sadik.api.resp.values import (
+    Reply,
+    size_of,
+)
 from sadik.errors import SadikError, Unavailable
 from sadik.kernels import batch as columns
 from sadik.kernels import members as kernel
@@ -86,7 +89,7 @@ class _Step:
 
     job: Job
     list: _List
-    reply: bytes = b""
+    reply: Reply = None
     first: int = 0
     stop: int = 0
     values: Sequence[bytes] = ()
@@ -154,7 +157,7 @@ class _ListBatch:
         except SadikError:
             return False
         self._steps.append(step)
-        self._reply_bytes += len(step.reply)
+        self._reply_bytes += size_of(step.reply)
         return True
 
     def _list_of(self, bucket: bytes, key: bytes, change: str) -> _List | None:
@@ -180,7 +183,7 @@ class _ListBatch:
         self._lists[bucket, key] = found
         return found
 
-    def _push(self, step: _Step) -> bytes:
+    def _push(self, step: _Step) -> Reply:
         found, values, vnodes = step.list, step.job.item.arguments[2:], self._coordinator.vnodes
         size = sum(map(len, values))
         check_value_bytes(self._runner.call_of(step.job).server, max(map(len, values)))
@@ -190,27 +193,27 @@ class _ListBatch:
         found.end = positions[-1]
         found.added += len(values)
         found.added_bytes += size
-        return integer(len(found.members) + found.added)
+        return len(found.members) + found.added
 
-    def _pop(self, step: _Step) -> bytes:
+    def _pop(self, step: _Step) -> Reply:
         left, count = end_and_count(step.job.item.arguments)
         entries = entries_at_end(step.list.members, count, step.list.passed, left=left)
         self._remove(step, [position for position, _ in entries])
         step.values = [value for _, value in entries]
         return part_reply(step.values, count)
 
-    def _lend(self, step: _Step) -> bytes:
+    def _lend(self, step: _Step) -> Reply:
         left, count = end_and_count(step.job.item.arguments)
         entries = entries_at_end(step.list.members, count, step.list.passed, left=left)
         step.lent = [position for position, _ in entries]
         step.list.passed.update(step.lent)
-        return bulk_array([part for entry in entries for part in entry])
+        return [part for entry in entries for part in entry]
 
-    def _take(self, step: _Step) -> bytes:
+    def _take(self, step: _Step) -> Reply:
         found, named = step.list, dict.fromkeys(step.job.item.arguments[2:])
         positions = [one for one in named if one in found.members and one not in found.removed]
         self._remove(step, positions)
-        return integer(len(positions))
+        return len(positions)
 
     def _remove(self, step: _Step, positions: Sequence[bytes]) -> None:
         step.list.passed.update(positions)
@@ -251,7 +254,7 @@ class _ListBatch:
             found.is_stopped = True
             if not done:
                 return False
-            step.reply = bulk_array(step.values[:done]) if step.values else refusal(_IN_PART)
+            step.reply = step.values[:done] if step.values else refusal(_IN_PART)
         if job.item.command.name == "sadik.take":
             loans.end(found.named.digest, job.item.arguments[2:])
         loans.add(found.named.digest, step.lent)
@@ -285,7 +288,7 @@ class _ListBatch:
             self._runner.finish(step.job, reply)
 
 
-_PLANS: Final[dict[str, Callable[[_ListBatch, _Step], bytes]]] = {
+_PLANS: Final[dict[str, Callable[[_ListBatch, _Step], Reply]]] = {
     "lpush": _ListBatch._push,
     "rpush": _ListBatch._push,
     "sadik.pop": _ListBatch._pop,

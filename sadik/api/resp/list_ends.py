@@ -15,9 +15,14 @@ from sadik.api.resp.commands import table
 from sadik.api.resp.commands.call import DEFAULT
 from sadik.api.resp.commands.members import PART_BYTES, PART_ELEMENTS
 from sadik.api.resp.instruments import RespInstruments
-from sadik.api.resp.job import NOT_RUN, Job, Runner
-from sadik.api.resp.replies import null
+from sadik.api.resp.job import Job, Runner
 from sadik.api.resp.session import Session
+from sadik.api.resp.values import (
+    NOT_RUN,
+    Failure,
+    Reply,
+    plain,
+)
 from sadik.env.clock import Clock
 
 _PUSHES: Final = frozenset({"lpush", "rpush"})
@@ -35,7 +40,7 @@ class EndRun(NamedTuple):
     session: Session
     first: Admitted
     commands: list[list[bytes]]
-    answer: Callable[[list[bytes]], None]
+    answer: Callable[[list[Reply]], None]
 
 
 class ListEnds:
@@ -92,22 +97,25 @@ class ListEnds:
             item = first._replace(command=table.COMMANDS[b"sadik.pop"], arguments=arguments)
         return Job(session, item, arrived_ns, partial(self._answer, runs, count, arrived_ns), part=True)
 
-    def _answer(self, runs: Sequence[EndRun], count: int, arrived_ns: int, reply: bytes) -> None:
+    def _answer(self, runs: Sequence[EndRun], count: int, arrived_ns: int, reply: Reply) -> None:
         """Give each command its share of a reply."""
         name, instruments = runs[0].first.command.name, self._instruments
-        if reply.startswith(b"-"):
+        replies: list[Reply]
+        ran = count
+        if isinstance(reply, Failure):
             replies = [reply] * count
         elif name in _PUSHES:
-            length = int(reply[1:])
-            replies = [b":%d\r\n" % number for number in range(length - count + 1, length + 1)]
+            length = plain(reply)
+            replies = list(range(length - count + 1, length + 1))
         else:
-            replies, is_empty = _items_of(reply)
-            if not is_empty:
+            replies = plain(reply)
+            if replies[-1:] != [None]:
                 # The commit was full, so the list may have more elements.
-                replies += [NOT_RUN] * (count - len(replies))
-        ran, took_ns = count - replies.count(NOT_RUN), self._clock.monotonic_ns() - arrived_ns
+                ran = len(replies)
+            replies += [None if ran == count else NOT_RUN] * (count - len(replies))
+        took_ns = self._clock.monotonic_ns() - arrived_ns
         instruments.ran(name, took_ns, ran)
-        if reply.startswith(b"-"):
+        if isinstance(reply, Failure):
             instruments.failed(name, reply, ran)
         else:
             instruments.ok_replies.value += ran
@@ -116,9 +124,8 @@ class ListEnds:
             instruments.slow_log.add(session, words, took_ns // 1000, self._clock.wall_ms(), beside=ran - 1)
         first = 0
         for run in runs:
-            own = replies[first : first + len(run.commands)]
+            run.answer(replies[first : first + len(run.commands)])
             first += len(run.commands)
-            run.answer(own + [null(run.session.protocol)] * (len(run.commands) - len(own)))
 
 
 def _parts_of(runs: Sequence[EndRun]) -> Iterator[Sequence[EndRun]]:
@@ -130,16 +137,3 @@ def _parts_of(runs: Sequence[EndRun]) -> Iterator[Sequence[EndRun]]:
             yield runs[first:number]
             first, count = number, len(run.commands)
     yield runs[first:]
-
-
-def _items_of(reply: bytes) -> tuple[list[bytes], bool]:
-    """The encoded values in a reply of SADIK.POP, and whether a null follows them."""
-    items: list[bytes] = []
-    start = reply.index(b"\n") + 1
-    while start < len(reply):
-        text = reply.index(b"\n", start) + 1
-        if (length := int(reply[start + 1 : text])) < 0:
-            return items, True
-        items.append(reply[start : text + length + 2])
-        start = text + length + 2
-    return items, False

@@ -15,6 +15,10 @@ from sadik.api.resp.commands.services import Services
 from sadik.api.resp.error_replies import refusal_of_parts
 from sadik.api.resp.job import Job, ReplyBudget, Runner
 from sadik.api.resp.leftovers import Leftovers
+from sadik.api.resp.values import (
+    Failure,
+    Reply,
+)
 from sadik.config import NodeConfig
 from sadik.env.awaiting import result_of
 from sadik.env.clock import Clock
@@ -45,7 +49,7 @@ class LongCommands:
         self._bytes_max = config.resp.batch_bytes_max
         self._reply_bytes_max = config.resp.output_bytes_max // 2
 
-    async def run(self, job: Job) -> bytes:
+    async def run(self, job: Job) -> Reply:
         """The reply of a long command."""
         item, combine = job.item, job.item.command.combine
         assert combine is not None, f"{item.command.name} has several keys and cannot be split"
@@ -53,20 +57,20 @@ class LongCommands:
             # A value that is too long is refused before any part has run.
             check_value_bytes(self._server, max(map(len, item.arguments[2::2])))
         budget = ReplyBudget(self._reply_bytes_max if job.budget is None else job.budget.bytes_left)
-        replies: list[bytes] = []
+        replies: list[Reply] = []
         cut = item.with_elements if item.elements else item.with_keys
         count = len(item.elements or item.keys)
         for first in range(0, count, _KEYS_MAX):
             part = cut(range(first, min(first + _KEYS_MAX, count)))
             reply = await self._run_part(job._replace(item=part, budget=budget, part=True))
-            if reply.startswith(b"-"):
+            if isinstance(reply, Failure):
                 # Parts before it are done, and those after it do not run.
                 return refusal_of_parts([reply], whole=not (replies and item.writes))
             replies.append(reply)
             await asyncio.sleep(0)
         return combine(replies)
 
-    async def _run_part(self, job: Job) -> bytes:
+    async def _run_part(self, job: Job) -> Reply:
         """The reply of one part, which runs in a batch as if its client had sent it alone."""
         session = job.session
         batch = columns.Batch(self._operations_max, self._bytes_max)

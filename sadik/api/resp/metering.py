@@ -19,6 +19,7 @@ from sadik.api.resp.commands.containers import find
 from sadik.api.resp.commands.keys import selected_bucket
 from sadik.api.resp.error_replies import refusal
 from sadik.api.resp.instruments import RespInstruments
+from sadik.api.resp.replies import error
 from sadik.api.resp.session import CommandError, Recipient, Session
 from sadik.kernels import batch as columns
 from sadik.kernels import resp
@@ -70,7 +71,7 @@ def pull(connection: Metered, batch: columns.Batch, room: int, instruments: Resp
             reply = refusal(allowance.refuse(requests_in(refused, 0)))
             count = int(np.count_nonzero(np.frombuffer(refused.commands, np.int32, refused.count) >> 8))
             instruments.error(reply, count)
-            connection.send(reply * count)
+            connection.send(error(reply.value) * count)
 
 
 def let_rest(connection: Metered) -> None:

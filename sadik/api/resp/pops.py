@@ -15,9 +15,13 @@ from sadik.api.resp.commands.members import PART_ELEMENTS
 from sadik.api.resp.error_replies import reply_of
 from sadik.api.resp.job import Job, Runner
 from sadik.api.resp.turn_groups import TurnGroups
+from sadik.api.resp.values import (
+    Failure,
+    Reply,
+)
 
-Place = tuple[bytes, bytes, str, int, bool]
-"""Bucket and key, the command's name, the protocol of the replies, and ``Job.forwarded``."""
+Place = tuple[bytes, bytes, str, bool]
+"""Bucket and key, the command's name, and ``Job.forwarded``."""
 
 
 def is_pop(item: Admitted) -> bool:
@@ -32,7 +36,7 @@ class Pops:
         run: Runs one command, and returns its reply.
     """
 
-    def __init__(self, runner: Runner, run: Callable[[Job], Awaitable[bytes]]) -> None:
+    def __init__(self, runner: Runner, run: Callable[[Job], Awaitable[Reply]]) -> None:
         self._runner = runner
         self._run = run
         self._groups: TurnGroups[Place, Job] = TurnGroups(lambda _, jobs: runner.spawn(self._pop(jobs)))
@@ -40,7 +44,7 @@ class Pops:
     def add(self, job: Job) -> None:
         """Run a command with all others that come in this turn of the event loop."""
         session, item = job.session, job.item
-        place = session.bucket, item.keys[0], item.command.name, session.protocol, job.forwarded
+        place = session.bucket, item.keys[0], item.command.name, job.forwarded
         self._groups.add(place, job)
 
     async def _pop(self, jobs: Sequence[Job]) -> None:
@@ -52,15 +56,15 @@ class Pops:
                 job.charge(reply)
                 self._runner.finish(job, reply)
 
-    async def _replies(self, jobs: Sequence[Job]) -> Sequence[bytes]:
+    async def _replies(self, jobs: Sequence[Job]) -> Sequence[Reply]:
         session, item = jobs[0].session, jobs[0].item
         assert item.command.part_replies is not None
         together = item._replace(arguments=[*item.arguments, b"%d" % len(jobs)])
-        job = jobs[0]._replace(session=replace(session, protocol=2), item=together, budget=None, direct=False)
+        job = jobs[0]._replace(session=replace(session, protocol=3), item=together, budget=None, direct=False)
         try:
             reply = await self._run(job)
         except Exception as failure:  # noqa: BLE001  A bug must not leave clients without an answer.
             reply = reply_of(item.command.name, failure)
-        if reply.startswith(b"-"):
+        if isinstance(reply, Failure):
             return [reply] * len(jobs)
-        return item.command.part_replies(reply, len(jobs), session.protocol)
+        return item.command.part_replies(reply, len(jobs))

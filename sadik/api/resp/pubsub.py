@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final
 
 from sadik.api.resp.commands.glob import matcher
-from sadik.api.resp.replies import bulk, push
+from sadik.api.resp.replies import push
 from sadik.api.resp.session import Recipient, Session
 from sadik.comms.messages import REPLY, Kind, Packed, decoded, encode
 from sadik.comms.peers import Peers
@@ -161,7 +161,7 @@ class PubSub:
                 continue
             protocol = session.protocol
             if protocol not in encoded:
-                encoded[protocol] = push([bulk(word) for word in words], protocol)
+                encoded[protocol] = push(words, protocol)
             connection.send(encoded[protocol])
             receivers += 1
         return receivers

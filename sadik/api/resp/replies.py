@@ -1,7 +1,7 @@
-"""Encoded replies, for the RESP types that Sadik's commands use.
+"""Writes replies (``values.py``) as RESP.
 
-Types that RESP2 lacks become those that Redis sends instead: a map or set a flat array, a verbatim string a
-bulk string, null ``$-1``. Functions for such types take the protocol, 2 or 3.
+RESP2 lacks some types, and gets those that Redis sends instead. A map or a set is a flat array, a verbatim
+string is a bulk string, and null is ``$-1``.
 """
 
 from __future__ import annotations
@@ -10,114 +10,82 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
-from sadik.kernels import resp
-
-__all__ = [
-    "EMPTY_ARRAY",
-    "EMPTY_BULK",
-    "NOTHING",
-    "OK",
-    "ONE",
-    "PONG",
-    "QUEUED",
-    "ZERO",
-    "array",
-    "bulk",
-    "bulk_array",
-    "error",
-    "integer",
-    "is_reply",
-    "mapping",
-    "null",
-    "null_array",
-    "numbers_of",
-    "push",
-    "simple",
-    "text",
-    "texts_of",
-    "unordered",
-    "verbatim",
-]
+from sadik.api.resp.values import Encoded, Failure, Joined, NoArray, Pairs, Reply, Status, Unordered, Verbatim
+from sadik.kernels import members, resp
 
 array = resp.array
 bulk = resp.bulk
 
-OK: Final = b"+OK\r\n"
-PONG: Final = b"+PONG\r\n"
-QUEUED: Final = b"+QUEUED\r\n"
-ZERO: Final = b":0\r\n"
-ONE: Final = b":1\r\n"
-EMPTY_BULK: Final = b"$0\r\n\r\n"
-EMPTY_ARRAY: Final = b"*0\r\n"
-NOTHING: Final = b""
-"""No reply at all (CLIENT REPLY OFF)."""
-
 _HEAD: Final = re.compile(
     rb"([+,-][^\r\n]*|:-?[0-9]{1,19}|_|#[tf]|[$*]-1)\r\n\Z|([$=])([0-9]{1,10})\r\n|[*%~][0-9]{1,10}\r\n"
 )
-_NULL: Final = (b"", b"", b"$-1\r\n", b"_\r\n")
 
 
-def simple(word: str) -> bytes:
-    """A simple string, ASCII without line breaks."""
-    return b"+%b\r\n" % word.encode()
+def encode(reply: Reply, protocol: int) -> bytes:
+    """A reply in the protocol 2 or 3."""
+    if isinstance(reply, bytes):
+        return bulk(reply)
+    if isinstance(reply, int):
+        return b":%d\r\n" % reply
+    match reply:
+        case Encoded():
+            return reply.value
+        case Status():
+            return b"+%b\r\n" % reply.value.encode()
+        case None | NoArray():
+            return b"_\r\n" if protocol == 3 else b"$-1\r\n" if reply is None else b"*-1\r\n"
+        case list() | tuple():
+            return array([bulk(one) if type(one) is bytes else encode(one, protocol) for one in reply])
+        case float():
+            text = members.score_text(reply)
+            return b",%b\r\n" % text if protocol == 3 else bulk(text)
+        case str():
+            return bulk(reply.encode())
+        case Failure():
+            return error(reply.value)
+        case dict():
+            items = [encode(part, protocol) for pair in reply.items() for part in pair]
+            return b"%%%d\r\n%b" % (len(reply), b"".join(items)) if protocol == 3 else array(items)
+        case Unordered():
+            return _marked(b"~", encode(reply.value, protocol), protocol)
+        case Pairs():
+            return encode(
+                reply.value if protocol == 3 else [one for pair in reply.value for one in pair], protocol
+            )
+        case Joined():
+            return join([encode(part, protocol) for part in reply.value])
+        case Verbatim():
+            text = reply.value.encode()
+            return b"=%d\r\ntxt:%b\r\n" % (len(text) + 4, text) if protocol == 3 else bulk(text)
+    raise TypeError(f"a {type(reply).__name__} is no reply")
 
 
-def integer(number: int) -> bytes:
-    """A signed 64-bit integer."""
-    return b":%d\r\n" % number
+def from_resp(data: bytes) -> Reply:
+    """A reply that is encoded already. Only an error is read."""
+    return Failure(data[1:-2].decode("latin-1")) if data.startswith(b"-") else Encoded(data)
 
 
-def text(value: str) -> bytes:
-    """A bulk string of text."""
-    return bulk(value.encode())
+def join(arrays: Sequence[bytes]) -> bytes:
+    """One array, or set, with the items of one or more encoded ones."""
+    starts = [one.index(b"\n") + 1 for one in arrays]
+    count = sum(int(one[1:start]) for one, start in zip(arrays, starts, strict=True))
+    # The items may take tens of megabytes, and should be copied once.
+    items = [memoryview(one)[start:] for one, start in zip(arrays, starts, strict=True)]
+    return b"".join([b"%b%d\r\n" % (arrays[0][:1], count), *items])
 
 
-def null(protocol: int) -> bytes:
-    return _NULL[protocol]
+def push(items: Sequence[Reply], protocol: int) -> bytes:
+    """A message that answers no request; an array in RESP2."""
+    return _marked(b">", encode(items, protocol), protocol)
 
 
-def null_array(protocol: int) -> bytes:
-    """Null where an array would be."""
-    return null(3) if protocol == 3 else b"*-1\r\n"
-
-
-def bulk_array(items: Iterable[bytes]) -> bytes:
-    """An array of bulk strings."""
-    return array([bulk(item) for item in items])
-
-
-def mapping(pairs: Sequence[tuple[bytes, bytes]], protocol: int) -> bytes:
-    """A map of encoded keys and values; a flat array in RESP2."""
-    if protocol == 3:
-        return b"%%%d\r\n" % len(pairs) + b"".join(part for pair in pairs for part in pair)
-    return array([part for pair in pairs for part in pair])
-
-
-def unordered(items: Sequence[bytes], protocol: int) -> bytes:
-    """A set of encoded items; an array in RESP2."""
-    if protocol == 3:
-        return b"~%d\r\n" % len(items) + b"".join(items)
-    return array(items)
-
-
-def push(items: Sequence[bytes], protocol: int) -> bytes:
-    """A message that answers no request, of encoded items; an array in RESP2."""
-    encoded = array(items)
-    return b">" + encoded[1:] if protocol == 3 else encoded
-
-
-def verbatim(value: str, protocol: int) -> bytes:
-    """Text for people to read: ``=`` with the format ``txt``; a bulk string in RESP2."""
-    encoded = value.encode()
-    if protocol == 3:
-        return b"=%d\r\ntxt:%b\r\n" % (len(encoded) + 4, encoded)
-    return bulk(encoded)
+def _marked(marker: bytes, encoded: bytes, protocol: int) -> bytes:
+    """An array as another aggregate of RESP3."""
+    return marker + encoded[1:] if protocol == 3 else encoded
 
 
 def error(message: str) -> bytes:
-    """An error reply; ``message`` starts with its word. Line breaks, which would end the reply, become
-    spaces.
+    """An error reply, whose message starts with its code. Line breaks become spaces.
 
     Text that came from a client is held in latin-1, one character a byte, so that it goes back as it came.
     """
@@ -127,32 +95,28 @@ def error(message: str) -> bytes:
 
 
 def is_reply(data: bytes) -> bool:
-    """Whether these bytes begin and end as one encoded reply; the items of a long one are not looked at."""
+    """True if these bytes begin and end as one encoded reply. The items of an array are not looked at."""
     head = _HEAD.match(data)
     if head is None:
         return False
     return data.endswith(b"\r\n") and (not head[2] or len(data) == head.end() + int(head[3]) + 2)
 
 
-def numbers_of(reply: bytes) -> Iterator[int]:
-    """The integers of an encoded reply, in RESP2 or 3."""
-    return (int(text) for kind, text in _parts_of(reply) if kind == b":")
+# An entry of a stream stores its fields as an encoded array, so a read need not encode them.
 
 
-def texts_of(reply: bytes) -> Iterator[bytes]:
-    """The bulk strings of an encoded reply, in RESP2 or 3."""
-    return (text for kind, text in _parts_of(reply) if kind == b"$")
+def bulk_array(items: Iterable[bytes]) -> bytes:
+    """An array of bulk strings."""
+    return array([bulk(item) for item in items])
 
 
-def _parts_of(reply: bytes) -> Iterator[tuple[bytes, bytes]]:
-    """Type and text of all that a reply has, nulls apart."""
+def texts_of(encoded: bytes) -> Iterator[bytes]:
+    """The bulk strings of an encoded reply. Raises ``ValueError`` for other bytes."""
     at = 0
-    while at < len(reply):
-        stop = reply.index(b"\r\n", at)
-        kind, text = reply[at : at + 1], reply[at + 1 : stop]
-        at = stop + 2
-        if text != b"-1" or kind != b"$":
-            if kind == b"$":
-                text = reply[at : at + int(text)]
-                at += len(text) + 2
-            yield kind, text
+    while at < len(encoded):
+        stop = encoded.index(b"\r\n", at)
+        kind, length, at = encoded[at : at + 1], encoded[at + 1 : stop], stop + 2
+        if kind == b"$" and length != b"-1":
+            text = encoded[at : at + int(length)]
+            at += len(text) + 2
+            yield text

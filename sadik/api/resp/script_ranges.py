@@ -13,11 +13,16 @@ from typing import Final
 
 from sadik.api.resp.commands.arguments import parse_integer
 from sadik.api.resp.commands.call import CommandError, Session
+from sadik.api.resp.error_replies import raised
+from sadik.api.resp.values import (
+    Reply,
+    plain,
+)
 
 MEMBERS_PER_MS: Final = 40
 """Members that a script removes one by one for each millisecond of its time limit."""
 
-Begin = Callable[[Session, Sequence[list[bytes]], Callable[[list[bytes]], None]], None]
+Begin = Callable[[Session, Sequence[list[bytes]], Callable[[list[Reply]], None]], None]
 """``Execution.begin_parts``."""
 
 
@@ -36,7 +41,7 @@ class RangeRemovals:
 
     def __init__(self, begin: Begin) -> None:
         self._begin = begin
-        self._running: dict[tuple[bytes, bytes], asyncio.Future[bytes]] = {}
+        self._running: dict[tuple[bytes, bytes], asyncio.Future[Reply]] = {}
 
     async def remove(self, session: Session, words: list[bytes], seconds: float) -> int:
         """Remove a range, and return the number of its members. If a removal of the same key is under way,
@@ -60,7 +65,4 @@ class RangeRemovals:
             )
         if not is_own:
             return 0
-        reply = ended.result()
-        if reply.startswith(b"-"):
-            raise CommandError(reply[1:-2].decode("latin-1"))
-        return int(reply[1:])
+        return int(plain(raised(ended.result())))

@@ -21,9 +21,17 @@ from sadik.api.resp.commands.services import Atomic, Request, Services
 from sadik.api.resp.commands.sorted_set_ranges import REMOVALS, removal_size
 from sadik.api.resp.error_replies import refusal
 from sadik.api.resp.job import joined
-from sadik.api.resp.replies import OK, ONE, ZERO, array, integer, null_array
+from sadik.api.resp.replies import encode, from_resp
 from sadik.api.resp.script_data import ScriptData, Whole
 from sadik.api.resp.script_ranges import is_repeatable, removed_max
+from sadik.api.resp.values import (
+    NO_ARRAY,
+    OK,
+    Failure,
+    Reply,
+    plain,
+    size_of,
+)
 from sadik.errors import LimitReached, SadikError
 from sadik.ids import NodeId
 from sadik.kernels import members as kernel
@@ -35,7 +43,7 @@ from sadik.node.vnode import Address
 
 T = TypeVar("T")
 
-RunHandler = Callable[[Session, Admitted, list[Record], int, ScriptData], bytes]
+RunHandler = Callable[[Session, Admitted, list[Record], int, ScriptData], Reply]
 """``Execution.run_for_script``."""
 
 SCATTERED: Final = (
@@ -44,8 +52,8 @@ SCATTERED: Final = (
 )
 _NOT_ALLOWED: Final = "ERR This Redis command is not allowed from script"
 _REFUSALS: Final = {
-    b"-ERR unknown ": b"-ERR Unknown Redis command called from script\r\n",
-    b"-ERR wrong number of arg": b"-ERR Wrong number of args calling Redis command from script\r\n",
+    "ERR unknown ": Failure("ERR Unknown Redis command called from script"),
+    "ERR wrong number of arg": Failure("ERR Wrong number of args calling Redis command from script"),
 }
 """Redis words some errors differently for scripts. The keys are the beginnings of the errors for clients."""
 _LISTS: Final = frozenset({"dbsize", "keys", "randomkey", "scan"})
@@ -80,7 +88,7 @@ class Script:
     seed: int
     begun_ns: int = 0
     runs: int = 0
-    answers: dict[tuple[bytes, ...], bytes] = field(default_factory=dict)
+    answers: dict[tuple[bytes, ...], Reply] = field(default_factory=dict)
     listed: set[bytes] = field(default_factory=set)
     atomic: Atomic | None = None
     removed: dict[bytes, int] = field(default_factory=dict)
@@ -131,7 +139,7 @@ class Run:
         self._script = script
         self.data = data
         self.session = _session_of(request.session)
-        self.reply = b""
+        self.reply: Reply = None
         self.failed = False
         self.question: list[bytes] | None = None
         self.removal: list[bytes] | None = None
@@ -148,7 +156,7 @@ class Run:
             data.check_key = self.claim
         self._services: Services | None = None
         self._costly_removal: list[bytes] | None = None
-        self._last_replies: dict[tuple[str, int], bytes] = {}
+        self._last_replies: dict[tuple[str, int], Reply] = {}
 
     @property
     def is_final(self) -> bool:
@@ -175,10 +183,10 @@ class Run:
         if not self.is_final:
             instruments.hits.value, instruments.misses.value = counted
 
-    def _run_lua(self) -> tuple[bytes, bool]:
+    def _run_lua(self) -> tuple[Reply, bool]:
         request = self._script.request
         assert isinstance(self._lua, Interpreter)
-        return self._lua.run(
+        reply, failed = self._lua.run(
             request.name,
             request.keys,
             request.arguments,
@@ -187,27 +195,28 @@ class Run:
             protocol=request.session.protocol,
             seed=self._script.seed,
         )
+        return from_resp(reply or b""), failed
 
-    def _run_atomic(self, atomic: Atomic) -> tuple[bytes, bool]:
+    def _run_atomic(self, atomic: Atomic) -> tuple[Reply, bool]:
         """The reply of EXEC, and whether nothing is to be committed. A command that fails stops no other."""
-        protocol, replies = self._script.request.session.protocol, []
+        protocol, size = self._script.request.session.protocol, 0
+        replies: list[Reply] = []
         try:
             for key, state in atomic.states:
                 if repr(mark_of(*self.data.read([(self.session.bucket, key)]))) != state:
-                    return null_array(protocol), True
+                    return NO_ARRAY, True
+            for words in atomic.commands:
+                reply = self._run_command(protocol, words)
+                if isinstance(reply, Failure) and reply.code == "CROSSSLOT":
+                    return reply, True
+                if (size := size + size_of(reply)) > self._server.limits.output_bytes_max // 2:
+                    raise LimitReached(
+                        "the replies of this transaction exceed the output limit; nothing was done"
+                    )
+                replies.append(reply)
         except NeedsMore:
-            return b"", True
-        size = 0
-        for words in atomic.commands:
-            reply = self._call(protocol, *words)
-            if reply is None or reply.startswith(b"-CROSSSLOT"):
-                return reply or b"", True
-            if (size := size + len(reply)) > self._server.limits.output_bytes_max // 2:
-                raise LimitReached(
-                    "the replies of this transaction exceed the output limit; nothing was done"
-                )
-            replies.append(reply)
-        return array(replies), False
+            return None, True
+        return replies, False
 
     def writes(self) -> tuple[list[Record], list[list[bytes]]]:
         """The records to commit, and the commands to run after the commit."""
@@ -223,18 +232,23 @@ class Run:
     # For Lua.
 
     def _call(self, protocol: int, *words: bytes) -> bytes | None:
-        """The reply of one command. None ends the run."""
+        """The encoded reply of one command. None ends the run."""
+        try:
+            return encode(self._run_command(protocol, words), protocol)
+        except NeedsMore:
+            return None
+
+    def _run_command(self, protocol: int, words: Sequence[bytes]) -> Reply:
+        """The reply of one command. Raises ``NeedsMore`` if the run must end."""
         self.session.protocol = protocol
         item = admission.admit(self.session, list(words))
-        if isinstance(item, bytes):
-            return next((text for start, text in _REFUSALS.items() if item.startswith(start)), item)
+        if not isinstance(item, Admitted):
+            return next((other for start, other in _REFUSALS.items() if item.value.startswith(start)), item)
         blanks = self.data.blanks
         try:
             if item.writes and self._script.request.read_only:
                 raise CommandError("ERR Write commands are not allowed from read-only scripts.")
             reply = self._reply(item)
-        except NeedsMore:
-            return None
         except SadikError as failure:
             reply = refusal(failure)
         self._lua.is_muted = self.data.is_rehearsal
@@ -242,7 +256,7 @@ class Run:
             return self._guess(item, reply, is_blank=self.data.blanks > blanks)
         return reply
 
-    def _guess(self, item: Admitted, reply: bytes, *, is_blank: bool) -> bytes:
+    def _guess(self, item: Admitted, reply: Reply, *, is_blank: bool) -> Reply:
         """Replace the reply of a read that has found nothing on this node by the last reply of its command.
 
         Many scripts fail on a missing value, and each rehearsal would find only one more key. The next value
@@ -261,27 +275,27 @@ class Run:
 
     # Commands.
 
-    def _reply(self, item: Admitted) -> bytes:
+    def _reply(self, item: Admitted) -> Reply:
         name, words = item.command.name, item.arguments
         if name in _LISTS:
-            if (answer := self._script.answers.get(tuple(words))) is None:
+            if tuple(words) not in self._script.answers:
                 self.question = words
                 raise NeedsMore
-            return answer
+            return self._script.answers[tuple(words)]
         if name in _RENAMES:
             return self._rename(words)
         if name in REMOVALS:
             return self._remove_range(item)
         if name == "publish":
             self.published.append(words)
-            return ZERO
+            return 0
         if "noscript" in item.command.flags or (not item.keys and item.is_barrier):
             raise CommandError(_NOT_ALLOWED)
         if name in _DELETES and self._are_only_listed(item.keys):
             deleted = self.data.deleted
             before = len(deleted)
             deleted.update(dict.fromkeys(item.keys))
-            return integer(len(deleted) - before)
+            return len(deleted) - before
         if item.command.handler is None:
             return self._run_awaited(item)
         if item.writes and name not in _DELETES:
@@ -294,18 +308,18 @@ class Run:
             reply = self._run_handler(self.session, item, records, self._script.now_ms, self.data)
         except NeedsMore:
             return self._run_awaited(item)
-        if reply.startswith(b"-"):
+        if isinstance(reply, Failure):
             self.data.note_restored(records)
         return reply
 
-    def _change_lists(self, item: Admitted, records: list[Record]) -> bytes:
+    def _change_lists(self, item: Admitted, records: list[Record]) -> Reply:
         """The reply of a command that changes lists, with all of its parts."""
-        replies: list[bytes] = []
+        replies: list[Reply] = []
         while self._lua.used_share() <= _OVERTIME:
             reply = self._run_handler(self.session, item, records, self._script.now_ms, self.data)
             if not isinstance(reply, Partial):
                 return joined(item.command, replies, reply)
-            replies.append(reply)
+            replies.append(reply.value)
             item = item._replace(arguments=reply.rest)
         raise NeedsMore
 
@@ -314,7 +328,7 @@ class Run:
         listed, records, bucket = self._script.listed, self.data.records, self.session.bucket
         return all(key in listed and (bucket, key) not in records for key in keys)
 
-    def _run_awaited(self, item: Admitted) -> bytes:
+    def _run_awaited(self, item: Admitted) -> Reply:
         """The reply of a command whose handler is a coroutine, such as a command on a whole collection."""
         assert item.command.awaited is not None
         with self.data.all_or_nothing():
@@ -344,10 +358,10 @@ class Run:
             steps.close()
         raise CommandError(_NOT_ALLOWED)
 
-    def run_part(self, session: Session, words: list[bytes]) -> bytes:
+    def run_part(self, session: Session, words: list[bytes]) -> Reply:
         """The reply of a command that is a part of another command."""
         item = admission.admit(session, words)
-        if isinstance(item, bytes):
+        if not isinstance(item, Admitted):
             return item
         outer, self.session = self.session, session
         try:
@@ -355,22 +369,22 @@ class Run:
         finally:
             self.session = outer
 
-    def _rename(self, words: list[bytes]) -> bytes:
+    def _rename(self, words: list[bytes]) -> Reply:
         """RENAME and RENAMENX, as a copy and a delete."""
 
-        def reply(*words: bytes) -> bytes:
+        def run(*words: bytes) -> Reply:
             return self.run_part(self.session, list(words))
 
         command, old, new = words
         always = command.lower() == b"rename"
-        if reply(b"EXISTS", old) == ZERO:
+        if run(b"EXISTS", old) == 0:
             raise CommandError("ERR no such key")
-        copied = ZERO if old == new else reply(b"COPY", old, new, *([b"REPLACE"] if always else []))
-        if copied == ONE:
-            copied = reply(b"DEL", old)
-        return OK if always and copied in (ZERO, ONE) else copied
+        copied = 0 if old == new else run(b"COPY", old, new, *([b"REPLACE"] if always else []))
+        if copied == 1:
+            copied = run(b"DEL", old)
+        return OK if always and copied in (0, 1) else copied
 
-    def _remove_range(self, item: Admitted) -> bytes:
+    def _remove_range(self, item: Admitted) -> Reply:
         """ZREMRANGEBYSCORE and its like. The run ends if the range must be removed before the script."""
         name, words, (key,) = item.command.name, item.arguments, item.keys
         span, bucket = REMOVALS[name](*words[2:]), self.session.bucket
@@ -395,7 +409,7 @@ class Run:
             if may_go_before and count > PART_ELEMENTS and self._lua.used_share() - share > 0.5:
                 # If the script now runs too long, this range is the reason.
                 self._costly_removal = words
-        return integer(int(reply[1:]) + self._script.removed.get(key, 0)) if is_first else reply
+        return int(plain(reply)) + self._script.removed.get(key, 0) if is_first else reply
 
     # Where the script runs.
 
@@ -473,7 +487,7 @@ class _Server:
     def __getattr__(self, name: str) -> Any:
         return getattr(self._server, name)
 
-    async def execute(self, session: Session, commands: Sequence[list[bytes]]) -> list[bytes]:
+    async def execute(self, session: Session, commands: Sequence[list[bytes]]) -> list[Reply]:
         return [self._run.run_part(session, words) for words in commands]
 
 

@@ -10,6 +10,11 @@ from sadik.api.lua.interpreter import Interpreter, sha1
 from sadik.api.resp.commands.call import CommandError
 from sadik.api.resp.commands.handshake import REDIS_VERSION
 from sadik.api.resp.script_flags import body_of, flags_of
+from sadik.api.resp.values import (
+    Failure,
+    Reply,
+    plain,
+)
 from sadik.config import RespConfig
 
 SCRIPTS_MAX: Final = 10_000
@@ -29,7 +34,7 @@ class ScriptStore:
         slow: Names of the scripts that have once taken long.
     """
 
-    def __init__(self, limits: RespConfig, ask_others: Callable[..., Awaitable[list[bytes]]]) -> None:
+    def __init__(self, limits: RespConfig, ask_others: Callable[..., Awaitable[list[Reply]]]) -> None:
         self._limits = limits
         self._ask_others = ask_others
         self._sources: OrderedDict[bytes, bytes] = OrderedDict()
@@ -91,8 +96,8 @@ class ScriptStore:
         if name in self._sources:
             return name
         replies = await self._ask_others(b"SCRIPT", b"SHOW", name)
-        found = next((reply for reply in replies if reply.startswith(b"$")), None)
-        return None if found is None else self.load(found[found.index(b"\n") + 1 : -2])
+        found = next((plain(reply) for reply in replies if not isinstance(reply, Failure)), None)
+        return None if found is None else self.load(found)
 
     async def forget(self, *, everywhere: bool) -> None:
         """Forget all scripts. With ``everywhere``, all nodes that are up forget theirs, too."""

@@ -13,23 +13,28 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from dataclasses import replace
 from functools import partial
-from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from sadik.api.resp.commands.call import DEFAULT, CommandError, NeedsMore, Session
 from sadik.api.resp.commands.services import Atomic, Request, Services
-from sadik.api.resp.error_replies import refusal, refusal_of_parts
-from sadik.api.resp.replies import texts_of
+from sadik.api.resp.error_replies import failures_in, raised, refusal, refusal_of_parts
 from sadik.api.resp.script_data import Place, ScriptData, Whole
 from sadik.api.resp.script_flags import NO_WRITES, flags_of
 from sadik.api.resp.script_ranges import RangeRemovals
 from sadik.api.resp.script_run import SCATTERED, Run, Script, Timekeeper, Untimed
 from sadik.api.resp.script_store import ScriptStore
+from sadik.api.resp.values import (
+    Failure,
+    Reply,
+    plain,
+)
 from sadik.env.clock import Clock
 from sadik.errors import Misrouted, SadikError, WrongType
 from sadik.ids import NodeId
 from sadik.kernels import members as kernel
+from sadik.node.coordinator.calls import until_routed
 from sadik.node.exact.records import is_owned
 from sadik.node.records import Record
 from sadik.node.vnode import Address
@@ -40,7 +45,6 @@ if TYPE_CHECKING:
 
 _SPREAD: Final = 0x9E3779B97F4A7C15
 """A factor that makes very different seeds of numbers that are almost the same."""
-_RETRY_S: Final = 0.05
 _QUICK_S: Final = 0.002
 """A script that has taken longer runs alone from then on, so that others get a turn after each call."""
 _LOOKS_MAX: Final = 64
@@ -71,13 +75,13 @@ class Scripts:
         self._removals = RangeRemovals(execution.begin_parts)
         self._calls = 0
 
-    async def _ask_others(self, *command: bytes) -> list[bytes]:
+    async def _ask_others(self, *command: bytes) -> list[Reply]:
         """Send a command to all other nodes that are up, and return the replies that come."""
         view = self._coordinator.view
         nodes = [node for number, node in enumerate(view.nodes) if number != view.me and view.up[number]]
         return list((await self._server.ask(nodes, *command)).values())
 
-    def run_on(self, request: Request, records: Sequence[Record], now_ms: int) -> bytes:
+    def run_on(self, request: Request, records: Sequence[Record], now_ms: int) -> Reply:
         """Run a script as one command of a group, and return its reply. The group has read the records of
         KEYS, and commits their changes.
 
@@ -95,11 +99,9 @@ class Scripts:
             self.store.slow.add(request.name)
         if not run.is_final or run.published:
             raise NeedsMore
-        if run.failed:
-            raise CommandError(run.reply[1:-2].decode("latin-1"))
-        return run.reply
+        return raised(run.reply) if run.failed else run.reply
 
-    async def run(self, request: Request) -> bytes:
+    async def run(self, request: Request) -> Reply:
         """Run a script that this node knows, here or at the coordinator of its keys, and return its reply.
 
         Raises:
@@ -115,13 +117,11 @@ class Scripts:
                 raise
             return _with_removed(script, refusal(failure))
 
-    async def run_atomic(self, session: Session, key: bytes, atomic: Atomic) -> bytes:
+    async def run_atomic(self, session: Session, key: bytes, atomic: Atomic) -> Reply:
         """Run a transaction at the owner of an exact partition. Raises ``Misrouted`` at any other node."""
         script = self._begin(Request(session, b"", [key], [], False), b"", self._clock.wall_ms())
         script.atomic = atomic
-        reply = await self._run_here(script, b"", self._coordinator.deadline_ns(DEFAULT))
-        assert isinstance(reply, bytes), "a run with a key stays on its node"
-        return reply
+        return await self._run_here(script, b"", self._coordinator.deadline_ns(DEFAULT))
 
     def _begin(self, request: Request, source: bytes, now_ms: int) -> Script:
         """Check the flags and the keys of a script. Raises ``CommandError``."""
@@ -137,38 +137,34 @@ class Scripts:
         seed = (now_ms << 20 ^ self._calls) * _SPREAD % (1 << 48)
         return Script(request, now_ms, seed, begun_ns=self._clock.monotonic_ns())
 
-    async def _run_anywhere(self, script: Script, source: bytes) -> bytes:
+    async def _run_anywhere(self, script: Script, source: bytes) -> Reply:
         request = script.request
         session, keys = request.session, request.keys
         deadline_ns = self._coordinator.deadline_ns(DEFAULT)
         is_exact = self._coordinator.is_exact(session.bucket)
         is_routed = session.from_node or (request.read_only and not is_exact) or not keys
-        while True:
+
+        async def attempt(left_ms: int) -> Reply:
+            nonlocal is_routed
             node = None if is_routed else self._coordinator.route(session.bucket, keys[0])
-            try:
-                reply = await self._run_here(script, source, deadline_ns) if node is None else node
-            except Misrouted:
-                if self._clock.monotonic_ns() > deadline_ns:
-                    raise
-                await asyncio.sleep(_RETRY_S)
-                is_routed = not keys
-                continue
-            if isinstance(reply, bytes):
-                return reply
-            left_ms = max((deadline_ns - self._clock.monotonic_ns()) // 1_000_000, 1)
-            words = [
-                b"EVAL_RO" if request.read_only else b"EVAL",
-                source,
-                b"%d" % len(keys),
-                *keys,
-                *request.arguments,
-            ]
-            return await self._coordinator.forward_command(
-                reply, session.bucket, session.protocol, words, left_ms
+            is_routed = not keys
+            return await (
+                self._run_here(script, source, deadline_ns)
+                if node is None
+                else self._send(node, script, source, left_ms)
             )
 
-    async def _run_here(self, script: Script, source: bytes, deadline_ns: int) -> bytes | NodeId:
-        """Run a script until one run is final. Returns the reply, or the node that must run the script."""
+        return await until_routed(attempt, self._clock.monotonic_ns, deadline_ns)
+
+    async def _send(self, node: NodeId, script: Script, source: bytes, left_ms: int) -> Reply:
+        """Have another node run a script."""
+        request = script.request
+        name, count = b"EVAL_RO" if request.read_only else b"EVAL", b"%d" % len(request.keys)
+        words = [name, source, count, *request.keys, *request.arguments]
+        return await self._execution.ask(node, replace(request.session, quorums=None), words, left_ms)
+
+    async def _run_here(self, script: Script, source: bytes, deadline_ns: int) -> Reply:
+        """Run a script until one run is final, or another node must run it. Returns the reply."""
         places: list[Place] = list(dict.fromkeys(_addresses_of(script.request)))
         # The script needs this many of the first places for sure. Rehearsals have guessed the others.
         needed = len(places)
@@ -186,7 +182,8 @@ class Scripts:
                     _with_removed(script, run.reply) if run.failed else await self._finish(script, run, later)
                 )
             if run.elsewhere is not None:
-                return run.elsewhere
+                left_ms = max((deadline_ns - self._clock.monotonic_ns()) // 1_000_000, 1)
+                return await self._send(run.elsewhere, script, source, left_ms)
             # Earlier guesses stay, because the data may change back before the next run.
             places = list(dict.fromkeys([*run.data.used, *places]))
             needed = run.data.needed or len(run.data.used)
@@ -294,8 +291,11 @@ class Scripts:
         """Run a command that asks all nodes, and keep its reply for the next runs."""
         (answer,) = await self._execution.run_in_order(run.session, [question])
         script.answers[tuple(question)] = answer
-        # The reply of SCAN begins with its cursor.
-        script.listed.update(islice(texts_of(answer), question[0].lower() == b"scan", None))
+        if not isinstance(answer, Failure):
+            found = plain(answer)
+            # The reply of SCAN begins with its cursor.
+            found = found[1] if question[0].lower() == b"scan" else found
+            script.listed.update(found if isinstance(found, list) else [found] * isinstance(found, bytes))
 
     async def _remove(self, script: Script, run: Run, removal: list[bytes], deadline_ns: int) -> None:
         """Remove a large range before the next run."""
@@ -305,7 +305,7 @@ class Scripts:
         # The removal may have taken seconds, and the script's expiries must not begin in the past.
         script.now_ms = self._clock.wall_ms()
 
-    async def _finish(self, script: Script, run: Run, later: list[list[bytes]]) -> bytes:
+    async def _finish(self, script: Script, run: Run, later: list[list[bytes]]) -> Reply:
         """Run the commands that follow a commit, and return the script's reply."""
         if not later:
             return run.reply
@@ -315,7 +315,7 @@ class Scripts:
                 run.session.bucket, [], script.begun_ns, DEFAULT, writes=True
             )
         replies = await self._execution.run_in_order(run.session, later)
-        failed = [one for one in replies if one.startswith(b"-")]
+        failed = failures_in(replies)
         return refusal_of_parts(failed, whole=False) if failed else run.reply
 
 
@@ -323,9 +323,9 @@ def _addresses_of(request: Request) -> list[Address]:
     return [(request.session.bucket, key) for key in request.keys]
 
 
-def _with_removed(script: Script, error: bytes) -> bytes:
+def _with_removed(script: Script, reply: Reply) -> Reply:
     """Add to an error reply how many members were removed before the script."""
-    if not script.removed:
-        return error
-    text = error[:-2].replace(f"; {NOTHING_DONE}".encode(), b"").removesuffix(b".")
-    return b"%b; %d members were removed before the script\r\n" % (text, sum(script.removed.values()))
+    if not script.removed or not isinstance(reply, Failure):
+        return reply
+    text = reply.value.replace(f"; {NOTHING_DONE}", "").removesuffix(".")
+    return Failure(f"{text}; {sum(script.removed.values())} members were removed before the script")

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from sadik.api.listening import Listener, listen
 from sadik.api.logins import Logins
@@ -24,7 +24,13 @@ from sadik.api.resp.instruments import RespInstruments
 from sadik.api.resp.pubsub import PubSub
 from sadik.api.resp.replies import error
 from sadik.api.resp.scripts import Scripts
+from sadik.api.resp.values import (
+    Failure,
+    Reply,
+    plain,
+)
 from sadik.api.resp.waiting import Waiting
+from sadik.client.replies import ErrorReply
 from sadik.config import NodeConfig
 from sadik.env.certificates import Certificates
 from sadik.env.clock import Clock
@@ -182,9 +188,9 @@ class RespServer:
         connection.active_ns = self._clock.monotonic_ns()
         if len(self._connections) > self.limits.connections_max or self._stopping:
             self.instruments.refused.value += 1
-            reply = error("ERR max number of clients reached")
+            reply = Failure("ERR max number of clients reached")
             self.instruments.error(reply)
-            connection.send(reply)
+            connection.send(error(reply.value))
             connection.close_after_replies()
 
     def on_close(self, connection: Connection) -> None:
@@ -196,32 +202,35 @@ class RespServer:
 
     # For commands.
 
-    async def execute(self, session: Session, commands: Sequence[list[bytes]]) -> list[bytes]:
-        """Run queued commands in order, without isolation, and return their encoded replies (EXEC)."""
+    async def execute(self, session: Session, commands: Sequence[list[bytes]]) -> list[Reply]:
+        """Run queued commands in order, without isolation, and return their replies (EXEC)."""
         return await self._execution.run_in_order(session, commands, self.limits.output_bytes_max)
 
-    async def ask(self, nodes: Iterable[NodeId], *command: bytes) -> dict[NodeId, bytes]:
-        """Replies of other nodes to a command, in RESP2; nodes that cannot be reached are left out."""
-        nodes = list(nodes)
-        calls = (self.coordinator.forward_command(node, b"0", 2, command, _ASK_MS) for node in nodes)
-        replies = await asyncio.gather(*calls, return_exceptions=True)
-        return {node: reply for node, reply in zip(nodes, replies, strict=True) if isinstance(reply, bytes)}
+    async def ask(self, nodes: Iterable[NodeId], *command: bytes) -> dict[NodeId, Reply]:
+        """The replies of other nodes to a command. Nodes that cannot be reached are left out."""
+        nodes, session = list(nodes), Session.of_node(0, b"0", 3, self._clock.wall_ms())
+        calls = (self._execution.ask(node, session, list(command), _ASK_MS) for node in nodes)
+        replies = zip(nodes, await asyncio.gather(*calls, return_exceptions=True), strict=True)
+        return {node: reply for node, reply in replies if not isinstance(reply, BaseException)}
 
     async def run(
         self, bucket: bytes, commands: Sequence[list[bytes]], is_gone: Callable[[], bool] | None = None
-    ) -> list[bytes]:
-        """Run commands of an HTTP request in order, and return their replies, encoded in RESP3.
+    ) -> list[Any]:
+        """Run commands of an HTTP request in order, and return their plain values (``values.plain``).
 
         Args:
             is_gone: Tells whether the client has gone. Only with it do commands wait for elements.
         """
         session = self._http_session(bucket)
         session.is_gone = is_gone
-        return await self.execute(session, commands)
+        return [plain(reply) for reply in await self.execute(session, commands)]
 
-    async def find_refused(self, bucket: bytes, commands: Sequence[list[bytes]]) -> tuple[int, bytes] | None:
+    async def find_refused(
+        self, bucket: bytes, commands: Sequence[list[bytes]]
+    ) -> tuple[int, ErrorReply] | None:
         """``bulk.find_refused`` for an HTTP request."""
-        return await find_refused(self, self._http_session(bucket), commands)
+        found = await find_refused(self, self._http_session(bucket), commands)
+        return None if found is None else (found[0], plain(found[1]))
 
     def _http_session(self, bucket: bytes) -> Session:
         """The session of the commands of an HTTP request."""

@@ -91,6 +91,11 @@ class Session:
     from_node: bool = False
     cluster: ClusterSide | None = None
 
+    @classmethod
+    def of_node(cls, number: int, bucket: bytes, protocol: int, now_ms: int) -> Session:
+        """The session of commands between nodes. Commands with the same ``number`` keep their order."""
+        return cls(number, "a node", "a node", now_ms, True, protocol=protocol, bucket=bucket, from_node=True)
+
     def end(self, *, is_lost: bool) -> None:
         """Note that the client has closed its side, or that the connection is closed."""
         self.has_ended, self.is_lost = True, is_lost

@@ -15,7 +15,8 @@ from typing import Final, NamedTuple
 import numpy as np
 import numpy.typing as npt
 
-from sadik.api.resp.replies import array, integer, mapping, text, verbatim
+from sadik.api.resp.replies import array, encode
+from sadik.api.resp.values import Reply, Verbatim
 from sadik.ids import NodeId
 from sadik.kernels import digest
 from sadik.members.view import Targets, View
@@ -23,11 +24,6 @@ from sadik.settings import Address
 
 _ID_BYTES: Final = 20
 """Clients expect 40 hexadecimal digits."""
-_FIELDS: Final = {
-    name: text(name)
-    for name in ("slots", "nodes", "id", "port", "ip", "endpoint", "role", "replication-offset", "health")
-}
-"""The encoded names of the fields of CLUSTER SHARDS."""
 
 
 class Master(NamedTuple):
@@ -134,36 +130,30 @@ class SlotMap:
         """The reply to CLUSTER ``name``: slots, shards or nodes."""
         found = self._encoded.get((name, protocol))
         if found is None:
-            encode = {"slots": self._slots, "shards": self._shards, "nodes": self._nodes}[name]
-            found = self._encoded[name, protocol] = encode(protocol)
+            make = {"slots": self._slots, "shards": self._shards, "nodes": self._nodes}[name]
+            found = self._encoded[name, protocol] = make(protocol)
         return found
 
     def _slots(self, protocol: int) -> bytes:
-        nodes = [
-            array([text(one.address.host), integer(one.address.port), text(one.id), mapping([], protocol)])
-            for one in self.masters
-        ]
+        nodes = [encode([one.address.host, one.address.port, one.id, {}], protocol) for one in self.masters]
         return array(
             [b"*3\r\n:%d\r\n:%d\r\n%b" % (first, last, nodes[owner]) for first, last, owner in self.ranges]
         )
 
     def _shards(self, protocol: int) -> bytes:
-        shards = []
+        shards: list[Reply] = []
         for master, ranges in zip(self.masters, self.ranges_by_master, strict=True):
-            host = text(master.address.host)
-            fields = {
-                "id": text(master.id),
-                "port": integer(master.address.port),
-                "ip": host,
-                "endpoint": host,
-                "role": text("master"),
-                "replication-offset": integer(0),
-                "health": text("online"),
+            node: Reply = {
+                "id": master.id,
+                "port": master.address.port,
+                "ip": master.address.host,
+                "endpoint": master.address.host,
+                "role": "master",
+                "replication-offset": 0,
+                "health": "online",
             }
-            node = mapping([(_FIELDS[name], value) for name, value in fields.items()], protocol)
-            slots = b"*%d\r\n%b" % (2 * len(ranges), b"".join([b":%d\r\n:%d\r\n" % one for one in ranges]))
-            shards.append(mapping([(_FIELDS["slots"], slots), (_FIELDS["nodes"], array([node]))], protocol))
-        return array(shards)
+            shards.append({"slots": [end for ends in ranges for end in ends], "nodes": [node]})
+        return encode(shards, protocol)
 
     def _nodes(self, protocol: int) -> bytes:
         lines = []
@@ -172,4 +162,4 @@ class SlotMap:
             slots = "".join(f" {first}" if first == last else f" {first}-{last}" for first, last in ranges)
             # The port of the cluster bus is 0, because Sadik has no such bus.
             lines.append(f"{master.id} {master.endpoint}@0 {flags} - 0 0 {self.epoch} connected{slots}\n")
-        return verbatim("".join(lines), protocol)
+        return encode(Verbatim("".join(lines)), protocol)

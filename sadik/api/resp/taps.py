@@ -5,7 +5,6 @@ A command is one request for each of its keys. Only the node that the client has
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final
@@ -14,8 +13,17 @@ from sadik.api.resp.batcher import Batcher
 from sadik.api.resp.commands import table
 from sadik.api.resp.commands.call import Command
 from sadik.api.resp.commands.strings import set_is_blind
-from sadik.api.resp.job import NOT_RUN, Job
+from sadik.api.resp.job import Job
 from sadik.api.resp.plain import BatchRuns
+from sadik.api.resp.values import (
+    NOT_RUN,
+    Failure,
+    NoArray,
+    Reply,
+    Status,
+    plain,
+    size_of,
+)
 from sadik.api.traces import Note, Request, hidden
 from sadik.kernels import batch as columns
 from sadik.kernels import resp
@@ -37,8 +45,6 @@ _UNITS_MS: Final = {b"ex": 1000, b"px": 1, b"setex": 1000, b"psetex": 1, b"ttl_m
 """Of the time to live that follows such an option, or the key of such a command."""
 _LATER: Final = bytes((columns.AGAIN, columns.LIMIT, columns.CLOCK))
 _SIMPLE: Final = bytes((columns.GET, columns.SET))
-_VALUE: Final = re.compile(rb"(?:\*2\r\n\$\d+\r\n[^\r]*\r\n\*\d+\r\n\*3\r\n)?\$(\d+)\r\n")
-"""The beginning of a reply with one value, or of SADIK.GET's reply with its newest value."""
 
 
 @contextmanager
@@ -51,7 +57,7 @@ def tap(batcher: Batcher, note: Note) -> Iterator[None]:
         answer(runs, batch, numbers)
         note(_of_runs(runs, batch, numbers))
 
-    def note_and_finish(job: Job, reply: bytes) -> None:
+    def note_and_finish(job: Job, reply: Reply) -> None:
         if not (job.part or job.session.from_node or reply is NOT_RUN):
             note(_of_job(job, reply))
         finish(job, reply)
@@ -101,15 +107,20 @@ def _of_runs(runs: BatchRuns, batch: columns.Batch, numbers: Sequence[int]) -> I
             yield from _requests(arrived_ns, client, bucket, command, words, found)
 
 
-def _of_job(job: Job, reply: bytes) -> Iterator[Request]:
+def _of_job(job: Job, reply: Reply) -> Iterator[Request]:
     count = len(job.item.keys)
     if not count:
         return
-    if value := _VALUE.match(reply):
-        found = [int(value[1])]
+    if job.item.command.name == "sadik.get":
+        # The context comes first, and the newest value is the first one.
+        reply = (
+            next((value for value, *_ in plain(reply)[1]), None) if not isinstance(reply, Failure) else None
+        )
+    if isinstance(reply, bytes):
+        found = [len(reply)]
     else:
-        is_list = reply[:1] in b"*%~" and job.item.command.name != "sadik.get"
-        found = [len(reply) // count * is_list] * count
+        has_items = not isinstance(reply, int | float | Status | Failure | NoArray | None)
+        found = [size_of(reply) // count * has_items] * count
     session, item = job.session, job.item
     yield from _requests(job.begun_ns, str(session.id), session.bucket, item.command, item.arguments, found)
 

@@ -13,11 +13,17 @@ from typing import Final
 from sadik.api.resp.admission import Admitted
 from sadik.api.resp.commands.call import DEFAULT, Look, Session
 from sadik.api.resp.commands.members import PART_BYTES, in_parts
-from sadik.api.resp.error_replies import checked, reply_of
-from sadik.api.resp.job import NOT_RUN, Job, Runner
+from sadik.api.resp.error_replies import reply_of
+from sadik.api.resp.job import Job, Runner
 from sadik.api.resp.turn_groups import TurnGroups
+from sadik.api.resp.values import (
+    NOT_RUN,
+    Reply,
+    size_of,
+)
 from sadik.env.clock import Clock
 from sadik.errors import SadikError
+from sadik.ids import NodeId
 from sadik.node.coordinator.coordinator import Coordinator
 from sadik.node.options import Options
 
@@ -29,9 +35,10 @@ Place = tuple[bytes, bytes, int, Options]
 
 
 class WholeReads:
-    """Runs commands whose row has ``Command.whole``."""
+    """Runs commands whose row has ``Command.whole``. ``timeout_ms`` is the time of a request."""
 
-    def __init__(self, coordinator: Coordinator, runner: Runner, clock: Clock) -> None:
+    def __init__(self, coordinator: Coordinator, runner: Runner, clock: Clock, timeout_ms: int) -> None:
+        self._timeout_ms = timeout_ms
         self._coordinator = coordinator
         self._runner = runner
         self._clock = clock
@@ -47,20 +54,23 @@ class WholeReads:
         self._groups.add(place, job)
 
     def _begin(self, place: Place, jobs: list[Job]) -> None:
-        if self._coordinator.holder(*place[:2]) is None:
+        node = self._coordinator.holder(*place[:2])
+        if node is None:
             self._runner.spawn(self._run(place, jobs))
             return
         for job in jobs:
-            self._runner.spawn(self._run(place, [job]) if job.forwarded else self._ask(place, job))
+            self._runner.spawn(self._run(place, [job]) if job.forwarded else self._ask(node, place, job))
 
-    async def _ask(self, place: Place, job: Job) -> None:
-        """Send a command to a node that holds the collection, so that the elements need not come here."""
-        protocol, arguments = job.session.protocol, job.item.arguments
-        reply = await self._coordinator.ask_holder(*place[:2], protocol, arguments)
-        if reply is None:
+    async def _ask(self, node: NodeId, place: Place, job: Job) -> None:
+        """Send a command to a node that holds the collection, so that the elements need not come here.
+
+        This node reads the collection itself if no answer comes in half of the time.
+        """
+        try:
+            reply = await self._runner.ask(node, job.session, job.item.arguments, self._timeout_ms // 2)
+        except SadikError:
             await self._run(place, [job])
         else:
-            reply = checked(reply)
             job.charge(reply)
             self._runner.finish(job, reply)
 
@@ -92,29 +102,29 @@ class WholeReads:
                 continue
             steps = self._begun(job, look)
             reply = next(steps)
-            if reply is None:
+            if reply is NOT_RUN:
                 self._runner.spawn(self._go_on(job, steps))
             else:
                 self._end(job, reply)
         return done
 
-    async def _go_on(self, job: Job, steps: Iterator[bytes | None]) -> None:
+    async def _go_on(self, job: Job, steps: Iterator[Reply]) -> None:
         """Finish a command that has given other clients a turn."""
-        reply = None
-        while reply is None:
+        reply: Reply = NOT_RUN
+        while reply is NOT_RUN:
             await asyncio.sleep(0)
             reply = next(steps)
         self._end(job, reply)
 
-    def _end(self, job: Job, reply: bytes) -> None:
+    def _end(self, job: Job, reply: Reply) -> None:
         job.charge(reply)
-        if job.direct and len(reply) > PART_BYTES:
+        if job.direct and size_of(reply) > PART_BYTES:
             self._runner.spawn(self._send(job, reply))
         else:
             self._runner.finish(job, reply)
 
-    def _begun(self, job: Job, look: Look) -> Iterator[bytes | None]:
-        """Run a command. Yields None whenever other clients should get a turn, and then the reply."""
+    def _begun(self, job: Job, look: Look) -> Iterator[Reply]:
+        """Run a command. Yields NOT_RUN whenever other clients should get a turn, and then the reply."""
         command = job.item.command
         assert command.awaited is not None, f"{command.name} reads a collection without a handler"
         try:
@@ -127,12 +137,12 @@ class WholeReads:
                 try:
                     next(steps)
                 except StopIteration as end:
-                    reply: bytes = end.value
+                    reply: Reply = end.value
                     break
-                yield None
+                yield NOT_RUN
         except Exception as failure:  # noqa: BLE001  As above.
             reply = reply_of(command.name, failure)
         yield reply
 
-    async def _send(self, job: Job, reply: bytes) -> None:
+    async def _send(self, job: Job, reply: Reply) -> None:
         self._runner.finish(job, await in_parts(self._runner.call_of(job), reply))

@@ -1,4 +1,9 @@
-"""Redis commands that one node has another node run, because that node coordinates their keys."""
+"""Updates that one node has another node run, because that node coordinates their keys.
+
+An update that no kernel does is a call of a function: the handler of a command, or a write with a context.
+The calls travel apart from the operations of FORWARD. A message is answered as a whole, so a slow script
+would hold up the reads beside it.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +15,7 @@ import msgspec
 
 from sadik.comms.messages import Kind, Packed, decoded, encode
 from sadik.comms.peers import Peers
-from sadik.errors import Misrouted, SadikError, Unavailable
+from sadik.errors import Misrouted, Unavailable
 from sadik.ids import NodeId
 from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.routing import Routing
@@ -26,7 +31,7 @@ T = TypeVar("T")
 
 
 class CallRequest(Packed, array_like=True, frozen=True):
-    """One Redis command for the coordinator of its key by ``layout``; the reply is the encoded RESP reply.
+    """One command for the coordinator of its key by ``layout``. All versions know it, and answer in RESP.
 
     ``options`` are those of the client's connection.
     """
@@ -40,24 +45,24 @@ class CallRequest(Packed, array_like=True, frozen=True):
 
 
 class CallsOfClient(Packed, array_like=True, frozen=True):
-    """Redis commands of one connection, in their order."""
+    """Commands of one connection in their order, with the connection's options."""
 
     bucket: BucketName
     protocol: Annotated[int, msgspec.Meta(ge=2, le=3)]
     commands: list[list[bytes]]
+    options: Options | None = None
 
 
 class CallsRequest(Packed, array_like=True, frozen=True):
-    """Commands for the coordinator of their keys by ``layout``."""
+    """Commands for the coordinator of their keys by ``layout``. The reply has their values.
+
+    Attributes:
+        is_grouped: The commands may share their read and their commit with those of other messages.
+    """
 
     clients: list[CallsOfClient]
     layout: int
-
-
-class CallsReply(Packed, array_like=True, frozen=True):
-    """The encoded RESP replies, in the order of the commands."""
-
-    replies: list[bytes]
+    is_grouped: bool
 
 
 class WriteRequest(Packed, array_like=True, frozen=True):
@@ -85,15 +90,30 @@ class WriteReply(Packed, array_like=True, frozen=True):
 
 RunCommand: TypeAlias = Callable[[bytes, int, list[bytes], Options | None], Awaitable[bytes]]
 """(bucket, protocol, arguments, options of the connection) -> the encoded reply."""
-RunCalls: TypeAlias = Callable[[list[CallsOfClient]], Awaitable[list[bytes]]]
-"""Commands of several clients -> their encoded replies."""
+RunCalls: TypeAlias = Callable[[list[CallsOfClient], bool], Awaitable[bytes]]
+"""(commands of several clients, whether they are grouped) -> their packed replies."""
+ExistsAt: TypeAlias = Callable[[NodeId, bytes, bytes, int], Awaitable[bool]]
+"""(node, bucket, key, timeout in milliseconds) -> whether the node finds the key."""
 
 
-async def _no_server(bucket: bytes, protocol: int, arguments: list[bytes], options: Options | None) -> bytes:
-    raise Unavailable("this node does not serve commands yet; nothing was done")
+async def until_routed(
+    attempt: Callable[[int], Awaitable[T]], now_ns: Callable[[], int], deadline_ns: int
+) -> T:
+    """Repeat ``attempt`` at each tick while it is misrouted, and return its result.
+
+    Args:
+        attempt: Gets the milliseconds that are left.
+    """
+    while True:
+        try:
+            return await attempt(max(-((now_ns() - deadline_ns) // 1_000_000), 1))
+        except Misrouted:
+            if now_ns() + TICK_MS * 1_000_000 >= deadline_ns:
+                raise
+        await asyncio.sleep(TICK_MS / 1000)
 
 
-async def _no_calls(clients: list[CallsOfClient]) -> list[bytes]:
+async def _no_server(*arguments: object) -> bytes:
     raise Unavailable("this node does not serve commands yet; nothing was done")
 
 
@@ -102,15 +122,16 @@ class Calls:
 
     Attributes:
         holder: ``Routing.holder``.
-        run_command, run_calls: Run one forwarded command, or those of a message, and give the encoded
-            replies. The RESP server sets them.
+        run_command, run_calls: Run the commands of CALL and of CALLS. The RESP server sets them.
+        exists_at: Asks another node whether a key exists. The RESP server sets it.
     """
 
     def __init__(self, batches: Batches, peers: Peers, routing: Routing, timeout_ms: int) -> None:
         self.batches = batches
         self.holder = routing.holder
         self.run_command: RunCommand = _no_server
-        self.run_calls: RunCalls = _no_calls
+        self.run_calls: RunCalls = _no_server
+        self.exists_at: ExistsAt | None = None
         self._peers = peers
         self._timeout_ms = timeout_ms
         peers.serve(Kind.CALL, self._serve_call)
@@ -126,7 +147,7 @@ class Calls:
         timeout_ms: int,
         options: Options | None = None,
     ) -> bytes:
-        """Have another node run one command; its encoded reply.
+        """Have a node of any version run one command, and return its reply in RESP.
 
         Args:
             options: Of the client's connection.
@@ -142,51 +163,31 @@ class Calls:
 
         return await self._until_routed(call, timeout_ms)
 
-    async def forward_calls(self, node: NodeId, clients: list[CallsOfClient], timeout_ms: int) -> list[bytes]:
-        """Have another node run commands of several clients; the encoded replies.
+    async def forward_calls(
+        self, node: NodeId, clients: list[CallsOfClient], timeout_ms: int, *, is_grouped: bool
+    ) -> bytes:
+        """Have another node run commands, and return their packed replies.
 
         Raises:
             Unavailable: See ``forward_command``.
         """
 
         async def call(left_ms: int) -> bytes:
-            request = CallsRequest(clients, self.batches.view.layout.mark)
+            request = CallsRequest(clients, self.batches.view.layout.mark, is_grouped)
             return await self._peers.call(node, Kind.CALLS, encode(request), timeout_ms=left_ms)
 
-        replies = decoded(await self._until_routed(call, timeout_ms), CallsReply).replies
-        if len(replies) != sum(len(client.commands) for client in clients):
-            raise Unavailable(f"node {node} has not answered each command", maybe_applied=True)
-        return replies
+        return await self._until_routed(call, timeout_ms)
 
-    async def ask_holder(
-        self, bucket: bytes, key: bytes, protocol: int, arguments: Sequence[bytes]
-    ) -> bytes | None:
-        """Have a node that holds a key run a command that only reads.
-
-        Returns:
-            The encoded reply. None if this node holds the key, or no answer comes in half of the time.
-        """
+    async def _ask_holder(self, bucket: bytes, key: bytes, options: Options) -> bool | None:
+        """Ask a node that holds a key whether the key exists; None if this node must look."""
         node = self.holder(bucket, key)
-        if node is None:
+        if node is None or self.exists_at is None:
             return None
-        try:
-            timeout_ms = self._timeout_ms // 2
-            return await self.forward_command(node, bucket, protocol, arguments, timeout_ms)
-        except SadikError:
-            return None
+        return await self.exists_at(node, bucket, key, options.timeout_ms or self._timeout_ms)
 
-    async def _until_routed(self, attempt: Callable[[int], Awaitable[T]], timeout_ms: int) -> T:
-        """Repeat ``attempt`` while it is misrouted, and return its result. It gets the time that is left."""
-        deadline_ns = self.batches.now_ns() + timeout_ms * 1_000_000
-        left_ms = timeout_ms
-        while True:
-            try:
-                return await attempt(left_ms)
-            except Misrouted:
-                left_ms = (deadline_ns - self.batches.now_ns()) // 1_000_000 - TICK_MS
-                if left_ms <= 0:
-                    raise
-            await asyncio.sleep(TICK_MS / 1000)
+    def _until_routed(self, attempt: Callable[[int], Awaitable[T]], timeout_ms: int) -> Awaitable[T]:
+        now_ns = self.batches.now_ns
+        return until_routed(attempt, now_ns, now_ns() + timeout_ms * 1_000_000)
 
     async def _serve_call(self, peer: NodeId, payload: bytes) -> bytes:
         request = decoded(payload, CallRequest)
@@ -196,4 +197,4 @@ class Calls:
     async def _serve_calls(self, peer: NodeId, payload: bytes) -> bytes:
         request = decoded(payload, CallsRequest)
         self.batches.check_layout(peer, request.layout)
-        return encode(CallsReply(await self.run_calls(request.clients)))
+        return await self.run_calls(request.clients, request.is_grouped)

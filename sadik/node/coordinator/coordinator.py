@@ -527,16 +527,6 @@ class Coordinator(Calls):
 
         return cast(T, await result_of(start))
 
-    async def _ask_holder(self, bucket: bytes, key: bytes, options: Options) -> bool | None:
-        node = self.holder(bucket, key)
-        if node is None:
-            return None
-        timeout_ms = options.timeout_ms or self._limits.request_timeout_ms
-        reply = await self.forward_command(node, bucket, 2, [b"EXISTS", key], timeout_ms)
-        if reply[:1] != b":":
-            raise Unavailable(f"node {node} does not say what is in a collection: {reply[1:-2].decode()}")
-        return reply == b":1\r\n"
-
     def check_limits(self, record: Record) -> None:
         """Raise ``LimitReached`` for a record with too many bytes or siblings, or in a bucket too many.
 

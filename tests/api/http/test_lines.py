@@ -14,6 +14,7 @@ from hypothesis import strategies as st
 
 from sadik.api.http.lines import ELEMENTS, PAGE_BYTES, PAGE_KEYS, Lines
 from sadik.api.http.problems import Problem
+from sadik.client.replies import ErrorReply
 from tests.api.resp_node import HandClock, running
 
 VALUE_BYTES_MAX = 1 << 20
@@ -84,7 +85,7 @@ def test_any_keys_and_values_come_back(values: Any, hashes: Any, sets: Any, scor
         commands.append([b"ZADD", b"z" + key, *words])
 
     async def test(full: Bucketful) -> None:
-        assert not [reply for reply in await full.run(b"a", commands) if reply.startswith(b"-")]
+        assert not [reply for reply in await full.run(b"a", commands) if isinstance(reply, ErrorReply)]
         lines = await full.exported(b"a")
         for _ in range(2):
             assert (await full.lines.write(b"b", lines))["expired"] == 0
@@ -123,7 +124,7 @@ def test_expiry_comes_along_and_what_has_expired_does_not() -> None:
         done = await full.lines.write(b"a", "\n".join(map(json.dumps, lines)).encode())
         assert done == {"lines": 4, "expired": 2}
         replies = await full.run(b"a", [[b"PEXPIRETIME", key] for key in (b"a", b"b", b"c")])
-        assert replies == [b":%d\r\n" % (now_ms + 1000), b":%d\r\n" % (now_ms + 2000), b":-2\r\n"]
+        assert replies == [now_ms + 1000, now_ms + 2000, -2]
 
     run(test)
 
@@ -141,8 +142,8 @@ def test_numbers_need_no_quotes() -> None:
             assert await full.lines.write(b"a", text) == {"lines": 6, "expired": 0}
         commands = [b"GET 7", b"GET price", b"GET long", b"HGET h a", b"HGET h b", b"SCARD s", b"ZSCORE z a"]
         replies = await full.run(b"a", [command.split() for command in commands])
-        values = [b"42", b"1.10", b"12345678901234567890.5", b"1", b"01", b"1", b"1.5"]
-        assert [reply.split(b"\r\n")[-2].lstrip(b":,") for reply in replies] == values
+        values = [b"42", b"1.10", b"12345678901234567890.5", b"1", b"01", 1, 1.5]
+        assert replies == values
 
     run(test)
 
@@ -166,10 +167,7 @@ def test_large_buckets_and_collections_have_several_pages_and_lines() -> None:
         lines = await full.exported(b"a")
         assert lines.count(b'"key":"set"') >= 3
         await full.lines.write(b"b", lines)
-        assert await full.run(b"b", [[b"DBSIZE"], [b"SCARD", b"set"]]) == [
-            b":%d\r\n" % (3 * PAGE_KEYS + 1),
-            b":%d\r\n" % (3 * ELEMENTS),
-        ]
+        assert await full.run(b"b", [[b"DBSIZE"], [b"SCARD", b"set"]]) == [3 * PAGE_KEYS + 1, 3 * ELEMENTS]
 
     run(test)
 
@@ -214,7 +212,7 @@ def test_a_wrong_line_is_named_and_those_before_it_are_written(line: bytes, reas
         with pytest.raises(Problem, match=reason) as refused:
             await full.lines.write(b"a", body)
         assert refused.value.members["line"] == 3
-        assert await full.run(b"a", [[b"GET", b"first"]]) == [b"$1\r\n1\r\n"]
+        assert await full.run(b"a", [[b"GET", b"first"]]) == [b"1"]
 
     run(test)
 

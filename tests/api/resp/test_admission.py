@@ -6,6 +6,7 @@ import pytest
 
 from sadik.api.resp.admission import Admitted, Oversized, admit, kinds_of
 from sadik.api.resp.commands.call import Session
+from sadik.api.resp.values import Failure, Status
 from sadik.kernels import typed
 from sadik.node.options import Options
 from sadik.node.rights import Level, User
@@ -25,7 +26,7 @@ def admitted(session: Session, *words: bytes) -> Admitted:
 def test_stranger_learns_nothing_but_that_there_is_a_password(session: Session) -> None:
     """Neither of data nor of rights; and may log in."""
     session.authenticated = False
-    assert admit(session, [b"GET", b"k"]) == b"-NOAUTH Authentication required.\r\n"
+    assert admit(session, [b"GET", b"k"]) == Failure("NOAUTH Authentication required.")
     assert isinstance(admit(session, [b"AUTH", b"secret"]), Admitted)
 
 
@@ -34,20 +35,20 @@ def test_right_on_the_bucket_of_the_connection_decides(session: Session) -> None
     admitted(session, b"SET", b"k", b"v")
     session.bucket = b"theirs"
     admitted(session, b"GET", b"k")
-    assert admit(session, [b"SET", b"k", b"v"]) == b"-NOPERM user 'ann' may not write bucket 'theirs'\r\n"
+    assert admit(session, [b"SET", b"k", b"v"]) == Failure("NOPERM user 'ann' may not write bucket 'theirs'")
 
 
 def test_refusal_while_queueing_ends_the_transaction(session: Session) -> None:
     session.queue = []
-    assert admit(session, [b"SET", b"k", b"v"]) == b"+QUEUED\r\n"
-    assert admit(session, Oversized("too long")) == b"-LIMIT too long; nothing was done\r\n"
+    assert admit(session, [b"SET", b"k", b"v"]) == Status("QUEUED")
+    assert admit(session, Oversized("too long")) == Failure("LIMIT too long; nothing was done")
     assert session.queue_failed
 
 
 def test_node_that_starts_refuses_data_alone(session: Session) -> None:
     reply = admit(session, [b"GET", b"k"], loading=True)
-    assert isinstance(reply, bytes)
-    assert reply.startswith(b"-LOADING ")
+    assert isinstance(reply, Failure)
+    assert reply.code == "LOADING"
     assert isinstance(admit(session, [b"INFO"], loading=True), Admitted)
 
 
@@ -56,8 +57,8 @@ def test_longest_key_and_element_pass_and_longer_ones_do_not(session: Session) -
     admitted(session, b"HSET", most, most, b"v")
     for words in ([b"GET", most + b"x"], [b"MGET", b"k", most + b"x"], [b"HSET", b"k", most + b"x", b"v"]):
         reply = admit(session, words)
-        assert isinstance(reply, bytes)
-        assert b"at most 65535 bytes" in reply
+        assert isinstance(reply, Failure)
+        assert "at most 65535 bytes" in reply.value
 
 
 def test_part_of_a_command_has_what_belongs_to_its_keys(session: Session) -> None:

@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable
 
 from sadik.api.resp.bulk import find_refused
 from sadik.api.resp.commands.call import Session
+from sadik.api.resp.values import Failure
 from tests.api.resp_node import World, configuration, running
 
 
@@ -26,7 +27,7 @@ def test_writes_of_all_kinds_are_done_in_order() -> None:
         commands += [[b"APPEND", b"k0", b"2"], [b"SET", b"k1", b"3"], [b"INCR", b"k0"], [b"SADD", b"s", b"m"]]
         assert await find_refused(world.server, session, commands) is None
         found = await world.server.run(b"imports", [[b"MGET", b"k0", b"k1", b"k19"], [b"SCARD", b"s"]])
-        assert found == [b"*3\r\n$2\r\n13\r\n$1\r\n3\r\n$1\r\n1\r\n", b":1\r\n"]
+        assert found == [[b"13", b"3", b"1"], 1]
 
     run(story, batch_operations_max=7)
 
@@ -42,7 +43,7 @@ def test_first_failure_is_named_by_its_number() -> None:
         ):
             found = await find_refused(world.server, session, [*before, wrong, [b"SET", b"later", b"1"]])
             assert found is not None
-            assert (found[0], found[1][:1]) == (10, b"-"), wrong
+            assert (found[0], type(found[1])) == (10, Failure), wrong
 
     run(story)
 

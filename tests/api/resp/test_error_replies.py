@@ -6,15 +6,19 @@ import pytest
 
 from sadik.api.resp.commands.call import CommandError
 from sadik.api.resp.error_replies import UNKNOWN, doubted, refusal, refusal_of_parts, reply_of
+from sadik.api.resp.values import Failure
 from sadik.errors import QuorumMissed, StorageFailed, Unavailable, WrongType
 
-REFUSED, OPEN = b"-UNAVAILABLE nobody is there\r\n", b"-UNAVAILABLE silence; it may have been applied\r\n"
+REFUSED, OPEN = (
+    Failure("UNAVAILABLE nobody is there"),
+    Failure("UNAVAILABLE silence; it may have been applied"),
+)
 
 
 def test_error_of_a_command_is_given_as_it_is() -> None:
     """Clients know Redis' own texts."""
-    assert refusal(CommandError("ERR syntax error")) == b"-ERR syntax error\r\n"
-    assert refusal(WrongType()).startswith(b"-WRONGTYPE ")
+    assert refusal(CommandError("ERR syntax error")) == Failure("ERR syntax error")
+    assert refusal(WrongType()).code == "WRONGTYPE"
 
 
 def test_unknown_outcome_is_told_once() -> None:
@@ -22,8 +26,8 @@ def test_unknown_outcome_is_told_once() -> None:
         StorageFailed("a sync failed", maybe_applied=True),
         Unavailable("gone; it may have been applied", maybe_applied=True),
     ):
-        assert refusal(failure).decode().count(UNKNOWN) == 1
-    assert UNKNOWN.encode() not in refusal(Unavailable("nobody is there"))
+        assert refusal(failure).value.count(UNKNOWN) == 1
+    assert UNKNOWN not in refusal(Unavailable("nobody is there")).value
 
 
 def test_missed_quorum_names_who_did_not_answer() -> None:
@@ -31,12 +35,12 @@ def test_missed_quorum_names_who_did_not_answer() -> None:
     missed = QuorumMissed(
         "1 of 2 answered; nothing was done", required=2, received=1, reasons=(("n2", "down"),)
     )
-    assert refusal(missed) == b"-UNAVAILABLE 1 of 2 answered (n2: down); nothing was done\r\n"
+    assert refusal(missed) == Failure("UNAVAILABLE 1 of 2 answered (n2: down); nothing was done")
 
 
 def test_bug_is_logged_and_told_without_its_insides(caplog: pytest.LogCaptureFixture) -> None:
     reply = reply_of("get", KeyError("a secret"))
-    assert reply == b"-INTERNAL an internal error; it may have been applied\r\n"
+    assert reply == Failure("INTERNAL an internal error; it may have been applied")
     assert caplog.messages == ["get failed: 'a secret'"]
 
 
@@ -44,6 +48,6 @@ def test_error_of_a_part_speaks_for_the_whole() -> None:
     """What may be done is worse than what surely is not, and other parts may be done."""
     assert refusal_of_parts([REFUSED, OPEN], whole=True) == OPEN
     assert refusal_of_parts([REFUSED, REFUSED], whole=True) == REFUSED
-    told = b"-UNAVAILABLE nobody is there; other keys of it may have been applied\r\n"
+    told = Failure("UNAVAILABLE nobody is there; other keys of it may have been applied")
     assert refusal_of_parts([REFUSED], whole=False) == told
     assert doubted(OPEN) == OPEN

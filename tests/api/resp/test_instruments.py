@@ -9,6 +9,7 @@ from pathlib import Path
 
 import sadik
 from sadik.api.resp.instruments import INVENTED_MAX, KINDS, RespInstruments
+from sadik.api.resp.values import Failure
 from sadik.metrics.registry import Registry
 from sadik.sim.files import Fault, SimFiles
 from tests.api.resp.test_statistics import run
@@ -52,11 +53,11 @@ def test_errors_of_any_first_word_are_counted() -> None:
     instruments = RespInstruments(Registry())
     odd = [b"", b" ", b"  x y", b"word", b"\xff\0 x", b"X" * 10_000 + b" x"]
     for text in odd:
-        instruments.error(b"-%b\r\n" % text)
+        instruments.error(Failure(text.decode("latin-1")))
     assert instruments.errors() == {"ERR": len(odd)}
     for number in range(5000):
-        instruments.error(b"-MINE%d is new\r\n" % number, 2)
-    instruments.error(b"-WRONGTYPE Operation\r\n")
+        instruments.error(Failure(f"MINE{number} is new"), 2)
+    instruments.error(Failure("WRONGTYPE Operation"))
     found = instruments.errors()
     assert (found["MINE0"], found["WRONGTYPE"]) == (2, 1)
     assert len(found) == INVENTED_MAX + 2

@@ -12,7 +12,7 @@ from sadik.errors import LimitReached
 
 def test_budget_ends_with_the_reply_that_uses_it_up() -> None:
     """That one is there already; the next command does not run."""
-    budget = ReplyBudget(10)
+    budget = ReplyBudget(20)
     job = Job(cast(Any, None), cast(Any, None), lambda reply: None, 0, budget)
     job.charge(bytes(9))
     budget.check()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from sadik.api.resp.replies import bulk, integer
+from sadik.api.resp.replies import bulk, encode
 from sadik.comms.messages import Kind
 from sadik.errors import StorageFull
 from sadik.kernels import typed
@@ -39,7 +39,7 @@ def test_pushes_to_several_lists_are_one_batch_without_a_record():
             client.send(
                 b"".join(command(b"LPUSH", key, value, b"x") for value in (b"b", b"c") for key in keys)
             )
-            assert (await client.wait(8))[4:] == [integer(3), integer(3), integer(5), integer(5)]
+            assert (await client.wait(8))[4:] == [encode(3, 2), encode(3, 2), encode(5, 2), encode(5, 2)]
             assert found[Kind.SETS] == 2
             for key in keys:
                 assert await elements(one.connect("n2"), key) == [b"x", b"c", b"x", b"b", b"a"]
@@ -54,8 +54,8 @@ def test_the_handlers_do_the_rest_of_a_group_without_the_list_of_the_batch():
             await filled(client, b"l", b"a")
             client.send(pipeline("rpush l b c"))
             other.send(pipeline("setrange s 0 xy"))
-            assert (await client.wait(3))[2] == integer(3)
-            assert await other.wait(1) == [integer(2)]
+            assert (await client.wait(3))[2] == encode(3, 2)
+            assert await other.wait(1) == [encode(2, 2)]
 
     run(story())
 
@@ -99,7 +99,7 @@ def test_another_node_pushes_if_the_disk_of_the_coordinator_is_full():
             await filled(clients["n1"], key, b"a")
             one.engines["n1"].write_batch = refuse
             clients["n1"].send(command(b"RPUSH", key, b"b") + command(b"RPUSH", key, b"c"))
-            assert (await clients["n1"].wait(4))[2:] == [integer(2), integer(3)]
+            assert (await clients["n1"].wait(4))[2:] == [encode(2, 2), encode(3, 2)]
             assert await elements(clients["n2"], key) == [b"a", b"b", b"c"]
 
     run(story())

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from sadik.api.resp.replies import bulk, integer
+from sadik.api.resp.replies import bulk, encode
 from sadik.comms.messages import Kind
 from tests.api.resp.test_forwarded import counted
 from tests.api.resp.test_waiting import served
@@ -45,7 +45,7 @@ def test_pushes_of_several_clients_are_one_message_and_count_as_their_commands()
             for client in clients:
                 client.send(command(b"LPUSH", key, b"v") * 4)
             replies = [reply for client in clients for reply in await client.wait(4)]
-            assert replies == [integer(length) for length in range(3, 15)]
+            assert replies == [encode(length, 2) for length in range(3, 15)]
             assert (found[Kind.CALLS], found[Kind.SETS]) == (1, 2)
             assert b"cmdstat_lpush:calls=12," in await clients[0].call(b"INFO", b"commandstats")
 
@@ -85,7 +85,7 @@ def test_a_push_that_is_too_large_fails_alone_and_in_its_place():
             client = one.connect("n1")
             client.send(pipeline("rpush l a", "rpush l b", f"rpush l {'c' * 1025}", "rpush l d", "rpop l"))
             assert [reply[:6] for reply in await client.wait(5)] == [
-                *(integer(1), integer(2), b"-LIMIT", integer(3), bulk(b"d")[:6])
+                *(encode(1, 2), encode(2, 2), b"-LIMIT", encode(3, 2), bulk(b"d")[:6])
             ]
 
     run(story())

@@ -7,9 +7,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from sadik.api.resp import replies
+from sadik.api.resp.values import NO_ARRAY, OK, Encoded, Failure, Joined, Pairs, Unordered, Verbatim
 from tests.api.resp_harness import decode
 
-ITEMS = [replies.bulk(b"a"), replies.integer(-1)]
+ITEMS = [replies.bulk(b"a"), b":-1\r\n"]
 
 
 @given(st.binary(max_size=40))
@@ -21,20 +22,30 @@ def test_any_text_of_a_client_makes_one_line_of_error(text: bytes) -> None:
 
 
 def test_newer_types_have_the_forms_of_both_protocols() -> None:
-    pair = (ITEMS[0], ITEMS[1])
-    for encode, older, newer in (
-        (lambda protocol: replies.mapping([pair], protocol), b"*2\r\n", b"%1\r\n"),
-        (lambda protocol: replies.unordered(ITEMS, protocol), b"*2\r\n", b"~2\r\n"),
-        (lambda protocol: replies.push(ITEMS, protocol), b"*2\r\n", b">2\r\n"),
+    items = b"".join(ITEMS)
+    for reply, older, newer in (
+        ({"a": -1}, b"*2\r\n" + items, b"%1\r\n" + items),
+        (Unordered([b"a", -1]), b"*2\r\n" + items, b"~2\r\n" + items),
+        (Pairs([(b"a", -1)]), b"*2\r\n" + items, b"*1\r\n*2\r\n" + items),
+        (Joined([[b"a"], Encoded(b"*1\r\n:-1\r\n")]), b"*2\r\n" + items, b"*2\r\n" + items),
+        (0.1, b"$3\r\n0.1\r\n", b",0.1\r\n"),
+        (float("-inf"), b"$4\r\n-inf\r\n", b",-inf\r\n"),
+        (True, b":1\r\n", b":1\r\n"),
+        (None, b"$-1\r\n", b"_\r\n"),
+        (NO_ARRAY, b"*-1\r\n", b"_\r\n"),
     ):
-        assert [encode(2), encode(3)] == [older + b"".join(ITEMS), newer + b"".join(ITEMS)]
-    assert [replies.null(protocol) for protocol in (2, 3)] == [b"$-1\r\n", b"_\r\n"]
-    assert [replies.null_array(protocol) for protocol in (2, 3)] == [b"*-1\r\n", b"_\r\n"]
+        assert [replies.encode(reply, protocol) for protocol in (2, 3)] == [older, newer]
+    assert [replies.push([b"a", -1], one) for one in (2, 3)] == [b"*2\r\n" + items, b">2\r\n" + items]
+
+
+def test_an_encoded_error_is_known_as_one() -> None:
+    assert replies.from_resp(b"-ERR caf\xe9\r\n") == Failure("ERR caf\xe9")
+    assert replies.from_resp(b":-1\r\n") == Encoded(b":-1\r\n")
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
 def test_text_for_people_is_counted_in_bytes(protocol: int) -> None:
-    assert decode(replies.verbatim("caf\u00e9\r\n", protocol)) == "caf\u00e9\r\n".encode()
+    assert decode(replies.encode(Verbatim("caf\u00e9\r\n"), protocol)) == "caf\u00e9\r\n".encode()
 
 
 @given(
@@ -42,28 +53,18 @@ def test_text_for_people_is_counted_in_bytes(protocol: int) -> None:
 )
 def test_texts_are_found_however_deep_they_are(tree) -> None:
     """And no number or length is taken for one."""
-    texts: list[bytes] = []
-    numbers: list[int] = []
 
-    def encode(one) -> bytes:
+    def texts(one) -> list[bytes]:
         if isinstance(one, list):
-            return replies.array([encode(item) for item in one])
-        if isinstance(one, bytes):
-            texts.append(one)
-            return replies.bulk(one)
-        numbers.extend([] if one is None else [one])
-        return replies.null(2) if one is None else replies.integer(one)
+            return [text for item in one for text in texts(item)]
+        return [one] if isinstance(one, bytes) else []
 
-    encoded = encode(tree)
-    assert list(replies.texts_of(encoded)) == texts
-    assert list(replies.numbers_of(encoded)) == numbers
+    assert list(replies.texts_of(replies.encode(tree, 2))) == texts(tree)
 
 
-SEVERAL = [replies.OK, replies.EMPTY_ARRAY, replies.EMPTY_BULK, replies.bulk(b"a\r\nb")]
-SEVERAL += [b",1.5\r\n", b"#t\r\n"]
-SEVERAL += [replies.error("ERR no"), replies.integer(-5), replies.array(ITEMS), replies.unordered(ITEMS, 3)]
-SEVERAL += [replies.mapping([(ITEMS[0], ITEMS[1])], 3), replies.verbatim("text", 3)]
-SEVERAL += [one(protocol) for one in (replies.null, replies.null_array) for protocol in (2, 3)]
+VALUES = [OK, [], b"", b"a\r\nb", 1.5, Failure("ERR no"), -5, [b"a", 1], Unordered([1]), {1: 2}]
+VALUES += [Verbatim("text"), None, NO_ARRAY]
+SEVERAL = [*{replies.encode(one, protocol): None for one in VALUES for protocol in (2, 3)}, b"#t\r\n"]
 
 
 @pytest.mark.parametrize("reply", SEVERAL)

@@ -30,7 +30,7 @@ def test_restored_values_merge_with_what_is_there() -> None:
             done = await backups.restoring.merge(sent)
             assert done == {"keys": 3, "hidden": 0, "refused": 0, "reasons": []}
         values = await world.server.run(b"0", [[b"MGET", b"newer", b"older", b"absent"]])
-        assert values == [b"*3\r\n$4\r\nhere\r\n$8\r\nrestored\r\n$8\r\nrestored\r\n"]
+        assert values == [[b"here", b"restored", b"restored"]]
         await world.server.run(b"0", [[b"FLUSHDB"]])
         assert (await backups.restoring.merge(sent))["hidden"] == 3
 

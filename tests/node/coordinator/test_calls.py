@@ -2,43 +2,89 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
-from sadik.errors import Unavailable
-from sadik.node.coordinator.calls import CallsOfClient
-from tests.api.resp_node import OK, bulk
-from tests.node.cluster import BUCKET, cluster, run
+from sadik.api.resp.values import Encoded, pack
+from sadik.errors import Misrouted, Unavailable
+from sadik.node.coordinator.calls import until_routed
+from tests.api.resp_node import bulk
+from tests.node.cluster import cluster, run
 
 
 def test_a_read_goes_to_a_holder_and_stays_if_that_fails() -> None:
+    calls = []
+
     async def fail(*arguments):
+        calls.append(arguments)
         raise Unavailable("busy")
 
     async def story() -> None:
         async with cluster(5) as one:
-            assert await one.connect("n1").call(b"SET", b"k", b"v") == OK
-            for name in one.names:
-                one.connect(name)
+            assert await one.connect("n1").call(b"SADD", b"k", b"m") == b":1\r\n"
+            await one.wait_until(lambda: all(one.node(name).coordinator.takes_calls for name in one.names))
             order = one.preference(b"k")
-            holder, stranger = (one.node(name).coordinator for name in (order[0], order[4]))
-            assert await holder.ask_holder(BUCKET, b"k", 2, [b"GET", b"k"]) is None
-            assert await stranger.ask_holder(BUCKET, b"k", 2, [b"GET", b"k"]) == bulk(b"v")
-            holder.run_command = fail
-            assert await stranger.ask_holder(BUCKET, b"k", 2, [b"GET", b"k"]) is None
+            one.node(order[0]).coordinator.run_calls = fail
+            assert await one.connect(order[4]).call(b"SMEMBERS", b"k") == b"*1\r\n" + bulk(b"m")
+            assert len(calls) == 1
 
     run(story())
 
 
-def test_too_few_replies_leave_the_outcome_unknown() -> None:
-    async def one_reply(clients):
-        return [OK]
+@pytest.mark.parametrize("payload", [pack([]), pack([1, 2]), b"garbage", pack([Encoded(b":1")])])
+def test_a_wrong_answer_leaves_the_outcome_unknown(payload: bytes) -> None:
+    async def answer(clients, is_grouped):
+        return payload
 
     async def story() -> None:
         async with cluster(3) as one:
-            one.node("n2").coordinator.run_calls = one_reply
-            commands = [CallsOfClient(BUCKET, 2, [[b"APPEND", b"k", b"x"]] * 2)]
-            with pytest.raises(Unavailable, match="has not answered each command") as failure:
-                await one.node("n1").coordinator.forward_calls("n2", commands, 1000)
-            assert failure.value.maybe_applied
+            (key,), client = one.keys_of(["n2"]), one.connect("n1")
+            await one.wait_until(lambda: one.node("n1").coordinator.takes_calls)
+            one.node("n2").coordinator.run_calls = answer
+            reply = await client.call(b"EXPIRE", key, b"5")
+            assert reply.startswith(b"-UNAVAILABLE ")
+            assert reply.endswith(b"may have been applied\r\n")
 
     run(story())
+
+
+def test_a_misrouted_attempt_is_repeated_while_a_tick_is_left() -> None:
+    left: list[int] = []
+
+    async def attempt(left_ms: int) -> None:
+        left.append(left_ms)
+        raise Misrouted("not here")
+
+    async def story() -> None:
+        loop = asyncio.get_running_loop()
+        with pytest.raises(Misrouted):
+            await until_routed(attempt, lambda: round(loop.time() * 1e9), round((loop.time() + 0.12) * 1e9))
+
+    run(story())
+    assert left == [120, 70, 20]
+
+
+COMMANDS = """
+SET k v; GETSET k w; GETDEL none; EXPIRE k 100; MSET k 1 l 2 m 3; RENAME k n; COPY n k; TYPE n
+SADD s a; SMOVE s t a; SPOP t; SPOP t; SPOP t 2; SADD s 3 1 2; SORT s; SORT s BY k* GET l; SCARD s; EXISTS s t
+ZADD z 1 a 2.5 b 3 c 4 d; ZRANGE z 0 -1 WITHSCORES; ZPOPMIN z; ZPOPMAX z 1; BZPOPMIN z 1
+ZMPOP 1 z MIN; ZPOPMIN z; SETRANGE k -1 x
+RPUSH q a b c d; LPOP q; RPOP q 1; BLPOP q 1; LMPOP 1 q LEFT; LPOP q; RPUSH e x; LRANGE e 0 -1; LPOP z
+XADD x 1-1 f v; XRANGE x - +; XREAD STREAMS x 0; XREAD STREAMS x $; HSET h f v; HGETALL h; GET h; DEL h s
+WATCH k; MULTI; INCR k; HGET k f; EXEC; EVAL return(redis.call('GET',KEYS[1])) 1 k; EVAL error('x') 1 k
+"""
+
+
+@pytest.mark.parametrize("protocol", [b"2", b"3"])
+def test_replies_in_resp_from_an_earlier_version_mean_the_same_as_values(protocol: bytes) -> None:
+    async def story(*, takes_calls: bool) -> list[bytes]:
+        async with cluster(5) as one:
+            client, coordinator = one.connect("n1"), one.node("n1").coordinator
+            coordinator._have_all_level = lambda: takes_calls
+            await one.pass_s(1)
+            await client.call(b"HELLO", protocol)
+            lines = COMMANDS.strip().replace("\n", ";").split(";")
+            return [await client.call(*words.encode().split()) for words in lines]
+
+    assert run(story(takes_calls=False)) == run(story(takes_calls=True))

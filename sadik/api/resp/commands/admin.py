@@ -11,16 +11,10 @@ from sadik.api.resp.commands.arguments import (
 )
 from sadik.api.resp.commands.call import Call, Command, CommandError, NeedsMore
 from sadik.api.resp.commands.containers import container
-from sadik.api.resp.replies import (
-    EMPTY_ARRAY,
+from sadik.api.resp.values import (
     OK,
-    ZERO,
-    array,
-    bulk_array,
-    integer,
-    null,
-    text,
-    verbatim,
+    Reply,
+    Verbatim,
 )
 from sadik.node.rights import Right
 
@@ -31,7 +25,7 @@ _ON_DEMAND: Final = frozenset({b"COMMANDSTATS", b"LATENCYSTATS"})
 """Sections that INFO leaves out unless they are named, or all are."""
 
 
-def info(call: Call) -> bytes:
+def info(call: Call) -> Reply:
     """INFO [section ...]: ``default`` stands for most sections, ``all`` and ``everything`` for each."""
     wanted = {option_word(argument) for argument in call.arguments[1:]} or {b"DEFAULT"}
     found = call.server.information()
@@ -49,21 +43,21 @@ def info(call: Call) -> bytes:
         for word, name in names.items()
         if word in wanted
     ]
-    return verbatim("\r\n".join(sections), call.session.protocol)
+    return Verbatim("\r\n".join(sections))
 
 
-def role(call: Call) -> bytes:
+def role(call: Call) -> Reply:
     """ROLE: the reply of a Redis master without replicas. INFO and HELLO say the same."""
-    return array([text("master"), ZERO, EMPTY_ARRAY])
+    return ["master", 0, []]
 
 
-def time(call: Call) -> bytes:
+def time(call: Call) -> Reply:
     """TIME: Unix seconds, and microseconds within the second, with the precision of a millisecond."""
     seconds, milliseconds = divmod(call.now_ms, 1000)
-    return bulk_array([b"%d" % seconds, b"%d" % (milliseconds * 1000)])
+    return [b"%d" % seconds, b"%d" % (milliseconds * 1000)]
 
 
-def wait(call: Call) -> bytes:
+def wait(call: Call) -> Reply:
     """WAIT replicas timeout: 0 at once.
 
     Every write has waited for its W replicas, and its reply says whether they have it.
@@ -72,17 +66,17 @@ def wait(call: Call) -> bytes:
     timeout = parse_integer(call.arguments[2], "ERR timeout is not an integer or out of range")
     if timeout < 0:
         raise CommandError("ERR timeout is negative")
-    return ZERO
+    return 0
 
 
-def function_flush(call: Call) -> bytes:
+def function_flush(call: Call) -> Reply:
     """FUNCTION FLUSH [ASYNC | SYNC]: OK, as there are no functions."""
     if [option_word(argument) for argument in call.arguments[2:]] not in ([], [b"ASYNC"], [b"SYNC"]):
         raise CommandError("ERR FUNCTION FLUSH only supports SYNC|ASYNC option")
     return OK
 
 
-def memory_usage(call: Call) -> bytes:
+def memory_usage(call: Call) -> Reply:
     """MEMORY USAGE key [SAMPLES count]: bytes of the record, with all siblings, and of its index entry."""
     options = call.arguments[3:]
     if options and (option_word(options[0]) != b"SAMPLES" or len(options) != 2):
@@ -91,18 +85,18 @@ def memory_usage(call: Call) -> bytes:
         raise CommandError(SYNTAX_ERROR)
     record = call.records[0]
     if not record.exists:
-        return null(call.session.protocol)
+        return None
     if record.kind:
         raise NeedsMore
-    return integer(len(record.name) + len(record.stored) + _RECORD_BYTES)
+    return len(record.name) + len(record.stored) + _RECORD_BYTES
 
 
-async def collection_memory_usage(call: Call) -> bytes:
+async def collection_memory_usage(call: Call) -> Reply:
     """MEMORY USAGE of a set, a hash or a sorted set: its bytes when it is kept in memory as a whole."""
     coordinator, address = call.server.coordinator, (call.session.bucket, call.arguments[2])
     kind = await coordinator.change([address], call.options, lambda records: records[address].kind)
     members = await coordinator.members(*address, kind, call.options) if kind else None
-    return null(call.session.protocol) if members is None else integer(members.bytes_used)
+    return None if members is None else members.bytes_used
 
 
 _OPEN: Final = ("loading", "stale")

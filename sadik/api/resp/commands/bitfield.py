@@ -9,7 +9,9 @@ from sadik.api.resp.commands.arguments import SYNTAX_ERROR, check_string_bytes, 
 from sadik.api.resp.commands.bits import parse_bit_offset
 from sadik.api.resp.commands.call import Call, Command, CommandError
 from sadik.api.resp.commands.strings import rewrite
-from sadik.api.resp.replies import array, integer, null
+from sadik.api.resp.values import (
+    Reply,
+)
 
 _BAD_TYPE: Final = (
     "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is."
@@ -105,7 +107,7 @@ def _parse_field(kind: bytes, offset: bytes) -> _Field:
     return _Field(signed, width, parse_bit_offset(offset))
 
 
-def bitfield(call: Call, *, read_only: bool = False) -> bytes:
+def bitfield(call: Call, *, read_only: bool = False) -> Reply:
     """BITFIELD key [GET type offset | [OVERFLOW WRAP | SAT | FAIL] SET type offset value | INCRBY type offset
     increment]...: for SET the old number, for INCRBY the new one, null if FAIL has refused the change.
     """
@@ -115,28 +117,28 @@ def bitfield(call: Call, *, read_only: bool = False) -> bytes:
         raise CommandError("ERR BITFIELD_RO only supports the GET subcommand")
     payload = call.records[0].payload
     if not length:
-        return array([integer(one.field.read(payload)) for one in operations])
+        return [one.field.read(payload) for one in operations]
     # Checked before a value of that length is built.
     check_string_bytes(call, length)
     data = bytearray(payload.ljust(length, b"\0"))
-    replies = [_apply(one, data, null(call.session.protocol)) for one in operations]
+    replies = [_apply(one, data) for one in operations]
     rewrite(call, bytes(data))
-    return array(replies)
+    return replies
 
 
-def _apply(operation: _Operation, data: bytearray, refused: bytes) -> bytes:
+def _apply(operation: _Operation, data: bytearray) -> int | None:
     word, field, operand, overflow = operation
     old = field.read(data)
     if word == b"GET":
-        return integer(old)
+        return old
     if word == b"SET" and not field.signed:
         # As in Redis a negative number is one of 64 bits without sign, and so too large.
         operand &= (1 << 64) - 1
     new = field.fit(operand if word == b"SET" else old + operand, overflow)
     if new is None:
-        return refused
+        return None
     field.write(data, new)
-    return integer(old if word == b"SET" else new)
+    return old if word == b"SET" else new
 
 
 _BITMAP: Final = "bitmap"

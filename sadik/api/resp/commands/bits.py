@@ -25,7 +25,9 @@ from sadik.api.resp.commands.arguments import (
 )
 from sadik.api.resp.commands.call import Call, Command, CommandError
 from sadik.api.resp.commands.strings import rewrite
-from sadik.api.resp.replies import ONE, ZERO, integer
+from sadik.api.resp.values import (
+    Reply,
+)
 
 _BAD_OFFSET: Final = "ERR bit offset is not an integer or out of range"
 _BAD_BIT: Final = "ERR bit is not an integer or out of range"
@@ -48,14 +50,14 @@ def parse_bit_offset(argument: bytes, width: int = 1) -> int:
     return offset
 
 
-def getbit(call: Call) -> bytes:
+def getbit(call: Call) -> Reply:
     """GETBIT key offset."""
     place, bit = divmod(parse_bit_offset(call.arguments[2]), 8)
     payload = call.records[0].payload
-    return ONE if place < len(payload) and payload[place] & 0x80 >> bit else ZERO
+    return 1 if place < len(payload) and payload[place] & 0x80 >> bit else 0
 
 
-def setbit(call: Call) -> bytes:
+def setbit(call: Call) -> Reply:
     """SETBIT key offset value: the old bit."""
     place, bit = divmod(parse_bit_offset(call.arguments[2]), 8)
     wanted = parse_integer(call.arguments[3], _BAD_BIT)
@@ -68,7 +70,7 @@ def setbit(call: Call) -> bytes:
     old = changed[place] & mask
     changed[place] = changed[place] & ~mask | mask * wanted
     rewrite(call, bytes(changed))
-    return ONE if old else ZERO
+    return 1 if old else 0
 
 
 def _bit_range(call: Call, first: int, length: int, *, keeps_order: bool) -> tuple[int, int]:
@@ -105,18 +107,18 @@ def _bits(payload: bytes, start: int, stop: int, outside: int) -> _Bytes:
     return np.frombuffer(part, np.uint8)
 
 
-def bitcount(call: Call) -> bytes:
+def bitcount(call: Call) -> Reply:
     """BITCOUNT key [start end [BYTE | BIT]]."""
     payload = call.records[0].payload
     if len(call.arguments) == 3:
         raise CommandError(SYNTAX_ERROR)
     start, stop = _bit_range(call, 2, len(payload), keeps_order=True)
     if start >= stop:
-        return ZERO
-    return integer(int(np.bitwise_count(_bits(payload, start, stop, 0)).sum()))
+        return 0
+    return int(np.bitwise_count(_bits(payload, start, stop, 0)).sum())
 
 
-def bitpos(call: Call) -> bytes:
+def bitpos(call: Call) -> Reply:
     """BITPOS key bit [start [end [BYTE | BIT]]]: the first such bit, or -1.
 
     Without an end, the string counts as followed by zeros.
@@ -128,18 +130,18 @@ def bitpos(call: Call) -> bytes:
     payload = record.payload
     start, stop = _bit_range(call, 3, len(payload), keeps_order=False)
     if not record.exists:
-        return integer(-wanted)
+        return -wanted
     if start >= stop:
-        return integer(-1)
+        return -1
     part = _bits(payload, start, stop, 1 - wanted)
     skipped = 0 if wanted else 0xFF
     place = int((part != skipped).argmax())
     if found := int(part[place]) ^ skipped:
-        return integer(((start >> 3) + place) * 8 + 8 - found.bit_length())
-    return integer(-1 if wanted or len(call.arguments) > 4 else len(payload) * 8)
+        return ((start >> 3) + place) * 8 + 8 - found.bit_length()
+    return -1 if wanted or len(call.arguments) > 4 else len(payload) * 8
 
 
-def bitop(call: Call) -> bytes:
+def bitop(call: Call) -> Reply:
     """BITOP AND | OR | XOR | NOT destkey key [key ...]: the length of the result.
 
     Shorter strings count as followed by zeros. A result without bytes deletes the destination.
@@ -154,7 +156,7 @@ def bitop(call: Call) -> bytes:
     if not length:
         if destination.exists:
             destination.delete()
-        return ZERO
+        return 0
     operands: Iterable[_Bytes] = (
         np.frombuffer(source.payload.ljust(length, b"\0"), np.uint8) for source in sources
     )
@@ -164,7 +166,7 @@ def bitop(call: Call) -> bytes:
     result = reduce(_OPERATIONS[word], operands)
     check_string_bytes(call, length)
     destination.put(result.tobytes(), default_expiry_ms(call))
-    return integer(length)
+    return length
 
 
 _READ: Final = ("readonly",)

@@ -17,9 +17,13 @@ from sadik.api.resp.commands.arguments import INT64_MAX, SYNTAX_ERROR, option_wo
 from sadik.api.resp.commands.call import AwaitedHandler, Call, Command, CommandError
 from sadik.api.resp.commands.copying import run
 from sadik.api.resp.commands.list_writes import is_left
-from sadik.api.resp.commands.scores import parse_score, score_reply
-from sadik.api.resp.commands.sorted_set_ranges import pairs_reply
-from sadik.api.resp.replies import NOTHING, array, bulk, bulk_array, null, null_array, texts_of
+from sadik.api.resp.commands.scores import parse_score
+from sadik.api.resp.replies import encode
+from sadik.api.resp.values import (
+    NO_ARRAY,
+    NOTHING,
+    Reply,
+)
 from sadik.errors import Unavailable
 from sadik.kernels import typed
 from sadik.node.elements.watches import Watched
@@ -82,7 +86,9 @@ async def _first(
 
 
 async def _texts(call: Call, *arguments: bytes) -> list[bytes]:
-    return list(texts_of(await run(call, *arguments)))
+    """The elements that a command gives: none, one, or an array of them."""
+    found = await run(call, *arguments)
+    return [found] if isinstance(found, bytes) else found or []
 
 
 async def _repeated(call: Call, *arguments: bytes) -> list[bytes]:
@@ -106,9 +112,9 @@ async def _pop_list(
     end: bytes,
     count: int,
     timeout_s: float | None,
-    encode: Callable[[Sequence[bytes]], bytes],
-) -> bytes:
-    """The key and the encoded elements of the first list that has any."""
+    shape: Callable[[Sequence[bytes]], Reply],
+) -> Reply:
+    """The key and the elements of the first list that has any."""
     # A loan may hand an element out twice, which an exact bucket must not do.
     is_exact = call.server.coordinator.is_exact(call.session.bucket)
     lends = timeout_s is not None and call.may_wait and not is_exact
@@ -120,13 +126,13 @@ async def _pop_list(
 
     found = await _first(call, keys, typed.LIST, timeout_s, attempt)
     if found is None:
-        return null_array(call.session.protocol)
+        return NO_ARRAY
     key, parts = found
     if not lends:
-        return array([bulk(key), encode(parts)])
-    reply = array([bulk(key), encode(parts[1::2])])
+        return [key, shape(parts)]
+    reply: Reply = [key, shape(parts[1::2])]
     if call.send is not None:
-        await call.send(reply)
+        await call.send(encode(reply, call.session.protocol))
         reply = NOTHING
     if not call.session.is_lost:
         # The client has its reply. If the elements stay, they are handed out again when the loan ends.
@@ -135,20 +141,20 @@ async def _pop_list(
     return reply
 
 
-async def pop_one(call: Call, *, end: bytes) -> bytes:
+async def pop_one(call: Call, *, end: bytes) -> Reply:
     """BLPOP and BRPOP key [key ...] timeout: the key and the element."""
     *keys, timeout = call.arguments[1:]
-    return await _pop_list(call, keys, end, 1, _timeout_s(call, timeout), lambda values: bulk(values[0]))
+    return await _pop_list(call, keys, end, 1, _timeout_s(call, timeout), lambda values: values[0])
 
 
-async def pop_several(call: Call, *, waits: bool) -> bytes:
+async def pop_several(call: Call, *, waits: bool) -> Reply:
     """LMPOP numkeys key [key ...] {LEFT | RIGHT} [COUNT count]. BLMPOP has a timeout before that."""
     keys, end, count = _several(call.arguments[1 + waits :], (b"LEFT", b"RIGHT"))
     timeout_s = _timeout_s(call, call.arguments[1]) if waits else None
-    return await _pop_list(call, keys, end, count, timeout_s, bulk_array)
+    return await _pop_list(call, keys, end, count, timeout_s, list)
 
 
-async def move(call: Call) -> bytes:
+async def move(call: Call) -> Reply:
     """BLMOVE source destination {LEFT | RIGHT} {LEFT | RIGHT} timeout, and BRPOPLPUSH: the element."""
     source, destination, *ends, timeout = call.arguments[1:]
     ends = [b"LEFT" if is_left(end) else b"RIGHT" for end in ends] or [b"RIGHT", b"LEFT"]
@@ -158,8 +164,8 @@ async def move(call: Call) -> bytes:
 
     found = await _first(call, [source], typed.LIST, _timeout_s(call, timeout), attempt)
     if found is None:
-        return (null_array if call.may_wait else null)(call.session.protocol)
-    return bulk(found[1][0])
+        return NO_ARRAY if call.may_wait else None
+    return found[1][0]
 
 
 # Sorted sets.
@@ -169,29 +175,26 @@ async def _pop_sorted(
     call: Call, keys: Sequence[bytes], end: bytes, count: int, timeout_s: float | None
 ) -> tuple[bytes, Sequence[tuple[bytes, float]]] | None:
     async def attempt(key: bytes) -> list[tuple[bytes, float]]:
-        parts = await _texts(call, b"ZPOP" + end, key, b"%d" % count)
-        return list(zip(parts[::2], map(float, parts[1::2]), strict=True))
+        return [(name, score) for name, score in await run(call, b"ZPOP" + end, key, b"%d" % count)]
 
     return await _first(call, keys, typed.SORTED, timeout_s, attempt)
 
 
-async def pop_member(call: Call, *, end: bytes) -> bytes:
+async def pop_member(call: Call, *, end: bytes) -> Reply:
     """BZPOPMIN and BZPOPMAX key [key ...] timeout: the key, the member and its score."""
     *keys, timeout = call.arguments[1:]
     found = await _pop_sorted(call, keys, end, 1, _timeout_s(call, timeout))
     if found is None:
-        return null_array(call.session.protocol)
+        return NO_ARRAY
     key, ((name, score),) = found
-    return array([bulk(key), bulk(name), score_reply(score, call.session.protocol)])
+    return [key, name, score]
 
 
-async def pop_members(call: Call, *, waits: bool) -> bytes:
+async def pop_members(call: Call, *, waits: bool) -> Reply:
     """ZMPOP numkeys key [key ...] {MIN | MAX} [COUNT count]. BZMPOP has a timeout before that."""
     keys, end, count = _several(call.arguments[1 + waits :], (b"MIN", b"MAX"))
     found = await _pop_sorted(call, keys, end, count, _timeout_s(call, call.arguments[1]) if waits else None)
-    if found is None:
-        return null_array(call.session.protocol)
-    return array([bulk(found[0]), pairs_reply(found[1], call.session.protocol, nested=True)])
+    return NO_ARRAY if found is None else found
 
 
 def _waiting_row(name: str, since: str, summary: str, handler: AwaitedHandler) -> Command:

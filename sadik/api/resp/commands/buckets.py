@@ -10,20 +10,22 @@ from sadik.api.audit import audited
 from sadik.api.properties import decode_properties, properties_document
 from sadik.api.resp.commands.call import Call, Command
 from sadik.api.resp.commands.containers import container
-from sadik.api.resp.replies import bulk
+from sadik.api.resp.values import (
+    Reply,
+)
 from sadik.errors import LimitReached
 from sadik.node.rights import Right
 
 _DOCUMENT_BYTES_MAX: Final = 1 << 16
 
 
-def get(call: Call) -> bytes:
+def get(call: Call) -> Reply:
     """SADIK.BUCKET GET."""
     properties = call.server.coordinator.properties(call.session.bucket)
-    return bulk(msgspec.json.encode(properties_document(properties)))
+    return msgspec.json.encode(properties_document(properties))
 
 
-async def set_(call: Call) -> bytes:
+async def set_(call: Call) -> Reply:
     """SADIK.BUCKET SET changes: all properties after the change. Those that are left out stay as they are."""
     session, coordinator, changes = call.session, call.server.coordinator, call.arguments[2]
     if len(changes) > _DOCUMENT_BYTES_MAX:

@@ -1,10 +1,9 @@
 """Command handlers: the row that describes a command, and the call that its handler gets.
 
-A handler is a plain function ``(call) -> bytes`` that returns an encoded reply. It reads and changes
-``call.records`` (one per key, in the order of the table's key positions) and raises ``CommandError`` or a
-``SadikError``. A handler that raises has changed nothing, because the server drops the records of a failed
-command. A command that asks other nodes for more than records has a coroutine function instead
-(``Command.awaited``).
+A handler is a plain function that takes a ``Call``, and returns its reply as a value (``../values.py``). It
+reads and changes ``call.records``, and raises ``CommandError`` or a ``SadikError``. A handler that raises has
+changed nothing, because the server drops the records of a failed command. A command that asks other nodes for
+more than records has a coroutine function instead (``Command.awaited``).
 """
 
 from __future__ import annotations
@@ -15,6 +14,7 @@ from typing import TYPE_CHECKING, Final, cast
 
 from sadik.api.resp.session import CommandError as CommandError
 from sadik.api.resp.session import Session as Session
+from sadik.api.resp.values import Reply, Special
 from sadik.errors import SadikError
 from sadik.kernels import typed
 from sadik.node.options import Options
@@ -30,20 +30,18 @@ class NeedsMore(Exception):
     """Raised by a handler whose command needs more than its records. ``Command.awaited`` then runs."""
 
 
-class Partial(bytes):
+class Partial(Special[Reply]):
     """The reply of a handler that has done the first part of its command.
 
     Attributes:
         rest: The command that does the rest. ``Command.combine`` joins the replies.
     """
 
-    rest: list[bytes]
+    __slots__ = ("rest",)
 
-    @classmethod
-    def of(cls, reply: bytes, rest: list[bytes]) -> Partial:
-        made = cls(reply)
-        made.rest = rest
-        return made
+    def __init__(self, reply: Reply, rest: list[bytes]) -> None:
+        super().__init__(reply)
+        self.rest = rest
 
 
 DEFAULT: Final = Options()
@@ -91,8 +89,8 @@ class Call:
     may_wait: bool = False
 
 
-Handler = Callable[[Call], bytes]
-AwaitedHandler = Callable[[Call], Awaitable[bytes]]
+Handler = Callable[[Call], Reply]
+AwaitedHandler = Callable[[Call], Awaitable[Reply]]
 
 
 _RIGHTS: Final = {"readonly": Right.READ, "write": Right.WRITE, "admin": Right.OPERATE}
@@ -128,7 +126,7 @@ class Command:
         whole: The kind of collection, if the command only reads one whole collection. Otherwise 0. Such
             commands run together (``whole_reads.py``).
         part_replies: For a pop. Several pops of one element run as one pop with a count (``pops.py``). This
-            function splits the reply. It gets the reply in RESP2, the number of pops, and their protocol.
+            function splits the reply. It gets the reply, and the number of pops.
         right: The right that the user needs on the connection's bucket. By default it follows from the flag
             ``readonly``, ``write`` or ``admin``. A row must have a right or one of these flags.
     """
@@ -147,14 +145,14 @@ class Command:
     awaited: AwaitedHandler | None = None
     options: Callable[[list[bytes]], Options] | None = None
     blind: Callable[[list[bytes]], bool] | None = None
-    combine: Callable[[Sequence[bytes]], bytes] | None = None
+    combine: Callable[[Sequence[Reply]], Reply] | None = None
     pairs: bool = False
     target: int | None = None
     count_at: int = 0
     kind: int = 0
     elements: Callable[[Sequence[bytes]], range] | None = None
     whole: int = 0
-    part_replies: Callable[[bytes, int, int], Sequence[bytes]] | None = None
+    part_replies: Callable[[Reply, int], Sequence[Reply]] | None = None
     right: Right = BY_FLAGS
 
     def __post_init__(self) -> None:

@@ -11,30 +11,35 @@ from sadik.api.resp.commands.call import Call, Command, CommandError, Session
 from sadik.api.resp.commands.containers import container
 from sadik.api.resp.commands.handshake import check_client_name, is_printable
 from sadik.api.resp.commands.keys import NUMBERED_BUCKETS
-from sadik.api.resp.replies import NOTHING, OK, bulk, integer, null, verbatim
+from sadik.api.resp.values import (
+    NOTHING,
+    OK,
+    Reply,
+    Verbatim,
+)
 from sadik.node.rights import Right
 
 _NUMBERED: Final = frozenset(b"%d" % number for number in range(NUMBERED_BUCKETS))
 _TYPES: Final = (b"NORMAL", b"MASTER", b"SLAVE", b"REPLICA", b"PUBSUB")
 
 
-def client_id(call: Call) -> bytes:
+def client_id(call: Call) -> Reply:
     """CLIENT ID."""
-    return integer(call.session.id)
+    return call.session.id
 
 
-def get_name(call: Call) -> bytes:
+def get_name(call: Call) -> Reply:
     """CLIENT GETNAME."""
-    return bulk(call.session.name) if call.session.name else null(call.session.protocol)
+    return call.session.name if call.session.name else None
 
 
-def set_name(call: Call) -> bytes:
+def set_name(call: Call) -> Reply:
     """CLIENT SETNAME name; an empty name removes it."""
     call.session.name = check_client_name(call.arguments[2])
     return OK
 
 
-def set_library(call: Call) -> bytes:
+def set_library(call: Call) -> Reply:
     """CLIENT SETINFO LIB-NAME | LIB-VER value."""
     option, value = option_word(call.arguments[2]), call.arguments[3]
     if option not in (b"LIB-NAME", b"LIB-VER"):
@@ -50,12 +55,12 @@ def set_library(call: Call) -> bytes:
     return OK
 
 
-def info(call: Call) -> bytes:
+def info(call: Call) -> Reply:
     """CLIENT INFO: this connection's line of CLIENT LIST."""
-    return verbatim(_line(call.session, call.now_ms), call.session.protocol)
+    return Verbatim(_line(call.session, call.now_ms))
 
 
-def list_(call: Call) -> bytes:
+def list_(call: Call) -> Reply:
     """CLIENT LIST [TYPE type | ID id [id ...]]."""
     arguments = call.arguments[2:]
     sessions = sorted(call.server.sessions(), key=lambda session: session.id)
@@ -69,7 +74,7 @@ def list_(call: Call) -> bytes:
     elif arguments:
         raise CommandError(SYNTAX_ERROR)
     lines = "".join(_line(session, call.now_ms) for session in sessions)
-    return verbatim(lines, call.session.protocol)
+    return Verbatim(lines)
 
 
 def _line(session: Session, now_ms: int) -> str:
@@ -122,7 +127,7 @@ def _client_type(argument: bytes) -> bytes:
     return word
 
 
-def kill(call: Call) -> bytes:
+def kill(call: Call) -> Reply:
     """CLIENT KILL address, or CLIENT KILL filter value [filter value ...], which spares the caller."""
     if len(call.arguments) == 3:
         address = as_text(call.arguments[2])
@@ -133,7 +138,7 @@ def kill(call: Call) -> bytes:
         return OK
     victims = _filtered(call, call.arguments[2:])
     _close(call, victims)
-    return integer(len(victims))
+    return len(victims)
 
 
 def _filtered(call: Call, arguments: list[bytes]) -> list[Session]:
@@ -174,7 +179,7 @@ def _close(call: Call, victims: Sequence[Session]) -> None:
             call.server.kill(session.id)
 
 
-def reply(call: Call) -> bytes:
+def reply(call: Call) -> Reply:
     """CLIENT REPLY ON | OFF | SKIP: OFF and SKIP get no reply themselves."""
     word = option_word(call.arguments[2])
     if word not in (b"ON", b"OFF", b"SKIP"):
@@ -185,7 +190,7 @@ def reply(call: Call) -> bytes:
     return OK if word == b"ON" else NOTHING
 
 
-def accept_switch(call: Call) -> bytes:
+def accept_switch(call: Call) -> Reply:
     """CLIENT NO-EVICT and NO-TOUCH ON | OFF: without effect, because nothing is ever evicted."""
     if option_word(call.arguments[2]) not in (b"ON", b"OFF"):
         raise CommandError(SYNTAX_ERROR)

@@ -10,8 +10,13 @@ import numpy as np
 from sadik.api.resp.commands.arguments import as_text, parse_integer
 from sadik.api.resp.commands.call import AwaitedHandler, Call, Command, CommandError, Handler
 from sadik.api.resp.commands.containers import container
-from sadik.api.resp.replies import EMPTY_ARRAY, OK, array, bulk_array, integer, mapping, text, verbatim
 from sadik.api.resp.session import ClusterSide
+from sadik.api.resp.values import (
+    OK,
+    Encoded,
+    Reply,
+    Verbatim,
+)
 from sadik.kernels import digest
 from sadik.node.rights import Right
 
@@ -24,12 +29,12 @@ def _side(call: Call) -> ClusterSide:
     return call.session.cluster
 
 
-def show_map(name: str, call: Call) -> bytes:
+def show_map(name: str, call: Call) -> Reply:
     """CLUSTER SLOTS, CLUSTER SHARDS and CLUSTER NODES."""
-    return _side(call).slot_map().reply(name, call.session.protocol)
+    return Encoded(_side(call).slot_map().reply(name, call.session.protocol))
 
 
-def info(call: Call) -> bytes:
+def info(call: Call) -> Reply:
     """CLUSTER INFO. Every slot always has a master, so the state is always ``ok``."""
     slot_map = _side(call).slot_map()
     fields = {
@@ -44,57 +49,56 @@ def info(call: Call) -> bytes:
         "my_epoch": slot_map.epoch,
     }
     lines = "".join(f"cluster_{name}:{value}\r\n" for name, value in fields.items())
-    return verbatim(lines, call.session.protocol)
+    return Verbatim(lines)
 
 
-def my_id(call: Call) -> bytes:
+def my_id(call: Call) -> Reply:
     """CLUSTER MYID and CLUSTER MYSHARDID. Each node is a shard of its own."""
-    return text(_side(call).port.id_of(call.server.coordinator.node_id))
+    return _side(call).port.id_of(call.server.coordinator.node_id)
 
 
-def replicas(call: Call) -> bytes:
+def replicas(call: Call) -> Reply:
     """CLUSTER REPLICAS id: none, because every node is a master."""
     wanted = as_text(call.arguments[2])
     if all(master.id != wanted for master in _side(call).slot_map().masters):
         raise CommandError(f"ERR Unknown node {wanted[:128]}")
-    return EMPTY_ARRAY
+    return []
 
 
-def links(call: Call) -> bytes:
+def links(call: Call) -> Reply:
     """CLUSTER LINKS. One link carries the requests of both directions."""
-    found = []
-    for link in _side(call).port.links():
-        fields = {
-            "direction": text("to"),
-            "node": text(link.id),
-            "create-time": integer(link.since_ms),
-            "events": text("rw" if link.queued_bytes else "r"),
-            "send-buffer-allocated": integer(link.queued_bytes),
-            "send-buffer-used": integer(link.queued_bytes),
+    return [
+        {
+            "direction": "to",
+            "node": link.id,
+            "create-time": link.since_ms,
+            "events": "rw" if link.queued_bytes else "r",
+            "send-buffer-allocated": link.queued_bytes,
+            "send-buffer-used": link.queued_bytes,
         }
-        found.append(mapping([(text(name), value) for name, value in fields.items()], call.session.protocol))
-    return array(found)
+        for link in _side(call).port.links()
+    ]
 
 
-def keyslot(call: Call) -> bytes:
+def keyslot(call: Call) -> Reply:
     """CLUSTER KEYSLOT key."""
-    return integer(digest.key_slot(call.arguments[2]))
+    return digest.key_slot(call.arguments[2])
 
 
-async def count_keys_in_slot(call: Call) -> bytes:
+async def count_keys_in_slot(call: Call) -> Reply:
     """CLUSTER COUNTKEYSINSLOT slot. Any node answers for any slot."""
     slot = parse_integer(call.arguments[2])
     if not 0 <= slot < digest.SLOTS:
         raise CommandError("ERR Invalid slot")
-    return integer(len(await _keys_in(call, slot)))
+    return len(await _keys_in(call, slot))
 
 
-async def get_keys_in_slot(call: Call) -> bytes:
+async def get_keys_in_slot(call: Call) -> Reply:
     """CLUSTER GETKEYSINSLOT slot count. Any node answers for any slot."""
     slot, count = map(parse_integer, call.arguments[2:])
     if not 0 <= slot < digest.SLOTS or count < 0:
         raise CommandError("ERR Invalid slot or number of keys")
-    return bulk_array((await _keys_in(call, slot, count))[:count])
+    return (await _keys_in(call, slot, count))[:count]
 
 
 async def _keys_in(call: Call, slot: int, enough: int | None = None) -> list[bytes]:
@@ -115,7 +119,7 @@ async def _keys_in(call: Call, slot: int, enough: int | None = None) -> list[byt
             return found
 
 
-def accept(call: Call) -> bytes:
+def accept(call: Call) -> Reply:
     """READONLY, READWRITE and ASKING change nothing, because any node takes any request."""
     return OK
 

@@ -10,10 +10,12 @@ from typing import Final
 
 from sadik.api.resp.commands.arguments import SYNTAX_ERROR, option_word
 from sadik.api.resp.commands.call import Call, Command, CommandError
-from sadik.api.resp.replies import ONE, ZERO
+from sadik.api.resp.values import (
+    Reply,
+)
 
 
-def delete_if(call: Call) -> bytes:
+def delete_if(call: Call) -> Reply:
     """DELEX key [IFEQ value | IFNE value]: 1 if the key was deleted."""
     options = call.arguments[2:]
     word = option_word(options[0]) if options else b""
@@ -24,9 +26,9 @@ def delete_if(call: Call) -> bytes:
     record = call.records[0]
     value = record.value
     if value is None or (options and (value.payload == options[1]) != (word == b"IFEQ")):
-        return ZERO
+        return 0
     record.delete()
-    return ONE
+    return 1
 
 
 ROWS: Final = (

@@ -7,7 +7,10 @@ from functools import partial
 from typing import Final
 
 from sadik.api.resp.commands.call import Call, Command, Handler
-from sadik.api.resp.replies import array, simple
+from sadik.api.resp.values import (
+    Reply,
+    Status,
+)
 from sadik.node.rights import Right
 
 _HELP_FLAGS: Final = ("loading", "stale")
@@ -47,9 +50,9 @@ def find(commands: Mapping[bytes, Command], arguments: Sequence[bytes]) -> Comma
     return next((subcommand for subcommand in command.subcommands if subcommand.name == name), None)
 
 
-def _help(name: str, subcommands: tuple[Command, ...], call: Call) -> bytes:
+def _help(name: str, subcommands: tuple[Command, ...], call: Call) -> Reply:
     lines = [f"{name.upper()} has these subcommands:"]
     for subcommand in subcommands:
         lines += [subcommand.name.partition("|")[2].upper(), f"    {subcommand.summary}"]
     lines += ["HELP", "    Lists the subcommands."]
-    return array([simple(line) for line in lines])
+    return [Status(line) for line in lines]

@@ -8,22 +8,26 @@ values. A failure between the two writes leaves both keys. A write that reaches 
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Final
+from typing import Any, Final
 
 from sadik.api.resp.commands.arguments import SYNTAX_ERROR, option_word
 from sadik.api.resp.commands.call import Call, Command, CommandError, NeedsMore
 from sadik.api.resp.commands.keys import selected_bucket
 from sadik.api.resp.commands.members import replace as replace_by
 from sadik.api.resp.commands.members import stored_items
-from sadik.api.resp.error_replies import UNKNOWN
-from sadik.api.resp.replies import OK, ONE, ZERO, bulk, null, simple
+from sadik.api.resp.error_replies import UNKNOWN, raised
+from sadik.api.resp.values import (
+    OK,
+    Reply,
+    plain,
+)
 from sadik.kernels import versions
 from sadik.node.records import Record
 from sadik.node.vnode import Address
 
 _NO_SUCH_KEY: Final = "ERR no such key"
 _BOTH: Final = "the new key is written, the old one may still be there"
-_VALUES: Final = (simple("string"), simple("none"))
+_VALUES: Final = (b"string", b"none")
 _TRIES_MAX: Final = 5
 
 
@@ -72,21 +76,21 @@ def _may_copy(source: Record, destination: Record, *, replaces: bool) -> bool:
     return True
 
 
-def copy(call: Call) -> bytes:
+def copy(call: Call) -> Reply:
     """COPY source destination [DB number] [REPLACE]: 1 if the source was copied."""
     source, destination = call.records
     if not _may_copy(source, destination, replaces=_copy_options(call)):
-        return ZERO
+        return 0
     _copy_values(source, destination)
-    return ONE
+    return 1
 
 
-async def copy_collection(call: Call) -> bytes:
+async def copy_collection(call: Call) -> Reply:
     """COPY of a set, a hash or a sorted set."""
-    return ZERO if await _copy_elements(call, replaces=_copy_options(call)) is None else ONE
+    return 0 if await _copy_elements(call, replaces=_copy_options(call)) is None else 1
 
 
-def copy_with_context(call: Call) -> bytes:
+def copy_with_context(call: Call) -> Reply:
     """SADIK.COPY source destination [NX]: the context of the copied values, or null if NX finds a
     destination. With this context SADIK.DEL deletes exactly these values.
     """
@@ -94,15 +98,14 @@ def copy_with_context(call: Call) -> bytes:
     if not _may_copy(source, destination, replaces=_sadik_copy_options(call)):
         if not source.exists:
             raise CommandError(_NO_SUCH_KEY)
-        return null(call.session.protocol)
+        return None
     _copy_values(source, destination)
-    return bulk(call.server.coordinator.encode_context(source))
+    return call.server.coordinator.encode_context(source)
 
 
-async def copy_collection_with_context(call: Call) -> bytes:
+async def copy_collection_with_context(call: Call) -> Reply:
     """SADIK.COPY of a set, a hash or a sorted set."""
-    context = await _copy_elements(call, replaces=_sadik_copy_options(call))
-    return null(call.session.protocol) if context is None else bulk(context)
+    return await _copy_elements(call, replaces=_sadik_copy_options(call))
 
 
 async def _copy_elements(call: Call, *, replaces: bool) -> bytes | None:
@@ -131,32 +134,31 @@ async def _copy_elements(call: Call, *, replaces: bool) -> bytes | None:
     return context
 
 
-async def rename(call: Call) -> bytes:
+async def rename(call: Call) -> Reply:
     """RENAME key newkey."""
     await _rename(call)
     return OK
 
 
-async def rename_if_free(call: Call) -> bytes:
+async def rename_if_free(call: Call) -> Reply:
     """RENAMENX key newkey: 1 if no key had the new name (advisory)."""
-    return ONE if await _rename(call, b"NX") else ZERO
+    return 1 if await _rename(call, b"NX") else 0
 
 
 async def _rename(call: Call, *options: bytes) -> bool:
     """Copy the old key, then delete the copied values. Returns False if NX has found the new key."""
     _, old, new = call.arguments
     if old == new:
-        if await run(call, b"EXISTS", old) == ZERO:
+        if await run(call, b"EXISTS", old) == 0:
             raise CommandError(_NO_SUCH_KEY)
         return False
     for _ in range(_TRIES_MAX):
-        copied = await run(call, b"SADIK.COPY", old, new, *options)
-        if copied == null(2):
+        context = await run(call, b"SADIK.COPY", old, new, *options)
+        if context is None:
             return False
-        context = copied[copied.index(b"\n") + 1 : -2]
         try:
             deleted = await run(call, b"SADIK.DEL", old, context)
-            if deleted != null(2) or await run(call, b"TYPE", old) in _VALUES:
+            if deleted is not None or await run(call, b"TYPE", old) in _VALUES:
                 return True
         except CommandError as failure:
             raise CommandError(f"{failure}; the rename {UNKNOWN}: {_BOTH}") from failure
@@ -165,13 +167,15 @@ async def _rename(call: Call, *options: bytes) -> bool:
     raise CommandError(f"ERR the old key changes all the time; the rename {UNKNOWN}: {_BOTH}")
 
 
-async def run(call: Call, *arguments: bytes) -> bytes:
-    """The reply of one command, which runs on the node that coordinates its key. Raises its error."""
-    session = replace(call.session, protocol=2)
-    (reply,) = await call.server.execute(session, [list(arguments)])
-    if reply.startswith(b"-"):
-        raise CommandError(reply[1:-2].decode("latin-1"))
-    return reply
+async def run(call: Call, *arguments: bytes) -> Any:
+    """The plain value of one command, which runs on the node that coordinates its key. Raises its error."""
+    return plain(await reply_to(call, *arguments))
+
+
+async def reply_to(call: Call, *arguments: bytes) -> Reply:
+    """Like ``run``, for a reply that is passed on."""
+    (reply,) = await call.server.execute(replace(call.session, protocol=3), [list(arguments)])
+    return raised(reply)
 
 
 _WRITE: Final = ("write",)

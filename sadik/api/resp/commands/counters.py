@@ -18,7 +18,9 @@ from sadik.api.resp.commands.arguments import (
     parse_integer,
 )
 from sadik.api.resp.commands.call import Call, Command, CommandError
-from sadik.api.resp.replies import bulk, integer
+from sadik.api.resp.values import (
+    Reply,
+)
 from sadik.node.amounts import LIMIT, UNIT, text_of, units_of
 from sadik.node.records import Record
 
@@ -78,22 +80,22 @@ def _expire_new(call: Call, existed: bool) -> None:
         call.records[0].expire(when)
 
 
-def _increase(sign: int, call: Call) -> bytes:
+def _increase(sign: int, call: Call) -> Reply:
     amount = parse_integer(call.arguments[2]) if len(call.arguments) > 2 else 1
     if sign < 0 and amount == INT64_MIN:
         raise CommandError("ERR decrement would overflow")
     existed = call.records[0].exists
     found = add_whole(call.records[0], sign * amount)
     _expire_new(call, existed)
-    return integer(found)
+    return found
 
 
-def increase_by_float(call: Call) -> bytes:
+def increase_by_float(call: Call) -> Reply:
     """INCRBYFLOAT key increment."""
     existed = call.records[0].exists
     found = add_amount(call.records[0], parse_amount(call.arguments[2]))
     _expire_new(call, existed)
-    return bulk(found)
+    return found
 
 
 _FLAGS: Final = ("write", "denyoom", "fast")

@@ -18,7 +18,9 @@ from sadik.api.resp.commands.arguments import (
     parse_integer,
 )
 from sadik.api.resp.commands.call import Call, Command, CommandError
-from sadik.api.resp.replies import ONE, ZERO, integer
+from sadik.api.resp.values import (
+    Reply,
+)
 from sadik.node.records import Record
 
 _MS: Final = 1
@@ -67,7 +69,7 @@ def change_expiry(record: Record, now_ms: int, when: int) -> None:
         record.expire(when)
 
 
-def expire(command: str, unit_ms: int, relative: bool, call: Call) -> bytes:
+def expire(command: str, unit_ms: int, relative: bool, call: Call) -> Reply:
     """EXPIRE, PEXPIRE, EXPIREAT and PEXPIREAT key time [NX | XX | GT | LT]: 1 if the expiry was set."""
     conditions = _conditions(call.arguments[3:])
     number = parse_integer(call.arguments[2])
@@ -79,10 +81,10 @@ def expire(command: str, unit_ms: int, relative: bool, call: Call) -> bytes:
         raise invalid_expire_time(command)
     record = call.records[0]
     if not record.exists or not _allowed(conditions, record.expires_at_ms, when):
-        return ZERO
+        return 0
     # A negative time is long past; -1 itself would mean "never" to the record.
     change_expiry(record, call.now_ms, max(when, 0))
-    return ONE
+    return 1
 
 
 def _conditions(arguments: list[bytes]) -> set[bytes]:
@@ -112,27 +114,27 @@ def _allowed(conditions: set[bytes], current: int, when: int) -> bool:
     )
 
 
-def remaining(unit_ms: int, absolute: bool, call: Call) -> bytes:
+def remaining(unit_ms: int, absolute: bool, call: Call) -> Reply:
     """TTL, PTTL, EXPIRETIME and PEXPIRETIME key; -2 for no key, -1 for no expiry. Seconds are rounded to
     the nearest.
     """
     record = call.records[0]
     if not record.exists:
-        return integer(-2)
+        return -2
     when = record.expires_at_ms
     if when == -1:
-        return integer(-1)
+        return -1
     length_ms = when if absolute else max(when - call.now_ms, 0)
-    return integer(length_ms if unit_ms == _MS else (length_ms + 500) // 1000)
+    return length_ms if unit_ms == _MS else (length_ms + 500) // 1000
 
 
-def persist(call: Call) -> bytes:
+def persist(call: Call) -> Reply:
     """PERSIST key: 1 if an expiry was taken away."""
     record = call.records[0]
     if record.expires_at_ms == -1:
-        return ZERO
+        return 0
     change_expiry(record, call.now_ms, -1)
-    return ONE
+    return 1
 
 
 def getex_expiry(arguments: list[bytes]) -> tuple[bytes, bytes]:

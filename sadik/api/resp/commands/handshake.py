@@ -19,7 +19,11 @@ from sadik.api.resp.commands.arguments import (
 )
 from sadik.api.resp.commands.call import Call, Command, CommandError, Session
 from sadik.api.resp.commands.keys import selected_bucket
-from sadik.api.resp.replies import EMPTY_ARRAY, OK, PONG, bulk, bulk_array, integer, mapping, simple, text
+from sadik.api.resp.values import (
+    OK,
+    Reply,
+    Status,
+)
 from sadik.node.rights import OPERATOR, Right, User
 
 REDIS_VERSION: Final = "7.2.4"
@@ -28,27 +32,27 @@ REDIS_VERSION: Final = "7.2.4"
 _PRINTABLE: Final = bytes(range(0x21, 0x7F))
 
 
-def ping(call: Call) -> bytes:
+def ping(call: Call) -> Reply:
     """PING [message]."""
     if len(call.arguments) > 2:
         raise wrong_arity_error("ping")
     if call.session.only_listens:
-        return bulk_array([b"pong", *(call.arguments[1:] or [b""])])
-    return PONG if len(call.arguments) == 1 else bulk(call.arguments[1])
+        return [b"pong", *(call.arguments[1:] or [b""])]
+    return Status("PONG") if len(call.arguments) == 1 else call.arguments[1]
 
 
-def echo(call: Call) -> bytes:
+def echo(call: Call) -> Reply:
     """ECHO message."""
-    return bulk(call.arguments[1])
+    return call.arguments[1]
 
 
-def quit_(call: Call) -> bytes:
+def quit_(call: Call) -> Reply:
     """QUIT: later input is not read."""
     call.session.close_after_reply = True
     return OK
 
 
-def reset(call: Call) -> bytes:
+def reset(call: Call) -> Reply:
     """RESET: the connection gets its first state back, apart from the library's name."""
     session = call.session
     transactions.leave(session)
@@ -61,16 +65,16 @@ def reset(call: Call) -> bytes:
         session.reply_mode = "on"
     session.authenticated = not call.server.password_required
     session.user = OPERATOR
-    return simple("RESET")
+    return Status("RESET")
 
 
-def select(call: Call) -> bytes:
+def select(call: Call) -> Reply:
     """SELECT number."""
     call.session.bucket = selected_bucket(call.session, call.arguments[1])
     return OK
 
 
-async def auth(call: Call) -> bytes:
+async def auth(call: Call) -> Reply:
     """AUTH [user] password."""
     if len(call.arguments) > 3:
         raise CommandError(SYNTAX_ERROR)
@@ -103,7 +107,7 @@ async def _authenticate(call: Call, given: bytes, password: bytes) -> None:
         call.session.bucket = bucket
 
 
-async def hello(call: Call) -> bytes:
+async def hello(call: Call) -> Reply:
     """HELLO [2 | 3 [AUTH user password] [SETNAME name]]: all or nothing."""
     session = call.session
     protocol = session.protocol
@@ -155,17 +159,16 @@ def check_client_name(name: bytes) -> bytes:
     return name
 
 
-def _greeting(session: Session) -> bytes:
-    fields = {
-        "server": text("redis"),
-        "version": text(REDIS_VERSION),
-        "proto": integer(session.protocol),
-        "id": integer(session.id),
-        "mode": text("standalone" if session.cluster is None else "cluster"),
-        "role": text("master"),
-        "modules": EMPTY_ARRAY,
+def _greeting(session: Session) -> Reply:
+    return {
+        "server": "redis",
+        "version": REDIS_VERSION,
+        "proto": session.protocol,
+        "id": session.id,
+        "mode": "standalone" if session.cluster is None else "cluster",
+        "role": "master",
+        "modules": [],
     }
-    return mapping([(text(name), value) for name, value in fields.items()], session.protocol)
 
 
 _STRANGER: Final = ("noscript", "loading", "stale", "fast", "no_auth")

@@ -18,7 +18,11 @@ from sadik.api.resp.commands.counters import add_amount, add_whole, parse_amount
 from sadik.api.resp.commands.keys import sum_replies
 from sadik.api.resp.commands.members import look, pick, scan
 from sadik.api.resp.commands.strings import mget_reply, mset_reply
-from sadik.api.resp.replies import EMPTY_ARRAY, OK, ZERO, array, bulk, integer, mapping, null
+from sadik.api.resp.values import (
+    OK,
+    Encoded,
+    Reply,
+)
 from sadik.errors import WrongType
 from sadik.kernels import members as kernel
 from sadik.kernels import typed
@@ -37,7 +41,7 @@ def _open(call: Call) -> None:
     call.records[0].open(typed.HASH, default_expiry_ms(call))
 
 
-def hset(call: Call) -> bytes:
+def hset(call: Call) -> Reply:
     """HSET key field value [field value ...]: the number of new fields."""
     values = call.arguments[3::2]
     check_value_bytes(call.server, max(map(len, values)))
@@ -46,57 +50,56 @@ def hset(call: Call) -> bytes:
     for field, value in zip(call.elements, values, strict=True):
         added += not field.exists
         field.put(value)
-    return integer(added)
+    return added
 
 
-def hmset(call: Call) -> bytes:
+def hmset(call: Call) -> Reply:
     """HMSET key field value [field value ...]."""
     hset(call)
     return OK
 
 
-def hsetnx(call: Call) -> bytes:
+def hsetnx(call: Call) -> Reply:
     """HSETNX key field value: 1 if there was no such field (advisory)."""
     check_kind(call.records[0], typed.HASH)
-    return ZERO if call.elements[0].exists else hset(call)
+    return 0 if call.elements[0].exists else hset(call)
 
 
-def _values(call: Call) -> list[bytes]:
-    """The value of each field as a reply."""
+def _values(call: Call) -> list[bytes | None]:
+    """The value of each field."""
     check_kind(call.records[0], typed.HASH)
-    nothing = null(call.session.protocol)
     values = [field.value for field in call.elements]
-    return [nothing if value is None else bulk(value.payload) for value in values]
+    return [None if value is None else value.payload for value in values]
 
 
-def hget(call: Call) -> bytes:
+def hget(call: Call) -> Reply:
     """HGET key field."""
     return _values(call)[0]
 
 
-def hmget(call: Call) -> bytes:
+def hmget(call: Call) -> Reply:
     """HMGET key field [field ...]."""
-    return array(_values(call))
+    return _values(call)
 
 
-def hexists(call: Call) -> bytes:
+def hexists(call: Call) -> Reply:
     """HEXISTS key field."""
     check_kind(call.records[0], typed.HASH)
-    return integer(call.elements[0].exists)
+    return call.elements[0].exists
 
 
-def hstrlen(call: Call) -> bytes:
+def hstrlen(call: Call) -> Reply:
     """HSTRLEN key field: length of its value in bytes."""
     check_kind(call.records[0], typed.HASH)
-    return integer(len(call.elements[0].payload))
+    return len(call.elements[0].payload)
 
 
-def hdel(call: Call) -> bytes:
+def hdel(call: Call) -> Reply:
     """HDEL key field [field ...]: the number of fields that were there."""
     return remove(call, typed.HASH)
 
 
-def remove(call: Call, kind: int) -> bytes:
+def remove(call: Call, kind: int) -> Reply:
     """Remove the elements that a command names, and answer how many were there."""
     check_kind(call.records[0], kind)
     removed = 0
@@ -106,10 +109,10 @@ def remove(call: Call, kind: int) -> bytes:
             removed += 1
     if removed:
         call.records[0].forget_expiry()
-    return integer(removed)
+    return removed
 
 
-def hgetdel(call: Call) -> bytes:
+def hgetdel(call: Call) -> Reply:
     """HGETDEL key FIELDS numfields field [field ...]: removes fields, and answers their values."""
     if option_word(call.arguments[2]) != b"FIELDS":
         raise CommandError("ERR Mandatory argument FIELDS is missing or not at the right position")
@@ -123,42 +126,41 @@ def hgetdel(call: Call) -> bytes:
     return values
 
 
-def hincrby(call: Call) -> bytes:
+def hincrby(call: Call) -> Reply:
     """HINCRBY key field increment: concurrent increments at several nodes all count, as with INCRBY."""
     amount = parse_integer(call.arguments[3])
     _open(call)
-    return integer(add_whole(call.elements[0], amount, "ERR hash value is not an integer"))
+    return add_whole(call.elements[0], amount, "ERR hash value is not an integer")
 
 
-def hincrbyfloat(call: Call) -> bytes:
+def hincrbyfloat(call: Call) -> Reply:
     """HINCRBYFLOAT key field increment."""
     is_infinite = call.arguments[3].lower().lstrip(b"+-") in (b"inf", b"infinity")
     refusal = "ERR value is NaN or Infinity" if is_infinite else "ERR value is not a valid float"
     units = parse_amount(call.arguments[3], refusal)
     _open(call)
-    return bulk(add_amount(call.elements[0], units, "ERR hash value is not a float"))
+    return add_amount(call.elements[0], units, "ERR hash value is not a float")
 
 
-async def _encoded(call: Call, part: int) -> bytes:
+async def _encoded(call: Call, part: int) -> Reply:
     """HKEYS, HVALS and HGETALL key."""
-    protocol = call.session.protocol
     members = await look(call, call.arguments[1], typed.HASH)
     if members is None:
-        return mapping([], protocol) if part == kernel.BOTH else EMPTY_ARRAY
-    return members.encode(part, protocol)
+        return {} if part == kernel.BOTH else []
+    return Encoded(members.encode(part, call.session.protocol))
 
 
-async def hlen(call: Call) -> bytes:
+async def hlen(call: Call) -> Reply:
     """HLEN key."""
-    return integer(len(await look(call, call.arguments[1], typed.HASH) or ()))
+    return len(await look(call, call.arguments[1], typed.HASH) or ())
 
 
-async def hscan(call: Call) -> bytes:
+async def hscan(call: Call) -> Reply:
     """HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]."""
     return await scan(call, typed.HASH, b"NOVALUES")
 
 
-async def hrandfield(call: Call) -> bytes:
+async def hrandfield(call: Call) -> Reply:
     """HRANDFIELD key [count [WITHVALUES]]."""
     return await pick(call, typed.HASH, b"WITHVALUES")
 
@@ -200,7 +202,7 @@ def element_row(
     summary: str,
     handler: Handler,
     elements: Callable[[Sequence[bytes]], range] = all_after_key,
-    combine: Callable[[Sequence[bytes]], bytes] | None = None,
+    combine: Callable[[Sequence[Reply]], Reply] | None = None,
     options: Callable[[list[bytes]], Options] | None = None,
 ) -> Command:
     """The row of a command that names elements of one kind of collection."""

@@ -12,7 +12,10 @@ from typing import Final
 
 from sadik.api.resp.commands.arguments import check_value_bytes, default_expiry_ms
 from sadik.api.resp.commands.call import Call, Command, CommandError
-from sadik.api.resp.replies import OK, ONE, ZERO, integer
+from sadik.api.resp.values import (
+    OK,
+    Reply,
+)
 from sadik.errors import CorruptRecord
 from sadik.kernels import hyperloglog
 from sadik.node.records import Record
@@ -49,25 +52,25 @@ def _write(call: Call, payload: bytes) -> None:
         record.put(payload, value.expires_at_ms, metadata=value.metadata)
 
 
-def add(call: Call) -> bytes:
+def add(call: Call) -> Reply:
     """PFADD key [element ...]: 1 if the count may have changed, or the key is new."""
     payloads = _payloads(call.records[0])
     with _damage_reported():
         payload, grew = hyperloglog.union(payloads, call.arguments[2:])
     if payloads and not grew:
-        return ZERO
+        return 0
     _write(call, payload)
-    return ONE
+    return 1
 
 
-def count(call: Call) -> bytes:
+def count(call: Call) -> Reply:
     """PFCOUNT key [key ...]: how many different elements were added to any of them, about."""
     payloads = [payload for record in call.records for payload in _payloads(record)]
     with _damage_reported():
-        return integer(hyperloglog.count(payloads))
+        return hyperloglog.count(payloads)
 
 
-def merge(call: Call) -> bytes:
+def merge(call: Call) -> Reply:
     """PFMERGE destkey [sourcekey ...]: adds the elements of the others to the first."""
     payloads = [payload for record in call.records for payload in _payloads(record)]
     with _damage_reported():

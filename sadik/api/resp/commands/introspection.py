@@ -6,7 +6,7 @@ Redis keeps access categories and key specifications beside its rows. Here most 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from typing import Final
 
@@ -17,17 +17,10 @@ from sadik.api.resp.commands.containers import container, find
 from sadik.api.resp.commands.glob import matcher
 from sadik.api.resp.commands.key_specifications import specifications, used_keys
 from sadik.api.resp.commands.syntax import Argument, arguments, complexity
-from sadik.api.resp.replies import (
-    EMPTY_ARRAY,
-    array,
-    bulk,
-    bulk_array,
-    integer,
-    mapping,
-    null,
-    simple,
-    text,
-    unordered,
+from sadik.api.resp.values import (
+    Reply,
+    Status,
+    Unordered,
 )
 from sadik.node.rights import Right
 
@@ -38,7 +31,7 @@ def command_row(commands: Commands) -> Command:
     """The row of COMMAND, for the table ``commands`` that will contain it."""
 
     def row(
-        name: str, arity: int, since: str, summary: str, handler: Callable[[Commands, Call], bytes]
+        name: str, arity: int, since: str, summary: str, handler: Callable[[Commands, Call], Reply]
     ) -> Command:
         bound = partial(handler, commands)
         return Command(
@@ -67,38 +60,34 @@ def command_row(commands: Commands) -> Command:
     )
 
 
-def all_rows(commands: Commands, call: Call) -> bytes:
+def all_rows(commands: Commands, call: Call) -> Reply:
     """COMMAND."""
-    return array([_row(command, call.session.protocol) for command in commands.values()])
+    return [_row(command) for command in commands.values()]
 
 
-def count(commands: Commands, call: Call) -> bytes:
+def count(commands: Commands, call: Call) -> Reply:
     """COMMAND COUNT."""
-    return integer(len(commands))
+    return len(commands)
 
 
-def list_(commands: Commands, call: Call) -> bytes:
+def list_(commands: Commands, call: Call) -> Reply:
     """COMMAND LIST [FILTERBY MODULE name | ACLCAT category | PATTERN pattern]: subcommands too when
     filtered by pattern or category.
     """
     filters = call.arguments[2:]
     if not filters:
-        return bulk_array(command.name.encode() for command in commands.values())
+        return [command.name for command in commands.values()]
     if len(filters) != 3 or option_word(filters[0]) != b"FILTERBY":
         raise CommandError(SYNTAX_ERROR)
     kind, wanted = option_word(filters[1]), filters[2]
     if kind == b"MODULE":
-        return EMPTY_ARRAY
+        return []
     if kind == b"ACLCAT":
         category = "@" + as_text(wanted).lower()
-        return bulk_array(
-            command.name.encode() for command in with_subcommands(commands) if category in categories(command)
-        )
+        return [command.name for command in with_subcommands(commands) if category in categories(command)]
     if kind == b"PATTERN":
         matches = matcher(wanted, ignore_case=True)
-        return bulk_array(
-            command.name.encode() for command in with_subcommands(commands) if matches(command.name.encode())
-        )
+        return [command.name for command in with_subcommands(commands) if matches(command.name.encode())]
     raise CommandError(SYNTAX_ERROR)
 
 
@@ -109,25 +98,20 @@ def with_subcommands(commands: Commands) -> Iterator[Command]:
         yield from command.subcommands
 
 
-def info(commands: Commands, call: Call) -> bytes:
+def info(commands: Commands, call: Call) -> Reply:
     """COMMAND INFO [name ...]: null for an unknown name."""
     names = call.arguments[2:]
     if not names:
         return all_rows(commands, call)
-    protocol = call.session.protocol
     found = [_named(commands, name) for name in names]
-    return array([null(protocol) if command is None else _row(command, protocol) for command in found])
+    return [None if command is None else _row(command) for command in found]
 
 
-def docs(commands: Commands, call: Call) -> bytes:
+def docs(commands: Commands, call: Call) -> Reply:
     """COMMAND DOCS [name ...]: unknown names are left out."""
     names = call.arguments[2:]
     found = [_named(commands, name) for name in names] if names else list(commands.values())
-    protocol = call.session.protocol
-    return mapping(
-        [(text(command.name), _documentation(command, protocol)) for command in found if command is not None],
-        protocol,
-    )
+    return {command.name: _documentation(command) for command in found if command is not None}
 
 
 def _named(commands: Commands, name: bytes) -> Command | None:
@@ -136,19 +120,16 @@ def _named(commands: Commands, name: bytes) -> Command | None:
     return find(commands, parts) if len(parts) <= 2 else None
 
 
-def get_keys(commands: Commands, call: Call) -> bytes:
+def get_keys(commands: Commands, call: Call) -> Reply:
     """COMMAND GETKEYS name argument ..."""
-    return bulk_array(key for key, _ in _keys_of_argument(commands, call))
+    return [key for key, _ in _keys_of_argument(commands, call)]
 
 
-def get_keys_and_flags(commands: Commands, call: Call) -> bytes:
+def get_keys_and_flags(commands: Commands, call: Call) -> Reply:
     """COMMAND GETKEYSANDFLAGS name argument ..."""
-    return array(
-        [
-            array([bulk(key), unordered([simple(word) for word in use], call.session.protocol)])
-            for key, use in _keys_of_argument(commands, call)
-        ]
-    )
+    return [
+        [key, Unordered([Status(word) for word in use])] for key, use in _keys_of_argument(commands, call)
+    ]
 
 
 def _keys_of_argument(commands: Commands, call: Call) -> list[tuple[bytes, tuple[str, ...]]]:
@@ -167,84 +148,72 @@ def _keys_of_argument(commands: Commands, call: Call) -> list[tuple[bytes, tuple
     return list(found)
 
 
-def _row(command: Command, protocol: int) -> bytes:
+def _row(command: Command) -> Reply:
     """One reply of COMMAND INFO: name, arity, flags, key positions, categories, tips, key specifications,
     subcommands.
     """
-    return array(
-        [
-            text(command.name),
-            integer(command.arity),
-            unordered([simple(flag) for flag in command.flags], protocol),
-            integer(command.first_key),
-            integer(command.last_key),
-            integer(command.step),
-            unordered([simple(category) for category in categories(command)], protocol),
-            EMPTY_ARRAY if protocol == 2 else unordered((), protocol),
-            unordered(_key_specifications(command, protocol), protocol),
-            array([_row(subcommand, protocol) for subcommand in command.subcommands]),
-        ]
-    )
+    return [
+        command.name,
+        command.arity,
+        Unordered([Status(flag) for flag in command.flags]),
+        command.first_key,
+        command.last_key,
+        command.step,
+        Unordered([Status(category) for category in categories(command)]),
+        Unordered(()),
+        Unordered(_key_specifications(command)),
+        [_row(subcommand) for subcommand in command.subcommands],
+    ]
 
 
-def _key_specifications(command: Command, protocol: int) -> list[bytes]:
-    found = []
+def _key_specifications(command: Command) -> list[Reply]:
+    found: list[Reply] = []
     for one in specifications(command):
         if one.counted:
-            kind, keys = "keynum", {"keynumidx": integer(0), "firstkey": integer(1), "keystep": integer(1)}
+            kind, keys = "keynum", {"keynumidx": 0, "firstkey": 1, "keystep": 1}
         else:
             # Redis gives the last key relative to the first one, or from the end of the arguments.
             last = one.last - one.first if one.last > 0 else one.last
             kind, keys = (
                 "range",
-                {"lastkey": integer(last), "keystep": integer(one.step), "limit": integer(0)},
+                {"lastkey": last, "keystep": one.step, "limit": 0},
             )
-        begin = {"type": text("index"), "spec": _fields({"index": integer(one.first)}, protocol)}
-        fields = {
-            "flags": unordered([simple(word) for word in one.use], protocol),
-            "begin_search": _fields(begin, protocol),
-            "find_keys": _fields({"type": text(kind), "spec": _fields(keys, protocol)}, protocol),
-        }
-        found.append(_fields(fields, protocol))
+        found.append(
+            {
+                "flags": Unordered([Status(word) for word in one.use]),
+                "begin_search": {"type": "index", "spec": {"index": one.first}},
+                "find_keys": {"type": kind, "spec": keys},
+            }
+        )
     return found
 
 
-def _documentation(command: Command, protocol: int) -> bytes:
-    fields = {
-        "summary": text(command.summary),
-        "since": text(command.since),
-        "group": text(command.group),
-        "complexity": text(complexity(command.name)),
+def _documentation(command: Command) -> Reply:
+    fields: dict[str, Reply] = {
+        "summary": command.summary,
+        "since": command.since,
+        "group": command.group,
+        "complexity": complexity(command.name),
     }
     if found := arguments(command.name):
-        fields["arguments"] = _arguments(found, protocol)
+        fields["arguments"] = [*map(_argument, found)]
     if command.subcommands:
-        fields["subcommands"] = mapping(
-            [(text(row.name), _documentation(row, protocol)) for row in command.subcommands], protocol
-        )
-    return _fields(fields, protocol)
-
-
-def _arguments(found: Sequence[Argument], protocol: int) -> bytes:
-    return array([_fields(_argument(argument, protocol), protocol) for argument in found])
-
-
-def _argument(argument: Argument, protocol: int) -> dict[str, bytes]:
-    fields = {"name": text(argument.name), "type": text(argument.kind)}
-    if argument.kind == "key":
-        fields["key_spec_index"] = integer(0)
-    if argument.token:
-        fields["token"] = text(argument.token)
-    flags = [name for name in ("optional", "multiple") if getattr(argument, name)]
-    if flags:
-        fields["flags"] = unordered([simple(flag) for flag in flags], protocol)
-    if argument.parts:
-        fields["arguments"] = _arguments(argument.parts, protocol)
+        fields["subcommands"] = {row.name: _documentation(row) for row in command.subcommands}
     return fields
 
 
-def _fields(fields: dict[str, bytes], protocol: int) -> bytes:
-    return mapping([(text(name), value) for name, value in fields.items()], protocol)
+def _argument(argument: Argument) -> Reply:
+    fields: dict[str, Reply] = {"name": argument.name, "type": argument.kind}
+    if argument.kind == "key":
+        fields["key_spec_index"] = 0
+    if argument.token:
+        fields["token"] = argument.token
+    flags = [name for name in ("optional", "multiple") if getattr(argument, name)]
+    if flags:
+        fields["flags"] = Unordered([Status(flag) for flag in flags])
+    if argument.parts:
+        fields["arguments"] = [*map(_argument, argument.parts)]
+    return fields
 
 
 _FLAGS: Final = ("loading", "stale")

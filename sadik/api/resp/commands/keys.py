@@ -25,7 +25,14 @@ from sadik.api.resp.commands.call import (
 )
 from sadik.api.resp.commands.containers import container
 from sadik.api.resp.commands.glob import matcher
-from sadik.api.resp.replies import OK, ONE, array, bulk, bulk_array, integer, null, simple, text
+from sadik.api.resp.replies import bulk
+from sadik.api.resp.values import (
+    OK,
+    Encoded,
+    Reply,
+    Status,
+    plain,
+)
 from sadik.ids import stamp_ms
 from sadik.kernels import typed, versions
 from sadik.node.key_placement import DATABASES
@@ -50,72 +57,70 @@ TYPE_NAMES: Final = ("string", "set", "hash", "zset", "list", "stream")
 """As TYPE gives them, by the kind of a collection's elements."""
 
 
-def delete(call: Call) -> bytes:
+def delete(call: Call) -> Reply:
     """DEL and UNLINK key [key ...]: the number of keys that had a value, even beside a newer delete."""
     deleted = 0
     for record in call.records:
         if record.exists if record.kind else record.siblings():
             record.delete()
             deleted += 1
-    return integer(deleted)
+    return deleted
 
 
-def sum_replies(replies: Sequence[bytes]) -> bytes:
+def sum_replies(replies: Sequence[Reply]) -> Reply:
     """One reply for the parts of a command that counts keys."""
-    return integer(sum(int(reply[1:]) for reply in replies if reply.startswith(b":")))
+    return sum(plain(reply) for reply in replies)
 
 
-def exists(call: Call) -> bytes:
+def exists(call: Call) -> Reply:
     """EXISTS and TOUCH key [key ...]: the number of existing keys; one that is named twice counts twice."""
-    return integer(sum(record.exists for record in call.records))
+    return sum(record.exists for record in call.records)
 
 
-def type_(call: Call) -> bytes:
+def type_(call: Call) -> Reply:
     """TYPE key."""
     record = call.records[0]
-    return simple(TYPE_NAMES[record.kind] if record.exists else "none")
+    return Status(TYPE_NAMES[record.kind] if record.exists else "none")
 
 
-def object_encoding(call: Call) -> bytes:
+def object_encoding(call: Call) -> Reply:
     """OBJECT ENCODING key: the encoding that Redis would use. Sadik stores all values as bytes."""
     record = call.records[0]
     if not record.exists:
-        return null(call.session.protocol)
+        return None
     if record.kind:
-        return text(
-            {typed.SORTED: "skiplist", typed.LIST: "quicklist", typed.STREAM: "stream"}.get(
-                record.kind, "hashtable"
-            )
+        return {typed.SORTED: "skiplist", typed.LIST: "quicklist", typed.STREAM: "stream"}.get(
+            record.kind, "hashtable"
         )
     payload = record.payload
-    return text("int" if is_integer(payload) else "embstr" if len(payload) <= _EMBEDDED_BYTES_MAX else "raw")
+    return "int" if is_integer(payload) else "embstr" if len(payload) <= _EMBEDDED_BYTES_MAX else "raw"
 
 
-def object_refcount(call: Call) -> bytes:
+def object_refcount(call: Call) -> Reply:
     """OBJECT REFCOUNT key: always 1, for no values are shared."""
-    return ONE if call.records[0].exists else null(call.session.protocol)
+    return 1 if call.records[0].exists else None
 
 
-def object_idletime(call: Call) -> bytes:
+def object_idletime(call: Call) -> Reply:
     """OBJECT IDLETIME key: seconds since the last write; reads leave no trace."""
     record = call.records[0]
     if not record.exists:
-        return null(call.session.protocol)
+        return None
     # Elements are records of their own. So a collection counts from its making, or from its latest expiry.
-    return integer(max(call.now_ms - stamp_ms(versions.stamp_max(record.stored)), 0) // 1000)
+    return max(call.now_ms - stamp_ms(versions.stamp_max(record.stored)), 0) // 1000
 
 
-def object_frequency(call: Call) -> bytes:
+def object_frequency(call: Call) -> Reply:
     """OBJECT FREQ key: Redis' error, because nothing is evicted by use."""
     if not call.records[0].exists:
-        return null(call.session.protocol)
+        return None
     raise CommandError(
         "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note that when "
         "switching between policies at runtime LRU and LFU data will take some time to adjust."
     )
 
 
-async def keys(call: Call) -> bytes:
+async def keys(call: Call) -> Reply:
     """KEYS pattern: walks the whole bucket in one command; programs should use SCAN."""
     matches = matcher(call.arguments[1])
     parts = [b""]
@@ -133,14 +138,14 @@ async def keys(call: Call) -> bytes:
             break
     head = b"*%d\r\n" % count
     if call.send is None:
-        return head + b"".join(parts)
+        return Encoded(head + b"".join(parts))
     for part in parts[:-1]:
         await call.send(head + part)
         head = b""
-    return head + parts[-1]
+    return Encoded(head + parts[-1])
 
 
-async def scan(call: Call) -> bytes:
+async def scan(call: Call) -> Reply:
     """SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]."""
     cursor = parse_cursor(call.arguments[1])
     count, pattern, kind = SCAN_COUNT_DEFAULT, b"*", b""
@@ -163,8 +168,8 @@ async def scan(call: Call) -> bytes:
     found = [key for key in page.keys if matches(key)]
     if kind and found:
         types = await call.server.execute(call.session, [[b"TYPE", key] for key in found])
-        found = [key for key, reply in zip(found, types, strict=True) if reply[1:-2].upper() == kind]
-    return array([bulk(b"%d" % page.cursor), bulk_array(found)])
+        found = [key for key, reply in zip(found, types, strict=True) if plain(reply) == kind.lower()]
+    return [b"%d" % page.cursor, found]
 
 
 def _own_partitions(session: Session) -> Partitions | None:
@@ -200,26 +205,25 @@ def parse_cursor(argument: bytes) -> int:
     raise CommandError("ERR invalid cursor")
 
 
-async def random_key(call: Call) -> bytes:
+async def random_key(call: Call) -> Reply:
     """RANDOMKEY."""
-    key = await call.server.coordinator.random_key(call.session.bucket)
-    return null(call.session.protocol) if key is None else bulk(key)
+    return await call.server.coordinator.random_key(call.session.bucket)
 
 
-async def database_size(call: Call) -> bytes:
+async def database_size(call: Call) -> Reply:
     """DBSIZE. Keys are not counted by slot, so a client of Redis Cluster gets the node's share of all."""
     count, cluster = await call.server.coordinator.count(call.session.bucket), call.session.cluster
-    return integer(count if cluster is None else cluster.slot_map().share_of(count))
+    return count if cluster is None else cluster.slot_map().share_of(count)
 
 
-async def flush_database(call: Call) -> bytes:
+async def flush_database(call: Call) -> Reply:
     """FLUSHDB [ASYNC | SYNC]: hides every present key of the bucket, in constant time."""
     _check_flush_mode(call)
     await _flush(call, "FLUSHDB", [call.session.bucket])
     return OK
 
 
-async def flush_all(call: Call) -> bytes:
+async def flush_all(call: Call) -> Reply:
     """FLUSHALL [ASYNC | SYNC]: empties the buckets that SELECT reaches; others are no Redis databases."""
     _check_flush_mode(call)
     # Unknown buckets too: another node may have one that this node has not heard of yet.

@@ -8,7 +8,10 @@ from sadik.api.resp.commands.arguments import INT64_MAX, INT64_MIN, SYNTAX_ERROR
 from sadik.api.resp.commands.call import AwaitedHandler, Call, Command, CommandError
 from sadik.api.resp.commands.members import look
 from sadik.api.resp.commands.sorted_set_ranges import by_rank
-from sadik.api.resp.replies import EMPTY_ARRAY, array, bulk, integer, null
+from sadik.api.resp.values import (
+    Encoded,
+    Reply,
+)
 from sadik.kernels import typed
 
 _NO_RANK: Final = (
@@ -17,30 +20,30 @@ _NO_RANK: Final = (
 )
 
 
-async def length(call: Call) -> bytes:
+async def length(call: Call) -> Reply:
     """LLEN key."""
-    return integer(len(await look(call, call.arguments[1], typed.LIST) or ()))
+    return len(await look(call, call.arguments[1], typed.LIST) or ())
 
 
-async def elements(call: Call) -> bytes:
+async def elements(call: Call) -> Reply:
     """LRANGE key start stop."""
     span = by_rank(*call.arguments[2:])
     members = await look(call, call.arguments[1], typed.LIST)
     if members is None:
-        return EMPTY_ARRAY
-    return members.encode_range(*span(members), False, False, call.session.protocol)
+        return []
+    return Encoded(members.encode_range(*span(members), False, False, call.session.protocol))
 
 
-async def element(call: Call) -> bytes:
+async def element(call: Call) -> Reply:
     """LINDEX key index."""
     members = await look(call, call.arguments[1], typed.LIST)
     if members is not None and -len(members) <= (index := parse_integer(call.arguments[2])) < len(members):
         rank = index % len(members)
-        return bulk(members.entries(rank, rank + 1)[0][1])
-    return null(call.session.protocol)
+        return members.entries(rank, rank + 1)[0][1]
+    return None
 
 
-async def indexes(call: Call) -> bytes:
+async def indexes(call: Call) -> Reply:
     """LPOS key element [RANK rank] [COUNT count] [MAXLEN length]: the index of a match, or an array."""
     given: dict[bytes, int] = {}
     rest = iter(call.arguments[3:])
@@ -59,8 +62,8 @@ async def indexes(call: Call) -> bytes:
         )
         found = ranks[passed:]
     if b"COUNT" in given:
-        return array([integer(one) for one in found])
-    return integer(found[0]) if found else null(call.session.protocol)
+        return found
+    return found[0] if found else None
 
 
 def _rank(operand: bytes) -> int:

@@ -24,7 +24,13 @@ from sadik.api.resp.commands.keys import sum_replies
 from sadik.api.resp.commands.list_positions import between, beyond, is_position
 from sadik.api.resp.commands.members import PART_BYTES, PART_ELEMENTS
 from sadik.api.resp.commands.sorted_set_ranges import by_rank
-from sadik.api.resp.replies import OK, ZERO, array, bulk, bulk_array, integer, null, null_array
+from sadik.api.resp.values import (
+    NO_ARRAY,
+    OK,
+    Failure,
+    Joined,
+    Reply,
+)
 from sadik.errors import LimitReached
 from sadik.kernels import members as kernel
 from sadik.kernels import typed
@@ -129,11 +135,10 @@ def new_positions(end: bytes, count: int, mint: Mint, *, left: bool) -> list[byt
     return [first, *beyond(first, count - 1, actor, stamp, left=left)] if count > 1 else [first]
 
 
-def part_reply(values: Sequence[bytes], count: int) -> bytes:
+def part_reply(values: Sequence[bytes], count: int) -> Reply:
     """The reply of SADIK.POP. A null behind the values says that the other pops find no element."""
-    items = list(map(bulk, values))
     is_full = len(values) >= min(count, PART_ELEMENTS) or sum(map(len, values)) >= PART_BYTES
-    return array(items if is_full else [*items, null(2)])
+    return values if is_full else [*values, None]
 
 
 def _part(values: Sequence[bytes]) -> int:
@@ -154,20 +159,20 @@ def is_left(word: bytes) -> bool:
 # Pushes and pops.
 
 
-def push(call: Call, *, left: bool, creates: bool) -> bytes:
+def push(call: Call, *, left: bool, creates: bool) -> Reply:
     """LPUSH, RPUSH, LPUSHX and RPUSHX key element [element ...]: the length of the list."""
     name, key, *values = call.arguments
     check_value_bytes(call.server, max(map(len, values)))
     found = Ordered(call)
     if not (creates or found.length):
-        return ZERO
+        return 0
     count = _part(values)
     found.push(values[:count], left=left)
-    reply = integer(found.length + count)
-    return reply if count == len(values) else Partial.of(reply, [name, key, *values[count:]])
+    reply = found.length + count
+    return reply if count == len(values) else Partial(reply, [name, key, *values[count:]])
 
 
-def pop(call: Call, *, left: bool) -> bytes:
+def pop(call: Call, *, left: bool) -> Reply:
     """LPOP and RPOP key [count]: one element, or an array of them."""
     name, key, *options = call.arguments
     if len(options) > 1:
@@ -179,23 +184,22 @@ def pop(call: Call, *, left: bool) -> bytes:
     found = Ordered(call)
     taken = found.at_end(count, left=left)
     if not found.length or (count and not taken):
-        return null_array(call.session.protocol) if options else null(call.session.protocol)
+        return NO_ARRAY if options else None
     found.remove(taken)
     if not options:
-        return bulk(taken[0][1])
-    reply = bulk_array(value for _, value in taken)
+        return taken[0][1]
+    reply = [value for _, value in taken]
     if len(taken) in (count, found.length):
         return reply
-    return Partial.of(reply, [name, key, b"%d" % (count - len(taken))])
+    return Partial(reply, [name, key, b"%d" % (count - len(taken))])
 
 
-def _popped(replies: Sequence[bytes]) -> bytes:
+def _popped(replies: Sequence[Reply]) -> Reply:
     """The elements of all parts of a pop. A later error is dropped, because the client must get them."""
-    parts = [reply[1:].partition(b"\r\n") for reply in replies if reply[:1] == b"*" and reply[1:2] != b"-"]
-    return b"*%d\r\n%b" % (sum(int(count) for count, _, _ in parts), b"".join(rest for _, _, rest in parts))
+    return Joined([reply for reply in replies if isinstance(reply, list)])
 
 
-def move(call: Call) -> bytes:
+def move(call: Call) -> Reply:
     """LMOVE source destination {LEFT | RIGHT} {LEFT | RIGHT}, and RPOPLPUSH: the element. The pop and the
     push are one commit.
     """
@@ -206,11 +210,11 @@ def move(call: Call) -> bytes:
     source = Ordered(call)
     taken = source.at_end(1, left=from_left)
     if not taken:
-        return null(call.session.protocol)
+        return None
     Ordered(call, 1).push([taken[0][1]], left=to_left)
     # The source is seen anew, because it may be the destination.
     Ordered(call).remove(taken)
-    return bulk(taken[0][1])
+    return taken[0][1]
 
 
 def end_and_count(arguments: Sequence[bytes]) -> tuple[bool, int]:
@@ -221,7 +225,7 @@ def end_and_count(arguments: Sequence[bytes]) -> tuple[bool, int]:
     return left, count
 
 
-def pop_part(call: Call) -> bytes:
+def pop_part(call: Call) -> Reply:
     """SADIK.POP key {LEFT | RIGHT} count: the elements of one commit, for several pops (``list_ends.py``)."""
     (left, count), found = end_and_count(call.arguments), Ordered(call)
     entries = found.at_end(count, left=left)
@@ -229,29 +233,29 @@ def pop_part(call: Call) -> bytes:
     return part_reply([value for _, value in entries], count)
 
 
-def lend(call: Call) -> bytes:
+def lend(call: Call) -> Reply:
     """SADIK.LEND key {LEFT | RIGHT} count: position and value of elements that no pop gets for a while."""
     left, count = end_and_count(call.arguments)
     entries = Ordered(call).at_end(count, left=left)
     call.server.coordinator.loans.add(call.records[0].digest, [position for position, _ in entries])
-    return bulk_array(part for entry in entries for part in entry)
+    return [part for entry in entries for part in entry]
 
 
-def take(call: Call) -> bytes:
+def take(call: Call) -> Reply:
     """SADIK.TAKE key position [position ...]: removes elements, and answers how many there were."""
     name, key, *positions = call.arguments
     found, part = Ordered(call), dict.fromkeys(positions[:PART_ELEMENTS])
     entries = [(position, b"") for position in part if position in (found.members or ())]
     found.remove(entries)
     call.server.coordinator.loans.end(call.records[0].digest, positions[:PART_ELEMENTS])
-    reply, rest = integer(len(entries)), positions[PART_ELEMENTS:]
-    return Partial.of(reply, [name, key, *rest]) if rest else reply
+    reply, rest = len(entries), positions[PART_ELEMENTS:]
+    return Partial(reply, [name, key, *rest]) if rest else reply
 
 
 # The middle of a list.
 
 
-def insert(call: Call) -> bytes:
+def insert(call: Call) -> Reply:
     """LINSERT key {BEFORE | AFTER} pivot element: the length; -1 without the pivot, 0 without the list."""
     _, _, where, pivot, value = call.arguments
     if option_word(where) not in (b"BEFORE", b"AFTER"):
@@ -259,15 +263,15 @@ def insert(call: Call) -> bytes:
     check_value_bytes(call.server, len(value))
     found = Ordered(call)
     if found.members is None:
-        return ZERO
+        return 0
     ranks = found.members.ranks_of(pivot, 1, found.length)
     if not ranks:
-        return integer(-1)
+        return -1
     found.insert(ranks[0] + (option_word(where) == b"AFTER"), value)
-    return integer(found.length + 1)
+    return found.length + 1
 
 
-def replace(call: Call) -> bytes:
+def replace(call: Call) -> Reply:
     """LSET key index element."""
     _, _, index, value = call.arguments
     check_value_bytes(call.server, len(value))
@@ -289,7 +293,7 @@ def _is_element(position: bytes, value: bytes) -> bool:
 
 def place(
     call: Call, kind: int = typed.LIST, is_element: Callable[[bytes, bytes], bool] = _is_element
-) -> bytes:
+) -> Reply:
     """SADIK.PLACE key position element [position element ...]: writes the elements of an export. They keep
     their positions, so a second import adds nothing.
     """
@@ -303,26 +307,26 @@ def place(
     found, count = Ordered(call, kind=kind), _part(values)
     found.open(values[:count])
     found.write(list(zip(positions[:count], values, strict=False)))
-    return OK if count == len(values) else Partial.of(OK, [name, key, *pairs[2 * count :]])
+    return OK if count == len(values) else Partial(OK, [name, key, *pairs[2 * count :]])
 
 
-def remove(call: Call) -> bytes:
+def remove(call: Call) -> Reply:
     """LREM key count element: how many were removed. A negative count searches from the right."""
     name, key, number, value = call.arguments
     count, found = parse_integer(number), Ordered(call)
     if found.members is None:
-        return ZERO
+        return 0
     most = min(abs(count) or PART_ELEMENTS, PART_ELEMENTS)
     ranks = found.members.ranks_of(value, most, found.length, count < 0)
     found.remove([found.entries(rank, rank + 1)[0] for rank in ranks])
-    reply = integer(len(ranks))
+    reply = len(ranks)
     if len(ranks) < PART_ELEMENTS or len(ranks) == abs(count):
         return reply
     rest = count and count - len(ranks) * (1 if count > 0 else -1)
-    return Partial.of(reply, [name, key, b"%d" % rest, value])
+    return Partial(reply, [name, key, b"%d" % rest, value])
 
 
-def trim(call: Call) -> bytes:
+def trim(call: Call) -> Reply:
     """LTRIM key start stop: removes the elements outside of a range."""
     name, key, low, high = call.arguments
     span, found = by_rank(low, high), Ordered(call)
@@ -340,7 +344,7 @@ def trim(call: Call) -> bytes:
     if first < stop:
         # The range is counted from the ends that have moved.
         low, high = (b"%d" % _moved(int(end), head, tail) for end in (low, high))
-    return Partial.of(OK, [name, key, low, high])
+    return Partial(OK, [name, key, low, high])
 
 
 def _moved(index: int, head: int, tail: int) -> int:
@@ -348,12 +352,12 @@ def _moved(index: int, head: int, tail: int) -> int:
     return index - head if index >= 0 else index + tail
 
 
-def last_reply(replies: Sequence[bytes]) -> bytes:
+def last_reply(replies: Sequence[Reply]) -> Reply:
     return replies[-1]
 
 
-def sum_of_parts(replies: Sequence[bytes]) -> bytes:
-    return replies[-1] if replies[-1].startswith(b"-") else sum_replies(replies)
+def sum_of_parts(replies: Sequence[Reply]) -> Reply:
+    return replies[-1] if isinstance(replies[-1], Failure) else sum_replies(replies)
 
 
 def _row(name: str, arity: int, flags: str, since: str, summary: str, handler: Handler) -> Command:

@@ -11,7 +11,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from sadik.api.resp.commands.arguments import (
     INT64_MAX,
@@ -25,7 +25,13 @@ from sadik.api.resp.commands.call import Call, CommandError
 from sadik.api.resp.commands.glob import matcher
 from sadik.api.resp.commands.keys import SCAN_COUNT_DEFAULT, SCAN_COUNT_MAX, parse_cursor
 from sadik.api.resp.commands.scores import pack
-from sadik.api.resp.replies import EMPTY_ARRAY, array, bulk, bulk_array, null
+from sadik.api.resp.replies import encode, join
+from sadik.api.resp.values import (
+    Encoded,
+    Pairs,
+    Reply,
+    size_of,
+)
 from sadik.env.entropy import random_uint64
 from sadik.errors import LimitReached, SadikError, Unavailable
 from sadik.kernels import members as kernel
@@ -247,7 +253,7 @@ async def _write(
     await call.server.coordinator.change(addresses, call.options, apply, quorum=anew)
 
 
-async def scan(call: Call, kind: int, names_only: bytes = b"") -> bytes:
+async def scan(call: Call, kind: int, names_only: bytes = b"") -> Reply:
     """SSCAN, HSCAN and ZSCAN key cursor [MATCH pattern] [COUNT count]: names with their values, if any.
 
     Args:
@@ -256,7 +262,7 @@ async def scan(call: Call, kind: int, names_only: bytes = b"") -> bytes:
     cursor = parse_cursor(call.arguments[2])
     members = await look(call, call.arguments[1], kind)
     if members is None:
-        return array([bulk(b"0"), EMPTY_ARRAY])
+        return [b"0", []]
     count, matches, with_values = SCAN_COUNT_DEFAULT, matcher(b"*"), kind != typed.SET
     rest = iter(call.arguments[3:])
     for option in rest:
@@ -275,18 +281,18 @@ async def scan(call: Call, kind: int, names_only: bytes = b"") -> bytes:
             raise CommandError(SYNTAX_ERROR)
     cursor, items = members.page(cursor, min(count, SCAN_COUNT_MAX))
     found = [item if with_values else item[:1] for item in items if matches(item[0])]
-    return array([bulk(b"%d" % cursor), bulk_array([part for item in found for part in item])])
+    return [b"%d" % cursor, [part for item in found for part in item]]
 
 
 async def pick(
-    call: Call, kind: int, with_values: bytes = b"", encode: Callable[[bytes], bytes] = bulk
-) -> bytes:
+    call: Call, kind: int, with_values: bytes = b"", shown: Callable[[bytes], Reply] = bytes
+) -> Reply:
     """SRANDMEMBER, HRANDFIELD and ZRANDMEMBER key [count [WITHVALUES]]: random elements. With a negative
     count an element may come several times.
 
     Args:
         with_values: The option that asks for values.
-        encode: Makes the reply for one value.
+        shown: Makes the reply for one value.
     """
     options = call.arguments[2:]
     count = parse_integer(options[0]) if options else 1
@@ -301,40 +307,31 @@ async def pick(
         raise LimitReached(f"at most {REPEATS_MAX} elements are picked at once")
     members = await look(call, call.arguments[1], kind)
     if members is None:
-        return EMPTY_ARRAY if options else null(call.session.protocol)
+        return [] if options else None
     seed = random_uint64(call.server.coordinator.entropy)
     names = members.random(min(abs(count), max(len(members), -count)), seed, count < 0)
     if not options:
-        return bulk(names[0])
+        return names[0]
     if not shows_values:
-        return await encoded(names, bulk_array)
-    protocol = call.session.protocol
-
-    def pairs(names: Sequence[bytes]) -> bytes:
-        found = [(bulk(name), encode(members.get(name) or b"")) for name in names]
-        return array(
-            [array(pair) for pair in found] if protocol == 3 else [part for pair in found for part in pair]
-        )
-
-    return await encoded(names, pairs, 1 if protocol == 3 else 2)
+        return await in_steps(call, names)
+    return await in_steps(
+        call, names, lambda part: Pairs([(one, shown(members.get(one) or b"")) for one in part])
+    )
 
 
-async def encoded(
-    items: Sequence[T], encode: Callable[[Sequence[T]], bytes], each: int = 1, marker: bytes = b"*"
-) -> bytes:
-    """Encode items as an array, or as the aggregate of ``marker``. Other clients get a turn meanwhile.
+async def in_steps(call: Call, items: Sequence[T], shape: Callable[[Any], Reply] = list) -> Reply:
+    """The reply of many items. Other clients get a turn while a long one is encoded.
 
     Args:
-        encode: Makes an array of a part.
-        each: The number of entries that one item has in the reply.
+        shape: Makes an array, or a set, of some items.
     """
-    parts = [b"%b%d\r\n" % (marker, len(items) * each)]
+    if len(items) <= _STEP:
+        return shape(items)
+    parts = []
     for first in range(0, len(items), _STEP):
-        if first:
-            await asyncio.sleep(0)
-        part = encode(items[first : first + _STEP])
-        parts.append(part[part.index(b"\n") + 1 :])
-    return b"".join(parts)
+        parts.append(encode(shape(items[first : first + _STEP]), call.session.protocol))
+        await asyncio.sleep(0)
+    return Encoded(join(parts))
 
 
 async def names_of(members: kernel.Members) -> list[bytes]:
@@ -348,10 +345,12 @@ async def names_of(members: kernel.Members) -> list[bytes]:
     return found + [name for name, _ in page]
 
 
-async def in_parts(call: Call, reply: bytes) -> bytes:
+async def in_parts(call: Call, reply: Reply) -> Reply:
     """Send a long reply as fast as the client reads. Returns the last part, which is not sent yet."""
-    first = 0
-    while call.send is not None and len(reply) - first > PART_BYTES:
-        await call.send(reply[first : first + PART_BYTES])
+    if call.send is None or size_of(reply) <= PART_BYTES:
+        return reply
+    data, first = encode(reply, call.session.protocol), 0
+    while len(data) - first > PART_BYTES:
+        await call.send(data[first : first + PART_BYTES])
         first += PART_BYTES
-    return reply[first:] if first else reply
+    return Encoded(data[first:])

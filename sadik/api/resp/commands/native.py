@@ -19,14 +19,16 @@ import msgspec
 from sadik.api.resp.commands.arguments import as_text, check_value_bytes, default_expiry_ms, option_word
 from sadik.api.resp.commands.call import DEFAULT, Call, Command, NeedsMore
 from sadik.api.resp.commands.strings import always_blind
-from sadik.api.resp.replies import OK, array, bulk, integer, mapping, null, text
+from sadik.api.resp.values import (
+    OK,
+    Reply,
+)
 from sadik.errors import InvalidRequest, Unavailable
 from sadik.ids import stamp_ms
 from sadik.kernels import versions
 from sadik.node.exact.conditions import ANY, Condition, failed
 from sadik.node.exact.voting import Ballot
 from sadik.node.options import Options, parse_options
-from sadik.node.quorums import Quorum
 from sadik.node.records import Record, require_values
 from sadik.node.rights import Right
 from sadik.node.vnode import Address
@@ -58,21 +60,20 @@ def _options(first: int, allowed: frozenset[str], arguments: list[bytes]) -> Opt
     return options
 
 
-def get(call: Call) -> bytes:
+def get(call: Call) -> Reply:
     """SADIK.GET key [R n] [PR n] [TIMEOUT_MS n]: ``[context, [[value, stamp_ms, expires_at_ms or -1],
     ...]]``, newest first.
 
     A key without values still has a context where it was deleted, or its bucket flushed.
     """
     record = call.records[0]
-    values = [
-        array([bulk(value.payload), integer(stamp_ms(value.stamp)), integer(value.expires_at_ms)])
-        for value in record.siblings()
+    values: Reply = [
+        [value.payload, stamp_ms(value.stamp), value.expires_at_ms] for value in record.siblings()
     ]
-    return array([bulk(call.server.coordinator.encode_context(record)), array(values)])
+    return [call.server.coordinator.encode_context(record), values]
 
 
-def put(call: Call) -> bytes:
+def put(call: Call) -> Reply:
     """SADIK.PUT key context value [W n] [PW n] [TIMEOUT_MS n] [TTL_MS n] [ONLY condition]: the new context,
     or null where siblings remain.
     """
@@ -87,7 +88,7 @@ def put(call: Call) -> bytes:
     return _written(call, siblings=len(record.siblings()) - 1)
 
 
-def delete(call: Call) -> bytes:
+def delete(call: Call) -> Reply:
     """SADIK.DEL key context [W n] [PW n] [TIMEOUT_MS n] [ONLY condition]: the new context, or null where
     siblings remain.
     """
@@ -98,7 +99,7 @@ def delete(call: Call) -> bytes:
     return _written(call, siblings=len(record.siblings()))
 
 
-async def delete_collection(call: Call) -> bytes:
+async def delete_collection(call: Call) -> Reply:
     """SADIK.DEL of a set, a hash or a sorted set: the context must be one of SADIK.COPY. If the elements
     have changed since the copy, the key stays, and the reply is null.
     """
@@ -119,12 +120,12 @@ async def delete_collection(call: Call) -> bytes:
     kind, seen = await coordinator.change([address], call.options, look)
     if not kind:
         # Another client has deleted or replaced the key since this command began.
-        return null(call.session.protocol)
+        return None
     members = await coordinator.members(*address, kind, call.options)
     if members is not None and list(seen) != [(kind, members.fingerprint)]:
-        return null(call.session.protocol)
+        return None
     # Nothing was awaited since the look at the elements.
-    return bulk(await coordinator.change([address], call.options, apply, quorum=False))
+    return await coordinator.change([address], call.options, apply, quorum=False)
 
 
 def _check_condition(call: Call, options: list[bytes]) -> bool:
@@ -163,83 +164,69 @@ def _covers(call: Call) -> versions.Entries:
     return call.server.coordinator.decode_context(context, call.records[0]) if context else ()
 
 
-def _written(call: Call, *, siblings: int) -> bytes:
+def _written(call: Call, *, siblings: int) -> Reply:
     """The reply to a write that left ``siblings`` live values beside its own."""
     if siblings:
-        return null(call.session.protocol)
-    return bulk(call.server.coordinator.encode_context(call.records[0]))
+        return None
+    return call.server.coordinator.encode_context(call.records[0])
 
 
-async def explain(call: Call) -> bytes:
+async def explain(call: Call) -> Reply:
     """SADIK.EXPLAIN key: its replicas, and the version that each of them has."""
     key = call.arguments[1]
     explanation = await call.server.coordinator.explain(call.session.bucket, key)
-    return _explanation(explanation, call.session.protocol)
+    return _explanation(explanation)
 
 
-def _quorum(quorum: Quorum) -> bytes:
-    return integer(quorum) if isinstance(quorum, int) else text(quorum)
-
-
-def _explanation(explanation: Explanation, protocol: int) -> bytes:
-    fields = {
-        "bucket": bulk(explanation.bucket),
-        "key": bulk(explanation.key),
-        "digest": text(explanation.digest),
+def _explanation(explanation: Explanation) -> Reply:
+    fields: dict[str, Reply] = {
+        "bucket": explanation.bucket,
+        "key": explanation.key,
+        "digest": explanation.digest,
         # Tokens and actors are uint64, and RESP integers are signed.
-        "token": text(str(explanation.token)),
-        "partition": integer(explanation.partition),
-        "n": integer(explanation.n),
-        "r": _quorum(explanation.r),
-        "w": _quorum(explanation.w),
-        "replicas": array([_replica(view, protocol) for view in explanation.replicas]),
+        "token": str(explanation.token),
+        "partition": explanation.partition,
+        "n": explanation.n,
+        "r": explanation.r,
+        "w": explanation.w,
+        "replicas": [_replica(view) for view in explanation.replicas],
     }
     if (ownership := explanation.exact) is not None:
-        exact = {
-            "owner": text(ownership.owner) if ownership.owner else null(protocol),
-            "ballot": _ballot(ownership.ballot, protocol),
-            "voters": array([array([text(voter.node) for voter in one]) for one in ownership.voters]),
+        fields["exact"] = {
+            "owner": ownership.owner or None,
+            "ballot": _ballot(ownership.ballot),
+            "voters": [[voter.node for voter in one] for one in ownership.voters],
         }
-        fields["exact"] = _fields(exact, protocol)
-    return _fields(fields, protocol)
+    return fields
 
 
-def _fields(fields: dict[str, bytes], protocol: int) -> bytes:
-    return mapping([(text(name), value) for name, value in fields.items()], protocol)
+def _ballot(ballot: Ballot) -> Reply:
+    return {"number": ballot.number, "node": ballot.node}
 
 
-def _ballot(ballot: Ballot, protocol: int) -> bytes:
-    return _fields({"number": integer(ballot.number), "node": text(ballot.node)}, protocol)
-
-
-def _replica(view: ReplicaView, protocol: int) -> bytes:
-    fields = {
-        "node": text(view.node),
-        "role": text(view.role),
-        "up": integer(view.up),
-        "state": text(view.state),
-        "entries": array([array([text(f"{actor:016x}"), integer(stamp)]) for actor, stamp in view.entries]),
-        "siblings": integer(view.siblings),
-        "bytes": integer(view.bytes),
-        "holds": text(view.holds),
+def _replica(view: ReplicaView) -> Reply:
+    fields: dict[str, Reply] = {
+        "node": view.node,
+        "role": view.role,
+        "up": view.up,
+        "state": view.state,
+        "entries": [[f"{actor:016x}", stamp] for actor, stamp in view.entries],
+        "siblings": view.siblings,
+        "bytes": view.bytes,
+        "holds": view.holds,
     }
     if (state := view.exact) is not None:
-        position = {
-            "ballot": _ballot(state.position.ballot, protocol),
-            "stamp": integer(state.position.stamp),
+        fields["exact"] = {
+            "role": state.role,
+            "promised": _ballot(state.promised),
+            "position": {"ballot": _ballot(state.position.ballot), "stamp": state.position.stamp},
+            "condition": state.condition,
+            "is_voter": state.is_voter,
         }
-        exact = {
-            "role": text(state.role),
-            "promised": _ballot(state.promised, protocol),
-            "position": _fields(position, protocol),
-            "condition": text(state.condition),
-            "is_voter": integer(state.is_voter),
-        }
-        fields["exact"] = _fields(exact, protocol)
-    return _fields(fields, protocol)
+    return fields
 
 
-def use(call: Call) -> bytes:
+def use(call: Call) -> Reply:
     """SADIK.USE bucket: the bucket of this connection's later commands, 1 to 255 bytes."""
     bucket = call.arguments[1]
     # Reading the properties checks the name, and creates nothing.
@@ -248,7 +235,7 @@ def use(call: Call) -> bytes:
     return OK
 
 
-def quorum(call: Call) -> bytes:
+def quorum(call: Call) -> Reply:
     """SADIK.QUORUM [R q] [W q] [PR n] [PW n]: quorums of this connection's later commands that name none.
 
     Without arguments the buckets' properties count again.
@@ -258,9 +245,9 @@ def quorum(call: Call) -> bytes:
     return OK
 
 
-def layout(call: Call) -> bytes:
+def layout(call: Call) -> Reply:
     """SADIK.LAYOUT: the nodes of each partition as JSON, for clients that send a key's requests there."""
-    return bulk(msgspec.json.encode(call.server.coordinator.about.client_layout(call.session.bucket)))
+    return msgspec.json.encode(call.server.coordinator.about.client_layout(call.session.bucket))
 
 
 _READ: Final = ("readonly", "fast")

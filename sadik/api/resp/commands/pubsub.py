@@ -4,28 +4,34 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from operator import add
-from typing import Final
+from typing import Any, Final
 
 from sadik.api.resp.commands.arguments import check_value_bytes
 from sadik.api.resp.commands.call import Call, Command, CommandError
 from sadik.api.resp.commands.containers import container
 from sadik.api.resp.commands.glob import matcher
-from sadik.api.resp.replies import array, bulk, bulk_array, integer, null, numbers_of, push, texts_of
+from sadik.api.resp.replies import push
+from sadik.api.resp.values import (
+    Encoded,
+    Failure,
+    Reply,
+    plain,
+)
 from sadik.ids import NodeId
 from sadik.node.rights import Right
 
 _CHANNEL_BYTES_MAX: Final = 65535
 
 
-def publish(call: Call) -> bytes:
+def publish(call: Call) -> Reply:
     """PUBLISH channel message: answers how many subscribers of this node get it."""
     _, channel, message = call.arguments
     _check_channels([channel])
     check_value_bytes(call.server, len(message))
-    return integer(call.server.pubsub.publish(channel, message, call.session.bucket))
+    return call.server.pubsub.publish(channel, message, call.session.bucket)
 
 
-async def subscribe(call: Call) -> bytes:
+async def subscribe(call: Call) -> Reply:
     """SUBSCRIBE channel [channel ...]."""
     channels = call.arguments[1:]
     _check_channels(channels)
@@ -33,21 +39,21 @@ async def subscribe(call: Call) -> bytes:
     return _confirmations(call, b"subscribe", channels, counts)
 
 
-async def psubscribe(call: Call) -> bytes:
+async def psubscribe(call: Call) -> Reply:
     """PSUBSCRIBE pattern [pattern ...]."""
     patterns = call.arguments[1:]
     counts = await call.server.pubsub.subscribe_patterns(call.session, patterns)
     return _confirmations(call, b"psubscribe", patterns, counts)
 
 
-def unsubscribe(call: Call) -> bytes:
+def unsubscribe(call: Call) -> Reply:
     """UNSUBSCRIBE [channel ...]: without one, all channels."""
     channels = call.arguments[1:] or list(call.session.channels)
     counts = call.server.pubsub.unsubscribe(call.session, channels)
     return _confirmations(call, b"unsubscribe", channels, counts)
 
 
-def punsubscribe(call: Call) -> bytes:
+def punsubscribe(call: Call) -> Reply:
     """PUNSUBSCRIBE [pattern ...]: without one, all patterns."""
     patterns = call.arguments[1:] or list(call.session.patterns)
     counts = call.server.pubsub.unsubscribe_patterns(call.session, patterns)
@@ -59,63 +65,62 @@ def _check_channels(channels: Iterable[bytes]) -> None:
         raise CommandError(f"ERR channel must be at most {_CHANNEL_BYTES_MAX} bytes")
 
 
-def _confirmations(call: Call, word: bytes, names: Sequence[bytes], counts: Sequence[int]) -> bytes:
+def _confirmations(call: Call, word: bytes, names: Sequence[bytes], counts: Sequence[int]) -> Reply:
     """One message for each name. If no subscription has ended, one message without a name."""
     protocol = call.session.protocol
     if not names:
-        return push([bulk(word), null(protocol), integer(call.session.subscriptions)], protocol)
-    return b"".join(
-        # The client of a subscription without a count has gone.
-        push([bulk(word), bulk(name), integer(count)], protocol)
-        for name, count in zip(names, counts, strict=False)
-    )
+        return Encoded(push([word, None, call.session.subscriptions], protocol))
+    # The client of a subscription without a count has gone.
+    return Encoded(b"".join(push([word, *pair], protocol) for pair in zip(names, counts, strict=False)))
 
 
-async def channels(call: Call) -> bytes:
+async def channels(call: Call) -> Reply:
     """PUBSUB CHANNELS [pattern]: the channels of all nodes that can be reached."""
     if len(call.arguments) > 3:
         raise CommandError("ERR wrong number of arguments for 'pubsub|channels' command")
     names = call.server.pubsub.channels
     found = set(names if len(call.arguments) == 2 else filter(matcher(call.arguments[2]), names))
-    for reply in (await _ask_others(call, *call.arguments)).values():
-        found.update(texts_of(reply))
-    return bulk_array(found)
+    for channels in _values(await _ask_others(call, *call.arguments)):
+        found.update(channels)
+    return list(found)
 
 
-async def numsub(call: Call) -> bytes:
+async def numsub(call: Call) -> Reply:
     """PUBSUB NUMSUB [channel ...]: subscribers at all nodes that can be reached."""
     names = call.arguments[2:]
     counts = [len(call.server.pubsub.channels.get(name, ())) for name in names]
-    for reply in (await _ask_others(call, *call.arguments)).values():
-        if not reply.startswith(b"-"):
-            counts = list(map(add, counts, numbers_of(reply)))
-    return array(
-        [item for name, count in zip(names, counts, strict=True) for item in (bulk(name), integer(count))]
-    )
+    for pairs in _values(await _ask_others(call, *call.arguments)):
+        counts = list(map(add, counts, pairs[1::2]))
+    return [part for pair in zip(names, counts, strict=True) for part in pair]
 
 
-async def numpat(call: Call) -> bytes:
+async def numpat(call: Call) -> Reply:
     """PUBSUB NUMPAT: how many patterns there are at all nodes that can be reached.
 
     Nodes of earlier versions do not name their patterns, so such a pattern may count twice.
     """
     found = set(call.server.pubsub.patterns)
     if call.session.from_node:
-        return integer(len(found))
+        return len(found)
     replies = await _ask_others(call, b"PUBSUB", b"PATTERNS")
-    for reply in replies.values():
-        found.update(texts_of(reply))
-    earlier = [node for node, reply in replies.items() if reply.startswith(b"-")]
-    counts = await call.server.ask(earlier, b"PUBSUB", b"NUMPAT") if earlier else {}
-    return integer(len(found) + sum(number for reply in counts.values() for number in numbers_of(reply)))
+    for patterns in _values(replies):
+        found.update(patterns)
+    earlier = [node for node, reply in replies.items() if isinstance(reply, Failure)]
+    counts: list[int] = _values(await call.server.ask(earlier, b"PUBSUB", b"NUMPAT")) if earlier else []
+    return len(found) + sum(counts)
 
 
-def patterns(call: Call) -> bytes:
+def patterns(call: Call) -> Reply:
     """PUBSUB PATTERNS: the patterns of this node."""
-    return bulk_array(call.server.pubsub.patterns)
+    return list(call.server.pubsub.patterns)
 
 
-async def _ask_others(call: Call, *command: bytes) -> dict[NodeId, bytes]:
+def _values(replies: dict[NodeId, Reply]) -> list[Any]:
+    """The plain values of the replies that are no errors."""
+    return [plain(reply) for reply in replies.values() if not isinstance(reply, Failure)]
+
+
+async def _ask_others(call: Call, *command: bytes) -> dict[NodeId, Reply]:
     """Replies of the other nodes that have subscribers. Empty if the command has come from a node.
 
     Also empty for a client of Redis Cluster, because such a client asks each node and adds up the replies.

@@ -1,4 +1,4 @@
-"""Scores of sorted sets: how commands give them, how records keep them, how replies show them."""
+"""Scores of sorted sets: how commands give them, and how records keep them."""
 
 from __future__ import annotations
 
@@ -8,9 +8,7 @@ import struct
 from decimal import Decimal
 from typing import Final
 
-from sadik.api.resp.replies import bulk
 from sadik.api.resp.session import CommandError
-from sadik.kernels import members
 from sadik.node import amounts
 from sadik.node.records import Record
 
@@ -56,12 +54,6 @@ def score_of(member: Record) -> float | None:
     """The score of a member, or None if there is no such member."""
     value = member.value
     return None if value is None else unpack(value.payload)
-
-
-def score_reply(score: float, protocol: int) -> bytes:
-    """A number in RESP3, and its text in RESP2."""
-    text = members.score_text(score)
-    return b",%b\r\n" % text if protocol == 3 else bulk(text)
 
 
 def increased(score: float | None, amount: float) -> float:

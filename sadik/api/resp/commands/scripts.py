@@ -10,13 +10,16 @@ from sadik.api.resp.commands.arguments import option_word, parse_integer
 from sadik.api.resp.commands.call import AwaitedHandler, Call, Command, CommandError, Handler
 from sadik.api.resp.commands.containers import container
 from sadik.api.resp.commands.services import Request
-from sadik.api.resp.replies import OK, ONE, ZERO, array, bulk
+from sadik.api.resp.values import (
+    OK,
+    Reply,
+)
 from sadik.node.rights import Right
 
 _NO_SCRIPT: Final = "NOSCRIPT No matching script. Please use EVAL."
 
 
-def evaluate_here(call: Call, *, read_only: bool) -> bytes:
+def evaluate_here(call: Call, *, read_only: bool) -> Reply:
     """EVAL and its three variants, for a script that this node knows and that needs only its KEYS.
 
     Raises:
@@ -29,14 +32,14 @@ def evaluate_here(call: Call, *, read_only: bool) -> bytes:
     return scripts.run_on(Request(call.session, name, keys, arguments, read_only), call.records, call.now_ms)
 
 
-async def evaluate(call: Call, *, read_only: bool) -> bytes:
+async def evaluate(call: Call, *, read_only: bool) -> Reply:
     """EVAL and EVAL_RO script numkeys [key ...] [argument ...]."""
     keys, arguments = _split(call)
     name = call.server.scripts.store.load(call.arguments[1])
     return await call.server.scripts.run(Request(call.session, name, keys, arguments, read_only))
 
 
-async def evaluate_known(call: Call, *, read_only: bool) -> bytes:
+async def evaluate_known(call: Call, *, read_only: bool) -> Reply:
     """EVALSHA and EVALSHA_RO sha1 numkeys [key ...] [argument ...]."""
     keys, arguments = _split(call)
     name = await call.server.scripts.store.find(call.arguments[1])
@@ -54,26 +57,26 @@ def _split(call: Call) -> tuple[list[bytes], list[bytes]]:
     return call.arguments[3 : 3 + count], call.arguments[3 + count :]
 
 
-def load(call: Call) -> bytes:
+def load(call: Call) -> Reply:
     """SCRIPT LOAD script: its SHA-1."""
-    return bulk(call.server.scripts.store.load(call.arguments[2]))
+    return call.server.scripts.store.load(call.arguments[2])
 
 
-def show(call: Call) -> bytes:
+def show(call: Call) -> Reply:
     """SCRIPT SHOW sha1: the text of a script that this node knows."""
     source = call.server.scripts.store.source(call.arguments[2])
     if source is None:
         raise CommandError(_NO_SCRIPT)
-    return bulk(source)
+    return source
 
 
-async def exists(call: Call) -> bytes:
+async def exists(call: Call) -> Reply:
     """SCRIPT EXISTS sha1 [sha1 ...]: 1 for each script that any node knows."""
     scripts = call.server.scripts
-    return array([ZERO if await scripts.store.find(name) is None else ONE for name in call.arguments[2:]])
+    return [0 if await scripts.store.find(name) is None else 1 for name in call.arguments[2:]]
 
 
-async def flush(call: Call) -> bytes:
+async def flush(call: Call) -> Reply:
     """SCRIPT FLUSH [ASYNC | SYNC]: all nodes forget all scripts."""
     if [option_word(argument) for argument in call.arguments[2:]] not in ([], [b"ASYNC"], [b"SYNC"]):
         raise CommandError("ERR SCRIPT FLUSH only support SYNC|ASYNC option")
@@ -81,7 +84,7 @@ async def flush(call: Call) -> bytes:
     return OK
 
 
-def kill(call: Call) -> bytes:
+def kill(call: Call) -> Reply:
     """SCRIPT KILL: always an error, because the node reads no command while a script runs."""
     raise CommandError("NOTBUSY No scripts in execution right now.")
 
@@ -89,7 +92,7 @@ def kill(call: Call) -> bytes:
 _GROUP: Final = "scripting"
 
 
-def _row(name: str, since: str, summary: str, awaited: Callable[..., Awaitable[bytes]]) -> Command:
+def _row(name: str, since: str, summary: str, awaited: Callable[..., Awaitable[Reply]]) -> Command:
     read_only = name.endswith("_ro")
     use = "readonly" if read_only else "write"
     return Command(

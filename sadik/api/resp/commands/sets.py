@@ -20,8 +20,8 @@ from sadik.api.resp.commands.hashes import check_kind, element_row, remove
 from sadik.api.resp.commands.keys import sum_replies
 from sadik.api.resp.commands.members import (
     drained,
-    encoded,
     in_parts,
+    in_steps,
     look,
     names_of,
     pick,
@@ -32,7 +32,12 @@ from sadik.api.resp.commands.members import (
 )
 from sadik.api.resp.commands.strings import mget_reply
 from sadik.api.resp.error_replies import UNKNOWN
-from sadik.api.resp.replies import ONE, ZERO, array, bulk, bulk_array, integer, null, texts_of, unordered
+from sadik.api.resp.values import (
+    Encoded,
+    Reply,
+    Unordered,
+    plain,
+)
 from sadik.env.entropy import random_uint64
 from sadik.errors import SadikError
 from sadik.kernels import members as kernel
@@ -43,7 +48,7 @@ _STEP: Final = 10_000
 """Members looked at in a step: a few milliseconds."""
 
 
-def sadd(call: Call) -> bytes:
+def sadd(call: Call) -> Reply:
     """SADD key member [member ...]: the number of new members.
 
     An existing member is written again, so that it survives a concurrent remove at another node.
@@ -53,51 +58,50 @@ def sadd(call: Call) -> bytes:
     for member in call.elements:
         added += not member.exists
         member.put(b"")
-    return integer(added)
+    return added
 
 
-def srem(call: Call) -> bytes:
+def srem(call: Call) -> Reply:
     """SREM key member [member ...]: the number of members that were there."""
     return remove(call, typed.SET)
 
 
-def sismember(call: Call) -> bytes:
+def sismember(call: Call) -> Reply:
     """SISMEMBER key member."""
     check_kind(call.records[0], typed.SET)
-    return integer(call.elements[0].exists)
+    return call.elements[0].exists
 
 
-def smismember(call: Call) -> bytes:
+def smismember(call: Call) -> Reply:
     """SMISMEMBER key member [member ...]: 1 or 0 for each."""
     check_kind(call.records[0], typed.SET)
-    return array([integer(member.exists) for member in call.elements])
+    return [member.exists for member in call.elements]
 
 
-async def smembers(call: Call) -> bytes:
+async def smembers(call: Call) -> Reply:
     """SMEMBERS key."""
-    protocol = call.session.protocol
     members = await look(call, call.arguments[1], typed.SET)
-    return unordered([], protocol) if members is None else members.encode(kernel.NAMES, protocol)
+    return Unordered([]) if members is None else Encoded(members.encode(kernel.NAMES, call.session.protocol))
 
 
-async def scard(call: Call) -> bytes:
+async def scard(call: Call) -> Reply:
     """SCARD key."""
-    return integer(len(await look(call, call.arguments[1], typed.SET) or ()))
+    return len(await look(call, call.arguments[1], typed.SET) or ())
 
 
-async def sscan(call: Call) -> bytes:
+async def sscan(call: Call) -> Reply:
     """SSCAN key cursor [MATCH pattern] [COUNT count]."""
     return await scan(call, typed.SET)
 
 
-async def srandmember(call: Call) -> bytes:
+async def srandmember(call: Call) -> Reply:
     """SRANDMEMBER key [count]."""
     return await pick(call, typed.SET)
 
 
-async def spop(call: Call) -> bytes:
+async def spop(call: Call) -> Reply:
     """SPOP key [count]: removes some members. While nodes see each other no two commands get the same."""
-    options, protocol = call.arguments[2:], call.session.protocol
+    options = call.arguments[2:]
     if len(options) > 1:
         raise CommandError(SYNTAX_ERROR)
     count = parse_integer(options[0], _NOT_POSITIVE) if options else 1
@@ -110,16 +114,16 @@ async def spop(call: Call) -> bytes:
     taken = [name for name, _ in await take_some(call, call.arguments[1], typed.SET, count, choose)]
     if options:
         return await _in_parts(call, taken)
-    return bulk(taken[0]) if taken else null(protocol)
+    return taken[0] if taken else None
 
 
-def spop_replies(reply: bytes, count: int, protocol: int) -> list[bytes]:
+def spop_replies(reply: Reply, count: int) -> Sequence[Reply]:
     """``Command.part_replies`` of SPOP."""
-    found = [bulk(name) for name in texts_of(reply)]
-    return found + [null(protocol)] * (count - len(found))
+    found: list[Reply] = plain(reply)
+    return found + [None] * (count - len(found))
 
 
-async def smove(call: Call) -> bytes:
+async def smove(call: Call) -> Reply:
     """SMOVE source destination member: adds the member to the destination, then removes it from the source.
 
     A failure in between leaves the member in both sets. If several commands move one member at the same time,
@@ -128,22 +132,22 @@ async def smove(call: Call) -> bytes:
     _, source, destination, member = call.arguments
     members = await look(call, source, typed.SET)
     if members is None:
-        return ZERO
+        return 0
     is_there = member in members
     await run(call, b"SISMEMBER", destination, member)
     if not is_there or source == destination:
-        return integer(is_there)
+        return is_there
     added = await run(call, b"SADD", destination, member)
     try:
         taken = await take(call, source, typed.SET, lambda members: [member] if member in members else [])
-        if not taken and added == ONE:
+        if not taken and added == 1:
             await run(call, b"SREM", destination, member)
     except SadikError as failure:
         text = (
             f"{failure}; the move {UNKNOWN}: the member is in the destination, and may still be in the source"
         )
         raise CommandError(text) from failure
-    return integer(len(taken))
+    return len(taken)
 
 
 # Several sets.
@@ -188,26 +192,25 @@ async def _combined(call: Call, keys: Sequence[bytes], combine: Combine) -> list
     return await combine([await look(call, key, typed.SET) for key in keys])
 
 
-async def _shown(call: Call, combine: Combine) -> bytes:
+async def _shown(call: Call, combine: Combine) -> Reply:
     """SINTER, SUNION and SDIFF key [key ...]."""
     found = await _combined(call, call.arguments[1:], combine)
     return await _in_parts(call, found)
 
 
-async def _in_parts(call: Call, names: Sequence[bytes]) -> bytes:
+async def _in_parts(call: Call, names: Sequence[bytes]) -> Reply:
     """The reply of many members."""
-    marker = b"~" if call.session.protocol == 3 else b"*"
-    return await in_parts(call, await encoded(names, bulk_array, marker=marker))
+    return await in_parts(call, await in_steps(call, names, Unordered))
 
 
-async def _stored(call: Call, combine: Combine) -> bytes:
+async def _stored(call: Call, combine: Combine) -> Reply:
     """SINTERSTORE, SUNIONSTORE and SDIFFSTORE destination key [key ...]: the number of members."""
     found = await _combined(call, call.arguments[2:], combine)
     items = ((name, b"") for name in drained(found))
-    return integer(await replace(call, call.arguments[1], typed.SET, items))
+    return await replace(call, call.arguments[1], typed.SET, items)
 
 
-async def sintercard(call: Call) -> bytes:
+async def sintercard(call: Call) -> Reply:
     """SINTERCARD numkeys key [key ...] [LIMIT limit]."""
     keys, rest = counted_keys(call.arguments, 1)
     limit = 0
@@ -218,7 +221,7 @@ async def sintercard(call: Call) -> bytes:
         if limit < 0:
             raise CommandError("ERR LIMIT can't be negative")
     found = len(await _combined(call, keys, _intersection))
-    return integer(min(found, limit) if limit else found)
+    return min(found, limit) if limit else found
 
 
 _READ: Final = ("readonly", "fast")

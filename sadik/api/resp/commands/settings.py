@@ -20,7 +20,10 @@ from sadik.api.resp.commands.arguments import INT64_MAX, INT64_MIN, SYNTAX_ERROR
 from sadik.api.resp.commands.call import Call, Command, CommandError
 from sadik.api.resp.commands.containers import container
 from sadik.api.resp.commands.glob import matcher
-from sadik.api.resp.replies import OK, bulk, mapping
+from sadik.api.resp.values import (
+    OK,
+    Reply,
+)
 
 if TYPE_CHECKING:
     from sadik.api.resp.commands.services import Services
@@ -201,18 +204,17 @@ def without_effect(settings: dict[str, str]) -> list[str]:
     return [name for name, one in SETTABLE.items() if one.apply is None and settings[name] != one.default]
 
 
-def get(call: Call) -> bytes:
+def get(call: Call) -> Reply:
     """CONFIG GET pattern [pattern ...]: sorted by name."""
     patterns = [matcher(pattern, ignore_case=True) for pattern in call.arguments[2:]]
-    found = [
-        (bulk(name.encode()), bulk(value.encode("utf-8", "surrogateescape")))
+    return {
+        name: value.encode("utf-8", "surrogateescape")
         for name, value in sorted(call.server.settings.items())
         if any(matches(name.encode()) for matches in patterns)
-    ]
-    return mapping(found, call.session.protocol)
+    }
 
 
-def set_(call: Call) -> bytes:
+def set_(call: Call) -> Reply:
     """CONFIG SET name value [name value ...]: all or nothing."""
     settings = call.server.settings
     names, values = call.arguments[2::2], call.arguments[3::2]
@@ -256,13 +258,13 @@ def _not_set(argument: bytes, reason: str) -> CommandError:
     )
 
 
-def reset_statistics(call: Call) -> bytes:
+def reset_statistics(call: Call) -> Reply:
     """CONFIG RESETSTAT."""
     call.server.reset_statistics()
     return OK
 
 
-def rewrite(call: Call) -> bytes:
+def rewrite(call: Call) -> Reply:
     """CONFIG REWRITE: always the error of a Redis without a file of settings. Sadik writes no such file."""
     raise CommandError("ERR The server is running without a config file")
 

@@ -5,7 +5,7 @@ Each range becomes a range of ranks (``Span``). ``Members`` finds the ranks, and
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -13,8 +13,8 @@ from sadik.api.resp.commands.arguments import SYNTAX_ERROR, option_word, parse_i
 from sadik.api.resp.commands.call import AwaitedHandler, Call, Command, CommandError
 from sadik.api.resp.commands.members import (
     PART_ELEMENTS,
-    encoded,
     in_parts,
+    in_steps,
     look,
     pick,
     ranked,
@@ -23,8 +23,14 @@ from sadik.api.resp.commands.members import (
     take,
     take_some,
 )
-from sadik.api.resp.commands.scores import pack, parse_bound, score_reply, unpack
-from sadik.api.resp.replies import EMPTY_ARRAY, array, bulk, integer, null, null_array, texts_of
+from sadik.api.resp.commands.scores import pack, parse_bound, unpack
+from sadik.api.resp.values import (
+    NO_ARRAY,
+    Encoded,
+    Pairs,
+    Reply,
+    plain,
+)
 from sadik.errors import SadikError, Unavailable
 from sadik.ids import stamp_at
 from sadik.kernels import members as kernel
@@ -150,41 +156,41 @@ def parse_range(arguments: Sequence[bytes], by: Parse | None, *, reverse: bool |
     return Range(span, is_backward, offset, count, scores)
 
 
-async def zrange(call: Call, by: Parse | None = None, reverse: bool | None = None) -> bytes:
+async def zrange(call: Call, by: Parse | None = None, reverse: bool | None = None) -> Reply:
     """ZRANGE key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES], and its old names."""
     wanted = parse_range(call.arguments[2:], by, reverse=reverse, stores=False)
     members = await look(call, call.arguments[1], typed.SORTED)
     if members is None:
-        return EMPTY_ARRAY
+        return []
     first, stop = wanted.ranks(members)
-    return members.encode_range(first, stop, wanted.reverse, wanted.scores, call.session.protocol)
+    return Encoded(members.encode_range(first, stop, wanted.reverse, wanted.scores, call.session.protocol))
 
 
-async def zrangestore(call: Call) -> bytes:
+async def zrangestore(call: Call) -> Reply:
     """ZRANGESTORE destination source start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count]: how many."""
     wanted = parse_range(call.arguments[3:], None, reverse=None, stores=True)
     members = await look(call, call.arguments[2], typed.SORTED)
     found = iter(()) if members is None else await ranked(members, *wanted.ranks(members))
     stored = ((name, pack(score)) for name, score in found)
-    return integer(await replace(call, call.arguments[1], typed.SORTED, stored))
+    return await replace(call, call.arguments[1], typed.SORTED, stored)
 
 
-async def zcard(call: Call) -> bytes:
+async def zcard(call: Call) -> Reply:
     """ZCARD key."""
-    return integer(len(await look(call, call.arguments[1], typed.SORTED) or ()))
+    return len(await look(call, call.arguments[1], typed.SORTED) or ())
 
 
-async def zcount(call: Call, by: Parse) -> bytes:
+async def zcount(call: Call, by: Parse) -> Reply:
     """ZCOUNT and ZLEXCOUNT key min max."""
     span = by(*call.arguments[2:])
     members = await look(call, call.arguments[1], typed.SORTED)
     first, stop = (0, 0) if members is None else span(members)
-    return integer(stop - first)
+    return stop - first
 
 
-async def zrank(call: Call, *, reverse: bool) -> bytes:
+async def zrank(call: Call, *, reverse: bool) -> Reply:
     """ZRANK and ZREVRANK key member [WITHSCORE]."""
-    name, options, protocol = call.arguments[2], call.arguments[3:], call.session.protocol
+    name, options = call.arguments[2], call.arguments[3:]
     if len(options) > 1:
         raise wrong_arity_error(call.arguments[0].decode("latin-1").lower())
     if options and option_word(options[0]) != b"WITHSCORE":
@@ -192,12 +198,12 @@ async def zrank(call: Call, *, reverse: bool) -> bytes:
     members = await look(call, call.arguments[1], typed.SORTED)
     rank = None if members is None else members.rank(name)
     if members is None or rank is None:
-        return null_array(protocol) if options else null(protocol)
-    place = integer(len(members) - 1 - rank if reverse else rank)
-    return array([place, score_reply(members.score(name) or 0.0, protocol)]) if options else place
+        return NO_ARRAY if options else None
+    place = len(members) - 1 - rank if reverse else rank
+    return [place, members.score(name) or 0.0] if options else place
 
 
-async def zremrange(call: Call, by: Parse) -> bytes:
+async def zremrange(call: Call, by: Parse) -> Reply:
     """ZREMRANGEBYRANK, ZREMRANGEBYSCORE and ZREMRANGEBYLEX key start stop: how many were removed.
 
     A large range goes in parts. Each part looks the range up again, because other clients change the set.
@@ -230,7 +236,7 @@ async def zremrange(call: Call, by: Parse) -> bytes:
             raise Unavailable(text, maybe_applied=True) from failure
         removed += taken
         if not (taken and has_more):
-            return integer(removed)
+            return removed
 
 
 async def _end_oldest(call: Call, key: bytes, wanted: Span) -> int:
@@ -277,15 +283,9 @@ def removal_size(call: Call, members: kernel.Members, span: Span) -> tuple[int, 
     return stop - first, stop - first - _clearance(call, members, first, stop)[1]
 
 
-def pairs_reply(items: Iterable[tuple[bytes, float]], protocol: int, *, nested: bool) -> bytes:
-    """Members with their scores, each pair in an array of its own or all in one."""
-    pairs = [(bulk(name), score_reply(score, protocol)) for name, score in items]
-    return array([array(pair) for pair in pairs] if nested else [part for pair in pairs for part in pair])
-
-
-async def zpop(call: Call, *, reverse: bool) -> bytes:
+async def zpop(call: Call, *, reverse: bool) -> Reply:
     """ZPOPMIN and ZPOPMAX key [count]: removes the members with the lowest or highest scores."""
-    options, protocol = call.arguments[2:], call.session.protocol
+    options = call.arguments[2:]
     if len(options) > 1:
         raise CommandError(SYNTAX_ERROR)
     refusal = "ERR value is out of range, must be positive"
@@ -298,33 +298,24 @@ async def zpop(call: Call, *, reverse: bool) -> bytes:
         return [name for name, _ in members.range(first, first + wanted, reverse)]
 
     taken = await take_some(call, call.arguments[1], typed.SORTED, count, choose)
-    nested = bool(options) and protocol == 3
-
-    def encode(part: Sequence[tuple[bytes, bytes]]) -> bytes:
-        return pairs_reply([(name, unpack(payload)) for name, payload in part], protocol, nested=nested)
-
-    return await in_parts(call, await encoded(taken, encode, 1 if nested else 2))
+    if not options:
+        return [part for name, payload in taken for part in (name, unpack(payload))]
+    pairs = await in_steps(call, taken, lambda part: Pairs([(name, unpack(score)) for name, score in part]))
+    return await in_parts(call, pairs)
 
 
-def zpop_replies(reply: bytes, count: int, protocol: int) -> list[bytes]:
+def zpop_replies(reply: Reply, count: int) -> Sequence[Reply]:
     """``Command.part_replies`` of ZPOPMIN and ZPOPMAX."""
-    parts = list(texts_of(reply))
-    items = zip(parts[::2], map(float, parts[1::2]), strict=True)
-    found = [pairs_reply([item], protocol, nested=False) for item in items]
-    return found + [EMPTY_ARRAY] * (count - len(found))
+    found: list[Reply] = plain(reply)
+    return found + [[]] * (count - len(found))
 
 
-async def zrandmember(call: Call) -> bytes:
+async def zrandmember(call: Call) -> Reply:
     """ZRANDMEMBER key [count [WITHSCORES]]."""
-    encode = partial(_score_text_reply, protocol=call.session.protocol)
-    return await pick(call, typed.SORTED, b"WITHSCORES", encode)
+    return await pick(call, typed.SORTED, b"WITHSCORES", float)
 
 
-def _score_text_reply(text: bytes, protocol: int) -> bytes:
-    return score_reply(float(text), protocol)
-
-
-async def zscan(call: Call) -> bytes:
+async def zscan(call: Call) -> Reply:
     """ZSCAN key cursor [MATCH pattern] [COUNT count]."""
     return await scan(call, typed.SORTED)
 

@@ -14,8 +14,12 @@ from sadik.api.resp.commands.arguments import SYNTAX_ERROR, option_word, parse_i
 from sadik.api.resp.commands.call import Call, Command, CommandError
 from sadik.api.resp.commands.members import in_parts, look, replace
 from sadik.api.resp.commands.scores import pack, parse_score
-from sadik.api.resp.commands.sorted_set_ranges import pairs_reply
-from sadik.api.resp.replies import bulk_array, integer
+from sadik.api.resp.replies import encode, join
+from sadik.api.resp.values import (
+    Encoded,
+    Pairs,
+    Reply,
+)
 from sadik.errors import WrongType
 from sadik.kernels import members as kernel
 from sadik.kernels import typed
@@ -172,27 +176,21 @@ async def _request(call: Call, count_at: int, options: frozenset[bytes]) -> _Req
     return _Request([*map(_Source, found, weights)], aggregate, scores, limit)
 
 
-async def _in_order(scores: dict[bytes, float], protocol: int, *, with_scores: bool) -> bytes:
+async def _in_order(scores: dict[bytes, float], protocol: int, *, with_scores: bool) -> Reply:
     """The reply of members in the order of their scores, then of their names; it is made in steps."""
     items, runs = iter(scores.items()), []
     while run := sorted((score, name) for name, score in islice(items, _STEP)):
         runs.append(run)
         if len(run) == _STEP:
             await asyncio.sleep(0)
-    merged = heapq.merge(*runs)
-    nested = with_scores and protocol == 3
-    parts = [b"*%d\r\n" % (len(scores) << (with_scores and not nested))]
+    merged, parts = heapq.merge(*runs), [encode([], protocol)]
     while part := [(name, score) for score, name in islice(merged, _STEP)]:
-        if with_scores:
-            reply = pairs_reply(part, protocol, nested=nested)
-        else:
-            reply = bulk_array(name for name, _ in part)
-        parts.append(reply[reply.index(b"\n") + 1 :])
+        parts.append(encode(Pairs(part) if with_scores else [name for name, _ in part], protocol))
         await asyncio.sleep(0)
-    return b"".join(parts)
+    return Encoded(join(parts))
 
 
-async def _shown(call: Call, combine: Combine, options: frozenset[bytes]) -> bytes:
+async def _shown(call: Call, combine: Combine, options: frozenset[bytes]) -> Reply:
     """ZUNION, ZINTER and ZDIFF numkeys key [key ...] [WEIGHTS weight [weight ...]]
     [AGGREGATE SUM | MIN | MAX] [WITHSCORES].
     """
@@ -201,18 +199,18 @@ async def _shown(call: Call, combine: Combine, options: frozenset[bytes]) -> byt
     return await in_parts(call, await _in_order(found, call.session.protocol, with_scores=request.scores))
 
 
-async def _stored(call: Call, combine: Combine, options: frozenset[bytes]) -> bytes:
+async def _stored(call: Call, combine: Combine, options: frozenset[bytes]) -> Reply:
     """ZUNIONSTORE, ZINTERSTORE and ZDIFFSTORE destination numkeys key [key ...] ...: how many members."""
     found = await combine(await _request(call, 2, options))
     # Freed on the way: a million at once would take long.
     items = (found.popitem() for _ in range(len(found)))
     stored = ((name, pack(score)) for name, score in items)
-    return integer(await replace(call, call.arguments[1], typed.SORTED, stored))
+    return await replace(call, call.arguments[1], typed.SORTED, stored)
 
 
-async def zintercard(call: Call) -> bytes:
+async def zintercard(call: Call) -> Reply:
     """ZINTERCARD numkeys key [key ...] [LIMIT limit]."""
-    return integer(len(await _intersection(await _request(call, 1, frozenset({b"LIMIT"})))))
+    return len(await _intersection(await _request(call, 1, frozenset({b"LIMIT"}))))
 
 
 _WEIGHED: Final = frozenset({b"WEIGHTS", b"AGGREGATE"})

@@ -20,10 +20,11 @@ from sadik.api.resp.commands.scores import (
     pack,
     parse_score,
     score_of,
-    score_reply,
 )
 from sadik.api.resp.commands.strings import mget_reply
-from sadik.api.resp.replies import array, integer, null
+from sadik.api.resp.values import (
+    Reply,
+)
 from sadik.kernels import typed
 from sadik.node.options import Options
 
@@ -70,7 +71,7 @@ def _is_wanted(words: set[bytes], old: float | None, new: float) -> bool:
     return not (b"NX" in words or (b"GT" in words and new <= old) or (b"LT" in words and new >= old))
 
 
-def zadd(call: Call) -> bytes:
+def zadd(call: Call) -> Reply:
     """ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member [score member ...]: the number of new members,
     with CH of changed ones too, with INCR the new score or null.
 
@@ -93,46 +94,44 @@ def zadd(call: Call) -> bytes:
             member.put(pack(score))
             added += old is None
             changed += old != score
-    return integer(changed if b"CH" in words else added)
+    return changed if b"CH" in words else added
 
 
-def _zadd_increment(call: Call, words: set[bytes], amount: float) -> bytes:
+def _zadd_increment(call: Call, words: set[bytes], amount: float) -> Reply:
     (member,) = call.elements
     old = score_of(member)
     if not _is_wanted(words, old, increased(old, amount)):
-        return null(call.session.protocol)
+        return None
     call.records[0].open(typed.SORTED, default_expiry_ms(call))
-    return score_reply(increase(member, amount), call.session.protocol)
+    return increase(member, amount)
 
 
-def zincrby(call: Call) -> bytes:
+def zincrby(call: Call) -> Reply:
     """ZINCRBY key increment member: concurrent increments at several nodes all count."""
     amount = parse_score(call.arguments[2])
     check_kind(call.records[0], typed.SORTED)
     return _zadd_increment(call, set(), amount)
 
 
-def zrem(call: Call) -> bytes:
+def zrem(call: Call) -> Reply:
     """ZREM key member [member ...]: the number of members that were there."""
     return remove(call, typed.SORTED)
 
 
-def _scores(call: Call) -> list[bytes]:
-    """The score of each member as a reply."""
+def _scores(call: Call) -> list[float | None]:
+    """The score of each member."""
     check_kind(call.records[0], typed.SORTED)
-    protocol = call.session.protocol
-    scores = [score_of(member) for member in call.elements]
-    return [null(protocol) if score is None else score_reply(score, protocol) for score in scores]
+    return [score_of(member) for member in call.elements]
 
 
-def zscore(call: Call) -> bytes:
+def zscore(call: Call) -> Reply:
     """ZSCORE key member."""
     return _scores(call)[0]
 
 
-def zmscore(call: Call) -> bytes:
+def zmscore(call: Call) -> Reply:
     """ZMSCORE key member [member ...]."""
-    return array(_scores(call))
+    return _scores(call)
 
 
 def _last(arguments: Sequence[bytes]) -> range:

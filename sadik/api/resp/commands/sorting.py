@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import Final
 
 from sadik.api.resp.commands.arguments import SYNTAX_ERROR, option_word, parse_integer
@@ -11,15 +11,15 @@ from sadik.api.resp.commands.call import Call, Command, CommandError
 from sadik.api.resp.commands.copying import run
 from sadik.api.resp.commands.members import PART_ELEMENTS
 from sadik.api.resp.commands.scores import parse_score
-from sadik.api.resp.replies import array, bulk, integer, null, texts_of
+from sadik.api.resp.error_replies import raised
+from sadik.api.resp.values import (
+    Failure,
+    Reply,
+    plain,
+)
 from sadik.errors import WrongType
 
-_READS: Final = {
-    b"+list\r\n": (b"LRANGE", b"0", b"-1"),
-    b"+set\r\n": (b"SMEMBERS",),
-    b"+zset\r\n": (b"ZRANGE", b"0", b"-1"),
-}
-_NO_KEY: Final = b"+none\r\n"
+_READS: Final = {b"list": (b"LRANGE", b"0", b"-1"), b"set": (b"SMEMBERS",), b"zset": (b"ZRANGE", b"0", b"-1")}
 _WRONG_TYPE: Final = "WRONGTYPE Operation against a key holding the wrong kind of value"
 
 
@@ -76,15 +76,13 @@ async def _look_up(call: Call, pattern: bytes, elements: Sequence[bytes]) -> lis
     if pattern == b"#" or not star:
         return [element if pattern == b"#" else None for element in elements]
     end, _, name = after.partition(b"->")
-    session = replace(call.session, protocol=2)
     found: list[bytes | None] = []
     for first in range(0, len(elements), PART_ELEMENTS):
         keys = [before + element for element in elements[first : first + PART_ELEMENTS]]
         reads = [[b"HGET", key + end, name] if name else [b"GET", key + after] for key in keys]
-        for reply in await call.server.execute(session, reads):
-            if reply.startswith(b"-") and not reply.startswith(WrongType.code.encode(), 1):
-                raise CommandError(reply[1:-2].decode("latin-1"))
-            found.append(next(texts_of(reply), None))
+        for reply in await call.server.execute(call.session, reads):
+            is_other_type = isinstance(reply, Failure) and reply.code == WrongType.code
+            found.append(None if is_other_type else plain(raised(reply)))
     return found
 
 
@@ -98,12 +96,12 @@ def _number(weight: bytes | None) -> float:
 async def _sorted(call: Call, order: _Order) -> list[bytes]:
     key = call.arguments[1]
     kind = await run(call, b"TYPE", key)
-    if kind == _NO_KEY:
+    if kind == b"none":
         return []
     if kind not in _READS:
         raise CommandError(_WRONG_TYPE)
     name, *ranks = _READS[kind]
-    elements = list(texts_of(await run(call, name, key, *ranks)))
+    elements: list[bytes] = await run(call, name, key, *ranks)
     if order.sorts:
         weights = await _look_up(call, order.by, elements)
         pairs = zip(weights, elements, strict=True)
@@ -117,7 +115,7 @@ async def _sorted(call: Call, order: _Order) -> list[bytes]:
     return elements[::-1] if order.descending else elements
 
 
-async def sort(call: Call) -> bytes:
+async def sort(call: Call) -> Reply:
     """SORT key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC | DESC] [ALPHA] [STORE destination].
 
     SORT_RO has no STORE.
@@ -127,7 +125,7 @@ async def sort(call: Call) -> bytes:
     columns = [await _look_up(call, pattern, elements) for pattern in order.gets or [b"#"]]
     values = [value for row in zip(*columns, strict=True) for value in row]
     if order.store is None:
-        return array([null(call.session.protocol) if value is None else bulk(value) for value in values])
+        return values
     if values:
         # The refusal must come before the destination is deleted.
         call.server.coordinator.check_lists()
@@ -142,7 +140,7 @@ async def sort(call: Call) -> bytes:
             f"UNAVAILABLE the destination has a part of the result, so SORT may have been applied: {failure}"
         )
         raise CommandError(text) from None
-    return integer(len(values))
+    return len(values)
 
 
 ROWS: Final = tuple(

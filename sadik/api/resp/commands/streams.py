@@ -23,21 +23,15 @@ from sadik.api.resp.commands.arguments import (
     wrong_arity_error,
 )
 from sadik.api.resp.commands.call import AwaitedHandler, Call, Command, CommandError, Handler, Partial
-from sadik.api.resp.commands.copying import run
+from sadik.api.resp.commands.copying import reply_to, run
 from sadik.api.resp.commands.list_positions import mark_of
 from sadik.api.resp.commands.list_writes import Entry, Ordered, last_reply, place, sum_of_parts
 from sadik.api.resp.commands.members import PART_ELEMENTS, look
-from sadik.api.resp.replies import (
-    EMPTY_ARRAY,
-    ZERO,
-    array,
-    bulk,
-    bulk_array,
-    integer,
-    mapping,
-    null,
-    null_array,
-    texts_of,
+from sadik.api.resp.replies import bulk_array, texts_of
+from sadik.api.resp.values import (
+    NO_ARRAY,
+    Encoded,
+    Reply,
 )
 from sadik.kernels import members as kernel
 from sadik.kernels import typed
@@ -50,6 +44,7 @@ _NAME_BYTES: Final = 20
 _LAST_ID: Final = b""
 """The name of the record that holds the id of a deleted newest entry."""
 _ID: Final = re.compile(rb"([0-9]{1,20})(?:-([0-9]{1,20}))?")
+_NO_ENTRIES: Final[tuple[Reply, ...]] = ([], Encoded(bulk_array([])))
 _BAD_ID: Final = "ERR Invalid stream ID specified as stream command argument"
 
 
@@ -184,14 +179,14 @@ def _trim(call: Call, trim: _Trim) -> tuple[int, list[bytes] | None]:
     return part, [b"XTRIM", call.arguments[1], trim.by, b"~", threshold, b"LIMIT", b"%d" % (count - part)]
 
 
-def trim_entries(call: Call) -> bytes:
+def trim_entries(call: Call) -> Reply:
     """XTRIM key {MAXLEN | MINID} [= | ~] threshold [LIMIT count]: how many entries were removed."""
     trim, _ = _parse_trim(call.arguments[2:], adds=False)
     removed, rest = _trim(call, trim)
-    return integer(removed) if rest is None else Partial.of(integer(removed), rest)
+    return removed if rest is None else Partial(removed, rest)
 
 
-def add(call: Call) -> bytes:
+def add(call: Call) -> Reply:
     """XADD key [NOMKSTREAM] [options of XTRIM] {* | id} field value [field value ...]: the id."""
     if call.arguments[0] == b"XTRIM":
         # This is the rest of a long trim.
@@ -208,27 +203,27 @@ def add(call: Call) -> bytes:
     check_value_bytes(call.server, len(value))
     stream = Ordered(call, kind=typed.STREAM)
     if not (trim.creates or stream.length):
-        return null(call.session.protocol)
+        return None
     number, mint = _new_id(words[0], _last_id(stream), call.now_ms), call.records[0].mint
     stream.open([value])
     stream.add(number.to_bytes(_ID_BYTES, "big") + mark_of(mint.actor, mint.stamp_above(0)), value)
     rest = _trim(call, trim)[1] if trim.by else None
-    return bulk(_text_of(number)) if rest is None else Partial.of(bulk(_text_of(number)), rest)
+    return _text_of(number) if rest is None else Partial(_text_of(number), rest)
 
 
-def delete(call: Call) -> bytes:
+def delete(call: Call) -> Reply:
     """XDEL key id [id ...]: how many entries were removed."""
     name, key, *texts = call.arguments
     stream = Ordered(call, kind=typed.STREAM)
     if not stream.length:
-        return ZERO
+        return 0
     numbers = dict.fromkeys([_parse_id(text) for text in texts][:PART_ELEMENTS])
     entries = [
         entry for number in numbers for entry in stream.entries(*_ranks(stream.members, number, number))
     ]
     _remove(stream, entries)
-    reply, rest = integer(len(entries)), texts[PART_ELEMENTS:]
-    return Partial.of(reply, [name, key, *rest]) if rest else reply
+    reply, rest = len(entries), texts[PART_ELEMENTS:]
+    return Partial(reply, [name, key, *rest]) if rest else reply
 
 
 def _is_entry(name: bytes, value: bytes) -> bool:
@@ -245,10 +240,10 @@ def _is_entry(name: bytes, value: bytes) -> bool:
 # Reads.
 
 
-async def length(call: Call) -> bytes:
+async def length(call: Call) -> Reply:
     """XLEN key."""
     first, stop = _ranks(await look(call, call.arguments[1], typed.STREAM))
-    return integer(stop - first)
+    return stop - first
 
 
 def _bound(text: bytes, *, is_end: bool) -> int:
@@ -262,7 +257,7 @@ def _bound(text: bytes, *, is_end: bool) -> int:
     return number
 
 
-async def entries(call: Call, *, reverse: bool) -> bytes:
+async def entries(call: Call, *, reverse: bool) -> Reply:
     """XRANGE key start end [COUNT count], and XREVRANGE with the end first."""
     low, high = call.arguments[3:1:-1] if reverse else call.arguments[2:4]
     ends, count = (_bound(low, is_end=False), _bound(high, is_end=True)), None
@@ -273,17 +268,17 @@ async def entries(call: Call, *, reverse: bool) -> bytes:
         count = max(0, parse_integer(operand))
     members = await look(call, call.arguments[1], typed.STREAM)
     if members is None:
-        return EMPTY_ARRAY
+        return []
     if count == 0:
-        return null_array(call.session.protocol)
+        return NO_ARRAY
     first, stop = _ranks(members, *ends)
     if count is not None:
         first, stop = (max(first, stop - count), stop) if reverse else (first, min(stop, first + count))
     found = members.entries(first, stop)[:: -1 if reverse else 1]
-    return array([b"*2\r\n" + bulk(_text_of(_id_of(name))) + value for name, value in found])
+    return [(_text_of(_id_of(name)), Encoded(value)) for name, value in found]
 
 
-async def read(call: Call) -> bytes:
+async def read(call: Call) -> Reply:
     """XREAD [COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]: newer entries by key."""
     words, counted, block_ms = call.arguments[1:], [], None
     while len(words) > 1 and (word := option_word(words[0])) in (b"COUNT", b"BLOCK"):
@@ -302,29 +297,30 @@ async def read(call: Call) -> bytes:
         key: await _seen(call, key, text) for key, text in zip(words[1:], words[1 + half :], strict=False)
     }
 
-    async def newer(*keys: bytes) -> list[tuple[bytes, bytes]]:
+    async def newer(*keys: bytes) -> list[tuple[bytes, Reply]]:
         ranges = [(key, b"(" + _text_of(seen[key]), b"+", *counted) for key in keys if seen[key] < _ID_MAX]
-        found = [(bulk(words[0]), await run(call, b"XRANGE", *words)) for words in ranges]
-        return [pair for pair in found if pair[1] != EMPTY_ARRAY]
+        found = [(words[0], await reply_to(call, b"XRANGE", *words)) for words in ranges]
+        return [pair for pair in found if pair[1] not in _NO_ENTRIES]
 
-    found: Sequence[tuple[bytes, bytes]] = await newer(*seen)
+    found: Sequence[tuple[bytes, Reply]] = await newer(*seen)
     if not found and block_ms is not None and call.may_wait:
         call.server.coordinator.check_lists()
         places = [Watched(call.session.bucket, key, typed.STREAM, _above(last)) for key, last in seen.items()]
         _, found = await call.server.waiting.first(call.session, places, block_ms / 1000, newer) or (b"", [])
     if not found:
-        return null_array(call.session.protocol)
-    return mapping(found, 3) if call.session.protocol == 3 else array([array(pair) for pair in found])
+        return NO_ARRAY
+    return dict(found) if call.session.protocol == 3 else found
 
 
 async def _seen(call: Call, key: bytes, text: bytes) -> int:
     """The id behind which XREAD begins. ``$`` is the id of the newest entry."""
     if text != b"$":
         return _parse_id(text)
-    return _parse_id(next(texts_of(await run(call, b"XREVRANGE", key, b"+", b"-", b"COUNT", b"1")), b"0"))
+    newest = await run(call, b"XREVRANGE", key, b"+", b"-", b"COUNT", b"1")
+    return _parse_id(newest[0][0]) if newest else 0
 
 
-def _first_reply(replies: Sequence[bytes]) -> bytes:
+def _first_reply(replies: Sequence[Reply]) -> Reply:
     """The id of an entry. The entry is added even if a later part of the trim has failed."""
     return replies[0]
 

@@ -22,7 +22,11 @@ from sadik.api.resp.commands.arguments import (
 )
 from sadik.api.resp.commands.call import DEFAULT, Call, Command, CommandError
 from sadik.api.resp.commands.expiry import UNITS, change_expiry, getex_expiry, parse_expiry, write_expiring
-from sadik.api.resp.replies import EMPTY_BULK, OK, ONE, ZERO, array, bulk, integer, null
+from sadik.api.resp.values import (
+    OK,
+    Joined,
+    Reply,
+)
 from sadik.node.options import Options
 from sadik.node.records import Record
 
@@ -33,18 +37,18 @@ _READING_OPTIONS: Final = _CONDITIONS | {b"GET", b"KEEPTTL"}
 """Options with which SET depends on the old value."""
 
 
-def _newest(call: Call, record: Record) -> bytes:
-    """The newest live value as a reply."""
+def _newest(record: Record) -> bytes | None:
+    """The newest live value."""
     value = record.value
-    return null(call.session.protocol) if value is None else bulk(value.payload)
+    return None if value is None else value.payload
 
 
-def get(call: Call) -> bytes:
+def get(call: Call) -> Reply:
     """GET key."""
-    return _newest(call, call.records[0])
+    return _newest(call.records[0])
 
 
-def set_(call: Call) -> bytes:
+def set_(call: Call) -> Reply:
     """SET key value [NX | XX | IFEQ old | IFNE old] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]."""
     payload = call.arguments[2]
     options = _set_options(call.arguments[3:])
@@ -52,13 +56,13 @@ def set_(call: Call) -> bytes:
     when = parse_expiry(call, timer, options[timer], "set") if timer else default_expiry_ms(call)
     check_value_bytes(call.server, len(payload))
     record = call.records[0]
-    old = _newest(call, record) if b"GET" in options else None
+    old = _newest(record) if b"GET" in options else None
     if not _holds(options, record):
-        return null(call.session.protocol) if old is None else old
+        return old
     if b"KEEPTTL" in options and record.exists:
         when = record.expires_at_ms
     write_expiring(record, call.now_ms, payload, when)
-    return OK if old is None else old
+    return old if b"GET" in options else OK
 
 
 def _holds(options: dict[bytes, bytes], record: Record) -> bool:
@@ -100,26 +104,26 @@ def always_blind(arguments: list[bytes]) -> bool:
     return True
 
 
-def setnx(call: Call) -> bytes:
+def setnx(call: Call) -> Reply:
     """SETNX key value."""
     check_value_bytes(call.server, len(call.arguments[2]))
     if call.records[0].exists:
-        return ZERO
+        return 0
     call.records[0].put(call.arguments[2], default_expiry_ms(call))
-    return ONE
+    return 1
 
 
-def setex(call: Call) -> bytes:
+def setex(call: Call) -> Reply:
     """SETEX key seconds value."""
     return _set_for(call, b"EX", "setex")
 
 
-def psetex(call: Call) -> bytes:
+def psetex(call: Call) -> Reply:
     """PSETEX key milliseconds value."""
     return _set_for(call, b"PX", "psetex")
 
 
-def _set_for(call: Call, timer: bytes, command: str) -> bytes:
+def _set_for(call: Call, timer: bytes, command: str) -> Reply:
     _, _, time, payload = call.arguments
     when = parse_expiry(call, timer, time, command)
     check_value_bytes(call.server, len(payload))
@@ -127,28 +131,28 @@ def _set_for(call: Call, timer: bytes, command: str) -> bytes:
     return OK
 
 
-def getset(call: Call) -> bytes:
+def getset(call: Call) -> Reply:
     """GETSET key value."""
     check_value_bytes(call.server, len(call.arguments[2]))
-    old = _newest(call, call.records[0])
+    old = _newest(call.records[0])
     call.records[0].put(call.arguments[2], default_expiry_ms(call))
     return old
 
 
-def getdel(call: Call) -> bytes:
+def getdel(call: Call) -> Reply:
     """GETDEL key."""
     record = call.records[0]
-    old = _newest(call, record)
+    old = _newest(record)
     if record.exists:
         record.delete()
     return old
 
 
-def getex(call: Call) -> bytes:
+def getex(call: Call) -> Reply:
     """GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]."""
     timer, time = getex_expiry(call.arguments[2:])
     record = call.records[0]
-    old = _newest(call, record)
+    old = _newest(record)
     if not record.exists:
         return old
     if timer == b"PERSIST":
@@ -159,13 +163,12 @@ def getex(call: Call) -> bytes:
     return old
 
 
-def mget(call: Call) -> bytes:
+def mget(call: Call) -> Reply:
     """MGET key [key ...]: null for a key that holds a collection, too."""
-    nothing = null(call.session.protocol)
-    return array([nothing if record.kind else _newest(call, record) for record in call.records])
+    return [None if record.kind else _newest(record) for record in call.records]
 
 
-def mset(call: Call) -> bytes:
+def mset(call: Call) -> Reply:
     """MSET key value [key value ...]: each key on its own, not atomic over all of them."""
     payloads = call.arguments[2::2]
     for payload in payloads:
@@ -183,30 +186,27 @@ def mset_options(arguments: list[bytes]) -> Options:
     return DEFAULT
 
 
-def mset_reply(replies: Sequence[bytes]) -> bytes:
+def mset_reply(replies: Sequence[Reply]) -> Reply:
     """One reply for the parts of MSET."""
     return OK
 
 
-def mget_reply(replies: Sequence[bytes]) -> bytes:
+def mget_reply(replies: Sequence[Reply]) -> Reply:
     """One array for the parts of MGET."""
-    heads = [reply[: reply.index(b"\r\n")] for reply in replies]
-    # As views: together the items may take tens of megabytes, which should be copied once.
-    items = [memoryview(reply)[len(head) + 2 :] for head, reply in zip(heads, replies, strict=True)]
-    return b"".join([b"*%d\r\n" % sum(int(head[1:]) for head in heads), *items])
+    return Joined(replies)
 
 
-def strlen(call: Call) -> bytes:
+def strlen(call: Call) -> Reply:
     """STRLEN key."""
-    return integer(len(call.records[0].payload))
+    return len(call.records[0].payload)
 
 
-def append(call: Call) -> bytes:
+def append(call: Call) -> Reply:
     """APPEND key value."""
     return rewrite(call, call.records[0].payload + call.arguments[2])
 
 
-def setrange(call: Call) -> bytes:
+def setrange(call: Call) -> Reply:
     """SETRANGE key offset value; the gap before ``offset`` is filled with zero bytes."""
     offset = parse_integer(call.arguments[2])
     if offset < 0:
@@ -214,13 +214,13 @@ def setrange(call: Call) -> bytes:
     patch = call.arguments[3]
     old = call.records[0].payload
     if not patch:
-        return integer(len(old))
+        return len(old)
     # Checked before a value of that length is built.
     check_string_bytes(call, offset + len(patch))
     return rewrite(call, old[:offset].ljust(offset, b"\0") + patch + old[offset + len(patch) :])
 
 
-def rewrite(call: Call, payload: bytes) -> bytes:
+def rewrite(call: Call, payload: bytes) -> Reply:
     """Replace the payload, keep expiry and metadata, and answer the new length."""
     check_string_bytes(call, len(payload))
     record = call.records[0]
@@ -229,20 +229,20 @@ def rewrite(call: Call, payload: bytes) -> bytes:
         record.put(payload, default_expiry_ms(call))
     else:
         record.put(payload, value.expires_at_ms, metadata=value.metadata)
-    return integer(len(payload))
+    return len(payload)
 
 
-def getrange(call: Call) -> bytes:
+def getrange(call: Call) -> Reply:
     """GETRANGE key start end: both ends included; negative ones count from the end of the value."""
     start, end = parse_integer(call.arguments[2]), parse_integer(call.arguments[3])
     payload = call.records[0].payload
     if start < 0 and end < 0 and start > end:
-        return EMPTY_BULK
+        return b""
     if start < 0:
         start = max(start + len(payload), 0)
     if end < 0:
         end = max(end + len(payload), 0)
-    return bulk(payload[start : end + 1])
+    return payload[start : end + 1]
 
 
 _READ: Final = ("readonly",)

@@ -8,13 +8,16 @@ from typing import Final
 from sadik.api.resp.commands.arguments import as_text, parse_integer
 from sadik.api.resp.commands.call import Call, Command, CommandError
 from sadik.api.resp.commands.containers import container
-from sadik.api.resp.replies import EMPTY_ARRAY, OK, ZERO, array, bulk, bulk_array, integer, mapping, text
 from sadik.api.resp.statistics import CommandFigures
+from sadik.api.resp.values import (
+    OK,
+    Reply,
+)
 
 _ENTRIES_DEFAULT: Final = 10
 
 
-def slowlog_get(call: Call) -> bytes:
+def slowlog_get(call: Call) -> Reply:
     """SLOWLOG GET [count]: the latest entries first; -1 asks for all."""
     if len(call.arguments) > 3:
         name = as_text(call.arguments[1])
@@ -28,62 +31,53 @@ def slowlog_get(call: Call) -> bytes:
         if count < -1:
             raise CommandError(refusal)
     entries = call.server.instruments.slow_log.entries
-    return array(
+    return [
         [
-            array(
-                [
-                    integer(entry.id),
-                    integer(entry.at_s),
-                    integer(entry.microseconds),
-                    bulk_array(entry.arguments),
-                    text(entry.address),
-                    bulk(entry.name),
-                ]
-            )
-            for entry in islice(entries, len(entries) if count == -1 else min(count, len(entries)))
+            entry.id,
+            entry.at_s,
+            entry.microseconds,
+            list(entry.arguments),
+            entry.address,
+            entry.name,
         ]
-    )
+        for entry in islice(entries, len(entries) if count == -1 else min(count, len(entries)))
+    ]
 
 
-def slowlog_length(call: Call) -> bytes:
+def slowlog_length(call: Call) -> Reply:
     """SLOWLOG LEN."""
-    return integer(len(call.server.instruments.slow_log.entries))
+    return len(call.server.instruments.slow_log.entries)
 
 
-def slowlog_reset(call: Call) -> bytes:
+def slowlog_reset(call: Call) -> Reply:
     """SLOWLOG RESET."""
     call.server.instruments.slow_log.entries.clear()
     return OK
 
 
-def latency_histogram(call: Call) -> bytes:
+def latency_histogram(call: Call) -> Reply:
     """LATENCY HISTOGRAM [command ...]: of a container, all subcommands that ran."""
     names = [argument.decode("latin-1").lower() for argument in call.arguments[2:]]
-    protocol = call.session.protocol
     found = {
         name: figures
         for name, figures in call.server.instruments.figures.items()
         if figures.calls and (not names or name in names or name.partition("|")[0] in names)
     }
-    return mapping([(text(name), _histogram(figures, protocol)) for name, figures in found.items()], protocol)
+    return {name: _histogram(figures) for name, figures in found.items()}
 
 
-def _histogram(figures: CommandFigures, protocol: int) -> bytes:
-    ranges = [(integer(limit), integer(calls)) for limit, calls in figures.histogram()]
-    return mapping(
-        [(text("calls"), integer(figures.calls)), (text("histogram_usec"), mapping(ranges, protocol))],
-        protocol,
-    )
+def _histogram(figures: CommandFigures) -> Reply:
+    return {"calls": figures.calls, "histogram_usec": dict(figures.histogram())}
 
 
-def no_events(call: Call) -> bytes:
+def no_events(call: Call) -> Reply:
     """LATENCY LATEST and HISTORY: no events are kept; the slow log has single commands."""
-    return EMPTY_ARRAY
+    return []
 
 
-def reset_no_events(call: Call) -> bytes:
+def reset_no_events(call: Call) -> Reply:
     """LATENCY RESET [event ...]."""
-    return ZERO
+    return 0
 
 
 _SLOW: Final = ("admin", "loading", "stale")

@@ -14,7 +14,12 @@ from typing import Final
 
 from sadik.api.resp.commands.call import Call, Command, CommandError, Session
 from sadik.api.resp.commands.watching import unchanged
-from sadik.api.resp.replies import OK, QUEUED, array, null_array
+from sadik.api.resp.values import (
+    NO_ARRAY,
+    OK,
+    Reply,
+    Status,
+)
 from sadik.node.rights import Right
 
 _NOT_QUEUED: Final = frozenset({"multi", "exec", "discard", "quit", "reset", "watch"})
@@ -23,7 +28,7 @@ _ARGUMENT_BYTES: Final = 64
 """Memory that an argument takes beside its own bytes, about."""
 
 
-def queue(session: Session, command: Command, arguments: list[bytes], bytes_max: int) -> bytes | None:
+def queue(session: Session, command: Command, arguments: list[bytes], bytes_max: int) -> Status | None:
     """Queue a command whose arity fits. Returns None if the command runs now, as EXEC itself does.
 
     Raises:
@@ -40,10 +45,10 @@ def queue(session: Session, command: Command, arguments: list[bytes], bytes_max:
         raise CommandError(f"LIMIT the queued commands take more than {bytes_max} bytes")
     session.queue_bytes += size
     session.queue.append(arguments)
-    return QUEUED
+    return Status("QUEUED")
 
 
-def multi(call: Call) -> bytes:
+def multi(call: Call) -> Reply:
     """MULTI."""
     if call.session.queue is not None:
         raise CommandError("ERR MULTI calls can not be nested")
@@ -53,7 +58,7 @@ def multi(call: Call) -> bytes:
     return OK
 
 
-async def execute(call: Call) -> bytes:
+async def execute(call: Call) -> Reply:
     """EXEC."""
     commands, failed, watched = call.session.queue, call.session.queue_failed, call.session.watched
     if commands is None:
@@ -62,19 +67,19 @@ async def execute(call: Call) -> bytes:
     if failed:
         raise CommandError("EXECABORT Transaction discarded because of previous errors.")
     call.server.take_together(call.session, commands)
-    if call.server.coordinator.is_exact(call.session.bucket) and (
-        reply := await call.server.exact.run_transaction(call.session, commands, watched)
-    ):
-        return reply
+    if call.server.coordinator.is_exact(call.session.bucket):
+        reply = await call.server.exact.run_transaction(call.session, commands, watched)
+        if reply is not None:
+            return reply
     if not watched:
-        return array(await call.server.execute(call.session, commands))
+        return await call.server.execute(call.session, commands)
     async with unchanged(call, watched) as may_run:
         if not may_run:
-            return null_array(call.session.protocol)
-        return array(await call.server.execute(call.session, commands))
+            return NO_ARRAY
+        return await call.server.execute(call.session, commands)
 
 
-def discard(call: Call) -> bytes:
+def discard(call: Call) -> Reply:
     """DISCARD."""
     if call.session.queue is None:
         raise CommandError("ERR DISCARD without MULTI")

@@ -15,7 +15,9 @@ from sadik.api.resp.commands.call import Call, Command, CommandError
 from sadik.api.resp.commands.categories import CATEGORIES, categories
 from sadik.api.resp.commands.containers import container
 from sadik.api.resp.commands.introspection import with_subcommands
-from sadik.api.resp.replies import bulk_array, text
+from sadik.api.resp.values import (
+    Reply,
+)
 from sadik.node.rights import OPERATOR, Right
 from sadik.node.users import Account
 
@@ -29,7 +31,7 @@ def acl_row(commands: Commands) -> Command:
     """The row of ACL, for the table ``commands`` that will contain it."""
 
     def row(
-        name: str, arity: int, summary: str, handler: Callable[[Call], bytes], right: Right = Right.OPERATE
+        name: str, arity: int, summary: str, handler: Callable[[Call], Reply], right: Right = Right.OPERATE
     ) -> Command:
         flags = ("admin", *_OPEN) if right is Right.OPERATE else _OPEN
         return Command(
@@ -51,25 +53,25 @@ def acl_row(commands: Commands) -> Command:
     return container("acl", _GROUP, "6.0.0", "Users and their rights.", subcommands)
 
 
-def cat(commands: Commands, call: Call) -> bytes:
+def cat(commands: Commands, call: Call) -> Reply:
     """ACL CAT [category]."""
     if len(call.arguments) > 3:
         name = as_text(call.arguments[1])
         raise CommandError(f"ERR unknown subcommand or wrong number of arguments for '{name}'. Try ACL HELP.")
     if len(call.arguments) == 2:
-        return bulk_array(name.encode() for name in CATEGORIES)
+        return [name.encode() for name in CATEGORIES]
     wanted = as_text(call.arguments[2]).lower()
     if wanted not in CATEGORIES:
         raise CommandError(f"ERR Unknown category '{as_text(call.arguments[2])}'")
-    return bulk_array(
+    return [
         command.name.encode() for command in with_subcommands(commands) if f"@{wanted}" in categories(command)
-    )
+    ]
 
 
-def list_(call: Call) -> bytes:
+def list_(call: Call) -> Reply:
     """ACL LIST."""
     first = f"user {OPERATOR.name} on ~* &* +@all"
-    return bulk_array([first.encode(), *map(_line, call.server.logins.users.accounts())])
+    return [first.encode(), *map(_line, call.server.logins.users.accounts())]
 
 
 def _line(account: Account) -> bytes:
@@ -81,12 +83,12 @@ def _line(account: Account) -> bytes:
     return b"user %b on%b" % (account.name.encode(), b"".join(rules))
 
 
-def users(call: Call) -> bytes:
+def users(call: Call) -> Reply:
     """ACL USERS."""
     names = [account.name.encode() for account in call.server.logins.users.accounts()]
-    return bulk_array([OPERATOR.name.encode(), *names])
+    return [OPERATOR.name.encode(), *names]
 
 
-def who_am_i(call: Call) -> bytes:
+def who_am_i(call: Call) -> Reply:
     """ACL WHOAMI."""
-    return text(call.session.user.name)
+    return call.session.user.name

@@ -20,7 +20,12 @@ from typing import Final
 from sadik.api.resp.commands.arguments import SYNTAX_ERROR, option_word
 from sadik.api.resp.commands.call import Call, Command, CommandError
 from sadik.api.resp.commands.services import Atomic
-from sadik.api.resp.replies import OK, ONE, ZERO
+from sadik.api.resp.values import (
+    OK,
+    Failure,
+    Reply,
+    plain,
+)
 from sadik.comms.messages import decoded
 from sadik.errors import LimitReached, WrongType
 from sadik.node.items import Named
@@ -56,7 +61,7 @@ async def _state_of(call: Call, address: Address) -> object:
     return kind, state, None if members is None else members.fingerprint
 
 
-async def watch(call: Call) -> bytes:
+async def watch(call: Call) -> Reply:
     """WATCH key [key ...]."""
     session = call.session
     if session.queue is not None:
@@ -73,7 +78,7 @@ async def watch(call: Call) -> bytes:
     return OK
 
 
-def unwatch(call: Call) -> bytes:
+def unwatch(call: Call) -> Reply:
     """UNWATCH."""
     call.session.watched = {}
     return OK
@@ -87,7 +92,7 @@ async def unchanged(call: Call, watched: dict[Address, object]) -> AsyncIterator
         SadikError: A key cannot be compared.
     """
 
-    async def ask(address: Address, word: bytes) -> bytes:
+    async def ask(address: Address, word: bytes) -> Reply:
         session = replace(call.session, bucket=address[0])
         return (await call.server.execute(session, [[b"SADIK.GUARD", address[1], word]]))[0]
 
@@ -97,11 +102,9 @@ async def unchanged(call: Call, watched: dict[Address, object]) -> AsyncIterator
     try:
         # In one order for all clients, so that one of two transactions gets all of its guards.
         for address in sorted(guarded):
-            if (reply := await ask(address, b"TAKE")).startswith(b"-"):
-                raise CommandError(
-                    f"EXECABORT Transaction discarded: {reply.split()[0][1:].decode()} of a watched key"
-                )
-            if reply == ZERO:
+            if isinstance(reply := await ask(address, b"TAKE"), Failure):
+                raise CommandError(f"EXECABORT Transaction discarded: {reply.code} of a watched key")
+            if not plain(reply):
                 break
             taken.append(address)
         yield len(taken) == len(guarded) and list(watched.values()) == await asyncio.gather(
@@ -115,7 +118,7 @@ async def unchanged(call: Call, watched: dict[Address, object]) -> AsyncIterator
         await asyncio.gather(*(ask(address, b"RETURN") for address in taken))
 
 
-async def guard(call: Call) -> bytes:
+async def guard(call: Call) -> Reply:
     """SADIK.GUARD key {TAKE | RETURN}: 0 if another transaction has the guard. A guard ends like a loan."""
     coordinator, word = call.server.coordinator, option_word(call.arguments[2])
     digest = Named.of(coordinator.vnodes.buckets.get(call.session.bucket), call.arguments[1]).digest
@@ -124,13 +127,13 @@ async def guard(call: Call) -> bytes:
     elif word != b"TAKE":
         raise CommandError(SYNTAX_ERROR)
     elif _GUARD in coordinator.loans.of(digest):
-        return ZERO
+        return 0
     else:
         coordinator.loans.add(digest, [_GUARD])
-    return ONE
+    return 1
 
 
-async def run_atomic(call: Call) -> bytes:
+async def run_atomic(call: Call) -> Reply:
     """SADIK.EXEC key transaction: the reply of EXEC. Nodes send this to the owner of an exact partition."""
     if not call.server.coordinator.is_exact(call.session.bucket):
         raise CommandError("ERR SADIK.EXEC is for exact buckets only")

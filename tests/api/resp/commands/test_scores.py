@@ -8,7 +8,8 @@ import struct
 import pytest
 
 from sadik.api.resp.commands.call import CommandError
-from sadik.api.resp.commands.scores import increase, increased, parse_bound, parse_score, score_reply, unpack
+from sadik.api.resp.commands.scores import increase, increased, parse_bound, parse_score, unpack
+from sadik.api.resp.replies import encode
 from sadik.kernels import typed
 from tests.node.vnodes import Wall, add, record_of, vnodes_of
 
@@ -58,5 +59,5 @@ def test_amounts_add_up_exactly_where_floats_would_not() -> None:
 
 
 def test_score_is_a_number_in_the_newer_protocol() -> None:
-    assert [score_reply(0.1, protocol) for protocol in (2, 3)] == [b"$3\r\n0.1\r\n", b",0.1\r\n"]
-    assert score_reply(-math.inf, 3) == b",-inf\r\n"
+    assert [encode(0.1, protocol) for protocol in (2, 3)] == [b"$3\r\n0.1\r\n", b",0.1\r\n"]
+    assert encode(-math.inf, 3) == b",-inf\r\n"
