@@ -14,10 +14,7 @@ from sadik.api.resp.commands.call import DEFAULT, Command, CommandError, Session
 from sadik.api.resp.commands.containers import find
 from sadik.api.resp.commands.unsupported import CLUSTER_COMMANDS, NO_CLUSTER, unknown_command_error
 from sadik.api.resp.error_replies import refusal
-from sadik.api.resp.values import (
-    Failure,
-    Status,
-)
+from sadik.api.resp.values import Failure, Status
 from sadik.errors import LimitReached, SadikError
 from sadik.node.options import Options
 from sadik.node.vnode import Address

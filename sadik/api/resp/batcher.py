@@ -22,11 +22,7 @@ from sadik.api.resp.leftovers import Leftovers
 from sadik.api.resp.list_ends import EndRun, ListEnds
 from sadik.api.resp.plain import BatchRuns, Others, PlainTurn
 from sadik.api.resp.replies import encode
-from sadik.api.resp.values import (
-    NOT_RUN,
-    Failure,
-    Reply,
-)
+from sadik.api.resp.values import NOT_RUN, Failure, Reply
 from sadik.config import NodeConfig
 from sadik.env.clock import Clock
 from sadik.errors import ProtocolError
@@ -123,9 +119,8 @@ class Batcher(PlainTurn):
         def finish(replies: list[Reply]) -> None:
             answers = leftovers.answers(replies)
             if answers:
-                lane.owner.send(
-                    b"".join([encode(reply, lane.owner.session.protocol) for _, reply in answers])
-                )
+                protocol = lane.owner.session.protocol
+                lane.owner.send(b"".join([encode(reply, protocol) for _, reply in answers]))
             self._count(runs, batch, first, [(name, 1) for name, _ in answers])
             self._instruments.hits.value += leftovers.hits
             self._instruments.misses.value += leftovers.misses

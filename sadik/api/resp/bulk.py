@@ -6,10 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
 from sadik.api.resp.leftovers import Leftovers
-from sadik.api.resp.values import (
-    Failure,
-    Reply,
-)
+from sadik.api.resp.values import Failure, Reply
 from sadik.env.awaiting import result_of
 from sadik.kernels import batch as columns
 from sadik.kernels import resp

@@ -8,11 +8,7 @@ from typing import Final
 
 from sadik.api.resp.replies import is_reply
 from sadik.api.resp.session import CommandError
-from sadik.api.resp.values import (
-    Encoded,
-    Failure,
-    Reply,
-)
+from sadik.api.resp.values import Encoded, Failure, Reply
 from sadik.errors import (
     ClockError,
     InternalError,

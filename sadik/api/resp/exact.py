@@ -20,12 +20,7 @@ from sadik.api.resp.error_replies import refusal
 from sadik.api.resp.job import Job, Runner
 from sadik.api.resp.replies import from_resp
 from sadik.api.resp.script_run import SCATTERED
-from sadik.api.resp.values import (
-    NOT_RUN,
-    Encoded,
-    Failure,
-    Reply,
-)
+from sadik.api.resp.values import NOT_RUN, Encoded, Failure, Reply
 from sadik.comms.messages import encode
 from sadik.errors import Unavailable
 from sadik.node.coordinator.coordinator import Coordinator

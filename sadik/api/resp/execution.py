@@ -28,11 +28,7 @@ from sadik.api.resp.long_commands import LongCommands, is_long
 from sadik.api.resp.pops import Pops, is_pop
 from sadik.api.resp.script_data import ScriptData
 from sadik.api.resp.stretches import Stretch
-from sadik.api.resp.values import (
-    NOT_RUN,
-    Failure,
-    Reply,
-)
+from sadik.api.resp.values import NOT_RUN, Failure, Reply
 from sadik.api.resp.whole_reads import WholeReads
 from sadik.config import NodeConfig
 from sadik.env.clock import Clock
@@ -381,12 +377,12 @@ class Execution:
 
         async def attempt(left_ms: int) -> Reply:
             nonlocal job
+            # A forwarded command runs here once. After that, this node looks for its coordinator.
             tried, job = job, job._replace(forwarded=False)
             return await (self._await_handler if self._is_here(tried) else self._forwarding.run)(tried)
 
-        return await until_routed(
-            attempt, self._clock.monotonic_ns, self._coordinator.deadline_ns(item.options)
-        )
+        deadline_ns = self._coordinator.deadline_ns(item.options)
+        return await until_routed(attempt, self._clock.monotonic_ns, deadline_ns)
 
 
 async def _replies_of(run: Callable[[Sequence[Job]], None], jobs: Sequence[Job]) -> list[Reply]:

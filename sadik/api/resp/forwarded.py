@@ -14,10 +14,7 @@ from sadik.api.resp.admission import Admitted
 from sadik.api.resp.job import RUN_BYTES, Job, Replies, ReplyBudget, Runner
 from sadik.api.resp.replies import encode
 from sadik.api.resp.session import Session
-from sadik.api.resp.values import (
-    Reply,
-    pack,
-)
+from sadik.api.resp.values import Reply, pack
 from sadik.env.clock import Clock
 from sadik.node.coordinator.calls import CallsOfClient
 from sadik.node.coordinator.coordinator import Coordinator

@@ -28,14 +28,7 @@ from sadik.api.resp.error_replies import (
 from sadik.api.resp.job import Job, Runner, runs_of
 from sadik.api.resp.replies import from_resp, is_reply
 from sadik.api.resp.session import Session
-from sadik.api.resp.values import (
-    NOT_RUN,
-    Encoded,
-    Failure,
-    Reply,
-    plain,
-    unpack,
-)
+from sadik.api.resp.values import NOT_RUN, Encoded, Failure, Reply, plain, unpack
 from sadik.env.clock import Clock
 from sadik.errors import ProtocolError, SadikError, Unavailable
 from sadik.ids import NodeId

@@ -19,12 +19,7 @@ from sadik.api.resp.instruments import RespInstruments
 from sadik.api.resp.job import Job, Runner, runs_of
 from sadik.api.resp.list_groups import Compared, Done, ListGroups
 from sadik.api.resp.script_data import ScriptData, Whole
-from sadik.api.resp.values import (
-    NOT_RUN,
-    Failure,
-    Reply,
-    size_of,
-)
+from sadik.api.resp.values import NOT_RUN, Failure, Reply, size_of
 from sadik.errors import Misrouted, Overloaded, SadikError
 from sadik.node.coordinator.coordinator import Coordinator
 from sadik.node.records import Record

@@ -6,9 +6,7 @@ import re
 from typing import Final
 
 from sadik.api.resp.statistics import CommandFigures, SlowLog
-from sadik.api.resp.values import (
-    Failure,
-)
+from sadik.api.resp.values import Failure
 from sadik.env.on_demand import OnDemand
 from sadik.metrics.instruments import COUNTS, SECONDS, CounterChild
 from sadik.metrics.registry import Registry

@@ -11,11 +11,7 @@ from sadik.api.resp.admission import Admitted, Answered
 from sadik.api.resp.commands.call import Call, Command
 from sadik.api.resp.error_replies import doubted
 from sadik.api.resp.session import Session
-from sadik.api.resp.values import (
-    Failure,
-    Reply,
-    size_of,
-)
+from sadik.api.resp.values import Failure, Reply, size_of
 from sadik.errors import LimitReached
 from sadik.ids import NodeId
 from sadik.node.records import Record

@@ -27,10 +27,7 @@ from sadik.api.resp.commands.members import PART_BYTES
 from sadik.api.resp.error_replies import refusal, refusal_of_parts
 from sadik.api.resp.job import Job, Runner
 from sadik.api.resp.script_data import Whole
-from sadik.api.resp.values import (
-    Reply,
-    size_of,
-)
+from sadik.api.resp.values import Reply, size_of
 from sadik.errors import SadikError, Unavailable
 from sadik.kernels import batch as columns
 from sadik.kernels import members as kernel

@@ -17,12 +17,7 @@ from sadik.api.resp.commands.members import PART_BYTES, PART_ELEMENTS
 from sadik.api.resp.instruments import RespInstruments
 from sadik.api.resp.job import Job, Runner
 from sadik.api.resp.session import Session
-from sadik.api.resp.values import (
-    NOT_RUN,
-    Failure,
-    Reply,
-    plain,
-)
+from sadik.api.resp.values import NOT_RUN, Failure, Reply, plain
 from sadik.env.clock import Clock
 
 _PUSHES: Final = frozenset({"lpush", "rpush"})

@@ -15,10 +15,7 @@ from sadik.api.resp.commands.services import Services
 from sadik.api.resp.error_replies import refusal_of_parts
 from sadik.api.resp.job import Job, ReplyBudget, Runner
 from sadik.api.resp.leftovers import Leftovers
-from sadik.api.resp.values import (
-    Failure,
-    Reply,
-)
+from sadik.api.resp.values import Failure, Reply
 from sadik.config import NodeConfig
 from sadik.env.awaiting import result_of
 from sadik.env.clock import Clock

@@ -15,10 +15,7 @@ from sadik.api.resp.commands.members import PART_ELEMENTS
 from sadik.api.resp.error_replies import reply_of
 from sadik.api.resp.job import Job, Runner
 from sadik.api.resp.turn_groups import TurnGroups
-from sadik.api.resp.values import (
-    Failure,
-    Reply,
-)
+from sadik.api.resp.values import Failure, Reply
 
 Place = tuple[bytes, bytes, str, bool]
 """Bucket and key, the command's name, and ``Job.forwarded``."""

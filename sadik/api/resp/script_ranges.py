@@ -14,10 +14,7 @@ from typing import Final
 from sadik.api.resp.commands.arguments import parse_integer
 from sadik.api.resp.commands.call import CommandError, Session
 from sadik.api.resp.error_replies import raised
-from sadik.api.resp.values import (
-    Reply,
-    plain,
-)
+from sadik.api.resp.values import Reply, plain
 
 MEMBERS_PER_MS: Final = 40
 """Members that a script removes one by one for each millisecond of its time limit."""

@@ -24,14 +24,7 @@ from sadik.api.resp.job import joined
 from sadik.api.resp.replies import encode, from_resp
 from sadik.api.resp.script_data import ScriptData, Whole
 from sadik.api.resp.script_ranges import is_repeatable, removed_max
-from sadik.api.resp.values import (
-    NO_ARRAY,
-    OK,
-    Failure,
-    Reply,
-    plain,
-    size_of,
-)
+from sadik.api.resp.values import NO_ARRAY, OK, Failure, Reply, plain, size_of
 from sadik.errors import LimitReached, SadikError
 from sadik.ids import NodeId
 from sadik.kernels import members as kernel

@@ -10,11 +10,7 @@ from sadik.api.lua.interpreter import Interpreter, sha1
 from sadik.api.resp.commands.call import CommandError
 from sadik.api.resp.commands.handshake import REDIS_VERSION
 from sadik.api.resp.script_flags import body_of, flags_of
-from sadik.api.resp.values import (
-    Failure,
-    Reply,
-    plain,
-)
+from sadik.api.resp.values import Failure, Reply, plain
 from sadik.config import RespConfig
 
 SCRIPTS_MAX: Final = 10_000

@@ -25,11 +25,7 @@ from sadik.api.resp.script_flags import NO_WRITES, flags_of
 from sadik.api.resp.script_ranges import RangeRemovals
 from sadik.api.resp.script_run import SCATTERED, Run, Script, Timekeeper, Untimed
 from sadik.api.resp.script_store import ScriptStore
-from sadik.api.resp.values import (
-    Failure,
-    Reply,
-    plain,
-)
+from sadik.api.resp.values import Failure, Reply, plain
 from sadik.env.clock import Clock
 from sadik.errors import Misrouted, SadikError, WrongType
 from sadik.ids import NodeId
@@ -148,11 +144,9 @@ class Scripts:
             nonlocal is_routed
             node = None if is_routed else self._coordinator.route(session.bucket, keys[0])
             is_routed = not keys
-            return await (
-                self._run_here(script, source, deadline_ns)
-                if node is None
-                else self._send(node, script, source, left_ms)
-            )
+            if node is None:
+                return await self._run_here(script, source, deadline_ns)
+            return await self._send(node, script, source, left_ms)
 
         return await until_routed(attempt, self._clock.monotonic_ns, deadline_ns)
 
@@ -291,11 +285,12 @@ class Scripts:
         """Run a command that asks all nodes, and keep its reply for the next runs."""
         (answer,) = await self._execution.run_in_order(run.session, [question])
         script.answers[tuple(question)] = answer
-        if not isinstance(answer, Failure):
-            found = plain(answer)
+        name, found = question[0].lower(), plain(answer)
+        if isinstance(found, list):
             # The reply of SCAN begins with its cursor.
-            found = found[1] if question[0].lower() == b"scan" else found
-            script.listed.update(found if isinstance(found, list) else [found] * isinstance(found, bytes))
+            script.listed.update(found[1] if name == b"scan" else found)
+        elif isinstance(found, bytes):
+            script.listed.add(found)
 
     async def _remove(self, script: Script, run: Run, removal: list[bytes], deadline_ns: int) -> None:
         """Remove a large range before the next run."""

@@ -24,11 +24,7 @@ from sadik.api.resp.instruments import RespInstruments
 from sadik.api.resp.pubsub import PubSub
 from sadik.api.resp.replies import error
 from sadik.api.resp.scripts import Scripts
-from sadik.api.resp.values import (
-    Failure,
-    Reply,
-    plain,
-)
+from sadik.api.resp.values import Failure, Reply, plain
 from sadik.api.resp.waiting import Waiting
 from sadik.client.replies import ErrorReply
 from sadik.config import NodeConfig

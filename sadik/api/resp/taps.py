@@ -15,15 +15,7 @@ from sadik.api.resp.commands.call import Command
 from sadik.api.resp.commands.strings import set_is_blind
 from sadik.api.resp.job import Job
 from sadik.api.resp.plain import BatchRuns
-from sadik.api.resp.values import (
-    NOT_RUN,
-    Failure,
-    NoArray,
-    Reply,
-    Status,
-    plain,
-    size_of,
-)
+from sadik.api.resp.values import NOT_RUN, Failure, NoArray, Reply, Status, plain, size_of
 from sadik.api.traces import Note, Request, hidden
 from sadik.kernels import batch as columns
 from sadik.kernels import resp

@@ -16,11 +16,7 @@ from sadik.api.resp.commands.members import PART_BYTES, in_parts
 from sadik.api.resp.error_replies import reply_of
 from sadik.api.resp.job import Job, Runner
 from sadik.api.resp.turn_groups import TurnGroups
-from sadik.api.resp.values import (
-    NOT_RUN,
-    Reply,
-    size_of,
-)
+from sadik.api.resp.values import NOT_RUN, Reply, size_of
 from sadik.env.clock import Clock
 from sadik.errors import SadikError
 from sadik.ids import NodeId

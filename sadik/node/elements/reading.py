@@ -21,14 +21,7 @@ import numpy as np
 from sadik.comms.messages import BULK, Kind, Packed, Unsigned, decoded, encode
 from sadik.comms.peers import Peers
 from sadik.env.awaiting import result_of
-from sadik.errors import (
-    CorruptRecord,
-    InvalidRequest,
-    ProtocolError,
-    QuorumMissed,
-    SadikError,
-    WrongType,
-)
+from sadik.errors import CorruptRecord, InvalidRequest, ProtocolError, QuorumMissed, SadikError, WrongType
 from sadik.ids import NodeId
 from sadik.kernels import members as kernel
 from sadik.kernels import versions

@@ -4,18 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from sadik.api.resp.commands.arguments import (
-    SYNTAX_ERROR,
-    option_word,
-    parse_integer,
-)
+from sadik.api.resp.commands.arguments import SYNTAX_ERROR, option_word, parse_integer
 from sadik.api.resp.commands.call import Call, Command, CommandError, NeedsMore
 from sadik.api.resp.commands.containers import container
-from sadik.api.resp.values import (
-    OK,
-    Reply,
-    Verbatim,
-)
+from sadik.api.resp.values import OK, Reply, Verbatim
 from sadik.node.rights import Right
 
 _RECORD_BYTES: Final = 40

@@ -9,9 +9,7 @@ from sadik.api.resp.commands.arguments import SYNTAX_ERROR, check_string_bytes, 
 from sadik.api.resp.commands.bits import parse_bit_offset
 from sadik.api.resp.commands.call import Call, Command, CommandError
 from sadik.api.resp.commands.strings import rewrite
-from sadik.api.resp.values import (
-    Reply,
-)
+from sadik.api.resp.values import Reply
 
 _BAD_TYPE: Final = (
     "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is."

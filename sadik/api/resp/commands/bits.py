@@ -25,9 +25,7 @@ from sadik.api.resp.commands.arguments import (
 )
 from sadik.api.resp.commands.call import Call, Command, CommandError
 from sadik.api.resp.commands.strings import rewrite
-from sadik.api.resp.values import (
-    Reply,
-)
+from sadik.api.resp.values import Reply
 
 _BAD_OFFSET: Final = "ERR bit offset is not an integer or out of range"
 _BAD_BIT: Final = "ERR bit is not an integer or out of range"

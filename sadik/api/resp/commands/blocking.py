@@ -19,11 +19,7 @@ from sadik.api.resp.commands.copying import run
 from sadik.api.resp.commands.list_writes import is_left
 from sadik.api.resp.commands.scores import parse_score
 from sadik.api.resp.replies import encode
-from sadik.api.resp.values import (
-    NO_ARRAY,
-    NOTHING,
-    Reply,
-)
+from sadik.api.resp.values import NO_ARRAY, NOTHING, Reply
 from sadik.errors import Unavailable
 from sadik.kernels import typed
 from sadik.node.elements.watches import Watched

@@ -10,9 +10,7 @@ from sadik.api.audit import audited
 from sadik.api.properties import decode_properties, properties_document
 from sadik.api.resp.commands.call import Call, Command
 from sadik.api.resp.commands.containers import container
-from sadik.api.resp.values import (
-    Reply,
-)
+from sadik.api.resp.values import Reply
 from sadik.errors import LimitReached
 from sadik.node.rights import Right
 

@@ -11,12 +11,7 @@ from sadik.api.resp.commands.call import Call, Command, CommandError, Session
 from sadik.api.resp.commands.containers import container
 from sadik.api.resp.commands.handshake import check_client_name, is_printable
 from sadik.api.resp.commands.keys import NUMBERED_BUCKETS
-from sadik.api.resp.values import (
-    NOTHING,
-    OK,
-    Reply,
-    Verbatim,
-)
+from sadik.api.resp.values import NOTHING, OK, Reply, Verbatim
 from sadik.node.rights import Right
 
 _NUMBERED: Final = frozenset(b"%d" % number for number in range(NUMBERED_BUCKETS))
@@ -30,7 +25,7 @@ def client_id(call: Call) -> Reply:
 
 def get_name(call: Call) -> Reply:
     """CLIENT GETNAME."""
-    return call.session.name if call.session.name else None
+    return call.session.name or None
 
 
 def set_name(call: Call) -> Reply:

@@ -11,12 +11,7 @@ from sadik.api.resp.commands.arguments import as_text, parse_integer
 from sadik.api.resp.commands.call import AwaitedHandler, Call, Command, CommandError, Handler
 from sadik.api.resp.commands.containers import container
 from sadik.api.resp.session import ClusterSide
-from sadik.api.resp.values import (
-    OK,
-    Encoded,
-    Reply,
-    Verbatim,
-)
+from sadik.api.resp.values import OK, Encoded, Reply, Verbatim
 from sadik.kernels import digest
 from sadik.node.rights import Right
 

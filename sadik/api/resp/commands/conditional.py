@@ -10,9 +10,7 @@ from typing import Final
 
 from sadik.api.resp.commands.arguments import SYNTAX_ERROR, option_word
 from sadik.api.resp.commands.call import Call, Command, CommandError
-from sadik.api.resp.values import (
-    Reply,
-)
+from sadik.api.resp.values import Reply
 
 
 def delete_if(call: Call) -> Reply:

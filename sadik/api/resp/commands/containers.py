@@ -7,10 +7,7 @@ from functools import partial
 from typing import Final
 
 from sadik.api.resp.commands.call import Call, Command, Handler
-from sadik.api.resp.values import (
-    Reply,
-    Status,
-)
+from sadik.api.resp.values import Reply, Status
 from sadik.node.rights import Right
 
 _HELP_FLAGS: Final = ("loading", "stale")

@@ -16,11 +16,7 @@ from sadik.api.resp.commands.keys import selected_bucket
 from sadik.api.resp.commands.members import replace as replace_by
 from sadik.api.resp.commands.members import stored_items
 from sadik.api.resp.error_replies import UNKNOWN, raised
-from sadik.api.resp.values import (
-    OK,
-    Reply,
-    plain,
-)
+from sadik.api.resp.values import OK, Reply, plain
 from sadik.kernels import versions
 from sadik.node.records import Record
 from sadik.node.vnode import Address

@@ -18,9 +18,7 @@ from sadik.api.resp.commands.arguments import (
     parse_integer,
 )
 from sadik.api.resp.commands.call import Call, Command, CommandError
-from sadik.api.resp.values import (
-    Reply,
-)
+from sadik.api.resp.values import Reply
 from sadik.node.records import Record
 
 _MS: Final = 1

@@ -19,11 +19,7 @@ from sadik.api.resp.commands.arguments import (
 )
 from sadik.api.resp.commands.call import Call, Command, CommandError, Session
 from sadik.api.resp.commands.keys import selected_bucket
-from sadik.api.resp.values import (
-    OK,
-    Reply,
-    Status,
-)
+from sadik.api.resp.values import OK, Reply, Status
 from sadik.node.rights import OPERATOR, Right, User
 
 REDIS_VERSION: Final = "7.2.4"

@@ -18,11 +18,7 @@ from sadik.api.resp.commands.counters import add_amount, add_whole, parse_amount
 from sadik.api.resp.commands.keys import sum_replies
 from sadik.api.resp.commands.members import look, pick, scan
 from sadik.api.resp.commands.strings import mget_reply, mset_reply
-from sadik.api.resp.values import (
-    OK,
-    Encoded,
-    Reply,
-)
+from sadik.api.resp.values import OK, Encoded, Reply
 from sadik.errors import WrongType
 from sadik.kernels import members as kernel
 from sadik.kernels import typed

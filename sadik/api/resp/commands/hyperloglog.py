@@ -12,10 +12,7 @@ from typing import Final
 
 from sadik.api.resp.commands.arguments import check_value_bytes, default_expiry_ms
 from sadik.api.resp.commands.call import Call, Command, CommandError
-from sadik.api.resp.values import (
-    OK,
-    Reply,
-)
+from sadik.api.resp.values import OK, Reply
 from sadik.errors import CorruptRecord
 from sadik.kernels import hyperloglog
 from sadik.node.records import Record

@@ -17,11 +17,7 @@ from sadik.api.resp.commands.containers import container, find
 from sadik.api.resp.commands.glob import matcher
 from sadik.api.resp.commands.key_specifications import specifications, used_keys
 from sadik.api.resp.commands.syntax import Argument, arguments, complexity
-from sadik.api.resp.values import (
-    Reply,
-    Status,
-    Unordered,
-)
+from sadik.api.resp.values import Reply, Status, Unordered
 from sadik.node.rights import Right
 
 Commands = Mapping[bytes, Command]
@@ -174,10 +170,7 @@ def _key_specifications(command: Command) -> list[Reply]:
         else:
             # Redis gives the last key relative to the first one, or from the end of the arguments.
             last = one.last - one.first if one.last > 0 else one.last
-            kind, keys = (
-                "range",
-                {"lastkey": last, "keystep": one.step, "limit": 0},
-            )
+            kind, keys = "range", {"lastkey": last, "keystep": one.step, "limit": 0}
         found.append(
             {
                 "flags": Unordered([Status(word) for word in one.use]),

@@ -26,13 +26,7 @@ from sadik.api.resp.commands.call import (
 from sadik.api.resp.commands.containers import container
 from sadik.api.resp.commands.glob import matcher
 from sadik.api.resp.replies import bulk
-from sadik.api.resp.values import (
-    OK,
-    Encoded,
-    Reply,
-    Status,
-    plain,
-)
+from sadik.api.resp.values import OK, Encoded, Reply, Status, plain
 from sadik.ids import stamp_ms
 from sadik.kernels import typed, versions
 from sadik.node.key_placement import DATABASES
@@ -89,9 +83,8 @@ def object_encoding(call: Call) -> Reply:
     if not record.exists:
         return None
     if record.kind:
-        return {typed.SORTED: "skiplist", typed.LIST: "quicklist", typed.STREAM: "stream"}.get(
-            record.kind, "hashtable"
-        )
+        names = {typed.SORTED: "skiplist", typed.LIST: "quicklist", typed.STREAM: "stream"}
+        return names.get(record.kind, "hashtable")
     payload = record.payload
     return "int" if is_integer(payload) else "embstr" if len(payload) <= _EMBEDDED_BYTES_MAX else "raw"
 

@@ -8,10 +8,7 @@ from sadik.api.resp.commands.arguments import INT64_MAX, INT64_MIN, SYNTAX_ERROR
 from sadik.api.resp.commands.call import AwaitedHandler, Call, Command, CommandError
 from sadik.api.resp.commands.members import look
 from sadik.api.resp.commands.sorted_set_ranges import by_rank
-from sadik.api.resp.values import (
-    Encoded,
-    Reply,
-)
+from sadik.api.resp.values import Encoded, Reply
 from sadik.kernels import typed
 
 _NO_RANK: Final = (

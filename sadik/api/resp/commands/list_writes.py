@@ -24,13 +24,7 @@ from sadik.api.resp.commands.keys import sum_replies
 from sadik.api.resp.commands.list_positions import between, beyond, is_position
 from sadik.api.resp.commands.members import PART_BYTES, PART_ELEMENTS
 from sadik.api.resp.commands.sorted_set_ranges import by_rank
-from sadik.api.resp.values import (
-    NO_ARRAY,
-    OK,
-    Failure,
-    Joined,
-    Reply,
-)
+from sadik.api.resp.values import NO_ARRAY, OK, Failure, Joined, Reply
 from sadik.errors import LimitReached
 from sadik.kernels import members as kernel
 from sadik.kernels import typed

@@ -26,12 +26,7 @@ from sadik.api.resp.commands.glob import matcher
 from sadik.api.resp.commands.keys import SCAN_COUNT_DEFAULT, SCAN_COUNT_MAX, parse_cursor
 from sadik.api.resp.commands.scores import pack
 from sadik.api.resp.replies import encode, join
-from sadik.api.resp.values import (
-    Encoded,
-    Pairs,
-    Reply,
-    size_of,
-)
+from sadik.api.resp.values import Encoded, Pairs, Reply, size_of
 from sadik.env.entropy import random_uint64
 from sadik.errors import LimitReached, SadikError, Unavailable
 from sadik.kernels import members as kernel

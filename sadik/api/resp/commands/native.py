@@ -19,10 +19,7 @@ import msgspec
 from sadik.api.resp.commands.arguments import as_text, check_value_bytes, default_expiry_ms, option_word
 from sadik.api.resp.commands.call import DEFAULT, Call, Command, NeedsMore
 from sadik.api.resp.commands.strings import always_blind
-from sadik.api.resp.values import (
-    OK,
-    Reply,
-)
+from sadik.api.resp.values import OK, Reply
 from sadik.errors import InvalidRequest, Unavailable
 from sadik.ids import stamp_ms
 from sadik.kernels import versions

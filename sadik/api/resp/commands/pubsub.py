@@ -11,12 +11,7 @@ from sadik.api.resp.commands.call import Call, Command, CommandError
 from sadik.api.resp.commands.containers import container
 from sadik.api.resp.commands.glob import matcher
 from sadik.api.resp.replies import push
-from sadik.api.resp.values import (
-    Encoded,
-    Failure,
-    Reply,
-    plain,
-)
+from sadik.api.resp.values import Encoded, Failure, Reply, plain
 from sadik.ids import NodeId
 from sadik.node.rights import Right
 

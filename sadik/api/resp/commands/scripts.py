@@ -10,10 +10,7 @@ from sadik.api.resp.commands.arguments import option_word, parse_integer
 from sadik.api.resp.commands.call import AwaitedHandler, Call, Command, CommandError, Handler
 from sadik.api.resp.commands.containers import container
 from sadik.api.resp.commands.services import Request
-from sadik.api.resp.values import (
-    OK,
-    Reply,
-)
+from sadik.api.resp.values import OK, Reply
 from sadik.node.rights import Right
 
 _NO_SCRIPT: Final = "NOSCRIPT No matching script. Please use EVAL."

@@ -32,12 +32,7 @@ from sadik.api.resp.commands.members import (
 )
 from sadik.api.resp.commands.strings import mget_reply
 from sadik.api.resp.error_replies import UNKNOWN
-from sadik.api.resp.values import (
-    Encoded,
-    Reply,
-    Unordered,
-    plain,
-)
+from sadik.api.resp.values import Encoded, Reply, Unordered, plain
 from sadik.env.entropy import random_uint64
 from sadik.errors import SadikError
 from sadik.kernels import members as kernel

@@ -20,10 +20,7 @@ from sadik.api.resp.commands.arguments import INT64_MAX, INT64_MIN, SYNTAX_ERROR
 from sadik.api.resp.commands.call import Call, Command, CommandError
 from sadik.api.resp.commands.containers import container
 from sadik.api.resp.commands.glob import matcher
-from sadik.api.resp.values import (
-    OK,
-    Reply,
-)
+from sadik.api.resp.values import OK, Reply
 
 if TYPE_CHECKING:
     from sadik.api.resp.commands.services import Services

@@ -24,13 +24,7 @@ from sadik.api.resp.commands.members import (
     take_some,
 )
 from sadik.api.resp.commands.scores import pack, parse_bound, unpack
-from sadik.api.resp.values import (
-    NO_ARRAY,
-    Encoded,
-    Pairs,
-    Reply,
-    plain,
-)
+from sadik.api.resp.values import NO_ARRAY, Encoded, Pairs, Reply, plain
 from sadik.errors import SadikError, Unavailable
 from sadik.ids import stamp_at
 from sadik.kernels import members as kernel

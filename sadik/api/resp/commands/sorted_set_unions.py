@@ -15,11 +15,7 @@ from sadik.api.resp.commands.call import Call, Command, CommandError
 from sadik.api.resp.commands.members import in_parts, look, replace
 from sadik.api.resp.commands.scores import pack, parse_score
 from sadik.api.resp.replies import encode, join
-from sadik.api.resp.values import (
-    Encoded,
-    Pairs,
-    Reply,
-)
+from sadik.api.resp.values import Encoded, Pairs, Reply
 from sadik.errors import WrongType
 from sadik.kernels import members as kernel
 from sadik.kernels import typed

@@ -14,17 +14,9 @@ from sadik.api.resp.commands.arguments import SYNTAX_ERROR, default_expiry_ms, o
 from sadik.api.resp.commands.call import DEFAULT, Call, CommandError
 from sadik.api.resp.commands.hashes import check_kind, element_row, remove
 from sadik.api.resp.commands.keys import sum_replies
-from sadik.api.resp.commands.scores import (
-    increase,
-    increased,
-    pack,
-    parse_score,
-    score_of,
-)
+from sadik.api.resp.commands.scores import increase, increased, pack, parse_score, score_of
 from sadik.api.resp.commands.strings import mget_reply
-from sadik.api.resp.values import (
-    Reply,
-)
+from sadik.api.resp.values import Reply
 from sadik.kernels import typed
 from sadik.node.options import Options
 

@@ -12,11 +12,7 @@ from sadik.api.resp.commands.copying import run
 from sadik.api.resp.commands.members import PART_ELEMENTS
 from sadik.api.resp.commands.scores import parse_score
 from sadik.api.resp.error_replies import raised
-from sadik.api.resp.values import (
-    Failure,
-    Reply,
-    plain,
-)
+from sadik.api.resp.values import Failure, Reply, plain
 from sadik.errors import WrongType
 
 _READS: Final = {b"list": (b"LRANGE", b"0", b"-1"), b"set": (b"SMEMBERS",), b"zset": (b"ZRANGE", b"0", b"-1")}

@@ -28,11 +28,7 @@ from sadik.api.resp.commands.list_positions import mark_of
 from sadik.api.resp.commands.list_writes import Entry, Ordered, last_reply, place, sum_of_parts
 from sadik.api.resp.commands.members import PART_ELEMENTS, look
 from sadik.api.resp.replies import bulk_array, texts_of
-from sadik.api.resp.values import (
-    NO_ARRAY,
-    Encoded,
-    Reply,
-)
+from sadik.api.resp.values import NO_ARRAY, Encoded, Reply
 from sadik.kernels import members as kernel
 from sadik.kernels import typed
 from sadik.node.elements.watches import Watched

@@ -22,11 +22,7 @@ from sadik.api.resp.commands.arguments import (
 )
 from sadik.api.resp.commands.call import DEFAULT, Call, Command, CommandError
 from sadik.api.resp.commands.expiry import UNITS, change_expiry, getex_expiry, parse_expiry, write_expiring
-from sadik.api.resp.values import (
-    OK,
-    Joined,
-    Reply,
-)
+from sadik.api.resp.values import OK, Joined, Reply
 from sadik.node.options import Options
 from sadik.node.records import Record
 

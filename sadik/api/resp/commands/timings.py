@@ -9,10 +9,7 @@ from sadik.api.resp.commands.arguments import as_text, parse_integer
 from sadik.api.resp.commands.call import Call, Command, CommandError
 from sadik.api.resp.commands.containers import container
 from sadik.api.resp.statistics import CommandFigures
-from sadik.api.resp.values import (
-    OK,
-    Reply,
-)
+from sadik.api.resp.values import OK, Reply
 
 _ENTRIES_DEFAULT: Final = 10
 

@@ -14,12 +14,7 @@ from typing import Final
 
 from sadik.api.resp.commands.call import Call, Command, CommandError, Session
 from sadik.api.resp.commands.watching import unchanged
-from sadik.api.resp.values import (
-    NO_ARRAY,
-    OK,
-    Reply,
-    Status,
-)
+from sadik.api.resp.values import NO_ARRAY, OK, Reply, Status
 from sadik.node.rights import Right
 
 _NOT_QUEUED: Final = frozenset({"multi", "exec", "discard", "quit", "reset", "watch"})

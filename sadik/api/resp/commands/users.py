@@ -15,9 +15,7 @@ from sadik.api.resp.commands.call import Call, Command, CommandError
 from sadik.api.resp.commands.categories import CATEGORIES, categories
 from sadik.api.resp.commands.containers import container
 from sadik.api.resp.commands.introspection import with_subcommands
-from sadik.api.resp.values import (
-    Reply,
-)
+from sadik.api.resp.values import Reply
 from sadik.node.rights import OPERATOR, Right
 from sadik.node.users import Account
 

@@ -20,12 +20,7 @@ from typing import Final
 from sadik.api.resp.commands.arguments import SYNTAX_ERROR, option_word
 from sadik.api.resp.commands.call import Call, Command, CommandError
 from sadik.api.resp.commands.services import Atomic
-from sadik.api.resp.values import (
-    OK,
-    Failure,
-    Reply,
-    plain,
-)
+from sadik.api.resp.values import OK, Failure, Reply, plain
 from sadik.comms.messages import decoded
 from sadik.errors import LimitReached, WrongType
 from sadik.node.items import Named
