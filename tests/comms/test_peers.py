@@ -105,7 +105,7 @@ def test_frames_of_a_turn_are_one_batch_per_kind_in_order() -> None:
                 two.send(kind, b"%d" % number)
         two.send(Kind.SETS, b"bulk", BULK)
         await until(lambda: len(calls) >= 3)
-        assert [kind for kind, _ in calls] == [Kind.SETS, Kind.READS, Kind.SETS | REPLY]
+        assert [kind for kind, _ in calls] == [Kind.READS, Kind.SETS, Kind.SETS | REPLY]
         for kind, batch in calls:
             expected = [b"0", b"1", b"2"] + [b"bulk"] * (kind == Kind.SETS)
             assert [(node, frame.kind, frame.payload) for node, frame in batch] == [

@@ -22,8 +22,8 @@ def a_refused_increment_counts() -> Iterator[None]:
     """INCR writes, and then reads the sum. If both fail, the client gets the error of the read, which says
     that nothing was done. The client tries again, and the increment counts twice."""
 
-    def last(failed: list[bytes], *, whole: bool) -> bytes:
-        return failed[0]
+    def last(failed: Iterator[Any], *, whole: bool) -> Any:
+        return next(failed)
 
     with replaced(leftovers, "refusal_of_parts", last):
         yield

@@ -63,10 +63,10 @@ def learn_differences(
             log.warning("node %s sent a version set that cannot be merged: %s", node, error)
             readable = False
         else:
+            if not undecided[place] and _proves_stale(flight, i, one, known):
+                instruments.stale_reads.value += 1
             if merged != known:
                 flight.merged[i] = merged
-                if not undecided[place] and _proves_stale(flight, i, one, known):
-                    instruments.stale_reads.value += 1
                 # A write that follows the read must have a higher stamp.
                 if (stamp := versions.stamp_max(one)) <= vnodes.hybrid.limit():
                     vnodes.hybrid.advance(stamp)

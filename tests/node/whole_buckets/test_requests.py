@@ -6,7 +6,6 @@ import asyncio
 import random
 
 import pytest
-from tests.node.coordinator.test_record_requests import KEY
 
 from sadik.errors import Unavailable
 from sadik.node import buckets
@@ -16,6 +15,8 @@ from sadik.sim.roots import merkle_roots
 from tests.api.resp_node import OK, bulk, command
 from tests.node.cluster import GET, Request, cluster, run
 from tests.node.whole_buckets.test_listing import keys_by
+
+KEY = b"k"
 
 
 def test_flushdb_has_hidden_everything_on_every_live_node_when_it_is_acknowledged() -> None:
