@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 from sadik.api.resp import leftovers
+from sadik.comms import post
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import typed, versions
@@ -22,8 +23,8 @@ def a_refused_increment_counts() -> Iterator[None]:
     """INCR writes, and then reads the sum. If both fail, the client gets the error of the read, which says
     that nothing was done. The client tries again, and the increment counts twice."""
 
-    def last(failed: Iterator[Any], *, whole: bool) -> Any:
-        return next(failed)
+    def last(failed: Iterable[Any], *, whole: bool) -> Any:
+        return next(iter(failed))
 
     with replaced(leftovers, "refusal_of_parts", last):
         yield
@@ -120,9 +121,9 @@ def any_replica_counts() -> Iterator[None]:
 
 @mutant("E5", caught_by=("E5",), profiles=("counts",), fast=True)
 def an_increment_is_answered_with_those_behind_it() -> Iterator[None]:
-    """A node adds to a counter again before the other replicas have answered for the first time. Their
-    answers contain both increments, and so does what the first client is told."""
-    with replaced(read_repair, "_is_in_step", lambda *arguments: False):
+    """A node adds to a counter again before the other replicas have answered for the first time. The
+    replicas merge both increments before they answer, and the first client is told the sum of both."""
+    with replaced(post, "_AHEAD_OF", {}), replaced(read_repair, "_is_in_step", lambda *arguments: False):
         yield
 
 
