@@ -3,13 +3,15 @@ this machine, now.
 
 N=3, R=2, W=2, ``--sync interval``; 100-byte values, 16-byte keys, 100,000 of them; connections are spread
 over all nodes. Each round starts a cluster of each size, the other way round every other time, fills it, and
-loads it with SETs and GETs, alone and sixteen at a time. Ratios are those of one round to the first size, and
-their median counts. Processor time is that of all nodes together, by operation.
+loads it with SETs and GETs, alone and sixteen at a time. ``--updates`` takes the updates of redis_types.py
+instead, sixteen at a time. Ratios are those of one round to the first size, and their median counts.
+Processor time is that of all nodes together, by operation.
 
 More nodes on the same cores cannot do more: a ratio of 1 says that an operation costs the same whatever the
 size. Not measured: a network, many cores.
 
-    python benchmarks/compare/cluster_sizes.py [--nodes 3 6] [--connections 60] [--rounds 5] [--seconds 2]
+    python benchmarks/compare/cluster_sizes.py [--nodes 3 6] [--connections 60] [--each] [--updates]
+        [--rounds 5] [--seconds 2]
 """
 
 from __future__ import annotations
@@ -22,11 +24,13 @@ from pathlib import Path
 from typing import NamedTuple
 
 from redis_cluster import DEPTHS, Loads, fill, sadik
+from redis_types import UPDATES, Load
 from rich.console import Console
 from rich.progress import Progress
 from rich.table import Table
 
-LOADS = [(mode, depth) for mode in ("set", "get") for depth in DEPTHS]
+PLAIN = [Load(mode, depth) for mode in ("set", "get") for depth in DEPTHS]
+UPDATING = [Load(words, 16, keys=keys) for words, keys in UPDATES.values()]
 
 
 class Run(NamedTuple):
@@ -44,20 +48,20 @@ def processor_seconds(processes: list[int]) -> tuple[float, float]:
     return sum(int(one[11]) for one in fields) / ticks, sum(int(one[12]) for one in fields) / ticks
 
 
-def measure(nodes: int, connections: int, seconds: float) -> dict[tuple[str, int], Run]:
+def measure(wanted: list[Load], nodes: int, connections: int, seconds: float) -> dict[Load, Run]:
     """All loads, on a cluster of its own."""
     found = {}
     with tempfile.TemporaryDirectory() as directory, sadik(directory, nodes) as (ports, processes):
         loads = Loads(directory, seconds, connections)
         fill(loads, ports)
-        for mode, depth in LOADS:
+        for load in wanted:
             before = processor_seconds(processes)
-            figures = loads.run(ports, mode, depth)
+            figures = loads.run(ports, load.command, load.depth, keys=load.keys)
             user, system = (
                 1e6 * (now - then) / figures["ops"]
                 for now, then in zip(processor_seconds(processes), before, strict=True)
             )
-            found[mode, depth] = Run(figures["ops_per_s"], user, system)
+            found[load] = Run(figures["ops_per_s"], user, system)
     return found
 
 
@@ -65,31 +69,36 @@ def main() -> None:
     parser = argparse.ArgumentParser(description="The same load on clusters of several sizes")
     parser.add_argument("--nodes", type=int, nargs="+", default=[3, 6], help="sizes; ratios are to the first")
     parser.add_argument("--connections", type=int, default=60)
+    parser.add_argument("--each", action="store_true", help="so many connections for each node")
+    parser.add_argument("--updates", action="store_true", help="INCR, SETNX and others instead")
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--seconds", type=float, default=2.0)
     options = parser.parse_args()
-    rounds: list[dict[int, dict[tuple[str, int], Run]]] = []
+    wanted = UPDATING if options.updates else PLAIN
+    rounds: list[dict[int, dict[Load, Run]]] = []
     with Progress(console=Console(stderr=True), transient=True) as progress:
         steps = progress.add_task("clusters", total=options.rounds * len(options.nodes))
         for number in range(options.rounds):
             found = {}
             for nodes in options.nodes[:: -1 if number % 2 else 1]:
-                found[nodes] = measure(nodes, options.connections, options.seconds)
+                connections = options.connections * (nodes if options.each else 1)
+                found[nodes] = measure(wanted, nodes, connections, options.seconds)
                 progress.advance(steps)
             rounds.append(found)
-    table = Table(title=f"{options.connections} connections, medians of {options.rounds} rounds")
+    each = " a node" if options.each else ""
+    table = Table(title=f"{options.connections} connections{each}, medians of {options.rounds} rounds")
     for column in ("load", "depth", "nodes", "ops/s", "ratio", "user us/op", "system us/op"):
         table.add_column(column, justify="left" if column == "load" else "right")
-    for mode, depth in LOADS:
+    for load in wanted:
         for nodes in options.nodes:
-            runs = [found[nodes][mode, depth] for found in rounds]
-            first = [found[options.nodes[0]][mode, depth] for found in rounds]
+            runs = [found[nodes][load] for found in rounds]
+            first = [found[options.nodes[0]][load] for found in rounds]
             ratio = statistics.median(
                 one.per_second / two.per_second for one, two in zip(runs, first, strict=True)
             )
             per_second, user, system = map(statistics.median, zip(*runs, strict=True))
             row = (f"{per_second:,.0f}", f"{ratio:.2f}", f"{user:.1f}", f"{system:.1f}")
-            table.add_row(mode.upper(), str(depth), str(nodes), *row)
+            table.add_row(load.command.split()[0].upper(), str(load.depth), str(nodes), *row)
     Console().print(table)
 
 
