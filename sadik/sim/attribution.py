@@ -49,11 +49,17 @@ def _fill_in_updates(history: History, witness: Witness) -> None:
         return
     for one in witness.minted:
         _take_apart(one.value, one, updates.get(one.key, []), witness)
-    for operation in history.operations:
-        # What a GETSET has read may be of its own turn, and was never stored.
-        if operation.kind == "update" and operation.base and operation.base not in witness.by_value:
-            for one in witness.by_value.get(operation.value or b"", [])[:1]:
-                _take_apart(operation.base, one, updates[operation.key], witness)
+    # A GETSET may have read a value of its own turn, which was never stored. Each GETSET of a turn tells of
+    # the one before it, whichever client began first.
+    known, waiting = (
+        witness.by_value,
+        [one for one in history.operations if one.kind == "update" and one.base],
+    )
+    while ready := [one for one in waiting if one.value in known]:
+        waiting = [one for one in waiting if one.value not in known]
+        for operation in ready:
+            if operation.base and operation.base not in known:
+                _take_apart(operation.base, known[operation.value or b""][0], updates[operation.key], witness)
 
 
 def _take_apart(value: bytes, minted: Minted, left: list[Operation], witness: Witness) -> None:

@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+from itertools import permutations
+
+import pytest
+
 from sadik.sim.attribution import fill_in_dots
 from sadik.sim.history import History, Operation
 from sadik.sim.witness import Minted, Witness
@@ -48,6 +52,16 @@ def test_a_getset_of_the_same_turn_tells_what_was_replaced():
         (b"one", b"one,two", ((7, 1),)),
         (b"one,two", b"new", ((7, 1),)),
     ]
+
+
+@pytest.mark.parametrize("order", list(permutations(range(4))))
+def test_several_getsets_of_one_turn_may_have_begun_in_any_order(order):
+    witness = Witness(lambda: 0.0)
+    minted(witness, 1, b"last")
+    steps = [(None, b",two"), (b"one,two", b"new"), (b"new", b"newer"), (b"newer", b"last")]
+    found = filled(witness, *(update(at, steps[step][1], steps[step][0]) for at, step in enumerate(order)))
+    assert found[order.index(0)] == (b"one", b"one,two", ((7, 1),))
+    assert {dots for _, _, dots in found} == {((7, 1),)}
 
 
 def test_what_a_getset_without_an_answer_has_replaced_is_unknown():
