@@ -3,9 +3,9 @@ this machine, now.
 
 N=3, R=2, W=2, ``--sync interval``; 100-byte values, 16-byte keys, 100,000 of them; connections are spread
 over all nodes. Each round starts a cluster of each size, the other way round every other time, fills it, and
-loads it with SETs and GETs, alone and sixteen at a time. ``--updates`` takes the updates of redis_types.py
-instead, sixteen at a time. Ratios are those of one round to the first size, and their median counts.
-Processor time is that of all nodes together, by operation.
+loads it with SETs and GETs, alone and sixteen at a time. With ``--updates`` the load is the updates of
+redis_types.py, in pipelines of sixteen. Each round divides the rate of a size by the rate of the first size.
+The table has the median of these ratios, and the processor time that all nodes spend on one operation.
 
 More nodes on the same cores cannot do more: a ratio of 1 says that an operation costs the same whatever the
 size. Not measured: a network, many cores.

@@ -1,4 +1,4 @@
-"""What does one node's part in a small batch of SETs cost?
+"""The time that one node spends on a small batch of SETs.
 
 Measured: a replica merges, stores and answers the sets of another coordinator. A coordinator of three nodes
 routes, applies, stores and sends its clients' batch, and counts both replies. The engine is a log, values

@@ -191,7 +191,7 @@ class Batches(Turn):
     # Nodes that are down, and disks that fail.
 
     def _keep_hints(self, flight: Flight, owner: NodeId, index: bytes) -> None:
-        """Remember that ``owner`` lacks the writes of these operations."""
+        """Keep hints for the node ``owner``, which has missed the writes of the operations ``index``."""
         self._missed.keep(flight, owner, index)
 
     def _fail_writes(self, flight: Flight, source: int, error: StorageError) -> None:

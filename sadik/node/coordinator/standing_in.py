@@ -226,7 +226,7 @@ class MissedWrites:
         self._lost = lost
 
     def keep(self, flight: Flight, owner: NodeId, index: bytes) -> None:
-        """Remember that ``owner`` lacks the writes of these operations."""
+        """Keep hints for the node ``owner``, which has missed the writes of the operations ``index``."""
         if not index:
             return
         batch = flight.batch

@@ -138,7 +138,9 @@ class MemberRequests:
         quorum: bool = True,
         kinds: Mapping[Address, int] | None = None,
     ) -> None:
-        """Read records like ``Updates.read``. A collection exists if any replica has an element of it.
+        """Read records through ``Updates.read``, and find out which of their collections exist.
+
+        A collection exists if any replica has one of its elements.
 
         Args:
             quorum: False asks no other node for elements either.

@@ -1,4 +1,4 @@
-"""Replies as values: they reach other nodes whole, and mean what a client reads from their RESP."""
+"""A reply value reaches another node unchanged. A client reads the same value from the encoded reply."""
 
 from __future__ import annotations
 

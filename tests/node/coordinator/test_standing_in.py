@@ -170,7 +170,7 @@ def test_hint_names_the_key_or_has_the_set_where_that_is_nowhere_else(stands_in:
 
 @pytest.mark.parametrize("stands_in", [False, True])
 def test_full_store_does_not_fail_the_batch(stands_in: bool, caplog: pytest.LogCaptureFixture) -> None:
-    """Its client has an answer by then; exchange finds what is missing."""
+    """The client already has its answer. The exchange between replicas finds the missing write later."""
     store, lost = HintStore(MemoryEngine(), Wall(), bytes_max=1, age_ms=1 << 30), CounterChild()
     flight = flight_of((SET, b"a"), (SET, b"b"), (SET, b"c"))
     flight.stands_in = stands_in

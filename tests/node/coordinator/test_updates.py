@@ -361,7 +361,7 @@ def test_a_key_that_was_written_by_clocks_far_ahead_goes_on_from_there() -> None
 
 
 def test_errors_of_redis_clients_say_why_each_replica_did_not_answer() -> None:
-    """What was required and received, and each peer's reason."""
+    """The error names the required answers, the received answers, and each peer's reason."""
 
     async def story() -> None:
         async with cluster(3) as one:
