@@ -10,24 +10,35 @@ future.
 
 Source: Kulkarni et al., "Logical Physical Clocks" (2014), section 3. Different here: stamps are reserved by
 the batch, and there is no separate receive event, since a batch mints above what its version sets know.
+
+This module is compiled (``clock.pxd``).
 """
 
 from __future__ import annotations
 
 from typing import Final
 
-from sadik.causality.reserving import LOGIC_MAX as LOGIC_MAX
-from sadik.causality.reserving import STAMP_MAX as STAMP_MAX
-from sadik.causality.reserving import WALL_MS_MAX as WALL_MS_MAX
-from sadik.causality.reserving import Reserving
 from sadik.env.clock import Clock
 from sadik.errors import ClockError
 from sadik.ids import STAMP_LOGIC_BITS, Stamp, stamp_ms
 
+WALL_MS_MAX: Final = (1 << 48) - 1
+LOGIC_MAX: Final = (1 << STAMP_LOGIC_BITS) - 1
+STAMP_MAX: Final = WALL_MS_MAX << STAMP_LOGIC_BITS | LOGIC_MAX
 CLOCK_OFFSET_MAX_MS: Final = 500
 
+# The compiled module keeps these numbers where no lookup is needed.
+_LOGIC_BITS: Final = STAMP_LOGIC_BITS
+_WALL_MS_MAX: Final = WALL_MS_MAX
+_STAMP_MAX: Final = STAMP_MAX
 
-class HybridClock(Reserving):
+
+def _wall_ms(clock: Clock) -> int:
+    # A clock that reads before 1970 or after the year 10889 must not make stamps that do not fit.
+    return max(0, min(clock.wall_ms(), _WALL_MS_MAX))
+
+
+class HybridClock:
     """The one source of stamps of a node.
 
     Args:
@@ -37,7 +48,9 @@ class HybridClock(Reserving):
     """
 
     def __init__(self, clock: Clock, *, node: str, clock_offset_max_ms: int = CLOCK_OFFSET_MAX_MS) -> None:
-        super().__init__(clock, clock_offset_max_ms)
+        self._clock = clock
+        self._reach = clock_offset_max_ms << _LOGIC_BITS | LOGIC_MAX
+        self._last = 0
         self._node = node
         self._offset_max_ms = clock_offset_max_ms
 
@@ -45,6 +58,20 @@ class HybridClock(Reserving):
     def last(self) -> Stamp:
         """The greatest stamp reserved, minted or observed so far; 0 at first. Never falls."""
         return Stamp(self._last)
+
+    def begin(self, count: int) -> tuple[int, int, int]:
+        """Reserve stamps for a batch of ``count`` operations, by one look at the wall clock.
+
+        Returns:
+            The first stamp, the greatest stamp that may be minted now, and Unix milliseconds.
+        """
+        if count < 1:
+            raise ValueError(f"count must be at least 1, not {count}")
+        wall_ms = _wall_ms(self._clock)
+        now = wall_ms << _LOGIC_BITS
+        first = max(self._last + 1, now)
+        self._last = first + (count - 1)
+        return first, min(now + self._reach, _STAMP_MAX), wall_ms
 
     def reserve(self, count: int) -> Stamp:
         """The first of ``count`` >= 1 consecutive stamps that nobody else on this node gets.
@@ -61,10 +88,13 @@ class HybridClock(Reserving):
         Raises:
             ClockError: It would lie too far ahead of the wall clock; nothing has changed.
         """
-        stamp = max(self._last + 1, above + 1, self._wall_ms() << STAMP_LOGIC_BITS)
-        self._check(stamp)
+        wall_ms = _wall_ms(self._clock)
+        now = wall_ms << _LOGIC_BITS
+        stamp = max(now, max(self._last, above) + 1)
+        if stamp > now + self._reach or stamp > _STAMP_MAX:
+            raise self._too_far(stamp, wall_ms)
         self._last = stamp
-        return Stamp(stamp)
+        return stamp  # type: ignore[return-value]  # Stamp() would be one more call for each write.
 
     def observe(self, stamp: int) -> None:
         """Never mint at or below ``stamp`` again.
@@ -73,8 +103,23 @@ class HybridClock(Reserving):
             ClockError: It lies too far ahead of the wall clock; nothing has changed.
         """
         if stamp > self._last:
-            self._check(stamp)
+            limit, wall_ms = self.look()
+            if stamp > limit:
+                raise self._too_far(stamp, wall_ms)
             self._last = stamp
+
+    def advance(self, stamp: int) -> None:
+        """Take over a stamp that was minted for this node, below a limit that was asked for before.
+
+        Unlike ``observe`` this never raises. The stamp is in use, even if the wall clock has gone back.
+        """
+        if stamp > self._last:
+            self._last = stamp
+
+    def look(self) -> tuple[int, int]:
+        """The greatest stamp that may be minted now, and Unix milliseconds, by one look at the wall clock."""
+        wall_ms = _wall_ms(self._clock)
+        return min((wall_ms << _LOGIC_BITS) + self._reach, _STAMP_MAX), wall_ms
 
     def limit(self) -> Stamp:
         """The greatest stamp that may be minted, stored or merged now."""
@@ -82,16 +127,14 @@ class HybridClock(Reserving):
 
     def wall(self) -> Stamp:
         """The wall clock as a stamp: those of earlier milliseconds are below it."""
-        return Stamp(self._wall_ms() << STAMP_LOGIC_BITS)
+        return Stamp(_wall_ms(self._clock) << _LOGIC_BITS)
 
     def ahead_ms(self) -> int:
         """How far the last stamp lies ahead of the wall clock, 0 when it does not."""
-        return max(0, stamp_ms(self._last) - self._wall_ms())
+        return max(0, stamp_ms(self._last) - _wall_ms(self._clock))
 
-    def _check(self, stamp: int) -> None:
-        if stamp > self.limit():
-            ahead_ms = stamp_ms(stamp) - self._wall_ms()
-            raise ClockError(
-                f"node {self._node}: a stamp would be {ahead_ms} ms ahead of its wall clock, "
-                f"{self._offset_max_ms} ms are allowed"
-            )
+    def _too_far(self, stamp: int, wall_ms: int) -> ClockError:
+        return ClockError(
+            f"node {self._node}: a stamp would be {stamp_ms(stamp) - wall_ms} ms ahead of its wall clock, "
+            f"{self._offset_max_ms} ms are allowed"
+        )

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import copy
+import pickle
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sadik.causality.clock import CLOCK_OFFSET_MAX_MS, WALL_MS_MAX, HybridClock
+from sadik.causality.clock import CLOCK_OFFSET_MAX_MS, LOGIC_MAX, WALL_MS_MAX, HybridClock
 from sadik.errors import ClockError
 from sadik.ids import stamp_at, stamp_ms
 
@@ -145,3 +148,45 @@ def test_stamps_minted_below_a_limit_are_taken_over_even_when_the_wall_clock_goe
     assert clock.reserve(1) == limit + 1
     with pytest.raises(ClockError):
         clock.mint()
+
+
+def test_a_batch_gets_stamps_of_its_own_with_the_limit_and_the_time() -> None:
+    hybrid = HybridClock(Wall(), node="n1", clock_offset_max_ms=7)
+    limit = stamp_at(NOON + 7) + LOGIC_MAX
+    assert hybrid.begin(3) == (stamp_at(NOON), limit, NOON)
+    assert hybrid.begin(1) == (stamp_at(NOON) + 3, limit, NOON)
+    assert hybrid.look() == (limit, NOON)
+
+
+def test_a_clock_can_be_copied_and_pickled_like_any_object() -> None:
+    hybrid = HybridClock(Wall(), node="n1")
+    last = hybrid.mint()
+    for other in (copy.deepcopy(hybrid), pickle.loads(pickle.dumps(hybrid))):
+        assert other.mint() == last + 1
+    assert hybrid.last == last
+
+
+class Counting(HybridClock):
+    """A program's own clock."""
+
+    minted = 0
+
+    def mint(self, above: int = 0) -> int:
+        self.minted += 1
+        return super().mint(above)
+
+
+def test_a_subclass_keeps_its_attributes_in_copies() -> None:
+    hybrid = Counting(Wall(), node="n1")
+    last = hybrid.mint()
+    for other in (copy.copy(hybrid), pickle.loads(pickle.dumps(hybrid))):
+        assert (other.mint(), other.minted) == (last + 1, 2)
+
+
+def test_a_stamp_takes_one_look_at_the_wall_clock() -> None:
+    wall, times = Wall(), iter([NOON, NOON + 1])
+    wall.wall_ms = times.__next__
+    clock = clock_on(wall)
+    assert clock.mint() == stamp_at(NOON)
+    with pytest.raises(ClockError, match="999 ms ahead"):
+        clock.mint(stamp_at(NOON + 1000))
