@@ -69,7 +69,7 @@ ATTEMPTS_A_LINE: Final = 30
 _MS: Final = 1_000_000
 
 
-class Links(Outbox, ABC):
+class Links(ABC):
     """Both lanes to each other node; a subclass opens the connections.
 
     Args:
@@ -78,6 +78,7 @@ class Links(Outbox, ABC):
         payload_bytes_max: Longest payload of a message; longer ones are neither sent nor taken.
     Attributes:
         identity: This node in handshakes.
+        outbox: Sends messages on the links that are up.
         tick_ns: Time between two calls of ``tick``.
     """
 
@@ -92,8 +93,10 @@ class Links(Outbox, ABC):
         payload_bytes_max: int,
         old_secret: bytes | None = None,
     ) -> None:
-        super().__init__(payload_bytes_max, config.peer_queue_bytes_max)
         self.identity = identity
+        self._up: tuple[dict[NodeId, Link], ...] = tuple({} for _ in LANES)
+        self.outbox = Outbox(self._up, payload_bytes_max, config.peer_queue_bytes_max)
+        self._payload_bytes_max = payload_bytes_max
         self._keys = keys_of(secret, old_secret)
         self._clock = clock
         self._entropy = entropy
@@ -115,7 +118,7 @@ class Links(Outbox, ABC):
 
     def set_receiver(self, receiver: Peers) -> None:
         """Set the object that gets messages and hears of links; before ``start``."""
-        self._receiver, self._inbox = receiver, receiver.inbox
+        self._receiver, self.outbox.inbox = receiver, receiver.inbox
 
     @abstractmethod
     async def start(self) -> Address:
@@ -349,7 +352,7 @@ class Links(Outbox, ABC):
             self._cancel_attempt(known)
         counters = self._counters_of(node, lane)
         counters.links += 1
-        link.set_up(self._inbox, counters)
+        link.set_up(self._receiver.inbox, counters)
         self._up[lane][node] = link
         if dial is None:
             self._port.welcomed += 1

@@ -216,7 +216,7 @@ class MemoryTransport(Links):
             identity, secret, config, clock=clock, entropy=entropy, payload_bytes_max=payload_bytes_max
         )
         self._network = network
-        self._call_soon = network.later
+        self.outbox.call_soon = network.later
         self._listen = listen
 
     async def start(self) -> Address:

@@ -80,18 +80,18 @@ class Peers:
         admission: Gives the reason why a node that shakes hands is not let in, or ``""``.
         inbox: Messages that links have brought since the last turn.
         next_request: Gives an id that no other request of this run has: a positive uint64.
-        send, hold, flush: Of ``Links``: queue a message; let messages wait so that they leave together.
+        send, hold, flush: Of ``Outbox``: queue a message; let messages wait so that they leave together.
     """
 
     def __init__(self, links: Links, *, calls_max: int = CALLS_MAX) -> None:
         self.admission: Callable[[Identity], str] = _admit_all
         # The method is looked up once, because each request for the running loop costs a system call.
-        self._delivery = Delivery(links, asyncio.get_running_loop().call_soon, self._take)
+        self._delivery = Delivery(links.outbox, asyncio.get_running_loop().call_soon, self._take)
         self.inbox = self._delivery.inbox
         # The bound methods save a call for each message.
-        self.send = links.send
-        self.hold = links.hold
-        self.flush = links.flush
+        self.send = links.outbox.send
+        self.hold = links.outbox.hold
+        self.flush = links.outbox.flush
         self._links = links
         self._calls_max = calls_max
         # Replies to an earlier run of this node must not pass for replies to this one.
@@ -123,7 +123,7 @@ class Peers:
 
     def compress_for(self, nodes: Collection[NodeId]) -> None:
         """Compress the frames for these nodes from now on, if that makes them smaller."""
-        self._links.far = nodes
+        self._links.outbox.far = nodes
 
     def on_batch(self, kind: int, handler: BatchHandler) -> None:
         """Hand ``handler`` all messages of a kind that a turn has brought. Replies have ``kind | REPLY``.

@@ -1,9 +1,11 @@
 cimport cython
 
 
+@cython.final
 cdef class Outbox:
-    cdef public object far, _payload_bytes_max, _queue_bytes_max, _call_soon, _inbox
-    cdef public tuple _up
+    cdef public object far, call_soon, inbox
+    cdef object _payload_bytes_max, _queue_bytes_max
+    cdef tuple _up
     cdef list _writing
     cdef Py_ssize_t _holds
 

@@ -11,7 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from sadik.comms.compression import SLOW_NS
-from sadik.comms.messages import DATA, LANES, REPLY, Kind
+from sadik.comms.messages import DATA, REPLY, Kind
 from sadik.comms.transport import Frame
 from sadik.ids import NodeId
 from sadik.kernels import frames
@@ -31,18 +31,24 @@ _AHEAD_OF: Final = {Kind.READS | reply: Kind.SETS | reply for reply in (0, REPLY
 class Outbox:
     """Gathers the messages of a turn, and sends one frame to each node and lane.
 
+    Args:
+        up: By lane, the links that are up. Their owner keeps these tables current.
+
     Attributes:
         far: Nodes in other sites. Frames for them are compressed if the link is slow.
+        call_soon: Runs a step soon, never within the call. It must be set before a link is up.
+        inbox: Messages that wait to be handed out. It must be set before a link is up, too.
     """
 
-    def __init__(self, payload_bytes_max: int, queue_bytes_max: int) -> None:
+    def __init__(
+        self, up: tuple[dict[NodeId, Link], ...], payload_bytes_max: int, queue_bytes_max: int
+    ) -> None:
         self.far: Collection[NodeId] = ()
         self._payload_bytes_max = payload_bytes_max
         self._queue_bytes_max = queue_bytes_max
-        self._up: tuple[dict[NodeId, Link], ...] = tuple([{} for _ in LANES])
-        # Runs a step soon, never within the call.
-        self._call_soon: Callable[[Callable[[], None]], object]
-        self._inbox: frames.Inbox
+        self._up = up
+        self.call_soon: Callable[[Callable[[], None]], object]
+        self.inbox: frames.Inbox
         # Links with messages of this turn, and the number of callers that will flush them.
         self._writing: list[Link] = []
         self._holds = 0
@@ -62,7 +68,7 @@ class Outbox:
         writer = link.writer
         if not writer.held_bytes:
             if not (self._writing or self._holds):
-                self._call_soon(self._write)
+                self.call_soon(self._write)
             self._writing.append(link)
         if writer.add(kind, request, parts, link.room) or writer.add(kind, request, parts, self._room(link)):
             return True
@@ -76,7 +82,7 @@ class Outbox:
     def flush(self) -> None:
         """Send the messages that wait, unless an outer caller holds them, or the inbox is handed out next."""
         self._holds -= 1
-        if self._writing and not (self._holds or self._inbox.awake):
+        if self._writing and not (self._holds or self.inbox.awake):
             self._write()
 
     def _write(self) -> None:

@@ -77,7 +77,7 @@ class TcpTransport(Links):
 
     async def start(self) -> Address:
         loop = asyncio.get_running_loop()
-        self._call_soon = loop.call_soon
+        self.outbox.call_soon = loop.call_soon
         self._server = await open_port(
             lambda: self._protocol(self.on_accepted), self._listen, backlog=BACKLOG, ipv6_only=self._ipv6_only
         )

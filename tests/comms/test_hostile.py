@@ -297,7 +297,7 @@ def test_peer_that_sends_and_does_not_read_is_given_up() -> None:
         # StreamReader stops reading the socket once its own buffer is full.
         text = b"x" * 500_000
         while a.transport.queued_bytes(NodeId("b"), DATA) < 1 << 20:
-            a.transport.send(NodeId("b"), Kind.SETS, 1, (text,))
+            a.transport.outbox.send(NodeId("b"), Kind.SETS, 1, (text,))
             peer.send(Kind.PING)
             await asyncio.sleep(0)
         while not a.recorder.downs():
@@ -316,7 +316,7 @@ def test_answers_nobody_reads_are_not_piled_up() -> None:
     async def story(world: TcpWorld, a: Node) -> None:
         peer = await Stranger.linked(a.address, identity("b"))
         while a.transport.queued_bytes(NodeId("b"), DATA) < 1 << 20:
-            a.transport.send(NodeId("b"), Kind.SETS, 1, (b"x" * 500_000,))
+            a.transport.outbox.send(NodeId("b"), Kind.SETS, 1, (b"x" * 500_000,))
             await asyncio.sleep(0)
         queued = a.transport.queued_bytes(NodeId("b"), DATA)
         before = a.transport.statistics()[0].bytes_in

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 
-from sadik.comms.messages import DATA
+from sadik.comms.messages import DATA, LANES
 from sadik.comms.post import Delivery, Outbox
 from sadik.kernels import frames
 
@@ -14,13 +14,14 @@ class Post:
 
     def __init__(self, queued=0):
         self.soon, self.written, self.singly = [], [], []
-        self.outbox = Outbox(1000, 100)
+        up = tuple({} for _ in LANES)
+        self.outbox = Outbox(up, 1000, 100)
         self.delivery = Delivery(self.outbox, self.soon.append, lambda *message: self.singly.append(message))
-        self.outbox._call_soon, self.outbox._inbox = self.soon.append, self.delivery.inbox
+        self.outbox.call_soon, self.outbox.inbox = self.soon.append, self.delivery.inbox
         wire = SimpleNamespace(write=self.written.append, queued_bytes=lambda: queued)
         counters = SimpleNamespace(refused_full=0)
         self.link = SimpleNamespace(writer=frames.Writer(1000), wire=wire, room=0, counters=counters)
-        self.outbox._up[DATA]["b"] = self.link
+        up[DATA]["b"] = self.link
 
     def handle(self, kind, handler):
         self.delivery.inbox.gather(kind)

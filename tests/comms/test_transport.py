@@ -81,11 +81,11 @@ def test_messages_of_a_turn_leave_as_one_frame_a_link(run: Run) -> None:
         a.knows(c)
         await world.until(lambda: is_linked(a, c))
         sent = [link.frames_out for link in a.transport.statistics()]
-        a.transport.hold()
+        a.transport.outbox.hold()
         for kind in range(16, 66):
             assert a.send(b, b"text", kind=kind)
             assert a.send(c, b"text", BULK, kind=kind)
-        a.transport.flush()
+        a.transport.outbox.flush()
         assert [link.frames_out for link in a.transport.statistics()] == [
             sent[0] + 1,
             *sent[1:3],
@@ -103,14 +103,14 @@ def test_whoever_holds_within_a_hold_leaves_the_frame_to_the_outer_one(run: Run)
     async def story(world: World) -> None:
         a, b = await pair(world)
         sent = a.transport.statistics()[DATA].frames_out
-        a.transport.hold()
+        a.transport.outbox.hold()
         a.send(b, b"a")
-        a.transport.hold()
+        a.transport.outbox.hold()
         a.send(b, b"b")
-        a.transport.flush()
+        a.transport.outbox.flush()
         a.send(b, b"c")
         assert a.transport.statistics()[DATA].frames_out == sent
-        a.transport.flush()
+        a.transport.outbox.flush()
         assert a.transport.statistics()[DATA].frames_out == sent + 1
         a.send(b, b"d")
         await world.until(lambda: b.texts() == [b"a", b"b", b"c", b"d"])
@@ -159,7 +159,7 @@ def test_what_is_too_long_for_a_link_is_not_sent(run: Run) -> None:
 def test_nothing_is_sent_to_who_is_not_linked(run: Run) -> None:
     async def story(world: World) -> None:
         a = await world.node("a")
-        assert not a.transport.send(a.name, 16, 1, (b"",))
+        assert not a.transport.outbox.send(a.name, 16, 1, (b"",))
         assert not a.transport.is_up(a.name)
         assert a.transport.queued_bytes(a.name, DATA) == 0
         assert a.transport.statistics() == []

@@ -86,7 +86,7 @@ class Node:
         self.transport.connect(other.name, other.address)
 
     def send(self, other: Node, text: bytes, lane: int = DATA, kind: int = 16) -> bool:
-        return self.transport.send(other.name, kind, 1, (text,), lane)
+        return self.transport.outbox.send(other.name, kind, 1, (text,), lane)
 
     def texts(self, lane: int = DATA) -> list[bytes]:
         return [item[4] for item in self.recorder.frames if item[1] == lane]
