@@ -1,9 +1,13 @@
-cdef object _new_tuple
+cimport cython
 
 
-cdef class Appending:
-    cdef public object _log, _keydir, _index, _writer
+@cython.final
+cdef class Appender:
+    cdef public object segment_bytes_max, reserve_bytes
+    cdef readonly object failed, _writer
+    cdef readonly bint is_closed
+    cdef object _log, _index, _none
 
-    cpdef _take_step(self, writer, records, system)
-    cpdef _append(self, writer, records)
-    cpdef _write(self, writer, tail, records)
+    cdef _take_step(self, writer, records, system)
+    cdef _append(self, writer, records)
+    cdef _write(self, writer, tail, records)

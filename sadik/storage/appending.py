@@ -1,28 +1,27 @@
-"""The calls of the log engine that every batch makes: read its keys, and append its records or its step.
+"""Appending to a log: which segment takes the next records, whether the disk has room, and failed writes.
 
-This module is compiled (``appending.pxd``). ``log_engine.py`` has the rest of the engine.
+This module is compiled (``appending.pxd``).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
 from sadik.arguments import several
-from sadik.errors import StorageError
+from sadik.errors import InvalidRequest, StorageFailed
 from sadik.kernels import segment
 from sadik.kernels.buffers import Buffer
-from sadik.storage.engine import ERROR, VALUE_BYTES_MAX, Columns, ReadBatch
-from sadik.storage.inspection import inspect_failed
+from sadik.storage.engine import Columns
 from sadik.storage.log_files import Log, NoSegment, SegmentWriter, SystemValue, system_digest, system_flags
-from sadik.storage.reserve import only_buries, stores_nothing
+from sadik.storage.reserve import check_free, only_buries, stores_nothing
+from sadik.storage.segment_file import DATA_START, LOG
 from sadik.storage.steps import HEAD, HEAD_DIGEST, HEAD_NAME
 
 Writer = SegmentWriter | NoSegment
 
-# Makes a named tuple without a call of Python code.
-_new_tuple: Final = tuple.__new__
 _RECORD_BYTES: Final = segment.RECORD_HEADER_BYTES
 _HEAD_BYTES: Final = _RECORD_BYTES + len(HEAD_NAME) + HEAD.size
 _HEAD_FLAGS: Final = segment.FLAG_STEP | segment.FLAG_SYSTEM
@@ -71,24 +70,26 @@ def _encode_step(
     return b"".join(parts)
 
 
-class Appending:
-    """Reads batches from a log, and appends batches to its active segment."""
+class Appender:
+    """Writes records at the tail of the active segment, all or none, and tells the index of them.
 
-    def __init__(self, log: Log, writer: Writer) -> None:
+    Attributes:
+        segment_bytes_max, reserve_bytes: Those of ``LogEngine``.
+        failed: The reason why writes are refused; None while they are taken.
+        is_closed: The engine is closed.
+    """
+
+    def __init__(self, log: Log, segment_bytes_max: int, reserve_bytes: int) -> None:
+        self.segment_bytes_max = segment_bytes_max
+        self.reserve_bytes = reserve_bytes
+        self.failed: str | None = None
+        self.is_closed = False
         self._log = log
-        self._keydir = log.index
         self._index = log.index.put
-        self._writer = writer
+        self._none = NoSegment()
+        self._writer: Writer = self._none
 
-    @property
-    def losses(self) -> int:
-        return self._log.losses
-
-    def read_batch(self, count: int, digests: Buffer, bytes_max: int = VALUE_BYTES_MAX) -> ReadBatch:
-        found = self._keydir.read_batch(count, digests, bytes_max)
-        if ERROR in found[1] and inspect_failed(self._log, found[1], digests):
-            found = self._keydir.read_batch(count, digests, bytes_max)
-        return _new_tuple(ReadBatch, found)
+    # Records.
 
     def write_batch(
         self,
@@ -141,7 +142,7 @@ class Appending:
         try:
             self._take_step(writer, records, system)
         except BaseException:
-            self._fail("the index could not take records that are written")
+            self.fail("the index could not take records that are written")
             raise
         if removed:
             assert isinstance(writer, SegmentWriter), "nothing is written without a segment"
@@ -163,6 +164,36 @@ class Appending:
         log.seq_next = seq + 1 + self._index(handle, tail + at, memoryview(records)[at:])
         writer.tail = tail + len(records)
 
+    def write_records(self, encode: Callable[[Writer], bytes]) -> int:
+        """Append the records that ``encode`` makes for a writer's tail; returns the last one's ticket."""
+        writer, records = self._encode(encode)
+        return self._append(writer, records)
+
+    def write_removals(self, digests: Sequence[bytes]) -> int:
+        """Append a record of removal for each of one or more digests. These may use the reserve."""
+        gone, seq = [(digest, b"", b"") for digest in digests], self._log.seq_next
+        writer, records = self._encode(
+            lambda writer: writer.codec.encode_many(writer.tail, seq, gone, 0, segment.FLAG_REMOVED),
+            urgent=True,
+        )
+        ticket = self._append(writer, records)
+        writer.segment.pinned += len(records)
+        return ticket
+
+    def write_system(self, digest: bytes, name: bytes, value: bytes) -> int:
+        """Append a value of the system table. It may use the reserve."""
+        log = self._log
+        seq = log.seq_next
+        flags = system_flags(value)
+        writer, record = self._encode(
+            lambda writer: writer.codec.encode(writer.tail, seq, digest, name, value, 0, flags), urgent=True
+        )
+        self._write(writer, writer.tail, record)
+        log.system[digest] = SystemValue(seq, writer.handle, writer.tail, len(record), name, value)
+        writer.tail += len(record)
+        log.seq_next = seq + 1
+        return seq
+
     def _append(self, writer: Writer, records: bytes) -> int:
         """Write records at the tail, all or none, and index them; returns the last one's ticket."""
         log = self._log
@@ -173,7 +204,7 @@ class Appending:
         try:
             written = self._index(writer.handle, tail, records)
         except BaseException:
-            self._fail("the index could not take records that are written")
+            self.fail("the index could not take records that are written")
             raise
         writer.tail = tail + len(records)
         log.seq_next += written
@@ -186,20 +217,103 @@ class Appending:
             if taken != len(records):
                 writer.finish(records, taken)
         except OSError as error:
-            raise self._refused(writer, error) from error
+            assert isinstance(writer, SegmentWriter), "nothing is written without a segment"
+            refused = writer.roll_back(error)
+            if isinstance(refused, StorageFailed):
+                self.fail(str(refused))
+            raise refused from error
 
-    # Steps that are not ordinary. ``LogEngine`` has them.
+    # Room.
 
-    def _look(self) -> None:
-        raise NotImplementedError
+    def _encode(
+        self, encode: Callable[[Writer], bytes], *, urgent: bool = False
+    ) -> tuple[SegmentWriter, bytes]:
+        """Records, and the segment at whose tail they fit."""
+        writer = self._writer
+        if writer.look_due:
+            self._look()
+        if isinstance(writer, SegmentWriter):
+            with suppress(OverflowError):
+                records = encode(writer)
+                if writer.tail + len(records) <= writer.limit:
+                    return writer, records
+        return self._encode_slowly(encode, urgent=urgent)
 
     def _encode_slowly(
         self, encode: Callable[[Writer], bytes], *, urgent: bool = False, bury: bool = False
     ) -> tuple[SegmentWriter, bytes]:
-        raise NotImplementedError
+        """Whatever keeps a write from the fast path: no segment yet, a full one, a disk that may be full.
 
-    def _refused(self, writer: Writer, error: OSError) -> StorageError:
-        raise NotImplementedError
+        ``urgent`` may take all of the reserve, ``bury`` half of it.
+        """
+        if self.is_closed:
+            raise StorageFailed("the engine is closed")
+        if self.failed is not None:
+            raise StorageFailed(f"writes are refused until the engine is opened again: {self.failed}")
+        # At the start of a segment everything fits that fits at all: this gives the length, and refuses what
+        # cannot be.
+        try:
+            length = len(encode(self._none))
+        except OverflowError as error:
+            raise InvalidRequest(f"a number is too large, or a batch reaches 4 GiB: {error}") from error
+        room = max(self.segment_bytes_max, DATA_START + length)
+        free = None if urgent else check_free(self._log, length, self.reserve_bytes // (2 if bury else 1))
+        writer = self._writer
+        if isinstance(writer, NoSegment) or writer.tail + length > writer.room:
+            self.end_segment()
+            writer = self._writer = SegmentWriter.create(self._log, kind=LOG, room=room)
+        if free is not None:
+            self._set_limit(writer, writer.tail + length, free - length)
+        return writer, encode(writer)
 
-    def _fail(self, reason: str) -> None:
-        raise NotImplementedError
+    def _look(self) -> None:
+        """Ask how much room the disk has, at the active segment's first write after a sync."""
+        writer = self._writer
+        assert isinstance(writer, SegmentWriter), "only segments are synced"
+        writer.look_due = False
+        self._set_limit(writer, writer.tail, self._log.free_bytes(1 << 62))
+
+    def _set_limit(self, writer: SegmentWriter, tail: int, free: int) -> None:
+        # Asking what is free costs a system call: not again before an eighth of what may be used is.
+        writer.limit = min(writer.room, tail + max(0, free - self.reserve_bytes) // 8)
+
+    # Syncs and ends.
+
+    def mark_synced(self, covered: Collection[SegmentWriter]) -> None:
+        """Note in the active segment how far it is durable, if a sync has covered it."""
+        active = self._writer
+        if self.failed is None and isinstance(active, SegmentWriter) and active in covered:
+            active.look_due = True
+            # Without a mark the next open would take rot in the last records for a torn write.
+            try:
+                active.write_mark()
+            except StorageFailed as failure:
+                self.fail(str(failure))
+
+    def end_segment(self) -> None:
+        """Give the active segment, if there is one, no more records. The next write begins a new one."""
+        writer = self._writer
+        if not isinstance(writer, SegmentWriter):
+            return
+        made = writer.segment
+        made.end = made.size = writer.tail
+        # A LOG segment has every number from its first on, each in one record.
+        records = self._log.seq_next - made.header.seq_first
+        if records:
+            made.note(records, made.header.seq_first, self._log.seq_next - 1)
+        self._writer = self._none
+        self._log.seal(writer)
+
+    def fail(self, reason: str) -> None:
+        """Refuse writes from now on."""
+        if self.failed is None:
+            self.failed = reason
+        self._none.limit = -1
+        if isinstance(self._writer, SegmentWriter):
+            self._writer.limit = -1
+            self._writer.look_due = False
+
+    def close(self) -> None:
+        self.is_closed = True
+        self.fail("the engine is closed")
+        self._writer = self._none

@@ -2,19 +2,22 @@
 
 A write is one encode, one ``pwrite`` at the known end, one index insert; a read is one native call that looks
 up, checks and copies. The disk is not asked for anything else on the data path. ``docs/segment-format.md``
-gives the bytes, ``recovery.py`` what an open believes, ``compaction.py`` how garbage goes.
+gives the bytes, ``appending.py`` where records go, ``recovery.py`` what an open believes, ``compaction.py``
+how garbage goes.
 
 Sequence numbers are the tickets. Every record has one, greater than all before it; whoever has the greater
 one is the newer.
 
 Source: Bitcask (log of records, index of all keys in memory), with one log for all partitions, numbers
 instead of file order, and checks that cover place and segment.
+
+This module is compiled (``log_engine.pxd``).
 """
 
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from typing import Final, cast
 
@@ -22,65 +25,50 @@ from sadik.arguments import several
 from sadik.env.clock import Clock, SystemClock
 from sadik.env.entropy import Entropy, SystemEntropy
 from sadik.env.files import Files, Lock, SystemFiles
-from sadik.errors import (
-    CorruptRecord,
-    InternalError,
-    InvalidRequest,
-    StorageError,
-    StorageFailed,
-    StorageFull,
-)
+from sadik.errors import CorruptRecord, InternalError, InvalidRequest, StorageFailed, StorageFull
 from sadik.kernels import keydir, segment
 from sadik.kernels.buffers import Buffer
-from sadik.storage.appending import Appending, Writer
+from sadik.storage.appending import Appender
 from sadik.storage.checkpoint import Checkpoint
-from sadik.storage.engine import VALUE_BYTES_MAX, Entry, PackedScan, Statistics, SyncRequest
-from sadik.storage.inspection import inspect, is_rotten
-from sadik.storage.log_directory import lock_directory, recover
-from sadik.storage.log_files import (
-    NOWHERE,
-    ClosedIndex,
-    Damage,
-    Log,
-    NoSegment,
-    SegmentWriter,
-    SystemValue,
-    system_digest,
-    system_flags,
+from sadik.storage.engine import (
+    ERROR,
+    VALUE_BYTES_MAX,
+    Columns,
+    Entry,
+    PackedScan,
+    ReadBatch,
+    Statistics,
+    SyncRequest,
 )
+from sadik.storage.inspection import inspect, inspect_failed, is_rotten
+from sadik.storage.log_directory import lock_directory, recover
+from sadik.storage.log_files import NOWHERE, ClosedIndex, Damage, Log, system_digest
 from sadik.storage.maintenance import Maintenance
 from sadik.storage.recovery import ACCEPTED_LOSS, Tail, encode_regions
-from sadik.storage.reserve import check_free, usual_reserve
-from sadik.storage.segment_file import DATA_START, LOG, SEGMENT_BYTES_LIMIT
+from sadik.storage.reserve import usual_reserve
+from sadik.storage.segment_file import SEGMENT_BYTES_LIMIT
 from sadik.storage.steps import HEAD_NAME
 
 SEGMENT_BYTES_MAX: Final = 128 << 20
 
+# Makes a named tuple without a call of Python code.
+_new_tuple: Final = tuple.__new__
 
-class LogEngine(Appending):
-    """The default engine; see ``Engine`` for what its methods promise. Made by ``open``.
 
-    Attributes:
-        segment_bytes_max: A segment is left for a new one before it grows beyond this; one larger batch makes
-            one larger file.
-        reserve_bytes: Room on the disk that writes leave, so that compaction can free more; removals may use
-            it, and batches that only bury what is there half of it.
-    """
+class LogEngine:
+    """The default engine; see ``Engine`` for what its methods promise. Made by ``open``."""
 
     def __init__(
         self, log: Log, lock: Lock, *, tails: list[Tail], segment_bytes_max: int, reserve_bytes: int
     ) -> None:
-        self._none = NoSegment()
-        super().__init__(log, self._none)
+        self._log = log
+        self._keydir = log.index
+        self._appender = Appender(log, segment_bytes_max, reserve_bytes)
         self._lock = lock
         self._read = log.index.read
         self._request: SyncRequest | None = None
         self._durable = 0
-        self._failed: str | None = None
         self._sync_failed = False
-        self._closed = False
-        self.segment_bytes_max = segment_bytes_max
-        self.reserve_bytes = reserve_bytes
         self.has_room = lambda: log.free_bytes(1 << 62) > self.reserve_bytes
         self._maintenance = Maintenance(log, segment_bytes_max=segment_bytes_max, tails=tails)
 
@@ -163,7 +151,34 @@ class LogEngine(Appending):
             self._close_files()
             raise
 
+    @property
+    def segment_bytes_max(self) -> int:
+        """A segment is left before it grows beyond this; one larger batch makes one larger file."""
+        return self._appender.segment_bytes_max
+
+    @segment_bytes_max.setter
+    def segment_bytes_max(self, value: int) -> None:
+        self._appender.segment_bytes_max = value
+
+    @property
+    def reserve_bytes(self) -> int:
+        """Room on the disk that writes leave, so that compaction can free more.
+
+        Removals may use it, and batches that only bury what is there half of it.
+        """
+        return self._appender.reserve_bytes
+
+    @reserve_bytes.setter
+    def reserve_bytes(self, value: int) -> None:
+        self._appender.reserve_bytes = value
+
     # Reading
+
+    def read_batch(self, count: int, digests: Buffer, bytes_max: int = VALUE_BYTES_MAX) -> ReadBatch:
+        found = self._keydir.read_batch(count, digests, bytes_max)
+        if ERROR in found[1] and inspect_failed(self._log, found[1], digests):
+            found = self._keydir.read_batch(count, digests, bytes_max)
+        return _new_tuple(ReadBatch, found)
 
     def get(self, digest: Buffer) -> bytes | None:
         try:
@@ -211,131 +226,54 @@ class LogEngine(Appending):
 
     # Writing
 
+    def write_batch(
+        self,
+        count: int,
+        digests: Buffer,
+        names: Buffer,
+        name_starts: Buffer,
+        name_lengths: Buffer,
+        values: Buffer,
+        value_offsets: Buffer,
+        spaces: Buffer,
+        flags: Buffer,
+    ) -> int:
+        return self._appender.write_batch(
+            count, digests, names, name_starts, name_lengths, values, value_offsets, spaces, flags
+        )
+
+    def write_step(
+        self, batch: Columns | None, removed: Sequence[bytes], system: Sequence[tuple[bytes, bytes]]
+    ) -> int:
+        return self._appender.write_step(batch, removed, system)
+
     def put(self, digest: Buffer, name: Buffer, value: Buffer, space: int = 0, flags: int = 0) -> int:
         if flags & ~segment.FLAG_DEAD:
             raise InvalidRequest(f"flags {flags} are not the caller's")
         seq = self._log.seq_next
-        return self._append(
-            *self._encode(
-                lambda writer: writer.codec.encode(writer.tail, seq, digest, name, value, space, flags)
-            )
+        return self._appender.write_records(
+            lambda writer: writer.codec.encode(writer.tail, seq, digest, name, value, space, flags)
         )
 
     def put_many(self, items: Sequence[tuple[bytes, bytes, bytes]], space: int = 0) -> int:
         seq = self._log.seq_next
         several(items, "items")
-        return self._append(
-            *self._encode(lambda writer: writer.codec.encode_many(writer.tail, seq, items, space))
+        return self._appender.write_records(
+            lambda writer: writer.codec.encode_many(writer.tail, seq, items, space)
         )
 
     def remove(self, digest: Buffer) -> int:
         return self.remove_many([bytes(memoryview(digest))])
 
     def remove_many(self, digests: Sequence[bytes]) -> int:
-        find, doubt, seq = self._keydir.find, self._keydir.doubt_below, self._log.seq_next
-        gone = [
-            (digest, b"", b"") for digest in several(digests, "digests") if doubt or find(digest) is not None
-        ]
-        if not gone:
-            return seq - 1
-        writer, records = self._encode(
-            lambda writer: writer.codec.encode_many(writer.tail, seq, gone, 0, segment.FLAG_REMOVED),
-            urgent=True,
-        )
-        ticket = self._append(writer, records)
-        writer.segment.pinned += len(records)
-        return ticket
-
-    def _encode(
-        self, encode: Callable[[Writer], bytes], *, urgent: bool = False
-    ) -> tuple[SegmentWriter, bytes]:
-        """Records, and the segment at whose tail they fit."""
-        writer = self._writer
-        if writer.look_due:
-            self._look()
-        if isinstance(writer, SegmentWriter):
-            with suppress(OverflowError):
-                records = encode(writer)
-                if writer.tail + len(records) <= writer.limit:
-                    return writer, records
-        return self._encode_slowly(encode, urgent=urgent)
-
-    def _encode_slowly(
-        self,
-        encode: Callable[[Writer], bytes],
-        *,
-        urgent: bool = False,
-        bury: bool = False,
-    ) -> tuple[SegmentWriter, bytes]:
-        """Whatever keeps a write from the fast path: no segment yet, a full one, a disk that may be full.
-
-        ``urgent`` may take all of the reserve, ``bury`` half of it.
-        """
-        self._check_open()
-        if self._failed is not None:
-            raise StorageFailed(f"writes are refused until the engine is opened again: {self._failed}")
-        # At the start of a segment everything fits that fits at all: this gives the length, and refuses what
-        # cannot be.
-        try:
-            length = len(encode(self._none))
-        except OverflowError as error:
-            raise InvalidRequest(f"a number is too large, or a batch reaches 4 GiB: {error}") from error
-        room = max(self.segment_bytes_max, DATA_START + length)
-        free = None if urgent else check_free(self._log, length, self.reserve_bytes // (2 if bury else 1))
-        writer = self._writer
-        if isinstance(writer, NoSegment) or writer.tail + length > writer.room:
-            if isinstance(writer, SegmentWriter):
-                self._leave(writer)
-            writer = self._writer = SegmentWriter.create(self._log, kind=LOG, room=room)
-        if free is not None:
-            self._set_limit(writer, writer.tail + length, free - length)
-        return writer, encode(writer)
-
-    def _look(self) -> None:
-        """Ask how much room the disk has, at the active segment's first write after a sync."""
-        writer = self._writer
-        assert isinstance(writer, SegmentWriter), "only segments are synced"
-        writer.look_due = False
-        self._set_limit(writer, writer.tail, self._log.free_bytes(1 << 62))
-
-    def _set_limit(self, writer: SegmentWriter, tail: int, free: int) -> None:
-        # Asking what is free costs a system call: not again before an eighth of what may be used is.
-        writer.limit = min(writer.room, tail + max(0, free - self.reserve_bytes) // 8)
-
-    def _refused(self, writer: Writer, error: OSError) -> StorageError:
-        """Undo a failed write; returns what to raise."""
-        assert isinstance(writer, SegmentWriter), "nothing is written without a segment"
-        refused = writer.roll_back(error)
-        if isinstance(refused, StorageFailed):
-            self._fail(str(refused))
-        return refused
-
-    def _fail(self, reason: str) -> None:
-        """Refuse writes from now on."""
-        if self._failed is None:
-            self._failed = reason
-        self._none.limit = -1
-        if isinstance(self._writer, SegmentWriter):
-            self._writer.limit = -1
-            self._writer.look_due = False
+        find, doubt = self._keydir.find, self._keydir.doubt_below
+        gone = [digest for digest in several(digests, "digests") if doubt or find(digest) is not None]
+        return self._appender.write_removals(gone) if gone else self._log.seq_next - 1
 
     # System table
 
     def system_put(self, name: bytes, value: bytes) -> int:
-        return self._put_system(system_digest(name), name, value)
-
-    def _put_system(self, digest: bytes, name: bytes, value: bytes) -> int:
-        log = self._log
-        seq = log.seq_next
-        flags = system_flags(value)
-        writer, record = self._encode(
-            lambda writer: writer.codec.encode(writer.tail, seq, digest, name, value, 0, flags), urgent=True
-        )
-        self._write(writer, writer.tail, record)
-        log.system[digest] = SystemValue(seq, writer.handle, writer.tail, len(record), name, value)
-        writer.tail += len(record)
-        log.seq_next = seq + 1
-        return seq
+        return self._appender.write_system(system_digest(name), name, value)
 
     def system_items(self) -> Iterator[tuple[bytes, bytes]]:
         self._check_open()
@@ -365,6 +303,10 @@ class LogEngine(Appending):
 
     # Loss
 
+    @property
+    def losses(self) -> int:
+        return self._log.losses
+
     def is_rotten(self, digest: bytes) -> bool:
         return is_rotten(self._log, digest)
 
@@ -382,7 +324,7 @@ class LogEngine(Appending):
         log = self._log
         with suppress(StorageFull):
             for digest in [digest for digest, known in log.system.items() if known.value is None]:
-                self._put_system(digest, b"", b"")
+                self._appender.write_system(digest, b"", b"")
             self.system_put(ACCEPTED_LOSS, encode_regions(log.unknown))
         log.accept_loss()
         return log.seq_next - 1
@@ -410,24 +352,19 @@ class LogEngine(Appending):
         self._request = None
         if error is not None:
             self._sync_failed = True
-            self._fail(f"a sync failed: {error}")
+            self._appender.fail(f"a sync failed: {error}")
             return
         self._durable = max(self._durable, request.ticket)
-        covered, active = self._log.finish_round(), self._writer
-        if self._failed is None and isinstance(active, SegmentWriter) and active in covered:
-            active.look_due = True
-            # Without a mark the next open would take rot in the last records for a torn write.
-            try:
-                active.write_mark()
-            except StorageFailed as failure:
-                self._fail(str(failure))
-        if self._failed is None:
+        self._appender.mark_synced(self._log.finish_round())
+        if self._appender.failed is None:
             self._log.finish_sealing()
 
     def sync(self) -> None:
         self._check_open()
         if self._sync_failed:
-            raise StorageFailed(f"writes are refused until the engine is opened again: {self._failed}")
+            raise StorageFailed(
+                f"writes are refused until the engine is opened again: {self._appender.failed}"
+            )
         request = self._begin()
         if request is None:
             return
@@ -438,58 +375,46 @@ class LogEngine(Appending):
             raise StorageFailed(f"a sync failed: {error}", maybe_applied=True) from error
         self.sync_done(request, None)
 
-    def _leave(self, writer: SegmentWriter) -> None:
-        """The active segment is full, or the engine closes: it gets no more records."""
-        made = writer.segment
-        made.end = made.size = writer.tail
-        # A LOG segment has every number from its first on, each in one record.
-        records = self._log.seq_next - made.header.seq_first
-        if records:
-            made.note(records, made.header.seq_first, self._log.seq_next - 1)
-        self._writer = self._none
-        self._log.seal(writer)
-
     def checkpoint(self) -> Checkpoint:
         """Hold the files that have all that is stored now."""
         self._check_open()
-        if isinstance(self._writer, SegmentWriter):
-            self._leave(self._writer)
+        self._appender.end_segment()
         return Checkpoint(self._log)
 
     # Background work
 
     def maintain(self, bytes_max: int) -> bool:
         self._check_open()
-        if self._failed is not None:
+        if self._appender.failed is not None:
             return False
         try:
             return self._maintenance.step(bytes_max)
         except StorageFailed as error:
-            self._fail(str(error))
+            self._appender.fail(str(error))
             return False
 
     @property
     def wants_sync(self) -> bool:
         # A segment that is full is compacted only when it is sealed, and sealing takes syncs.
-        return self._failed is None and (self._maintenance.waits or bool(self._log.sealing))
+        return self._appender.failed is None and (self._maintenance.waits or bool(self._log.sealing))
 
     # Figures and the end
 
     @property
     def refuses_writes(self) -> bool:
         """A write or a sync has failed: until the next open nothing is written any more."""
-        return self._failed is not None
+        return self._appender.failed is not None
 
     def _check_open(self) -> None:
-        if self._closed:
+        if self._appender.is_closed:
             raise StorageFailed("the engine is closed")
 
     def statistics(self) -> Statistics:
         self._check_open()
-        return self._maintenance.statistics(self._failed)
+        return self._maintenance.statistics(self._appender.failed)
 
     def close(self) -> None:
-        if self._closed:
+        if self._appender.is_closed:
             return
         self._maintenance.stop()
         failure: StorageFailed | None = None
@@ -499,8 +424,7 @@ class LogEngine(Appending):
             self._sync_failed = True
             self._request = None
             failure = StorageFailed("closed while a sync was out: its outcome is unknown", maybe_applied=True)
-        if isinstance(self._writer, SegmentWriter):
-            self._leave(self._writer)
+        self._appender.end_segment()
         try:
             if not self._sync_failed:
                 self.sync()
@@ -517,9 +441,7 @@ class LogEngine(Appending):
         for writer in log.writers:
             log.close_later(writer.file)
         log.close_files()
-        self._closed = True
-        self._fail("the engine is closed")
-        self._writer = self._none
+        self._appender.close()
         log.sealing.clear()
         log.writers.clear()
         # Reads end too. The maps go with the index.

@@ -17,11 +17,11 @@ def write(engine, values):
 def test_batches_outlive_short_writes_and_the_end_of_a_segment(tmp_path) -> None:
     engine = LogEngine.open(tmp_path, segment_bytes_max=4096)
     first = write(engine, {1: b"a"})
-    writer = engine._writer
+    writer = engine._appender._writer
     writer.write_at = lambda data, offset: writer.file.write_at(data[:10], offset)
     assert write(engine, {2: b"b" * 100, 3: b"c" * 100}) == first + 2
     assert write(engine, {4: b"d" * 4000}) == first + 3
-    assert engine._writer is not writer
+    assert engine._appender._writer is not writer
     assert write(engine, {5: b""}) == first + 3
     engine.close()
     engine = LogEngine.open(tmp_path)
