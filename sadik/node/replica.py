@@ -1,38 +1,51 @@
-"""The replica's part in other nodes' requests, with hints for nodes that are down and relays between sites.
+"""The replica's part in other nodes' requests: merge their version sets, compare their reads, and reply.
 
-``serving.py`` has the ordinary way.
+All messages of one kind that a turn of the event loop has brought are one batch. A reply says that a set is
+as durable as the node's mode promises, so in mode ``always`` it waits for the sync. The reply to a hint waits
+in mode ``interval``, too, because the sender then removes a copy that is on its disk.
+
+This module is compiled (``replica.pxd``).
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
+from typing import Final
 
-import numpy as np
-
-from sadik.comms.messages import REPLY, Kind
+from sadik.comms.messages import BULK, DATA, REPLY, Kind
 from sadik.comms.peers import Peers
-from sadik.errors import InvalidRequest, ProtocolError, StorageError
+from sadik.comms.transport import Frame
+from sadik.errors import InvalidRequest, ProtocolError, StorageError, StorageFailed
 from sadik.ids import NodeId
-from sadik.kernels import batch as columns
-from sadik.kernels import packets, replica, versions
+from sadik.kernels import packets, replica
 from sadik.members.view import View
+from sadik.node import items
+from sadik.node.hinted_reads import compare_with_hints
 from sadik.node.instruments import CoordinatorInstruments
-from sadik.node.items import HINT
 from sadik.node.relays import Relays
 from sadik.node.repair.hints import HintStore
-from sadik.node.serving import Messages, Serving
 from sadik.node.store import NOT_STORED
 from sadik.node.vnode import Vnodes
-from sadik.storage.engine import DIGEST_BYTES
 from sadik.storage.service import SyncService
 
 log = logging.getLogger("sadik.replica")
 
+Messages = Sequence[tuple[NodeId, Frame]]
+Replies = list[tuple[NodeId, int, bytes]]
+"""Node, request and payload of each."""
 
-class Replica(Serving):
-    """Also answers HINTED, SPREAD and PASSED."""
+_MERGED: Final = replica.MERGED
+_KNOWN: Final = replica.KNOWN
+_HINT: Final = items.HINT
+_LAST_REASON: Final = items.EXCHANGE
+_READS_REPLY: Final = Kind.READS | REPLY
+_REPAIRS_REPLY: Final = Kind.REPAIRS | REPLY
+
+
+class Replica:
+    """Answers SETS, REPAIRS, HINTED and READS, also if they come by way of a relay."""
 
     def __init__(
         self,
@@ -45,63 +58,123 @@ class Replica(Serving):
         instruments: CoordinatorInstruments,
         view: Callable[[], View],
     ) -> None:
-        super().__init__(peers, vnodes, sync, hints, instruments)
+        self._peers = peers
         self._vnodes = vnodes
+        self._sync = sync
         self._hint_sync = hint_sync
-        self._relays = Relays(peers, partial(self._on_sets, Kind.SETS | REPLY), view)
+        self._hints = hints
+        self._instruments = instruments
+        peers.on_batch(Kind.SETS, partial(self._on_sets, Kind.SETS | REPLY))
+        peers.on_batch(Kind.REPAIRS, partial(self._on_sets, _REPAIRS_REPLY))
+        peers.on_batch(Kind.READS, self._on_reads)
         peers.on_batch(Kind.HINTED, self._on_hinted)
+        self._relays = Relays(peers, partial(self._on_sets, Kind.SETS | REPLY), view)
 
-    def _share_hints(
-        self, messages: Messages, batch: columns.Batch, stops: list[int], reasons: list[int]
-    ) -> None:
-        self._relays.share_hints([node for node, _ in messages], batch, stops, reasons)
+    def _on_sets(self, kind: int, messages: Messages) -> None:
+        """Merge version sets, and send replies of this ``kind``."""
+        try:
+            batch, stops, reasons, _ = packets.decode_sets([frame.payload for _, frame in messages])
+        except ProtocolError as error:
+            self._on_malformed_sets(kind, messages, error)
+            return
+        ticket = 0
+        try:
+            ticket = self._vnodes.merge(batch)
+        except StorageError as error:
+            log.warning("version sets from other nodes are not stored: %s", error)
+        replies: Replies = []
+        handed_over: Replies = []
+        received, status, first = self._instruments.received, batch.status, 0
+        for number, (node, frame) in enumerate(messages):
+            stop, reason, worst = stops[number], reasons[number], _MERGED
+            for index in range(first, stop):
+                worst = max(worst, status[index])
+                if status[index] == _KNOWN:
+                    # A set that is known here may not be durable yet.
+                    ticket = self._vnodes.ticket_last
+            received[min(reason, _LAST_REASON)].value += stop - first
+            reply = node, frame.request, bytes(status[first:stop]) if worst > _KNOWN else b""
+            if reason == _HINT:
+                handed_over.append(reply)
+            else:
+                replies.append(reply)
+            first = stop
+        if handed_over:
+            self._relays.share_hints([node for node, _ in messages], batch, stops, reasons)
+        sync = self._sync
+        if replies:
+            self._reply(kind, replies, sync, ticket if sync.is_awaited and sync.pending(ticket) else 0)
+        if handed_over:
+            self._reply(kind, handed_over, sync, ticket if sync.at_risk(ticket) else 0)
+
+    def _on_malformed_sets(self, kind: int, messages: Messages, error: ProtocolError) -> None:
+        if len(messages) > 1:
+            # The packets of the other nodes may be sound.
+            for one in messages:
+                self._on_sets(kind, [one])
+            return
+        node, frame = messages[0]
+        log.warning("node %s sent a malformed packet of version sets: %s", node, error)
+        self._peers.send(node, kind, frame.request, (bytes((replica.INVALID,)),))
 
     def _on_hinted(self, messages: Messages) -> None:
         """Keep version sets for nodes that are down."""
         for node, frame in messages:
             try:
-                batch, _, _, (owner,) = packets.decode_sets([frame[2]])
+                batch, _, _, (owner,) = packets.decode_sets([frame.payload])
             except ProtocolError as error:
                 log.warning("node %s sent a malformed packet of hints: %s", node, error)
-                self._peers.send(node, Kind.HINTED | REPLY, frame[1], (bytes((replica.INVALID,)),))
+                self._peers.send(node, Kind.HINTED | REPLY, frame.request, (bytes((replica.INVALID,)),))
                 continue
-            self._instruments.received[HINT].value += batch.count
+            self._instruments.received[_HINT].value += batch.count
             payload, ticket = b"", 0
             try:
-                items = [(batch.digest(i), batch.name(i), batch.payload(i)) for i in range(batch.count)]
-                ticket = self._hints.add_sets(NodeId(owner.decode()), items)
+                sets = [(batch.digest(i), batch.name(i), batch.payload(i)) for i in range(batch.count)]
+                ticket = self._hints.add_sets(NodeId(owner.decode()), sets)
             except (InvalidRequest, StorageError, UnicodeDecodeError) as error:
                 log.warning("hints from node %s are not kept: %s", node, error)
                 payload = bytes((NOT_STORED,)) * batch.count
             waits = ticket if self._hint_sync.pending(ticket) else 0
-            self._reply(Kind.HINTED | REPLY, [(node, frame[1], payload)], self._hint_sync, waits)
+            self._reply(Kind.HINTED | REPLY, [(node, frame.request, payload)], self._hint_sync, waits)
 
-    def _compare_with_hints(self, digests: bytearray, prints: bytearray) -> replica.Compared:
-        """Compare with the merge of the stored sets and those that this node keeps for others.
+    def _on_reads(self, messages: Messages) -> None:
+        """Compare the stored sets with the fingerprints that coordinators have sent."""
+        try:
+            count, digests, prints, stops = packets.decode_reads([frame.payload for _, frame in messages])
+        except ProtocolError as error:
+            self._on_malformed_reads(messages, error)
+            return
+        self._instruments.reads_served.value += count
+        if self._hints.has_sets:
+            compared = compare_with_hints(self._vnodes, self._hints, digests, prints)
+        else:
+            compared = self._vnodes.compare(count, digests, prints)
+        first = 0
+        for number, (node, frame) in enumerate(messages):
+            stop = stops[number]
+            payload = packets.encode_differences(compared, first, stop)
+            self._peers.send(node, _READS_REPLY, frame.request, (payload,))
+            first = stop
 
-        A hint beside an unreadable record is sent, but is no vote, because the record may be newer. Reads
-        beyond the read limit get the status UNREADABLE, too.
-        """
-        keys = [bytes(digests[at : at + DIGEST_BYTES]) for at in range(0, len(digests), DIGEST_BYTES)]
-        theirs = np.frombuffer(prints, np.uint64).tolist()
-        limit = self._vnodes.read_bytes_max
-        status, sets, lengths = bytearray(), bytearray(), []
-        while len(status) < len(keys) and len(sets) < limit:
-            rest = keys[len(status) :]
-            stored = self._vnodes.sets(rest, limit)
-            hinted = self._hints.sets_for(rest[: len(stored)], limit)
-            for key, mine, kept, wanted in zip(rest, stored, hinted, theirs[len(status) :], strict=False):
-                held = versions.merge(mine or b"", kept)
-                is_same = versions.fingerprint(key, held) == wanted
-                if mine is None:
-                    status.append(replica.UNREADABLE)
-                else:
-                    status.append(replica.SAME if is_same else replica.DIFFERENT)
-                if is_same:
-                    held = b""
-                sets += held
-                lengths.append(len(held))
-        left = len(keys) - len(status)
-        status += bytes((replica.UNREADABLE,)) * left
-        offsets = np.concatenate(([0], np.cumsum(lengths + [0] * left, dtype=np.int64)))
-        return replica.Compared(status, sets, bytearray(offsets.astype(np.int64).tobytes()))
+    def _on_malformed_reads(self, messages: Messages, error: ProtocolError) -> None:
+        if len(messages) > 1:
+            for one in messages:
+                self._on_reads([one])
+            return
+        # Any reply could be mistaken for an answer. The reader's deadline or its other replicas decide.
+        log.warning("node %s sent a malformed read: %s", messages[0][0], error)
+
+    def _reply(self, kind: int, replies: Replies, sync: SyncService, ticket: int) -> None:
+        """Reply once ``ticket`` is durable, or now if it is 0."""
+        if ticket:
+            sync.wait(ticket, partial(self._on_synced, kind, replies))
+        else:
+            self._on_synced(kind, replies, None)
+
+    def _on_synced(self, kind: int, replies: Replies, error: StorageFailed | None) -> None:
+        # After a failed sync nobody knows whether the sets are stored. Silence says just that.
+        if error is None:
+            lane = BULK if kind == _REPAIRS_REPLY else DATA
+            for node, request, payload in replies:
+                # A reply may be lost with its link. The coordinator has a deadline, and hears of the link.
+                self._peers.send(node, kind, request, (payload,), lane)

@@ -12,6 +12,7 @@ from sadik.comms.transport import Frame
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import packets, replica, segment, versions
+from sadik.node import node as assembly
 from sadik.node import records, store
 from sadik.node.coordinator.standing_in import StandIn
 from sadik.node.items import HINT
@@ -20,7 +21,7 @@ from sadik.node.replica import Replica
 from sadik.node.vnode import Vnodes
 from sadik.storage.engine import ABSENT, ERROR
 from sadik.storage.log_engine import LogEngine
-from tests.mutants.mutant import Shim, mutant, replaced
+from tests.mutants.mutant import Shim, mutant, overridden, replaced
 
 
 @mutant("Z1", caught_by=("D1", "D2"), profiles=("rot",))
@@ -98,7 +99,7 @@ def the_tombstone_of_a_fallback_wins() -> Iterator[None]:
                 if versions.is_dead(batch.payload(index)):
                     _bury(self._vnodes, batch.digest(index), batch.name(index))
 
-    with replaced(Replica, "_on_sets", erase):
+    with overridden(assembly, "Replica", _on_sets=erase):
         yield
 
 

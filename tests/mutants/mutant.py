@@ -86,6 +86,16 @@ def replaced(owner: Any, name: str, new: Any) -> Iterator[None]:
             delattr(owner, name)
 
 
+def overridden(maker: Any, name: str, **methods: Any) -> AbstractContextManager[None]:
+    """The module ``maker`` makes objects of a subclass with other methods for a while.
+
+    This is for compiled classes, whose methods cannot be replaced.
+    """
+    original = getattr(maker, name)
+    assert all(hasattr(original, method) for method in methods), "a mutant has outlived what it changes"
+    return replaced(maker, name, type(name, (original,), methods))
+
+
 class Shim:
     """A module with some of its functions replaced, for one of the modules that use it."""
 

@@ -21,6 +21,7 @@ from sadik.kernels import batch as columns
 from sadik.kernels import replica, versions
 from sadik.members.membership import Members
 from sadik.members.view import View
+from sadik.node import node as assembly
 from sadik.node import store
 from sadik.node.buckets import BucketRegistry
 from sadik.node.collection import Horizon
@@ -35,7 +36,7 @@ from sadik.node.whole_buckets.listing import Listing
 from sadik.node.whole_buckets.requests import BucketRequests
 from sadik.storage.recovery import Recovery
 from sadik.storage.service import SyncService
-from tests.mutants.mutant import Shim, mutant, replaced
+from tests.mutants.mutant import Shim, mutant, overridden, replaced
 
 
 @mutant("S1", "Q4", caught_by=("S1", "Q4", "H1"), profiles=("powercuts",), fast=True)
@@ -47,7 +48,7 @@ def replicas_answer_before_their_sync() -> Iterator[None]:
     def at_once(self: Replica, kind: int, replies: Any, sync: SyncService, ticket: int) -> None:
         reply(self, kind, replies, sync, 0)
 
-    with replaced(Replica, "_reply", at_once):
+    with overridden(assembly, "Replica", _reply=at_once):
         yield
 
 

@@ -15,6 +15,7 @@ from sadik.kernels import replica, versions
 from sadik.members.layout import Layout
 from sadik.members.view import View
 from sadik.node.buckets import BucketProperties
+from sadik.node.hinted_reads import compare_with_hints
 from sadik.node.items import Item
 from sadik.node.options import Options
 from sadik.node.repair.pushes import push
@@ -343,7 +344,8 @@ def test_a_replica_that_keeps_hints_compares_within_the_same_limit() -> None:
             replying.hints.add_sets(NodeId("gone"), [(b"x" * 16, b"name", kept)])
             digests = b"".join(one.digest(key) for key in keys)
             found = replying.vnodes.compare(len(keys), digests, bytes(48))
-            assert replying.replica._compare_with_hints(bytearray(digests), bytearray(48)) == found
+            hinted = compare_with_hints(replying.vnodes, replying.hints, bytearray(digests), bytearray(48))
+            assert hinted == found
             assert found.status.count(replica.UNREADABLE) == 2
 
     run(story())

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from sadik.comms.messages import encode
+from sadik.comms.messages import REPLY, Kind, encode
 from sadik.errors import StorageFull
 from sadik.ids import NodeId
 from sadik.kernels import digest
@@ -196,7 +196,9 @@ def test_an_owner_that_takes_things_and_does_not_answer_holds_up_nothing_for_lon
                 made.put("n1", key, b"", TWO)
                 made.put("n2", key, b"", TWO)
             await giver.node.moves.stop()
-            made.node("n1").replica._reply = lambda *arguments: None  # type: ignore[method-assign]
+            peers = made.node("n1").peers
+            send, silenced = peers.send, (Kind.SETS | REPLY, Kind.REPAIRS | REPLY)
+            peers.send = lambda node, kind, *rest: kind in silenced or send(node, kind, *rest)
             began = made.loop.time()
             assert await giver.give() == set(giver.owners)
             assert made.loop.time() - began < 100

@@ -7,9 +7,9 @@ cdef int _MERGED, _KNOWN, _HINT, _LAST_REASON
 cdef object _READS_REPLY, _REPAIRS_REPLY
 
 
-cdef class Serving:
-    cdef public Store _store
-    cdef public object _peers, _sync, _hints, _instruments
+cdef class Replica:
+    cdef readonly Store _vnodes
+    cdef object _peers, _sync, _hint_sync, _hints, _relays, _instruments
 
     @cython.locals(
         batch=Batch, stops=list, reasons=list, replies=list, handed_over=list, received=list, status=bytearray,
