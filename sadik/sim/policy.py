@@ -10,6 +10,7 @@ from sadik.api.resp.gathering import Gathering
 from sadik.client.answers import Sibling
 from sadik.comms.hedge import Hedge
 from sadik.ids import NodeId
+from sadik.members.view import View
 from sadik.node.coordinator.flight import Flight
 from sadik.sim.node import SimNode
 
@@ -62,17 +63,18 @@ def install(policy: Policy, machine: SimNode) -> None:
     """Let a copy of the policy decide for a node that has just started, before clients connect."""
     assert machine.serving is not None
     own, coordinator = deepcopy(policy), machine.node.coordinator
-    # These parts are private to the node. The tests of this module notice when they move.
-    batches: Any = coordinator.batches
+    quorums = coordinator.batches.quorums
+    # These parts are not meant to be replaced. The tests of this module notice when they move.
+    differences: Any = quorums.differences
     batcher: Any = machine.serving.resp.batcher
-    repair = batches._repair
+    repair = differences.repair
 
-    def repair_if_wanted(flight: Flight) -> None:
+    def repair_if_wanted(flight: Flight, view: View) -> None:
         if own.repairs():
-            repair(flight)
+            repair(flight, view)
 
-    batches._repair = repair_if_wanted
-    batches._hedge, batches._near_hedge = _Hedge(own), _Hedge(own)
+    differences.repair = repair_if_wanted
+    quorums.hedge, quorums.near_hedge = _Hedge(own), _Hedge(own)
     batcher.gathering = Gathering(
         batcher._turn, lambda: coordinator.has_others and own.gathers(), machine.clock
     )

@@ -12,31 +12,37 @@ from sadik.errors import QuorumMissed
 from sadik.kernels import batch as columns
 from sadik.kernels import quorum
 from sadik.kernels.buffers import Buffer
-from sadik.node.coordinator import batches, flight, refusals
+from sadik.node.coordinator import batches, coordinator, flight, refusals
 from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.flight import Flight, Request
 from sadik.node.coordinator.updates import Updates
 from sadik.node.needs import Needs
 from sadik.node.store import Span
-from tests.mutants.mutant import Shim, mutant, replaced
+from tests.mutants.mutant import Shim, mutant, overridden, replaced
 
 
 @mutant("Z7", caught_by=("D4", "D1"), profiles=("wide",))
 def a_lost_forward_is_coordinated_again() -> Iterator[None]:
     """riak_kv#1046. The answer to a forwarded write is lost, and a second node coordinates the write again.
     So one write has two dots, and is its own sibling."""
-    give_up = Batches._give_up
 
-    def repeat(self: Batches, asked: Request, reason: str, *, sent: bool = True) -> None:
-        if not sent or self.view.alone:
-            give_up(self, asked, reason, sent=sent)
-            return
-        part = self._part_of(asked.flight, asked.index)
-        part.deadline_ns = self.deadline_ns()
-        asked.flight.open -= 1
-        self.run(part, quorum.CLIENT)
+    def start(self: Batches, **parts: Any) -> None:
+        Batches.__init__(self, **parts)
+        unanswered: Any = self.quorums.unanswered
+        give_up = unanswered.give_up
 
-    with replaced(Batches, "_give_up", repeat):
+        def repeat(asked: Request, reason: str, *, sent: bool = True) -> None:
+            if not sent or self.view.alone:
+                give_up(asked, reason, sent=sent)
+                return
+            part = self._part_of(asked.flight, asked.index)
+            part.deadline_ns = self.deadline_ns()
+            asked.flight.open -= 1
+            self.run(part, quorum.CLIENT)
+
+        unanswered.give_up = repeat
+
+    with overridden(coordinator, "Batches", __init__=start):
         yield
 
 
@@ -134,7 +140,7 @@ def a_node_without_the_key_votes() -> Iterator[None]:
             places[:] = places.replace(bytes((columns.HERE_BLIND,)), bytes((columns.HERE,)))
         return found
 
-    with replaced(Batches, "route", vote):
+    with overridden(coordinator, "Batches", route=vote):
         yield
 
 
@@ -161,7 +167,7 @@ def properties_are_looked_up_once() -> Iterator[None]:
         batch.spans = spans
         return found
 
-    with replaced(Batches, "route", remembered):
+    with overridden(coordinator, "Batches", route=remembered):
         yield
 
 

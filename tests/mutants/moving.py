@@ -14,13 +14,13 @@ from sadik.kernels import batch as columns
 from sadik.kernels import versions
 from sadik.members import view
 from sadik.members.layout import SWITCHED, Layout
-from sadik.node.coordinator.batches import Batches
+from sadik.node.coordinator import coordinator
 from sadik.node.moves import moves
 from sadik.node.moves.copying import Copying
 from sadik.node.moves.giving_back import GivingBack
 from sadik.node.repair.hint_replay import HintReplay
 from sadik.node.vnode import Vnodes
-from tests.mutants.mutant import mutant, replaced
+from tests.mutants.mutant import mutant, overridden, replaced
 
 _LOST = ("Q1", "D2", "D6", "C1", "C2", "T1", "Q4")
 """What is missing after a move may show as any of these."""
@@ -120,7 +120,7 @@ def a_copy_replaces_newer_values() -> Iterator[None]:
 def a_step_is_reported_while_older_batches_are_under_way() -> Iterator[None]:
     """A node reports that it acts by the new layout as soon as it knows that layout. A write that it sent
     before goes only to the old replicas."""
-    with replaced(Batches, "oldest_view", lambda self: self.view.number):
+    with overridden(coordinator, "Batches", oldest_view=lambda self: self.view.number):
         yield
 
 

@@ -9,10 +9,10 @@ from typing import Any
 from sadik.ids import NodeId
 from sadik.kernels import quorum
 from sadik.node import node as assembly
-from sadik.node.coordinator import turn
-from sadik.node.coordinator.batches import Batches
+from sadik.node.coordinator import quorums
 from sadik.node.coordinator.flight import Request
 from sadik.node.coordinator.standing_in import MissedWrites
+from sadik.node.coordinator.unanswered import Unanswered
 from sadik.node.repair.pushes import push
 from tests.mutants.mutant import mutant, replaced
 
@@ -35,13 +35,13 @@ def neighbours_are_taken_to_have_every_hint() -> Iterator[None]:
 def one_answer_speaks_for_a_site() -> Iterator[None]:
     """Another site has several replicas, and one of them gets the write. The others get neither the write nor
     a hint."""
-    by_relay = turn.by_relay
+    by_relay = quorums.by_relay
 
     def first_alone(shares: Any, sites: Any) -> Any:
         direct, passed = by_relay(shares, sites)
         return direct, {} if passed else passed
 
-    with replaced(turn, "by_relay", first_alone):
+    with replaced(quorums, "by_relay", first_alone):
         yield
 
 
@@ -63,16 +63,16 @@ def a_silent_fallback_is_taken_to_keep_its_hint() -> Iterator[None]:
 
 @contextmanager
 def _no_hint_where(is_forgotten: Callable[[Request], bool]) -> Iterator[None]:
-    lose = Batches._lose
+    lose = Unanswered._lose
 
-    def forget(self: Batches, request: int, reason: str, *, sent: bool = True) -> None:
+    def forget(self: Unanswered, request: int, reason: str, *, sent: bool = True) -> None:
         if not is_forgotten(self._asked[request]):
             lose(self, request, reason, sent=sent)
             return
         with replaced(MissedWrites, "keep", lambda *arguments: None):
             lose(self, request, reason, sent=sent)
 
-    with replaced(Batches, "_lose", forget):
+    with replaced(Unanswered, "_lose", forget):
         yield
 
 

@@ -134,6 +134,6 @@ def test_a_flight_leaves_nothing_behind() -> None:
             for name in one.names:
                 flights = one.node(name).coordinator.batches
                 assert flights.bytes_held == 0
-                assert not flights._asked
+                assert not flights.quorums.asked
 
     run(story())

@@ -110,7 +110,7 @@ def cut_off(one: Cluster) -> None:
 
 
 def overload(one: Cluster) -> None:
-    one.node(SICK).coordinator.batches.bytes_held = 1 << 40
+    one.node(SICK).coordinator.batches.quorums.bytes_held = 1 << 40
 
 
 @pytest.mark.parametrize("harm", [cut_off, overload])

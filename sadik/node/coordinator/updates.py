@@ -20,6 +20,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
+from typing import TYPE_CHECKING
 
 import numpy as np
 
@@ -32,13 +33,15 @@ from sadik.metrics.instruments import CounterChild
 from sadik.node.coordinator import refusals
 from sadik.node.coordinator.flight import Flight
 from sadik.node.coordinator.standing_in import StandIn
-from sadik.node.coordinator.turn import Turn
 from sadik.node.fitness import UNREAD
 from sadik.node.items import KEY_DIGEST_BYTES, Named
 from sadik.node.options import Options
 from sadik.node.records import Record
 from sadik.node.vnode import Address, Vnodes
 from sadik.storage.engine import ERROR
+
+if TYPE_CHECKING:
+    from sadik.node.coordinator.batches import Batches
 
 Read = Callable[[dict[Address, Record] | SadikError], None]
 """Gets the records of a read, or its error."""
@@ -49,7 +52,7 @@ News = dict[int, bytes]
 class Updates:
     """Takes both steps of updates. ``refused`` counts the reads that an overloaded node refuses."""
 
-    def __init__(self, turn: Turn, vnodes: Vnodes, stand_in: StandIn, refused: CounterChild) -> None:
+    def __init__(self, turn: Batches, vnodes: Vnodes, stand_in: StandIn, refused: CounterChild) -> None:
         self._refused = refused
         self._turn = turn
         self._vnodes = vnodes

@@ -13,6 +13,7 @@ from tests.node.cluster import cluster, run
 
 COMPILED_WAY = (
     *("node/coordinator/batches", "node/coordinator/coordinator", "node/coordinator/refusals"),
+    *("node/coordinator/differences", "node/coordinator/unanswered", "node/hinted_reads"),
     *("node/vnode", "node/replica", "api/resp/batcher", "storage/log_engine", "comms/peers"),
 )
 """Files whose Python code is for batches that are not ordinary."""

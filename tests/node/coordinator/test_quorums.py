@@ -9,7 +9,7 @@ import pytest
 from sadik.comms.hedge import FIRST_NS, LEAST_NS
 from sadik.ids import NodeId
 from sadik.kernels import packets, quorum, versions
-from sadik.node.coordinator.turn import encode_share
+from sadik.node.coordinator.quorums import encode_share
 from sadik.node.items import HINT, WRITE
 from tests.node.cluster import cluster, run
 from tests.node.coordinator.test_flight import GET, SET, flight_of
@@ -53,17 +53,17 @@ def test_far_replicas_are_spared_as_long_as_the_slowest_near_reader_takes() -> N
 
     async def story() -> None:
         async with cluster(1) as one:
-            batches, flight = one.node("n1").coordinator.batches, flight_of((GET, b"a"))
-            batches._spare(flight, nodes, shares)
+            quorums, flight = one.node("n1").coordinator.batches.quorums, flight_of((GET, b"a"))
+            quorums._spare(flight, nodes, shares)
             assert flight.spared == (FIRST_NS, nodes, [(quorum.READ, 2, -1, 1, INDEX)])
             for _ in range(50):
-                batches._near_hedge.observe(nodes[0], 1000)
-            batches._spare(flight, nodes, shares)
+                quorums.near_hedge.observe(nodes[0], 1000)
+            quorums._spare(flight, nodes, shares)
             assert flight.spared.due_ns == LEAST_NS
-            batches._spare(flight, nodes, [*shares, (quorum.READ, 1, -1, 1, b"")])
+            quorums._spare(flight, nodes, [*shares, (quorum.READ, 1, -1, 1, b"")])
             assert flight.spared.due_ns == FIRST_NS
             # No read of this batch waits, so nobody is asked, now or later.
-            assert not batches._ask_spared(flight)
+            assert not quorums._ask_spared(flight)
             assert flight.spared is None
 
     run(story())

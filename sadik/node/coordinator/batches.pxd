@@ -1,0 +1,41 @@
+cimport cython
+
+from sadik.kernels.native.batch cimport Batch
+from sadik.node.coordinator.flight cimport Flight
+from sadik.node.coordinator.quorums cimport Quorums
+from sadik.node.store cimport Span, Store
+
+cdef int _REFUSED, _ASIDE, _FAR
+cdef object _CLIENT, _ASKED, _HERE, _ASKING
+
+
+cdef class Batches:
+    cdef readonly Quorums quorums
+    cdef readonly object node, view, fitness, now_ns, updates, _peers
+    cdef readonly bint forwards_updates
+    cdef public object on_behind
+    cdef Store _vnodes
+    cdef object _hints, _stand_in, _exact, _instruments, _unfit, _timeout_ms
+    cdef Py_ssize_t _bytes_max
+    cdef bint _needs_hints, _has_others
+    cdef dict _tables
+    cdef tuple _ruled
+
+    cpdef deadline_ns(self, options=*)
+    cpdef overload(self)
+    @cython.locals(flight=Flight)
+    cpdef submit(self, Batch batch, stops, done, options=*)
+    @cython.locals(found=int)
+    cpdef run(self, Flight flight, source)
+    @cython.locals(batch=Batch)
+    cdef bint _admit(self, Flight flight) except -1
+    @cython.locals(found=int, ruled=tuple, span=Span)
+    cpdef route(self, Flight flight, source)
+    cdef _rules_of(self, bucket, options)
+    cdef _route_exact(self, Flight flight, Span span, source)
+    cdef _apply(self, Flight flight, source)
+    cdef _fail_writes(self, Flight flight, source, error)
+    cpdef ask(self, Flight flight, ticket)
+    cdef _run_updates(self, Flight flight)
+    cdef _run_aside(self, Flight flight)
+    cdef _repeat(self, now_ns)

@@ -1,0 +1,120 @@
+"""Reads that find replicas to differ. They show the merge of the answers, and then repair the replicas.
+
+``merged_reads.py`` and ``read_repair.py`` do the work on the version sets.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from itertools import takewhile
+
+import numpy as np
+
+from sadik.comms.messages import BULK, Kind
+from sadik.comms.peers import Peers
+from sadik.errors import Unavailable
+from sadik.ids import stamp_at
+from sadik.kernels import batch as columns
+from sadik.kernels import quorum, versions
+from sadik.members.view import View
+from sadik.node.coordinator import refusals
+from sadik.node.coordinator.flight import Flight, Request
+from sadik.node.coordinator.merged_reads import find_unmade, show_merged
+from sadik.node.coordinator.read_repair import find_stale, learn_differences, repair_own
+from sadik.node.instruments import CoordinatorInstruments
+from sadik.node.items import READ_REPAIR, encode_items
+from sadik.node.vnode import Vnodes
+
+Decide = Callable[[Flight, list[int]], None]
+"""Answers some runs of a batch."""
+
+
+class Differences:
+    """Takes the sets by which replicas differ. ``run`` is ``Batches.run``."""
+
+    def __init__(
+        self,
+        vnodes: Vnodes,
+        peers: Peers,
+        instruments: CoordinatorInstruments,
+        run: Callable[[Flight, int], None],
+    ) -> None:
+        self._vnodes = vnodes
+        self._now_ns = vnodes.clock.monotonic_ns
+        self._peers = peers
+        self._instruments = instruments
+        self._run = run
+
+    def learn(self, request: Request, payload: bytes, flying: Iterable[Flight]) -> bytes:
+        """Take the sets by which a replica differs; a byte for each read, 1 if the answer counts.
+
+        Args:
+            flying: The batches under way, the oldest first.
+        """
+        flight, underway = request.flight, self._underway_before(request.flight, flying)
+        return learn_differences(
+            flight, request.node, request.index, payload, self._vnodes, self._instruments, underway
+        )
+
+    def _underway_before(self, flight: Flight, flying: Iterable[Flight]) -> int:
+        """A stamp below the writes of earlier batches that are under way; 0 if there are no such writes."""
+        earlier = takewhile(lambda other: other is not flight, flying)
+        oldest = next((other for other in earlier if other.batch.writes), None)
+        if oldest is None:
+            return 0
+        return stamp_at(self._vnodes.clock.wall_ms() - (self._now_ns() - oldest.begun_ns) // 1_000_000 - 1)
+
+    def show(self, flight: Flight, runs: list[int], decide: Decide) -> bool:
+        """Answer reads with the merge of all replicas that have answered.
+
+        Returns:
+            False if the runs must wait. ``decide`` gets them later.
+        """
+        now_ms = self._vnodes.clock.wall_ms()
+        if unmade := find_unmade(flight, runs, now_ms):
+            self._make_again(flight, runs, unmade, decide)
+        else:
+            show_merged(flight, runs, now_ms)
+        return not unmade
+
+    def _make_again(self, flight: Flight, runs: list[int], keys: list[int], decide: Decide) -> None:
+        """Repeat the KEY and MAKE of collections that others know are deleted, then answer the runs."""
+        batch, vnodes = flight.batch, self._vnodes
+        items = {batch.digest(i): (batch.digest(i), batch.name(i), flight.merged[i]) for i in keys}
+
+        def end(*, is_made: bool) -> None:
+            made = dict(zip(items, vnodes.sets(list(items)), strict=True))
+            for i, merged in flight.merged.items():
+                if batch.kinds[i] == columns.KEY:
+                    flight.merged[i] = versions.merge(merged, made.get(batch.digest(i)) or b"")
+            for i in keys:
+                batch.status[i + 1] = columns.OK
+                if not is_made:
+                    text = "the collection was deleted, and could not be made again; may have been applied"
+                    refusals.end(batch, i + 1, Unavailable(text, maybe_applied=True))
+            flight.open -= 1
+            decide(flight, runs)
+
+        def done(answered: columns.Batch, _: Sequence[int]) -> None:
+            end(is_made=not answered.errors)
+
+        flight.open += 1
+        if not repair_own(vnodes, list(items.values())):
+            end(is_made=False)
+            return
+        pairs = batch.pick(np.array([(i, i + 1) for i in keys], np.int32).tobytes())
+        pairs.link()
+        again = Flight(pairs, [pairs.count], done, self._now_ns(), flight.deadline_ns, flight.options)
+        again.is_internal = True
+        self._run(again, quorum.PEER)
+
+    def repair(self, flight: Flight, view: View) -> None:
+        """Bring the replicas up to date that the reads of a batch have found behind."""
+        own, stale = find_stale(flight, view, self._instruments.repaired, self._vnodes.clock.wall_ms())
+        if own:
+            repair_own(self._vnodes, own)
+        for node, items in stale.items():
+            # If the message is lost with its link, the next read or exchange finds the difference again.
+            self._peers.send(
+                node, Kind.SETS, self._peers.next_request(), (encode_items(items, READ_REPAIR),), BULK
+            )

@@ -1,0 +1,41 @@
+cimport cython
+
+from sadik.kernels.native.batch cimport Batch
+from sadik.node.coordinator.flight cimport Flight, Request
+
+cdef int _FORWARD, _WRITE, _HINT, _READ, _MISSING, _DISK, _SPARE
+cdef dict _KINDS
+
+cpdef encode_share(Flight flight, int what, index, owner, now_ns, layout)
+
+
+@cython.final
+cdef class Quorums:
+    cdef readonly dict flying, asked
+    cdef readonly object view, differences, unanswered
+    cdef public Py_ssize_t bytes_held
+    cdef public list misrouted
+    cdef public object hedge, near_hedge
+    cdef object _node, _now_ns, _peers, _sync, _hint_sync, _missed, _exact, _fitness, _instruments, _due_ns
+    cdef bint _has_sites
+
+    @cython.locals(batch=Batch, held=Py_ssize_t)
+    cpdef ask(self, Flight flight, ticket)
+    @cython.locals(at=Py_ssize_t, what=int, last_what=int, place=int, index=bytes, last_index=bytes, spares=bint)
+    cdef _send(self, Flight flight, nodes, list shares, ticket)
+    @cython.locals(request=Request)
+    cdef Request _answered(self, node, number)
+    @cython.locals(request=Request)
+    cpdef _on_sets(self, replies)
+    cdef _taken_sets(self, Request request, payload)
+    @cython.locals(request=Request, flight=Flight)
+    cpdef _on_reads(self, replies)
+    @cython.locals(request=Request)
+    cpdef _on_answers(self, replies)
+    cpdef take_answers(self, Flight flight, node, index, payload)
+    cdef _take_failures(self, Flight flight, node, index, wanted, failures)
+    @cython.locals(flight=Flight)
+    cpdef settle(self, Request request, good)
+    cpdef decide(self, Flight flight, runs)
+    cdef bint _waits(self, Flight flight) except -1
+    cdef _answer(self, Flight flight, runs)
