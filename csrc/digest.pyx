@@ -192,11 +192,19 @@ cdef inline void move_to_key(const uint8_t* name, Py_ssize_t own, uint8_t* out, 
     memcpy(out, key, 8)
 
 
-def name_digest(name, /):
+cdef struct Rules:
+    # The buckets with tags, and those with slots, as `apply_tags` takes them.
+    const uint8_t* known
+    Py_ssize_t tags_end, slots_start, total
+    int bits
+
+
+def name_digest(name, bytes buckets not None=b"", /):
     cdef Py_buffer view
     cdef uint8_t key[16]
     cdef Py_ssize_t own
     cdef bytes out
+    cdef Rules rules
     acquire(name, &view, 0, "name")
     try:
         own = key_bytes(<const uint8_t*>view.buf, view.len)
@@ -205,6 +213,9 @@ def name_digest(name, /):
         out = digest_of(<const uint8_t*>view.buf, view.len)
         if own < view.len:
             move_to_key(<const uint8_t*>view.buf, own, <uint8_t*>PyBytes_AS_STRING(out), key)
+        if buckets:
+            open_rules(buckets, &rules)
+            place_by_rules(&rules, <const uint8_t*>view.buf, view.len, <uint8_t*>PyBytes_AS_STRING(out))
         return out
     finally:
         PyBuffer_Release(&view)
@@ -435,22 +446,38 @@ cdef int has_bucket(const uint8_t* buckets, Py_ssize_t size, const uint8_t* name
     return 0
 
 
-def apply_tags(Py_ssize_t count, data, starts, lengths, digests, bytes buckets not None):
-    cdef Py_buffer data_view, starts_view, lengths_view, digests_view
-    cdef const uint8_t* known = <const uint8_t*>PyBytes_AS_STRING(buckets)
+cdef int open_rules(bytes buckets, Rules* rules) except -1:
+    rules.known = <const uint8_t*>PyBytes_AS_STRING(buckets)
+    rules.total = rules.slots_start = PyBytes_GET_SIZE(buckets)
+    rules.tags_end = end_of_buckets(rules.known, 0, rules.total)
+    rules.bits = 0
+    if rules.tags_end != rules.total:
+        rules.slots_start = rules.tags_end + 2
+        if end_of_buckets(rules.known, rules.slots_start, rules.total) != rules.total or rules.known[rules.tags_end + 1] > SLOT_BITS:
+            raise ValueError("this is no list of buckets with tags and slots")
+        rules.bits = rules.known[rules.tags_end + 1]
+    return 0
+
+
+cdef inline void place_by_rules(const Rules* rules, const uint8_t* name, Py_ssize_t length, uint8_t* digest) noexcept:
+    """Let the slot or the tag of a name decide the partition of its digest."""
     cdef uint8_t tagged[STACK_NAME]
     cdef uint8_t place[16]
-    cdef const uint8_t* name
+    cdef Py_ssize_t size = 0
+    if has_bucket(rules.known + rules.slots_start, rules.total - rules.slots_start, name, length):
+        put_in_slot(name, length, rules.bits, digest)
+    elif has_bucket(rules.known, rules.tags_end, name, length) and find_tag(name, length, tagged, &size):
+        b3_digest(tagged, <size_t>size, place)
+        memcpy(digest, place, TAG_BYTES)
+
+
+def apply_tags(Py_ssize_t count, data, starts, lengths, digests, bytes buckets not None):
+    cdef Py_buffer data_view, starts_view, lengths_view, digests_view
     cdef int64_t start, length
-    cdef Py_ssize_t i, size = 0, total = PyBytes_GET_SIZE(buckets)
-    cdef Py_ssize_t tags_end = end_of_buckets(known, 0, total), slots_start = total
-    cdef int bits = 0
+    cdef Py_ssize_t i
+    cdef Rules rules
     check_count(count)
-    if tags_end != total:
-        slots_start = tags_end + 2
-        if end_of_buckets(known, slots_start, total) != total or known[tags_end + 1] > SLOT_BITS:
-            raise ValueError("this is no list of buckets with tags and slots")
-        bits = known[tags_end + 1]
+    open_rules(buckets, &rules)
     acquire(data, &data_view, 0, "data")
     try:
         acquire(starts, &starts_view, 8 * count, "starts")
@@ -463,12 +490,7 @@ def apply_tags(Py_ssize_t count, data, starts, lengths, digests, bytes buckets n
                     length = item(<const char*>lengths_view.buf, i)
                     if start < 0 or length < 0 or length > data_view.len or start > data_view.len - length:
                         continue
-                    name = <const uint8_t*>data_view.buf + start
-                    if has_bucket(known + slots_start, total - slots_start, name, length):
-                        put_in_slot(name, length, bits, <uint8_t*>digests_view.buf + 16 * i)
-                    elif has_bucket(known, tags_end, name, length) and find_tag(name, length, tagged, &size):
-                        b3_digest(tagged, <size_t>size, place)
-                        memcpy(<uint8_t*>digests_view.buf + 16 * i, place, TAG_BYTES)
+                    place_by_rules(&rules, <const uint8_t*>data_view.buf + start, length, <uint8_t*>digests_view.buf + 16 * i)
                 PyBuffer_Release(&digests_view)
             finally:
                 PyBuffer_Release(&lengths_view)

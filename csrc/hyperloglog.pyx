@@ -109,6 +109,25 @@ cdef bint take(uint8_t* registers, const uint8_t* data, Py_ssize_t length) noexc
     return at == REGISTERS
 
 
+cdef inline Py_ssize_t after_zeros(const uint8_t* registers, Py_ssize_t at) noexcept nogil:
+    """The first register from `at` on that is not zero, or REGISTERS. Most are zeros, so they are passed many at a time."""
+    cdef uint64_t some = 0
+    cdef int i
+    if at + 8 <= REGISTERS and load64(registers + at):
+        return at + __builtin_ctzll(load64(registers + at)) // 8
+    while at + 64 <= REGISTERS:
+        for i in range(8):
+            some |= load64(registers + at + 8 * i)
+        if some:
+            break
+        at += 64
+    while at + 8 <= REGISTERS and load64(registers + at) == 0:
+        at += 8
+    while at < REGISTERS and registers[at] == 0:
+        at += 1
+    return at
+
+
 cdef Py_ssize_t put_runs(uint8_t* out, const uint8_t* registers) noexcept nogil:
     """Write registers as runs; 0 where that is not possible in SPARSE_BYTES_MAX with the header."""
     cdef Py_ssize_t at = 0, run, length = 0
@@ -119,9 +138,7 @@ cdef Py_ssize_t put_runs(uint8_t* out, const uint8_t* registers) noexcept nogil:
         rank = registers[at]
         run = 1
         if rank == 0:
-            while at + run < REGISTERS and registers[at + run] == 0:
-                # Most are zeros, so they are passed eight at a time.
-                run += 8 if at + run + 8 <= REGISTERS and load64(registers + at + run) == 0 else 1
+            run = after_zeros(registers, at) - at
             if run > 64:
                 out[length] = <uint8_t>(0x40 | (run - 1) >> 8)
                 out[length + 1] = <uint8_t>(run - 1)
@@ -234,8 +251,14 @@ def count(payloads):
     cdef Py_ssize_t i
     take_all(registers, payloads)
     memset(of_rank, 0, sizeof(of_rank))
-    for i in range(REGISTERS):
+    of_rank[0] = REGISTERS
+    i = after_zeros(registers, 0)
+    while i < REGISTERS:
         of_rank[registers[i]] += 1
+        of_rank[0] -= 1
+        i += 1
+        if i < REGISTERS and registers[i] == 0:
+            i = after_zeros(registers, i)
     total = REGISTERS * tau((REGISTERS - of_rank[RANK_MAX]) / <double>REGISTERS)
     for i in range(RANK_MAX - 1, 0, -1):
         total = (total + of_rank[i]) * 0.5

@@ -66,6 +66,7 @@ cdef enum:
 
     IN_PLACE_MAX = 32           # arguments of a command that is parsed where it stands
     KEY_MAX = 65535
+    RECORD_NAME_BYTES = 65793  # Of a record.
     LINE_MAX = 65536           # bytes of a line before its end, as in Redis
     STRANGER_ELEMENTS_MAX = 10
     STRANGER_BULK_MAX = 16384
@@ -159,7 +160,7 @@ cdef int add_plain(
         size = key + operations - 1
     at = start
     while at < behind:
-        if length[at] > KEY_MAX or (length[at] == 0 and not element):
+        if length[at] > KEY_MAX or key + 1 + length[at] > RECORD_NAME_BYTES or (length[at] == 0 and not element):
             return NOT_PLAIN
         if value == SCORED and not to_score(item[at - 1], length[at - 1], &score):
             return NOT_PLAIN

@@ -2,6 +2,7 @@
 # in type_view.pxd.
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
+from cpython.long cimport PyLong_AsLongLongAndOverflow
 from libc.stdint cimport int64_t, uint8_t, uint64_t
 from libc.string cimport memcpy
 
@@ -10,7 +11,7 @@ from type_view cimport (
     KIND_EXPIRED, FOLD as FOLD_ACTOR, View as SetView, increment_room, int128, is_total, put_increment, series_name, since_of, view_set,
 )
 from version_set cimport ENTRY_BYTES, FAULT_NONE, HEAD_BYTES, KIND_HEAD, KIND_TOTAL, Set, actor_of, body_bytes, ephemeral_of, open_checked, stamp_of
-from version_value cimport make_value
+from version_value cimport make_value, new_named, put_field
 from version_walk cimport greatest_stamp, has_types, seen_by
 
 from collections import namedtuple
@@ -22,6 +23,14 @@ SET, HASH, SORTED, LIST, STREAM = 1, 2, 3, 4, 5
 
 Value = namedtuple("Value", "actor stamp flags kind expires_at_ms metadata payload", module=__name__)
 View = namedtuple("View", "kind expires_at_ms bottom value total", module=__name__)
+cdef object VALUE = Value, VIEW = View
+
+
+cdef object number_of(int128 units):
+    cdef int64_t low = <int64_t>units
+    if low == units:
+        return low
+    return (<object>(<int64_t>(units >> 64)) << 64) | <uint64_t>units
 
 
 cdef int open_set(const Py_buffer* view, Set* out) except -1:
@@ -49,13 +58,13 @@ def look(data, uint64_t floor, int64_t now_ms, bint element=False):
     try:
         open_set(&view, &source)
         view_set(&source, floor, now_ms, element, &found)
-        return tuple.__new__(View, (
-            found.kind,
-            found.expires,
-            found.bottom,
-            None if found.value == NULL else make_value(Value, found.value, source.bodies + found.body_start),
-            int.from_bytes((<const char*>&found.total)[:16], "little", signed=True) if found.counts else None,
-        ))
+        named = new_named(VIEW, 5)
+        put_field(named, 0, found.kind)
+        put_field(named, 1, found.expires)
+        put_field(named, 2, found.bottom)
+        put_field(named, 3, None if found.value == NULL else make_value(VALUE, found.value, source.bodies + found.body_start))
+        put_field(named, 4, number_of(found.total) if found.counts else None)
+        return named
     finally:
         PyBuffer_Release(&view)
 
@@ -64,9 +73,13 @@ def increment(data, uint64_t bottom, uint64_t actor, uint64_t stamp, delta):
     cdef Py_buffer view
     cdef Set source
     cdef int128 units
-    cdef bytes number = delta.to_bytes(16, "little", signed=True), result
+    cdef bytes result
     cdef Py_ssize_t length
-    memcpy(&units, PyBytes_AS_STRING(number), 16)
+    cdef int is_large = 0
+    units = PyLong_AsLongLongAndOverflow(delta, &is_large)
+    if is_large:
+        result = delta.to_bytes(16, "little", signed=True)
+        memcpy(&units, PyBytes_AS_STRING(result), 16)
     acquire(data, &view, 0, "data")
     try:
         open_set(&view, &source)

@@ -3,7 +3,7 @@
 from cpython.bytearray cimport PyByteArray_AS_STRING
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint64_t
 
-from sadik.kernels.native.batch cimport ADD_KIND, MAKE_KIND, UPDATE_BIT, WRITE_BITS, Batch
+from sadik.kernels.native.batch cimport ADD_KIND, DELETE_KIND, MAKE_KIND, UPDATE_BIT, WRITE_BITS, Batch
 
 cdef enum:
     OF_FIELDS = 2       # typed.HASH
@@ -38,7 +38,7 @@ cdef inline void mark(Updated* updated, const uint8_t* digest) noexcept nogil:
 cdef inline int mark_updates(Updated* updated, Updated* asking, Batch batch) except -1:
     """Find the keys that are `asking`: they have an update, or two kinds of writes on one address.
 
-    Keys with an update, or with an addition to a counter or set, are `updated`. The fields of a hash are set, like keys."""
+    Keys with an update, a delete, or an addition to a counter or set are `updated`. The fields of a hash are set, like keys."""
     cdef const uint8_t* kinds = <const uint8_t*>PyByteArray_AS_STRING(batch.kinds)
     cdef const uint8_t* digests = <const uint8_t*>PyByteArray_AS_STRING(batch.digests)
     cdef const int64_t* starts = <const int64_t*>PyByteArray_AS_STRING(batch.payload_starts)
@@ -53,7 +53,7 @@ cdef inline int mark_updates(Updated* updated, Updated* asking, Batch batch) exc
         elif kinds[i] == MAKE_KIND:
             if not 0 <= starts[i] < length or text[starts[i]] == OF_FIELDS:
                 continue
-        elif kinds[i] != ADD_KIND:
+        elif kinds[i] != ADD_KIND and kinds[i] != DELETE_KIND:
             continue
         mark(updated, digests + 16 * i)
     return 0

@@ -1,21 +1,35 @@
 # A value of a version set as Python sees it. Inline.
 
 from cpython.bytes cimport PyBytes_FromStringAndSize
+from cpython.ref cimport Py_INCREF
+from cpython.tuple cimport PyTuple_SET_ITEM
 from libc.stdint cimport uint8_t
 
 from version_set cimport actor_of, expires_of, flags_of, kind_of, metadata_bytes, payload_bytes, stamp_of
 
 
+cdef extern from *:
+    """
+    #define new_named(kind, count) (((PyTypeObject*)(kind))->tp_alloc((PyTypeObject*)(kind), (count)))
+    """
+    # An empty named tuple. Its own constructor is Python code, and the plain tuple's copies the items.
+    object new_named(object kind, Py_ssize_t count)
+
+
+cdef inline void put_field(object named, Py_ssize_t place, object field) noexcept:
+    Py_INCREF(field)
+    PyTuple_SET_ITEM(named, place, field)
+
+
 cdef inline object make_value(object kind, const uint8_t* head, const uint8_t* body):
     """A `kind`, which is the named tuple `Value`, of a value's head and body."""
     cdef Py_ssize_t metadata = metadata_bytes(head)
-    # A named tuple's own constructor is Python code; the plain tuple's is several times faster.
-    return tuple.__new__(kind, (
-        actor_of(head),
-        stamp_of(head),
-        flags_of(head),
-        kind_of(head),
-        expires_of(head),
-        PyBytes_FromStringAndSize(<const char*>body, metadata),
-        PyBytes_FromStringAndSize(<const char*>body + metadata, payload_bytes(head)),
-    ))
+    cdef object value = new_named(kind, 7)
+    put_field(value, 0, actor_of(head))
+    put_field(value, 1, stamp_of(head))
+    put_field(value, 2, flags_of(head))
+    put_field(value, 3, kind_of(head))
+    put_field(value, 4, expires_of(head))
+    put_field(value, 5, PyBytes_FromStringAndSize(<const char*>body, metadata))
+    put_field(value, 6, PyBytes_FromStringAndSize(<const char*>body + metadata, payload_bytes(head)))
+    return value

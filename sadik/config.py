@@ -165,9 +165,9 @@ class RespConfig(Component):
         low=128 * KIB,
         high=GIB,
     )
-    # As long as the coordinator's clock ticks: what waits for it comes late by one tick at most.
+    # Queue libraries take batches of 1,000 to 8,000 jobs in one script.
     script_max_ms: int = setting(
-        50,
+        2 * SECOND,
         "milliseconds",
         "Processor time after which a script is stopped. While a script runs, the node serves no other "
         "client.",

@@ -10,13 +10,13 @@ from contextlib import suppress
 from functools import cache
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from types import SimpleNamespace
 from typing import Any, NamedTuple
 
 import msgspec
 import pytest
 import zstandard
 
-from sadik.api.lua.interpreter import Interpreter
 from sadik.backup.directory import FILE_NAME, BackupRecord, NodeCopy, read_record
 from sadik.causality import VectorClock
 from sadik.causality.context import (
@@ -33,6 +33,8 @@ from sadik.cli.options import from_environment, from_toml, read_secret
 from sadik.cli.remote import RemoteError
 from sadik.client import replies
 from sadik.client.routes import Routes
+from sadik.commands.lua.interpreter import Interpreter
+from sadik.commands.replies import encode as encode_reply
 from sadik.comms.compression import unpacked
 from sadik.comms.handshake import Dialled, Dialling
 from sadik.comms.messages import DATA, Kind, Refuse, encode
@@ -236,13 +238,18 @@ def interpreter() -> Interpreter:
     return made
 
 
+HOST: Any = SimpleNamespace(
+    call=lambda *_: None, may=lambda _: None, seed=lambda: 1, log=lambda *_: None, keep_alive=lambda: None
+)
+
+
 def run_scripts(data: bytes) -> None:
     """With these bytes as an argument, and as a script."""
     for script in SCRIPTS:
-        reply, _ = interpreter().run(script, [], [data], lambda *_: None, protocol=3, seed=1)
-        assert reply.endswith(b"\r\n")
+        reply, _ = interpreter().run(script, [], [data], HOST, 3)
+        assert encode_reply(reply, 3).endswith(b"\r\n")
     if interpreter().compile(b"given", data) is None:
-        interpreter().run(b"given", [], [], lambda *_: None, protocol=2, seed=1)
+        interpreter().run(b"given", [], [], HOST, 2)
         interpreter().forget(b"given")
 
 

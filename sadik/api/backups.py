@@ -38,5 +38,5 @@ def backups_of(node: Node, resp: RespServer, files: Files, entropy: Entropy, wor
         exact=node.coordinator.exact_records,
     )
     limit = node.config.limits.value_bytes_max
-    lines = Lines(node.coordinator, resp.run, resp.find_refused, node.clock, limit)
+    lines = Lines(node.coordinator, resp.values, resp.run, resp.find_refused, node.clock, limit)
     return Backups(checkpoints, restoring, lines, node.administration.siblings)

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from sadik.api.audit import LOGGER as AUDIT
-from sadik.api.lua.interpreter import LOGGER as SCRIPTS
+from sadik.commands.lua.interpreter import LOGGER as SCRIPTS
 from sadik.config import LogConfig
 from sadik.env import standard_streams
 

@@ -33,9 +33,9 @@ from sadik.api.node_metrics import export_node
 from sadik.api.overview import Overview
 from sadik.api.resp import taps
 from sadik.api.resp.information import Facts
-from sadik.api.resp.instruments import RespInstruments
 from sadik.api.resp.server import RespServer
 from sadik.api.traces import Tracer
+from sadik.commands.instruments import RespInstruments
 from sadik.comms.links import Links
 from sadik.comms.peers import Peers
 from sadik.comms.tcp import TcpTransport
@@ -61,6 +61,9 @@ from sadik.settings import Address, doubt_about_secret
 from sadik.storage.engine import Engine
 
 log = logging.getLogger("sadik.process")
+
+YOUNG_OBJECTS_MAX = 20_000
+"""The collector of cycles runs after so many new objects. The objects of one turn should be gone by then."""
 
 _Result = TypeVar("_Result")
 Drained = Callable[[], Awaitable[None]]
@@ -382,6 +385,8 @@ async def assemble(
     )
     resp.pubsub.connect(node.peers)
     resp.cluster.connect(node.birth.cluster_id, node.peers, node.transport.statistics)
+    # Requests of HTTP are commands, too, so the executor ends after both servers.
+    cleanup.push_async_callback(resp.executor.stop)
     http: HttpServer | None = None
     if with_http:
         overview = Overview(
@@ -398,13 +403,14 @@ async def assemble(
         backups = backups_of(node, resp, files, entropy, worker)
         cleanup.callback(backups.checkpoints.stop)
         tracer = Tracer(node.birth.node_id, config.zone, clock, entropy)
-        tracer.taps.append(partial(taps.tap, resp.batcher))
+        tracer.taps.append(partial(taps.tap, resp.batcher, resp.executor))
         cleanup.callback(tracer.stop)
         http = HttpServer(
             node.coordinator,
             config,
             registry,
             run=resp.run,
+            values=resp.values,
             clock=clock,
             administration=node.administration,
             backups=backups,
@@ -414,7 +420,7 @@ async def assemble(
             tracer=tracer,
         )
         cleanup.push_async_callback(http.stop, grace_s)
-    cleanup.push_async_callback(resp.stop, grace_s)
+    cleanup.push_async_callback(resp.drain, grace_s)
     # Other nodes ask for this address as soon as they have a link.
     cluster_address = await _start_cluster_port(resp, config)
     peer_address = await node.listen()
@@ -491,6 +497,7 @@ async def serve(
         # Objects that live as long as the process are kept out of every later collection.
         gc.collect()
         gc.freeze()
+        gc.set_threshold(YOUNG_OBJECTS_MAX)
         optional = {"resp-cluster": serving.resp_cluster_address, "probe": serving.probe_address}
         more = "".join(f"{name}={address} " for name, address in optional.items() if address)
         # The supervisor of several processes says when their node is ready.

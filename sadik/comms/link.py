@@ -225,6 +225,11 @@ class Link:
             self._ping(now_ns)
         return ""
 
+    def keep_alive(self, now_ns: int, heartbeat_ns: int) -> None:
+        """Send a sign of life if one is due, between two ticks."""
+        if not (self.ended or self.resting) and now_ns - self._sent_ns >= heartbeat_ns:
+            self._ping(now_ns)
+
     def discount_pause(self, now_ns: int, pause_ns: int) -> None:
         """Subtract a time in which this process itself stood still from every wait for the other side.
 

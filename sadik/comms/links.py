@@ -268,6 +268,12 @@ class Links(ABC):
             if now_ns >= dial.due_ns:
                 self._dial_if_due(dial, now_ns)
 
+    def keep_alive(self) -> None:
+        """Send the heartbeats that are due, for a caller that keeps the event loop from running."""
+        now_ns = self._clock.monotonic_ns()
+        for link in [*self._up[BULK].values(), *self._up[DATA].values()]:
+            link.keep_alive(now_ns, self._heartbeat_ns)
+
     def start_dialling(self) -> None:
         """Dial from now on."""
         self._running = True

@@ -23,7 +23,7 @@ from sadik.kernels.buffers import Buffer
 PROTOCOL_VERSION: Final = 3
 """In every header. Nodes of different versions refuse each other's first frame, and say so in their logs."""
 
-LEVEL: Final = 3
+LEVEL: Final = 4
 """Feature level of this version, told by gossip. Nodes of one protocol version work together whatever levels
 they have: what came with a level is used once all of them have it (``Members.check_level``).
 
@@ -31,6 +31,7 @@ they have: what came with a level is used once all of them have it (``Members.ch
     2   passwords hashed in several passes
     3   buckets whose updates are done anywhere; updates in FORWARD; commands that travel in groups;
         buckets with slots; lists, streams and blocking pops; nodes of several processes; exact buckets
+    4   any commands in order in one CALLS; MULTI as one step; marks of watched keys; HTTP's writes in CALLS
 """
 
 DATA: Final = 0
@@ -67,8 +68,8 @@ class Kind(IntEnum):
     """Version sets as SETS, sent for repair: whoever sends them waits for the reply."""
 
     NEWS = 21
-    """Fingerprints of whole collections; the reply has what is new in them (``node/coordinator/
-    member_comparison.py``)."""
+    """Fingerprints of whole collections; the reply has what is new in them
+    (``node/elements/comparison.py``)."""
 
     SPREAD = 22
     """Version sets for the receiver, and for others of its site, to which it passes them on; the reply
@@ -82,7 +83,7 @@ class Kind(IntEnum):
     CALL = 32
     """One Redis command with its reply in RESP, while not all members know CALLS (``CallRequest``)."""
     WRITE = 33
-    """One write with context, from HTTP (``WriteRequest``)."""
+    """One write with context, while not all members take it in CALLS (``WriteRequest``)."""
     SCAN = 34
     COUNT = 35
     EXPLAIN = 36

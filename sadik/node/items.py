@@ -50,12 +50,12 @@ class Named(NamedTuple):
 
 def digest_in(bucket: Bucket, name: bytes) -> bytes:
     """The digest under which a bucket's key, or an element of one, is stored."""
-    place = digest.name_digest(name)
-    if not bucket.rule:
-        return place
-    found = bytearray(place)
-    digest.apply_tags(1, name, bytes(8), len(name).to_bytes(8, "little"), found, bucket.rule)
-    return bytes(found)
+    return digest.name_digest(name, bucket.rule)
+
+
+def digest_in_bucket(bucket: Bucket, key: bytes) -> bytes:
+    """The digest under which a bucket's key is stored."""
+    return digest.name_digest(digest.address_name(bucket.name, key), bucket.rule)
 
 
 def hash_names(batch: columns.Batch, tagged: bytes) -> None:

@@ -12,7 +12,7 @@ from sadik.kernels import quorum
 from sadik.members.copies import count_of
 from sadik.members.view import NOBODY, Targets, View
 from sadik.node.buckets import BucketProperties
-from sadik.node.options import Options
+from sadik.node.options import DEFAULT, Options
 from sadik.node.quorums import OF_SITES, Quorum
 
 
@@ -30,9 +30,6 @@ class Needs(NamedTuple):
         return max(self.w, self.pw, 1)
 
 
-_NO_OPTIONS = Options()
-
-
 def needs_of(properties: BucketProperties, options: Options | None, n: int) -> Needs:
     """The replies that a request on a bucket waits for; never more than the ``n`` replicas in effect.
 
@@ -45,7 +42,7 @@ def needs_of(properties: BucketProperties, options: Options | None, n: int) -> N
         return Needs(majority, majority, majority, majority)
     if n > count_of(properties.n):
         properties = BucketProperties(n=n, pr=properties.pr, pw=properties.pw)
-    asked = options or _NO_OPTIONS
+    asked = options or DEFAULT
     pr = properties.pr if asked.pr is None else asked.pr
     pw = properties.pw if asked.pw is None else asked.pw
     r: Quorum = asked.r or properties.r or majority

@@ -80,3 +80,7 @@ def parse_options(pairs: Iterable[tuple[str, str]]) -> Options:
             raise InvalidRequest(f"option {lower} must be 1 to {_TTL_MS_MAX}, not {number}")
         found[lower] = number
     return Options(**found)
+
+
+DEFAULT = Options()
+"""The options of a request that names none."""

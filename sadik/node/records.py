@@ -1,16 +1,15 @@
-"""One key as a command sees it: what is stored, the view of it, and a change that is already visible to the
-next command.
+"""One key or element as a command sees it: its version set, the view of that set, and the ways to change it.
 
-Commands that need the old value are pure functions on records: the node reads the records of a whole round in
-one batch, the functions run in order, the node writes what changed in one batch. Two commands of a round on
-the same key share one record, so the second sees what the first did.
+A change is visible to the next command at once. Its transaction stores it later (``transaction.py``).
+
+This module is compiled (``records.pxd``).
 """
 
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Sequence
-from typing import Final, Protocol
+from collections.abc import Sequence
+from typing import Any, Final, Protocol
 
 from sadik.env.entropy import Entropy, random_uint64
 from sadik.errors import ClockError, CorruptRecord, LimitReached, WrongType
@@ -26,6 +25,8 @@ _HOUR: Final = 3_600_000 << 16
 """In stamps. It is far below the least horizon, which would let a replica forget what was replaced."""
 SERIES_MAX: Final = 1024
 """Totals of one counter: one for each run of a node that has coordinated increments."""
+_FEW_TOTALS_BYTES: Final = 1024
+"""A version set of this size cannot have too many totals or entries."""
 EXACT_ACTOR: Final = 1
 """Writes all values of exact buckets. Their owners follow each other, so no two writes are concurrent."""
 
@@ -58,47 +59,39 @@ def draw_actor(entropy: Entropy) -> int:
     return actor
 
 
+class Journal(Protocol):
+    """The owner of some records. It knows the elements of their collections, and hears of each change."""
+
+    def has_elements(self, record: Record) -> bool: ...
+
+    def before_change(self, record: Record, ends_key: bool) -> None:
+        """Called before a record changes. ``ends_key`` says that the change ends the key's elements."""
+
+
 class Record:
-    """The version set of one key, or of one element of a collection, during one round.
+    """The version set of one key, or of one element of a collection.
 
     Attributes:
         bucket, key, name, digest: The address, its name and its digest (``kernels.digest``).
         element: Kind (a byte, as in ``typed``) and name of an element; empty for a key.
         owner: The record of an element's key: it says what is hidden.
-        elements: Records of this key's elements, by their names, that commands of the round have changed.
-        has_elements: Whether this node holds an element of the collection that is alive, beside ``elements``.
-        stored: The encoded version set, changes of this round included; ``b""`` when nothing is known.
-        base: What the engine holds of it, as far as that could be read.
-        changed: Whether ``stored`` is to be written.
-        fastest: The replica that answered first, where this node is none; else None.
+        stored: The encoded version set with all changes; ``b""`` when nothing is known.
+        first: The version set before the first change.
+        base: The version set that the engine holds, as far as that could be read.
+        now_ms: The time at which the record's values are seen to expire.
+        journal: None for a record that stands alone. Its collection counts as empty.
+        collection: The journal's notes on the elements of a key.
+        seen_kind, bottom: These fields of the view that was made last.
+        changed: ``stored`` is to be written.
+        is_current: The transaction need not ask other replicas for the record.
+        is_foreign: This node is no replica of the record.
+        fastest: The replica that answered first, if this node is no replica; else None.
         readable: False when the stored bytes could not be read: every view of the value raises
             ``CorruptRecord``.
     """
 
-    __slots__ = (
-        "_now_ms",
-        "_view",
-        "_viewed_bottom",
-        "base",
-        "bucket",
-        "changed",
-        "digest",
-        "element",
-        "elements",
-        "fastest",
-        "floor",
-        "has_elements",
-        "key",
-        "mint",
-        "name",
-        "owner",
-        "readable",
-        "stored",
-    )
-
     def __init__(
         self,
-        *,
         bucket: bytes,
         key: bytes,
         name: bytes,
@@ -111,24 +104,27 @@ class Record:
         mint: Mint,
         element: bytes = b"",
     ) -> None:
-        self.element = element
-        self.owner: Record | None = None
-        self.elements: dict[bytes, Record] = {}
-        self.has_elements: Callable[[Record], bool] = _nothing
         self.bucket = bucket
         self.key = key
         self.name = name
         self.digest = digest
-        self.stored = stored
+        self.stored = self.first = stored
         self.base = base
         self.readable = readable
         self.floor = floor
+        self.now_ms = now_ms
         self.mint = mint
-        self.changed = False
+        self.element = element
+        self.owner: Record | None = None
+        self.journal: Journal | None = None
+        self.collection: Any = None
+        self.changed = self.is_current = self.is_foreign = False
         self.fastest: NodeId | None = None
-        self._now_ms = now_ms
         self._view: typed.View | None = None
-        self._viewed_bottom = 0
+        self._viewed_bottom = self.seen_kind = self.bottom = 0
+        self._expires_at_ms = -1
+        self._value: versions.Value | None = None
+        self._total: int | None = None
 
     @property
     def view(self) -> typed.View:
@@ -137,22 +133,30 @@ class Record:
         Raises:
             CorruptRecord: The stored bytes cannot be read.
         """
+        return self._look()
+
+    def _look(self) -> typed.View:
+        """Bring the view up to date. Its fields are kept beside it, because most commands need only one."""
         if self.owner is None:
             bottom = self.floor
         else:
-            view = self.owner.view
+            self.owner._look()
             # Elements of another kind than the key's are hidden.
-            bottom = max(self.floor, view.bottom) if view.kind == self.element[0] else _HIDDEN
+            bottom = (
+                max(self.floor, self.owner.bottom) if self.owner.seen_kind == self.element[0] else _HIDDEN
+            )
         if self._view is None or self._viewed_bottom != bottom:
             self._require_readable()
-            self._view = typed.look(self.stored, bottom, self._now_ms, self.owner is not None)
+            self._view = typed.look(self.stored, bottom, self.now_ms, self.owner is not None)
+            self.seen_kind, self._expires_at_ms, self.bottom, self._value, self._total = self._view[:]
             self._viewed_bottom = bottom
         return self._view
 
     @property
     def kind(self) -> int:
         """Kind of a collection's elements, 0 where the key holds none."""
-        return self.view.kind
+        self._look()
+        return self.seen_kind
 
     @property
     def value(self) -> versions.Value | None:
@@ -162,43 +166,65 @@ class Record:
             CorruptRecord: The stored bytes cannot be read.
             WrongType: It is a collection.
         """
-        view = self.view
-        if view.kind:
-            if self.exists:
+        payload = self._shown()
+        if payload is None or self._total is None:
+            return None if payload is None else self._value
+        shown = self._value or versions.Value(0, versions.stamp_max(self.stored), 0, 0, -1, b"", b"")
+        return shown._replace(expires_at_ms=self._expires_at_ms, payload=payload)
+
+    @property
+    def shown(self) -> bytes | None:
+        """The payload of ``value``, or None. Raises as ``value``."""
+        return self._shown()
+
+    def _shown(self) -> bytes | None:
+        view = self._look()
+        if self.seen_kind:
+            if self._exists():
                 raise WrongType
             return None
-        if view.total is None:
-            return view.value
-        payload = amounts.shown(view, self.element[0] if self.element else 0) or b""
-        shown = view.value or versions.Value(0, versions.stamp_max(self.stored), 0, 0, -1, b"", b"")
-        return shown._replace(expires_at_ms=view.expires_at_ms, payload=payload)
+        if self._total is not None:
+            return amounts.shown(view, self.element[0] if self.element else 0)
+        return None if self._value is None else self._value.payload
+
+    @property
+    def whole_sum(self) -> int | None:
+        """The value of a missing key (0), or of a counter that has only whole increments; else None."""
+        self._look()
+        if self.seen_kind or self._value is not None:
+            return None
+        whole, rest = divmod(self._total or 0, amounts.UNIT)
+        return None if rest else whole
 
     @property
     def exists(self) -> bool:
         """Whether there is a value, or a collection with an element."""
-        view = self.view
-        if not view.kind:
-            return view.value is not None or view.total is not None
-        return any(one.exists for one in self.elements.values()) or self.has_elements(self)
+        return self._exists()
+
+    def _exists(self) -> bool:
+        self._look()
+        if not self.seen_kind:
+            return self._value is not None or self._total is not None
+        return self.journal is not None and self.journal.has_elements(self)
 
     @property
     def payload(self) -> bytes:
         """The newest live payload, ``b""`` where there is none. Raises as ``value``."""
-        value = self.value
-        return b"" if value is None else value.payload
+        return self._shown() or b""
 
     @property
     def expires_at_ms(self) -> int:
         """Unix milliseconds at which the key goes, or -1."""
-        return self.view.expires_at_ms
+        self._look()
+        return self._expires_at_ms
 
     def siblings(self) -> list[versions.Value]:
         """All live values, newest first. Raises as ``value``."""
-        view = self.view
+        view = self._look()
         if view.kind or view.total is not None:
             value = self.value
             return [] if value is None else [value]
-        return versions.siblings(self.stored, self.floor, self._now_ms)
+        return versions.siblings(self.stored, self.floor, self.now_ms)
 
     def context(self) -> list[tuple[int, int]]:
         """The causal context that goes to a reader of this record."""
@@ -224,21 +250,22 @@ class Record:
 
     def add(self, units: int) -> None:
         """Add to a counter (``amounts``), beside what others add at the same time. Raises as ``open``."""
-        if self.kind:
-            if self.exists:
+        self._look()
+        if self.seen_kind:
+            if self._exists():
                 raise WrongType
             # The head of an emptied collection would hide the counter.
             self._write(None, versions.TOMBSTONE, b"", -1, b"")
-        view = self.view
-        current = self.stored if self.readable else b""
-        stamp = self._stamp_above(max(versions.stamp_max(current), view.bottom))
-        written = typed.increment(current, view.bottom, self.mint.actor, stamp, units)
-        entries, values = versions.decode(written)
-        if len(values) > SERIES_MAX:
-            raise LimitReached(f"this counter has {SERIES_MAX} totals of nodes; SET gives it one")
-        if len(entries) > versions.ENTRIES_MAX:
-            written = versions.encode(_newest_entries(entries, values), values)
-        self._take(written)
+        self._look()
+        stamp = self._stamp_above(max(versions.stamp_max(self.stored), self.bottom))
+        written = typed.increment(self.stored, self.bottom, self.mint.actor, stamp, units)
+        if len(written) > _FEW_TOTALS_BYTES:
+            entries, values = versions.decode(written)
+            if len(values) > SERIES_MAX:
+                raise LimitReached(f"this counter has {SERIES_MAX} totals of nodes; SET gives it one")
+            if len(entries) > versions.ENTRIES_MAX:
+                written = versions.encode(_newest_entries(entries, values), values)
+        self._take(written, False)
 
     def open(self, kind: int, expires_at_ms: int = -1) -> None:
         """Make the key a collection of such elements, unless it is one.
@@ -246,21 +273,23 @@ class Record:
         Raises:
             WrongType: It holds something else. Others as ``put``.
         """
-        if self.kind == kind:
+        self._look()
+        if self.seen_kind == kind:
             return
-        if self.exists:
+        if self._exists():
             raise WrongType
         self._write_head(kind, 0, expires_at_ms)
 
     def end_elements(self, floor: int) -> None:
         """End all elements of a collection whose stamps are not above a floor. Raises as ``put``."""
-        view = self.view
+        view = self._look()
         if floor > view.bottom:
             self._write_head(view.kind, 0, view.expires_at_ms, floor)
 
     def forget_expiry(self) -> None:
         """Take the expiry from a collection that has lost its last element: what comes next begins anew."""
-        if self.expires_at_ms != -1 and not self.exists:
+        self._look()
+        if self._expires_at_ms != -1 and not self._exists():
             self.expire(-1)
 
     def expire(self, expires_at_ms: int) -> None:
@@ -269,17 +298,20 @@ class Record:
         A plain value is written again, with a stamp right above it, or an hour old. So writes of the same
         time at other nodes count as later: they are what clients have stored.
         """
-        view = self.view
-        if view.kind or view.total is not None:
-            self._write_head(view.kind, self._created(), expires_at_ms)
-        elif view.value is not None:
-            self._write(None, 0, view.value.payload, expires_at_ms, view.value.metadata, gives_way=True)
+        self._look()
+        if self.seen_kind or self._total is not None:
+            self._write_head(self.seen_kind, self._created(), expires_at_ms)
+        elif self._value is not None:
+            self._write(None, 0, self._value.payload, expires_at_ms, self._value.metadata, True)
 
     def _created(self) -> int:
-        heads = [value for value in versions.decode(self.stored)[1] if value.kind == typed.HEAD]
-        kind = self.view.kind
-        created = [one[1] for value in heads if (one := _HEAD.unpack(value.payload))[2] == kind]
-        return max(created, default=0)
+        kind, latest = self.seen_kind, 0
+        for value in versions.decode(self.stored)[1]:
+            if value.kind == typed.HEAD:
+                _, created, own_kind = _HEAD.unpack(value.payload)
+                if own_kind == kind and created > latest:
+                    latest = created
+        return latest
 
     def _write_head(self, kind: int, created: int, expires_at_ms: int, floor: int = 0) -> None:
         """Say what the key is beside its plain value; the new head covers all that does not count.
@@ -287,12 +319,17 @@ class Record:
         Args:
             floor: Elements that are not above it end.
         """
-        view = self.view
+        view = self._look()
         current = self.stored if self.readable else b""
         floor = max(floor, view.bottom)
         # The stamp right above a delete is that of ``reduction.reopen``.
         stamp = self._stamp_above(max(versions.stamp_max(current), floor) + 1)
         actor = self.mint.actor
+        payload = _HEAD.pack(floor, created or stamp, kind)
+        if view.value is None and view.total is None:
+            head = versions.event(current, None, actor, stamp, 0, typed.HEAD, expires_at_ms, b"", payload)
+            self._take(head, False)
+            return
         entries, values = versions.decode(current)
         kept = [
             value
@@ -300,10 +337,9 @@ class Record:
             if value == view.value
             or (value.kind == typed.TOTAL and int.from_bytes(value.payload[:8], "little") > view.bottom)
         ]
-        payload = _HEAD.pack(floor, created or stamp, kind)
         kept.append(versions.Value(actor, stamp, 0, typed.HEAD, expires_at_ms, b"", payload))
         known = sorted((dict(entries) | {actor: stamp}).items())
-        self._take(versions.encode(_newest_entries(known, kept), sorted(kept)))
+        self._take(versions.encode(_newest_entries(known, kept), sorted(kept)), False)
 
     def delete(self, *, covers: versions.Entries | None = None) -> None:
         """A tombstone: a value with a dot of its own that competes with the others. Raises as ``put``."""
@@ -325,7 +361,6 @@ class Record:
         payload: bytes,
         expires_at_ms: int,
         metadata: bytes,
-        *,
         gives_way: bool = False,
     ) -> None:
         current = self.stored if self.readable else b""
@@ -337,9 +372,11 @@ class Record:
             covers = None
         # Above the floor too: after a restart the wall clock may read less than at the last FLUSHDB, and what
         # is written below it would be hidden at once.
-        floor = self.floor if self.owner is None else max(self.floor, self.owner.view.bottom)
-        stored = max(versions.stamp_max(current), floor)
-        stamp = self._stamp_above(stored, max([stored, *(seen for _, seen in covers or ())]))
+        stored = max(versions.stamp_max(current), self.floor) if current else self.floor
+        if self.owner is not None:
+            self.owner._look()
+            stored = max(stored, self.owner.bottom)
+        stamp = self._stamp_above(stored, max([seen for _, seen in covers]) if covers else 0)
         if gives_way:
             stamp = max(stored + 1, stamp - _HOUR)
         actor = self.mint.actor
@@ -352,7 +389,9 @@ class Record:
         written = versions.event(current, covers, actor, stamp, flags, 0, expires_at_ms, metadata, payload)
         # Each run of a node is another actor; a node that is alone need remember none. In a cluster others
         # still have what is replaced here: so long nothing is forgotten.
-        self._take(versions.forget(written, self.mint.horizon))
+        self._take(
+            versions.forget(written, self.mint.horizon) if current or covers else written, self.owner is None
+        )
 
     def _stamp_above(self, stored: int, known: int = 0) -> int:
         """A new stamp.
@@ -370,13 +409,13 @@ class Record:
             self.mint.stamp_above(0)
             return stored + 1
 
-    def _take(self, written: bytes) -> None:
+    def _take(self, written: bytes, ends_key: bool) -> None:
+        if self.journal is not None:
+            self.journal.before_change(self, ends_key)
         self.stored = written
         self.readable = True
         self.changed = True
         self._view = None
-        if self.owner is not None:
-            self.owner.elements[self.name] = self
 
     def _all_gone_at(self, current: bytes, covers: versions.Entries | None) -> int:
         """As ``versions.all_gone_at``, of all that a write replaces; -1 where that may be more than is
@@ -386,9 +425,10 @@ class Record:
             return -1
         if covers:
             known = dict(versions.context(current))
-            if any(seen > known.get(actor, 0) for actor, seen in covers):
-                return -1
-        return versions.all_gone_at(current)
+            for actor, seen in covers:
+                if seen > known.get(actor, 0):
+                    return -1
+        return versions.all_gone_at(current) if current else 0
 
     def _require_readable(self) -> None:
         if not self.readable:
@@ -407,8 +447,3 @@ def _newest_entries(entries: versions.Entries, values: Sequence[versions.Value])
     others = sorted((entry for entry in entries if entry[0] not in needed), key=lambda entry: -entry[1])
     kept = needed | {actor for actor, _ in others[: max(0, versions.ENTRIES_MAX - len(needed))]}
     return [entry for entry in entries if entry[0] in kept]
-
-
-def _nothing(record: Record) -> bool:
-    """Default of ``has_elements``."""
-    return False

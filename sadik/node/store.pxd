@@ -1,6 +1,7 @@
 cimport cython
 
 from sadik.kernels.native.batch cimport Batch
+from sadik.node.records cimport Record
 
 
 @cython.final
@@ -19,8 +20,12 @@ cdef class Store:
     cpdef read(self, Batch batch)
     cdef bint _reads_own_writes(self, Batch batch) except -1
     cpdef _read(self, count, digests)
-    cpdef _check_losses(self)
+    cpdef check_losses(self)
     cpdef compare(self, count, digests, prints)
+    @cython.locals(record=Record, batch=Batch, items=list, before=list, after=list, due=list, flags=list, newest_only=bint)
+    cpdef batch_of(self, records)
+    @cython.locals(record=Record)
+    cpdef store(self, Batch batch, records)
     cpdef apply(self, Batch batch, stored, bint asks=*)
     cpdef merge(self, Batch batch)
     @cython.locals(done=Py_ssize_t, span=Span)

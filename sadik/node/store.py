@@ -5,7 +5,8 @@ The coordinator and the replica both write through ``Store``. This module is com
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from array import array
+from collections.abc import Callable, Sequence
 from typing import Final
 
 import numpy as np
@@ -15,11 +16,11 @@ from sadik.env.entropy import Entropy
 from sadik.errors import StorageError
 from sadik.ids import STAMP_LOGIC_BITS
 from sadik.kernels import batch as columns
-from sadik.kernels import deadlines, replica
+from sadik.kernels import deadlines, replica, segment, versions
 from sadik.kernels.buffers import Buffer
 from sadik.node.buckets import Bucket, BucketRegistry
 from sadik.node.elements.index import MemberIndex
-from sadik.node.records import draw_actor
+from sadik.node.records import Record, draw_actor
 from sadik.node.repair.trees import Trees
 from sadik.node.stamps import StampBound
 from sadik.storage.engine import DIGEST_BYTES, ERROR, Engine, ReadBatch
@@ -130,10 +131,10 @@ class Store:
 
     def _read(self, count: int, digests: Buffer) -> ReadBatch:
         stored = self.engine.read_batch(count, digests, self.read_bytes_max)
-        self._check_losses()
+        self.check_losses()
         return stored
 
-    def _check_losses(self) -> None:
+    def check_losses(self) -> None:
         """Draw a new actor if the engine has lost anything. An actor may mint for a key only while its node
         holds all that it has minted there.
         """
@@ -198,6 +199,50 @@ class Store:
         return replica.Compared(status, sets, offsets)
 
     # Writing.
+
+    def stamp_above(self, stamp: int) -> int:
+        """A new stamp of this node, greater than ``stamp`` and than all earlier ones (``records.Mint``).
+
+        Raises ClockError if the stamp would be too far ahead of the wall clock.
+        """
+        return self.hybrid.mint(stamp)
+
+    def batch_of(self, records: Sequence[Record]) -> columns.Batch:
+        """Changed records as a batch of writes with finished sets, for ``store``. Raises like ``lay_out``."""
+        items = []
+        before, after, due, flags = [], [], [], []
+        name, newest_only, now_ms = b"", False, self.hybrid.look()[1]
+        for record in records:
+            if record.bucket is not name:
+                name = record.bucket
+                newest_only = self.buckets.get(name).properties.lww
+            if newest_only:
+                record.stored = versions.keep_newest(record.stored)
+            items.append((record.digest, record.name, record.stored))
+            before.append(versions.fingerprint(record.digest, record.base) if record.base else 0)
+            after.append(versions.fingerprint(record.digest, record.stored))
+            due.append(versions.due(record.stored, record.base, now_ms))
+            flags.append(segment.FLAG_DEAD if versions.is_dead(record.stored) else 0)
+        batch = columns.Batch.of_sets(items)
+        self.lay_out(batch)
+        count = batch.count
+        batch.before[: 8 * count] = array("Q", before).tobytes()
+        batch.after[: 8 * count] = array("Q", after).tobytes()
+        batch.due[: 8 * count] = array("q", due).tobytes()
+        batch.flags[:count] = bytes(flags)
+        return batch
+
+    def store(self, batch: columns.Batch, records: Sequence[Record]) -> int:
+        """Store the batch of some records (``batch_of``). Raises like ``apply``."""
+        # A key that is ahead of the clock has greater stamps than the clock gives.
+        stamp_last: int = self.hybrid.last
+        for record in records:
+            stamp_last = max(stamp_last, versions.stamp_max(record.stored))
+        ticket = self._store(batch, stamp_last, self.hybrid.limit())
+        for record in records:
+            record.base = record.stored
+            record.changed = False
+        return ticket
 
     def apply(self, batch: columns.Batch, stored: ReadBatch, asks: bool = False) -> int:
         """Run the reads and writes of a batch in order, on the sets that were read for it.

@@ -8,17 +8,17 @@ from __future__ import annotations
 
 from array import array
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
-from itertools import pairwise
 
 from sadik.causality.clock import HybridClock
 from sadik.env.clock import Clock
 from sadik.env.entropy import Entropy
 from sadik.errors import LimitReached, StorageError
 from sadik.kernels import batch as columns
-from sadik.kernels import segment, typed, versions
+from sadik.kernels import typed, versions
 from sadik.members.copies import Copies
 from sadik.node.buckets import ELEMENTS, Bucket, BucketRegistry
 from sadik.node.elements.index import range_of
+from sadik.node.elements.marks import Marks
 from sadik.node.items import Item, Named, digest_in
 from sadik.node.records import Record
 from sadik.node.store import Store
@@ -42,6 +42,7 @@ class Vnodes(Store):
 
     Attributes:
         horizon: No other node can hold a value below this stamp that this node lacks.
+        marks: Tell WATCH whether a key has changed.
         before_leaving: Awaited before keys are removed because other nodes have them now. It gets their
             digests, and a function that gives the items of some of them.
     """
@@ -65,15 +66,7 @@ class Vnodes(Store):
         self.horizon = horizon
         self.clock = clock
         self.before_leaving: Leaving = _leave
-
-    # Mint, for records.
-
-    def stamp_above(self, stamp: int) -> int:
-        """A new stamp of this node, greater than ``stamp`` and than all earlier ones.
-
-        Raises ClockError if the stamp would be too far ahead of the wall clock.
-        """
-        return self.hybrid.mint(stamp)
+        self.marks = Marks(self.member_index, self.actor)
 
     def stamps_greatest(self, bucket: Bucket) -> Iterator[int]:
         """The greatest stamp in each page of a bucket.
@@ -90,13 +83,6 @@ class Vnodes(Store):
             )
 
     # Batches.
-
-    def store(self, batch: columns.Batch) -> int:
-        """Store the sets of a batch (``batch_of``) unchanged. Raises like ``apply``."""
-        sets, offsets = memoryview(batch.sets), memoryview(batch.set_offsets).cast("q")
-        stamps = [versions.stamp_max(sets[start:stop]) for start, stop in pairwise(offsets)]
-        # A key that is ahead of the clock has greater stamps than the clock gives.
-        return self._store(batch, max(self.hybrid.last, *stamps), self.hybrid.limit())
 
     def store_step(
         self, batch: columns.Batch | None, removed: Sequence[bytes], system: Sequence[tuple[bytes, bytes]]
@@ -144,7 +130,7 @@ class Vnodes(Store):
                     found.append(b"")
             if bytes_max is not None:
                 break
-        self._check_losses()
+        self.check_losses()
         return found
 
     # Records, for commands that need the old value.
@@ -216,7 +202,7 @@ class Vnodes(Store):
             now_ms=self.clock.wall_ms(),
             mint=self,
         )
-        record.has_elements = self.has_elements
+        record.journal = self
         return record
 
     def may_have_elements(self, bucket: Bucket, name: bytes) -> bool:
@@ -225,59 +211,40 @@ class Vnodes(Store):
         return bool(self.engine.scan(after, last, 1, _PAGE_BYTES, bucket.space | ELEMENTS))
 
     def has_elements(self, record: Record) -> bool:
-        """Whether this node holds a live element of a collection, apart from ``record.elements``."""
-        space, view = self.buckets.get(record.bucket).space | ELEMENTS, record.view
-        start = record.name + bytes((view.kind,))
+        """Whether this node holds a live element of a collection (``records.Journal``)."""
+        view, bucket = record.view, self.buckets.get(record.bucket)
         kept = self.member_index.get(record.digest)
-        if kept is not None:
-            found = kept.members
-            if found.floor < view.bottom and (found.key, found.kind) == (record.name, view.kind):
-                # A newer floor has ended elements. The index takes the floor only if the record is stored.
-                if record.changed:
-                    found = found.above(view.bottom)
-                else:
-                    found.raise_floor(view.bottom)
-            if (found.key, found.kind, found.floor) == (record.name, view.kind, view.bottom):
+        if kept is not None and (kept.members.key, kept.members.kind) == (record.name, view.kind):
+            if kept.members.floor < view.bottom:
+                kept.members.raise_floor(view.bottom)
+            if kept.members.floor == view.bottom:
                 # A search of the engine would meet every element that was ever removed.
-                return len(found) > sum(name[len(start) :] in found for name in record.elements)
+                return len(kept.members) > 0
+        return any(name is not None for name in self.search_elements(bucket, record))
+
+    def before_change(self, record: Record, ends_key: bool) -> None:
+        """Do nothing, because a record outside of a transaction is never undone (``records.Journal``)."""
+
+    def search_elements(self, bucket: Bucket, record: Record) -> Iterator[bytes | None]:
+        """For each stored element of a collection, its name if the element is live, and else None."""
+        view, now_ms = record.view, self.clock.wall_ms()
+        start = record.name + bytes((view.kind,))
         after, last = range_of(record.digest)
-        now_ms = self.clock.wall_ms()
-        while page := self.engine.scan(after, last, _LOOK_KEYS, _PAGE_BYTES, space):
+        count = 1
+        while page := self.engine.scan(after, last, count, _PAGE_BYTES, bucket.space | ELEMENTS):
             for entry in page:
-                if entry.value is None or not entry.name.startswith(start) or entry.name in record.elements:
-                    continue
-                shown = typed.look(entry.value, view.bottom, now_ms, True)
-                if shown.value is not None or shown.total is not None:
-                    return True
-            after = page[-1].digest
-        return False
+                is_live = False
+                if entry.value is not None and entry.name.startswith(start):
+                    shown = typed.look(entry.value, view.bottom, now_ms, True)
+                    is_live = shown.value is not None or shown.total is not None
+                yield entry.name[len(start) :] if is_live else None
+            after, count = page[-1].digest, _LOOK_KEYS
 
     def too_much(self) -> LimitReached:
         """The refusal of a request whose keys hold more than may be read at once."""
         return LimitReached(
             f"the keys of this request hold more than {self.read_bytes_max} bytes; ask for fewer at once"
         )
-
-    def batch_of(self, records: Iterable[Record]) -> columns.Batch:
-        """The changed records as a batch of writes with finished sets, for ``store``.
-
-        Raises:
-            InvalidRequest, LimitReached, StorageError: As ``lay_out``.
-        """
-        changed = [record for record in records if record.changed]
-        for record in changed:
-            if self.buckets.get(record.bucket).properties.lww:
-                record.stored = versions.keep_newest(record.stored)
-        batch = columns.Batch.of_sets([(record.digest, record.name, record.stored) for record in changed])
-        self.lay_out(batch)
-        before, after = memoryview(batch.before).cast("Q"), memoryview(batch.after).cast("Q")
-        due, now_ms = memoryview(batch.due).cast("q"), self.clock.wall_ms()
-        for index, record in enumerate(changed):
-            due[index] = versions.due(record.stored, record.base, now_ms)
-            before[index] = versions.fingerprint(record.digest, record.base)
-            after[index] = versions.fingerprint(record.digest, record.stored)
-            batch.flags[index] = segment.FLAG_DEAD if versions.is_dead(record.stored) else 0
-        return batch
 
     def commit(self, records: Iterable[Record]) -> int:
         """Store the records that changed, in one batch; returns the ticket, 0 when nothing changed.
@@ -286,13 +253,7 @@ class Vnodes(Store):
             LimitReached, StorageError: None of them was stored.
         """
         changed = [record for record in records if record.changed]
-        if not changed:
-            return 0
-        ticket = self.store(self.batch_of(changed))
-        for record in changed:
-            record.base = record.stored
-            record.changed = False
-        return ticket
+        return self.store(self.batch_of(changed), changed) if changed else 0
 
     def remove(self, entries: Sequence[Entry]) -> None:
         """Forget keys that have no value left, all or none of them.

@@ -1,4 +1,4 @@
-"""Quick hashes of passwords, and a real Redis for tests that compare replies (skipped without one)."""
+"""Quick hashes of passwords, an empty node, and a real Redis for tests that compare replies."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from sadik.api import logins
-from tests.api.resp_harness import Redis, running_redis
+from tests.api.resp_harness import Harness, Redis, running_redis
 
 
 @pytest.fixture(scope="module")
@@ -16,6 +16,13 @@ def redis(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Redis]:
         connection = Redis(port)
         yield connection
         connection.close()
+
+
+@pytest.fixture
+def sadik() -> Iterator[Harness]:
+    """One connection to a node with nothing in it."""
+    with Harness() as harness:
+        yield harness
 
 
 @pytest.fixture(autouse=True)

@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from sadik.api.resp.error_replies import refusal
-from sadik.api.resp.values import plain
 from sadik.client.replies import ErrorReply
+from sadik.commands.error_replies import refusal
+from sadik.commands.values import plain
 from sadik.errors import SadikError
 
 

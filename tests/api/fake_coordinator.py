@@ -12,11 +12,12 @@ import hashlib
 import json
 from dataclasses import dataclass, field
 
+from sadik.commands.plain_values import ReadOutcome
 from sadik.errors import InvalidContext, LimitReached
 from sadik.ids import stamp_at
 from sadik.kernels import versions
 from sadik.node.buckets import BucketProperties, check_properties
-from sadik.node.coordinator.coordinator import ReadOutcome, WriteOutcome
+from sadik.node.coordinator.calls import WriteReply
 from sadik.node.options import Options
 from sadik.node.whole_buckets.messages import Explanation, KeyPage, ReplicaView
 
@@ -68,14 +69,14 @@ class FakeCoordinator:
         metadata: bytes,
         options: Options,
         condition: None = None,
-    ) -> WriteOutcome:
+    ) -> WriteReply:
         await self._begin("write", bucket, key, payload, context, metadata, options)
         expires = -1 if options.ttl_ms is None else WALL_MS + options.ttl_ms
         return self._change(bucket, key, context, 0, expires, metadata, payload)
 
     async def delete(
         self, bucket: bytes, key: bytes, *, context: bytes | None, options: Options, condition: None = None
-    ) -> WriteOutcome:
+    ) -> WriteReply:
         await self._begin("delete", bucket, key, context, options)
         return self._change(bucket, key, context, 1, -1, b"", b"")
 
@@ -145,7 +146,7 @@ class FakeCoordinator:
         expires_at_ms: int,
         metadata: bytes,
         payload: bytes,
-    ) -> WriteOutcome:
+    ) -> WriteReply:
         covered = 0 if not context else _covered(bucket, key, context)
         held = self.held.get((bucket, key), Held())
         kept = [value for value in held.values if value.stamp > covered]
@@ -154,7 +155,7 @@ class FakeCoordinator:
         self._stamp += 1 << 16
         value = versions.Value(ACTOR, self._stamp, flags, 0, expires_at_ms, metadata, payload)
         self.held[bucket, key] = Held(self._stamp, [value, *kept])
-        return WriteOutcome(None if kept else _context(bucket, key, self._stamp))
+        return WriteReply(None if kept else _context(bucket, key, self._stamp))
 
 
 def _context(bucket: bytes, key: bytes, seen: int) -> bytes:

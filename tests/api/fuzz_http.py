@@ -273,6 +273,7 @@ class Bench(logging.Handler):
             NodeConfig(),
             Registry(process=False),
             run=FakeCommands().run,
+            values=self.coordinator,
             limits=LIMITS,
             logins=logins(),
         )

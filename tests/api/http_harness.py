@@ -147,6 +147,7 @@ async def serving(limits: HttpLimits | None = None, secret: bytes | None = None)
         config,
         registry,
         run=commands.run,
+        values=coordinator,
         limits=limits,
         administration=cluster,
         backups=backups,

@@ -14,8 +14,8 @@ from typing import Any
 
 from sadik.api.resp.connection import Connection
 from sadik.api.resp.information import Facts
-from sadik.api.resp.instruments import RespInstruments
 from sadik.api.resp.server import RespServer
+from sadik.commands.instruments import RespInstruments
 from sadik.comms.memory import MemoryNetwork, MemoryTransport
 from sadik.comms.transport import Identity
 from sadik.config import LimitsConfig, LogConfig, NodeConfig, RespConfig, StorageConfig
@@ -267,6 +267,10 @@ class World:
         """The node's record of a key."""
         (record,) = self.node.vnodes.records([(self.node.buckets.get(bucket), key)]).values()
         return record
+
+    def store(self, record: Record) -> None:
+        """Store a changed record without a command."""
+        self.node.vnodes.commit([record])
 
     def connect(self) -> Client:
         self._connected += 1

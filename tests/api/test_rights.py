@@ -17,8 +17,8 @@ from msgspec.structs import replace
 from sadik.api.http import openapi
 from sadik.api.http.paths import Route
 from sadik.api.http.server import HttpServer
-from sadik.api.resp.commands.call import Command
 from sadik.api.resp.commands.table import COMMANDS
+from sadik.commands.command import Command
 from sadik.config import HttpConfig, NodeConfig
 from sadik.metrics.registry import Registry
 from sadik.node.rights import Level, Right, User
@@ -261,6 +261,7 @@ def test_no_route_does_what_its_user_may_not(name: str) -> None:
                 config,
                 Registry(process=False),
                 run=world.server.run,
+                values=world.server.values,
                 clock=world.clock,
                 administration=world.node.administration,
                 logins=world.server.logins,

@@ -6,9 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sadik.api.resp import replies as server
-from sadik.api.resp.values import Unordered, Verbatim
 from sadik.client.replies import DEPTH_MAX, LINE_BYTES_MAX, ErrorReply, Parser, encode
+from sadik.commands import replies as server
+from sadik.commands.values import Unordered, Verbatim
 from sadik.errors import ProtocolError
 from tests.api.resp_harness import decode
 

@@ -306,7 +306,23 @@ def test_slots_decide_the_partition_and_nothing_else(addresses: list[tuple[bytes
     assert found[0] == found[1]
 
 
+@given(
+    st.sampled_from([b"s", b"t", b"ss"]), TAGGED_KEYS, st.sampled_from([b"", b"\x02f"]), st.integers(0, 14)
+)
+def test_one_name_is_placed_like_the_names_of_a_batch(
+    bucket: bytes, key: bytes, element: bytes, bits: int
+) -> None:
+    name, buckets = reference.address_name(bucket, key) + element, b"\x01t\x00%c\x01s" % bits
+    placed = bytearray(reference.name_digest(name))
+    reference.apply_tags(1, name, array.array("q", [0]), array.array("q", [len(name)]), placed, buckets)
+    for twin in (native, reference):
+        assert twin.name_digest(name, buckets) == placed
+        assert twin.name_digest(name, b"") == twin.name_digest(name)
+
+
 @pytest.mark.parametrize("buckets", [b"\x05t", b"\x00", b"\x00\x0f\x01s", b"\x00\x0a\x02s", b"\x00\x0a\x00"])
 def test_malformed_list_of_buckets_is_refused(twin: ModuleType, buckets: bytes) -> None:
     with pytest.raises(ValueError, match="no list of buckets"):
         twin.apply_tags(0, b"", b"", b"", bytearray(), buckets)
+    with pytest.raises(ValueError, match="no list of buckets"):
+        twin.name_digest(twin.address_name(b"t", b"k"), buckets)

@@ -596,8 +596,21 @@ def test_a_key_with_two_kinds_of_writes_on_one_address_asks_first(twin):
         ((columns.DELETE, columns.GET, columns.DELETE), columns.HERE),
     ):
         batch, tally = with_update(twin, kinds)
-        assert tally.route(0, 4, table_of_three(twin, 1), 2, 2, 0, 0, twin.CLIENT, False) == 0
+        assert tally.route(0, 4, table_of_three(twin, 1, 1), 2, 2, 0, 0, twin.CLIENT, False) == 0
         assert list(batch.places) == [place] * 3 + [columns.HERE]
+
+
+@TWINS
+def test_all_operations_on_a_key_go_to_its_coordinator_with_a_delete(twin):
+    """Only one client is told that it has removed something."""
+    for me, source, place in (
+        (0, twin.CLIENT, columns.HERE),
+        (1, twin.CLIENT, columns.OTHER),
+        (1, twin.PEER, columns.HERE),
+    ):
+        batch, tally = with_update(twin, (columns.GET, columns.DELETE))
+        assert tally.route(0, 3, table_of_three(twin, me), 2, 2, 0, 0, source, False) == 0
+        assert list(batch.places) == [place] * 2 + [columns.HERE]
 
 
 @TWINS

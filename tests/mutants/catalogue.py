@@ -19,6 +19,7 @@ from tests.mutants import (
     rebuilding,
     repair,
     sites,
+    transactions,
     types,
 )
 from tests.mutants.mutant import Mutant
@@ -26,6 +27,7 @@ from tests.mutants.mutant import Mutant
 MUTANTS: Final[tuple[Mutant, ...]] = (
     *causality.MUTANTS,
     *coordination.MUTANTS,
+    *transactions.MUTANTS,
     *disks.MUTANTS,
     *repair.MUTANTS,
     *members.MUTANTS,

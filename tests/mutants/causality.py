@@ -6,8 +6,8 @@ import sys
 from collections.abc import Iterator
 from typing import Any
 
-from sadik.api.resp.groups import Groups
-from sadik.api.resp.job import Job
+from sadik.commands.call import Call
+from sadik.commands.command import Handler
 from sadik.comms.transport import Frame
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
@@ -16,12 +16,11 @@ from sadik.node import node as assembly
 from sadik.node import records, store
 from sadik.node.coordinator.standing_in import StandIn
 from sadik.node.items import HINT
-from sadik.node.records import Record
 from sadik.node.replica import Replica
 from sadik.node.vnode import Vnodes
 from sadik.storage.engine import ABSENT, ERROR
 from sadik.storage.log_engine import LogEngine
-from tests.mutants.mutant import Shim, mutant, overridden, replaced
+from tests.mutants.mutant import Shim, mutant, overridden, replaced, wrapped_handlers
 
 
 @mutant("Z1", caught_by=("D1", "D2"), profiles=("rot",))
@@ -155,12 +154,11 @@ def plain_version_vectors() -> Iterator[None]:
 def contexts_are_ignored() -> Iterator[None]:
     """The lost update, which the contexts of Dynamo 4.4 prevent. A write replaces the values that its
     coordinator holds, not those that its client has read."""
-    write = Record._write
 
-    def everything(self: Record, covers: versions.Entries | None, *rest: Any) -> None:
-        write(self, None, *rest)
+    def everything(current: bytes, covers: versions.Entries | None, *rest: Any) -> bytes:
+        return versions.event(current, None, *rest)
 
-    with replaced(Record, "_write", everything):
+    with replaced(records, "versions", Shim(versions, event=everything)):
         yield
 
 
@@ -198,19 +196,20 @@ def expiry_is_not_looked_at() -> Iterator[None]:
 def an_update_is_made_from_a_stale_value() -> Iterator[None]:
     """SETRANGE, GETSET and EXPIRE take the old value from the coordinator's own copy, and replace the
     values that R replicas know. Writes that the coordinator has missed are lost."""
-    run = Groups.run_handler
 
-    def stale(self: Groups, job: Job, records: list[Record], *rest: Any) -> Any:
-        for record in records if job.item.writes else ():
-            if record.readable and record.base and not record.changed and record.exists:
-                own = versions.newest(record.base, record.floor, record._now_ms)
-                record._view = record.view._replace(value=own or record.view.value)
-        reply = run(self, job, records, *rest)
-        for record in records:
+    def stale(handler: Handler, call: Call) -> Any:
+        (record,) = call.records
+        call.job.answers = call.job.answers or {}
+        before = call.job.answers.setdefault(record.digest, record.base)
+        if record.readable and before and not record.changed and record.exists:
+            own = versions.newest(before, record.floor, record.now_ms)
+            record._view = record.view._replace(value=own or record.view.value)
+        try:
+            return handler(call)
+        finally:
             record._view = None
-        return reply
 
-    with replaced(Groups, "run_handler", stale):
+    with wrapped_handlers("append expire getdel getex getset persist pexpire set setrange", stale):
         yield
 
 
@@ -218,12 +217,11 @@ def an_update_is_made_from_a_stale_value() -> Iterator[None]:
 def the_empty_context_covers_everything() -> Iterator[None]:
     """A client reads a key that does not exist, and writes with the context of that read. The write is
     treated as one without a context, and replaces later writes of others."""
-    write = Record._write
 
-    def whole(self: Record, covers: versions.Entries | None, *rest: Any) -> None:
-        write(self, covers or None, *rest)
+    def whole(current: bytes, covers: versions.Entries | None, *rest: Any) -> bytes:
+        return versions.event(current, covers or None, *rest)
 
-    with replaced(Record, "_write", whole):
+    with replaced(records, "versions", Shim(versions, event=whole)):
         yield
 
 

@@ -7,16 +7,17 @@ from typing import Any
 
 import msgspec
 
-from sadik.api.resp.exact import ExactCommands
+from sadik.commands import transactions
 from sadik.ids import stamp_at
+from sadik.node.elements.marks import Marks
 from sadik.node.exact import following, upkeep, voting
 from sadik.node.exact.bucket import ExactBucket
 from sadik.node.exact.copying import Copying
 from sadik.node.exact.ledger import Ledger
 from sadik.node.exact.messages import Confirm
-from sadik.node.exact.records import ExactRecords
 from sadik.node.exact.term import Term
 from sadik.node.exact.voting import MIXED, SOUND, Voter
+from sadik.node.replication.exact import ExactReplication
 from sadik.node.vnode import Vnodes
 from sadik.storage.log_files import SegmentWriter
 from tests.mutants.mutant import mutant, replaced
@@ -71,11 +72,18 @@ def reads_need_no_round() -> Iterator[None]:
 @mutant("A1", caught_by=("A1",), profiles=_EXACT)
 def handlers_reply_without_a_majority() -> Iterator[None]:
     """Only plain operations wait for their round. Other commands tell of writes that only the owner has."""
+    commit, confirm = ExactReplication.commit, Term.confirm
 
-    def at_once(self: Any, *arguments: Any, **named: Any) -> None:
-        arguments[-1](None)
+    def at_once(self: ExactReplication, *arguments: Any) -> Any:
+        waiting: list[Any] = []
+        with replaced(Term, "confirm", lambda term, *rest: waiting.append((term, *rest))):
+            refused = commit(self, *arguments)
+        for term, done, deadline_ns in waiting:
+            confirm(term, lambda error: None, deadline_ns)
+            done(None)
+        return refused
 
-    with replaced(ExactRecords, "confirm", at_once):
+    with replaced(ExactReplication, "commit", at_once):
         yield
 
 
@@ -187,19 +195,20 @@ def exact_stamps_are_the_wall_clock() -> Iterator[None]:
 
 @mutant("A1", caught_by=("A1",), profiles=_EXACT)
 def a_transaction_is_several_steps() -> Iterator[None]:
-    """The commands of MULTI run one by one, as in a plain bucket."""
+    """The commands of MULTI run one by one, as if their keys had several owners."""
+    obstacle = transactions._obstacle
 
-    async def never(*arguments: Any) -> None:
-        return None
+    def always(job: Any) -> Any:
+        return obstacle(job) if job.watched else job.command
 
-    with replaced(ExactCommands, "run_transaction", never):
+    with replaced(transactions, "_obstacle", always):
         yield
 
 
 @mutant("A1", caught_by=("A1",), profiles=_EXACT, fast=True)
 def a_write_leaves_the_mark() -> Iterator[None]:
     """EXEC runs although a watched key was written."""
-    with replaced(Term, "_unmark_written", lambda self, batch: None):
+    with replaced(Marks, "_on_stored", lambda self, batch: None):
         yield
 
 

@@ -6,15 +6,16 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from sadik.causality.clock import HybridClock
+from sadik.commands.call import Call
+from sadik.commands.command import Handler
 from sadik.kernels import batch as columns
 from sadik.kernels import replica, versions
 from sadik.node import collection, store
 from sadik.node.collection import Horizon
 from sadik.node.moves.moves import Moves
-from sadik.node.records import Record
 from sadik.node.vnode import Vnodes
 from sadik.storage.engine import STORED, ReadBatch
-from tests.mutants.mutant import Shim, mutant, replaced
+from tests.mutants.mutant import Shim, mutant, replaced, wrapped_handlers
 
 
 @mutant(
@@ -58,7 +59,6 @@ def a_plain_set_keeps_the_expiry() -> Iterator[None]:
 def a_flush_hides_writes_that_come_after_it() -> Iterator[None]:
     """A node whose clock is ahead flushes a bucket. The other nodes hide all values up to the stamp of the
     flush. Their own clocks are behind that stamp, so they hide new writes as well."""
-    write = Record._write
 
     def unaware(batch: columns.Batch, *arguments: Any) -> int:
         floors = bytes(batch.floors)
@@ -69,17 +69,20 @@ def a_flush_hides_writes_that_come_after_it() -> Iterator[None]:
         batch.floors[:] = floors
         return last
 
-    def write_unaware(self: Record, *arguments: Any) -> None:
-        floor, self.floor = self.floor, 0
+    def write_unaware(handler: Handler, call: Call) -> Any:
+        blind = call.records if call.transaction.is_blind else []
+        for record in blind:
+            record.floor = 0
         try:
-            write(self, *arguments)
+            return handler(call)
         finally:
-            self.floor = floor
+            for record in blind:
+                record.floor = call.transaction.bucket.floor
 
     with (
         replaced(HybridClock, "observe", lambda self, stamp: None),
         replaced(store, "replica", Shim(replica, apply=unaware)),
-        replaced(Record, "_write", write_unaware),
+        wrapped_handlers("getset mset set sadik.put", write_unaware),
     ):
         yield
 

@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
+from inspect import isroutine
 from typing import Any
 
+from sadik.api.resp.commands import table
+from sadik.commands.command import Command
 from sadik.sim.profiles import PROFILES
 
 
@@ -94,6 +98,30 @@ def overridden(maker: Any, name: str, **methods: Any) -> AbstractContextManager[
     original = getattr(maker, name)
     assert all(hasattr(original, method) for method in methods), "a mutant has outlived what it changes"
     return replaced(maker, name, type(name, (original,), methods))
+
+
+def _row_with(row: Command, **fields: Any) -> Command:
+    """A copy of a row with some other fields."""
+    made = Command.__new__(Command)
+    for name in dir(row):
+        if not name.startswith("_") and not isroutine(getattr(Command, name, None)):
+            # Properties cannot be set.
+            with suppress(AttributeError):
+                setattr(made, name, fields.get(name, getattr(row, name)))
+    return made
+
+
+def changed_rows(names: str, **fields: Any) -> AbstractContextManager[None]:
+    """Some commands have other fields in the table of the servers that start meanwhile."""
+    rows = {name: _row_with(table.COMMANDS[name], **fields) for name in names.encode().split()}
+    return replaced(table, "COMMANDS", {**table.COMMANDS, **rows})
+
+
+def wrapped_handlers(names: str, wrapper: Callable[..., Any]) -> AbstractContextManager[None]:
+    """Like ``changed_rows``: ``wrapper(handler, call)`` runs in the place of each command's handler."""
+    rows = [table.COMMANDS[name] for name in names.encode().split()]
+    changed = {row.word: _row_with(row, handler=partial(wrapper, row.handler)) for row in rows}
+    return replaced(table, "COMMANDS", {**table.COMMANDS, **changed})
 
 
 class Shim:

@@ -12,8 +12,8 @@ from typing import Any
 
 import msgspec
 
-from sadik.api.resp.commands import expiry, table
-from sadik.api.resp.commands.strings import always_blind
+from sadik.commands import expiry
+from sadik.commands.strings import always_blind
 from sadik.comms.messages import Kind
 from sadik.errors import CorruptRecord, Overloaded
 from sadik.ids import stamp_at
@@ -32,11 +32,12 @@ from sadik.node.coordinator.updates import Updates
 from sadik.node.needs import Needs, needs_of
 from sadik.node.options import Options
 from sadik.node.replica import Replica
+from sadik.node.replication.interface import by_key
 from sadik.node.whole_buckets.listing import Listing
 from sadik.node.whole_buckets.requests import BucketRequests
 from sadik.storage.recovery import Recovery
 from sadik.storage.service import SyncService
-from tests.mutants.mutant import Shim, mutant, overridden, replaced
+from tests.mutants.mutant import Shim, changed_rows, mutant, overridden, replaced
 
 
 @mutant("S1", "Q4", caught_by=("S1", "Q4", "H1"), profiles=("powercuts",), fast=True)
@@ -108,11 +109,10 @@ def a_delete_is_acknowledged_too_early() -> Iterator[None]:
     """A delete is acknowledged once the coordinator's own replica has its tombstone."""
     commit = Updates.commit
 
-    def early(self: Updates, records: Any, options: Options, done: Any, **how: Any) -> None:
-        changed = [one for one in records if one.changed]
-        if changed and all(versions.is_dead(one.stored) for one in changed):
-            options = replace(options, w=1)
-        commit(self, changed, options, done, **how)
+    def early(self: Updates, records: Any, options: Options, *rest: Any) -> Any:
+        if all(versions.is_dead(one.stored) for one in records):
+            options = replace(options or Options(), w=1)
+        return commit(self, records, options, *rest)
 
     with replaced(Updates, "commit", early):
         yield
@@ -129,12 +129,11 @@ def quorums_that_are_asked_for_are_ignored() -> Iterator[None]:
         yield
 
 
-@mutant("Q1", caught_by=("Q1",), profiles=("absence",))
+@mutant("Q1", claims=("test_a_del_finds_a_key_that_its_coordinator_has_missed",))
 def del_looks_at_its_own_disk_alone() -> Iterator[None]:
-    """DEL does not ask a quorum whether a key exists. A coordinator that has missed the write answers 0, and
-    deletes nothing."""
-    row = replace(table.COMMANDS[b"del"], blind=always_blind)
-    with replaced(table, "COMMANDS", {**table.COMMANDS, b"del": row}):
+    """A DEL on a transaction does not ask a quorum whether a key exists. A coordinator that has missed the
+    write answers 0, and deletes nothing."""
+    with changed_rows("del", blind=always_blind):
         yield
 
 
@@ -152,14 +151,13 @@ def a_node_that_was_away_takes_no_more_writes() -> Iterator[None]:
     start, commit = Coordinator.start, Updates.commit
 
     def begin(self: Any) -> None:
-        self.batches.behind = bool(self.vnodes.engine.scan(b"", b"\xff" * 16, 1))
+        self.batches.updates.behind = bool(self.vnodes.engine.scan(b"", b"\xff" * 16, 1))
         start(self)
 
-    def refuse(self: Any, records: Any, options: Options, done: Any, **how: Any) -> None:
-        if getattr(self._turn, "behind", False) and any(one.changed for one in records):
-            done(Overloaded("the node is not ready yet; nothing was done"))
-        else:
-            commit(self, records, options, done, **how)
+    def refuse(self: Any, records: Any, *rest: Any) -> Any:
+        if getattr(self, "behind", False):
+            return by_key(records, Overloaded("the node is not ready yet; nothing was done"))
+        return commit(self, records, *rest)
 
     with replaced(Coordinator, "start", begin), replaced(Updates, "commit", refuse):
         yield

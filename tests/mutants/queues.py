@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from sadik.api.resp import forwarding, list_batches
-from sadik.api.resp.commands import list_positions, list_writes
+from sadik.commands import list_positions, ordered
+from sadik.commands.call import Call
+from sadik.commands.command import Handler
 from sadik.node.elements.loans import Loans
-from tests.mutants.mutant import mutant, replaced
+from sadik.node.replication.interface import REPLICA
+from tests.mutants.mutant import changed_rows, mutant, replaced, wrapped_handlers
 
 
 @mutant("E6", caught_by=("E6", "E8"), profiles=("queues",))
@@ -16,10 +18,10 @@ def positions_are_counted() -> Iterator[None]:
     """A push takes the number behind that of its neighbour. The two sides of a split take the same numbers,
     and of two jobs at one position only one is left."""
 
-    def counted(low: bytes, high: bytes, actor: int, stamp: int) -> bytes:
-        return list_positions.between(low, high, 0, 1)
+    def counted(end: bytes, count: int, actor: int, stamp: int, left: bool) -> list[bytes]:
+        return list_positions.pushed(end, count, 0, 1, left)
 
-    with replaced(list_writes, "between", counted):
+    with replaced(ordered, "pushed", counted):
         yield
 
 
@@ -28,10 +30,11 @@ def positions_have_no_time() -> Iterator[None]:
     """A push takes the number behind that of its neighbour, and a mark of its own. After a split the jobs of
     both sides stand in turns, whenever they were pushed."""
 
-    def marked(low: bytes, high: bytes, actor: int, stamp: int) -> bytes:
-        return list_positions.between(low, high, 0, 1)[:-4] + list_positions.mark_of(actor, stamp)
+    def marked(end: bytes, count: int, actor: int, stamp: int, left: bool) -> list[bytes]:
+        mark = list_positions.mark_of(actor, stamp)
+        return [one[:-4] + mark for one in list_positions.pushed(end, count, 0, 1, left)]
 
-    with replaced(list_writes, "between", marked):
+    with replaced(ordered, "pushed", marked):
         yield
 
 
@@ -45,7 +48,7 @@ def a_pop_takes_a_lent_job() -> Iterator[None]:
 @mutant("E7", caught_by=("E7",), profiles=("queues",))
 def any_replica_pops() -> Iterator[None]:
     """Each node that holds a list pops from it by itself. So clients of two nodes get the same job."""
-    with replaced(forwarding, "_STAY", forwarding._STAY | {"sadik.pop", "sadik.lend"}):
+    with changed_rows("lpop rpop sadik.pop sadik.lend", need=REPLICA):
         yield
 
 
@@ -53,13 +56,14 @@ def any_replica_pops() -> Iterator[None]:
 def a_lent_job_is_counted_twice() -> Iterator[None]:
     """Jobs are removed by their number, which is the popped jobs and the lent ones. The removal of a lent job
     counts that job twice, and takes the next one with it."""
-    remove = list_batches._ListBatch._remove
 
-    def trimming(self: Any, step: Any, positions: Any) -> None:
-        count = len(positions) + len(step.list.passed) if positions else 0
-        remove(self, step, [position for position, _ in step.list.members.entries(0, count)])
+    def trimming(take: Handler, call: Call) -> Any:
+        lent = len(call.transaction.lent(call.records[0]))
+        found = ordered.Ordered(call, call.records[0])
+        found.remove(found.at_end(lent, left=True))
+        return take(call)
 
-    with replaced(list_batches._ListBatch, "_remove", trimming):
+    with wrapped_handlers("sadik.take", trimming):
         yield
 
 

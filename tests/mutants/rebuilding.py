@@ -7,15 +7,19 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from sadik.api.resp.script_data import ScriptData
+from sadik.commands.call import Call
+from sadik.commands.command import Handler
+from sadik.ids import stamp_ms
 from sadik.kernels import batch as columns
 from sadik.kernels import replica, typed, versions
-from sadik.node import collection, reduction, store
+from sadik.node import collection, records, reduction, store
 from sadik.node.coordinator import merged_reads, refusals
-from sadik.node.elements.index import Kept
+from sadik.node.coordinator.coordinator import Coordinator
 from sadik.node.records import _HIDDEN, Record
+from sadik.node.replication.quorum import QuorumReplication
+from sadik.node.transaction import Transaction
 from sadik.node.vnode import Vnodes
-from tests.mutants.mutant import Shim, mutant, replaced
+from tests.mutants.mutant import Shim, mutant, replaced, wrapped_handlers
 
 _BEHIND = "test_a_node_that_has_missed_the_end_of_a_history_answers_as_one_that_knows_it"
 _ANEW = "test_a_collection_that_was_made_anew_has_no_old_element_at_a_node_that_has_missed_this"
@@ -30,18 +34,11 @@ def an_element_outlives_the_delete_of_its_key() -> Iterator[None]:
     """A command compares an element with the last flush of the bucket, and not with the last delete of the
     key. So a field of a deleted hash can be read once there is a new hash."""
 
-    def view(self: Record) -> typed.View:
-        if self.owner is None:
-            return _VIEW(self)
-        floor = self.floor if self.owner.view.kind == self.element[0] else _HIDDEN
-        self._require_readable()
-        return typed.look(self.stored, floor, self._now_ms, True)
+    def look(stored: bytes, bottom: int, now_ms: int, is_element: bool = False) -> typed.View:
+        return typed.look(stored, 0 if is_element and bottom != _HIDDEN else bottom, now_ms, is_element)
 
-    with replaced(Record, "view", property(view)):
+    with replaced(records, "typed", Shim(typed, look=look)):
         yield
-
-
-_VIEW = Record.view.fget
 
 
 @mutant("E2", claims=(_ANEW,))
@@ -64,13 +61,13 @@ def a_collection_in_memory_never_expires() -> Iterator[None]:
     """A node keeps the view of a collection's key until the key is written again. The time at which the key
     expires passes unnoticed."""
 
-    def view(self: Kept, floor: int, now_ms: int) -> typed.View:
-        record = self.members.record
-        if record is not self._record or self._view.bottom < floor:
-            self._record, self._view = record, typed.look(record or b"", floor, now_ms)
-        return self._view
+    def timeless(handler: Handler, call: Call) -> Any:
+        (record,) = call.records
+        if call.transaction.vnodes.member_index.get(record.digest) is not None:
+            record.now_ms, record._view = stamp_ms(versions.stamp_max(record.stored)), None
+        return handler(call)
 
-    with replaced(Kept, "view", view):
+    with wrapped_handlers("hgetall hlen scard smembers zcard zrange", timeless):
         yield
 
 
@@ -86,11 +83,22 @@ def a_total_that_still_grows_is_added_to_others() -> Iterator[None]:
 def a_replaced_value_outlives_its_successor() -> Iterator[None]:
     """A value with an expiry replaces others that expire earlier, and leaves no trace. The node looks only at
     the values that it has. Its client has seen another one, which lives longer and comes back."""
+    decode = Coordinator.decode_context
+    seen: list[versions.Entries] = []
 
-    def gone_at(self: Record, current: bytes, covers: versions.Entries | None) -> int:
-        return versions.all_gone_at(current) if self.readable else -1
+    def noted(self: Coordinator, context: bytes, record: Record) -> versions.Entries:
+        covers = decode(self, context, record)
+        seen[:] = [covers] if covers and record.readable else []
+        return covers
 
-    with replaced(Record, "_all_gone_at", gone_at):
+    def known(stored: bytes) -> versions.Entries:
+        """The write that follows finds all of its context known here."""
+        return seen.pop() if seen else versions.context(stored)
+
+    with (
+        replaced(Coordinator, "decode_context", noted),
+        replaced(records, "versions", Shim(versions, context=known)),
+    ):
         yield
 
 
@@ -126,15 +134,20 @@ def a_collection_in_memory_has_what_the_disk_refused() -> Iterator[None]:
 def a_refused_script_leaves_new_elements_in_memory() -> Iterator[None]:
     """A script sees its own changes in a collection that other clients see, too. When the script ends, old
     elements get back their values, and new elements stay."""
+    commit = QuorumReplication.commit
 
-    def end(self: ScriptData) -> None:
-        for address, members in self._shown.items():
-            if before := self._before[address]:
-                record = self.records[address]
-                members.put(record.digest, record.name, before)
-        self._shown.clear()
+    def leaving(self: QuorumReplication, transaction: Transaction, *rest: Any) -> Any:
+        # The run that follows a refusal would take the elements out again.
+        left = transaction.copies.facts.setdefault(b"", [])
+        for record in transaction.changes():
+            elements = record.owner.collection if record.owner and not record.first else None
+            if elements and elements.is_shared and elements.members and record not in elements.unshown:
+                left.append((elements.members, record.digest, record.name, record.stored))
+        for members, *element in left:
+            members.put(*element)
+        return commit(self, transaction, *rest)
 
-    with replaced(ScriptData, "end", end):
+    with replaced(QuorumReplication, "commit", leaving):
         yield
 
 

@@ -21,21 +21,25 @@ from typing import Any, NamedTuple, TypeVar
 
 from sadik.api.process import open_engine, open_hint_engine
 from sadik.api.resp.information import Facts
-from sadik.api.resp.instruments import RespInstruments
 from sadik.api.resp.server import RespServer
+from sadik.commands.instruments import RespInstruments
+from sadik.commands.plain_values import PlainValues
 from sadik.comms.memory import MemoryNetwork, MemoryTransport
-from sadik.config import ClusterConfig, LimitsConfig, LogConfig, NodeConfig, RespConfig, StorageConfig
+from sadik.config import ClusterConfig, LimitsConfig, LogConfig, NodeConfig, StorageConfig
 from sadik.errors import SadikError
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import digest, replica, versions
+from sadik.kernels import members as kernel
 from sadik.metrics.registry import Registry
 from sadik.node import birth as births
 from sadik.node.birth import BirthRecord
+from sadik.node.copies import Copies, Unloaded, Unread
 from sadik.node.node import Node
 from sadik.node.options import Options
 from sadik.node.quotas import Quotas
 from sadik.node.records import Record
+from sadik.node.transaction import Transaction
 from sadik.settings import Address
 from sadik.sim.files import SimFiles
 from sadik.sim.loop import VirtualLoop
@@ -286,8 +290,6 @@ class Cluster:
                 seed_nodes=() if not number else (Address("127.0.0.1", 7000),),
                 storage=StorageConfig(engine=engine, **(storage or {})),
                 limits=LimitsConfig(**{"request_timeout_ms": 1000, **(limits or {})}),
-                # This is real processor time: a garbage collection in a long test run counts.
-                resp=RespConfig(script_max_ms=10_000),
                 peers=ClusterConfig(
                     **{
                         "gossip_interval_ms": 50,
@@ -554,15 +556,82 @@ class Cluster:
         """One plain read."""
         return (await self.answer(self.submit(name, [(GET, key, b"")], **_split(options))))[0]
 
+    def begin(
+        self, name: str, bucket: bytes = BUCKET, options: Options = NO_OPTIONS, copies: Copies | None = None
+    ) -> Transaction:
+        """A transaction on a node's own replica."""
+        node = self.node(name)
+        replication = node.coordinator.replication_of(bucket)
+        return replication.begin(node.buckets.get(bucket), options, copies or Copies())
+
+    def ask(self, name: str, key: bytes, done: Callable[[bool], None]) -> None:
+        """Have a transaction ask R replicas for a key, and do not wait."""
+        coordinator, transaction = self.node(name).coordinator, self.begin(name)
+        transaction.key(key)
+        transaction.close()
+        coordinator.replication_of(BUCKET).ask(transaction, NO_OPTIONS, coordinator.deadline_ns(), done)
+
+    async def transact(
+        self,
+        name: str,
+        work: Callable[[Transaction], T],
+        bucket: bytes = BUCKET,
+        options: Options = NO_OPTIONS,
+    ) -> T:
+        """Run a function on a transaction of this very node, ask for what it has read, and commit it.
+
+        The function runs again after each question. Errors are raised.
+        """
+        coordinator = self.node(name).coordinator
+        replication, deadline_ns = coordinator.replication_of(bucket), coordinator.deadline_ns(options)
+        copies, loaded = Copies(), {}
+        while True:
+            transaction = self.begin(name, bucket, options, copies)
+            transaction.loaded = loaded
+            result: Any
+            try:
+                result = work(transaction)
+                transaction.check_changes(0)
+            except (SadikError, Unloaded) as error:
+                result = error
+            except Unread as error:
+                raise error.failure from None
+            finally:
+                transaction.close()
+            ended = self.loop.create_future()
+            if transaction.unasked or transaction.uncompared:
+                copies.asks += 1
+                replication.ask(transaction, options, deadline_ns, ended.set_result)
+                await ended
+            elif isinstance(result, Unloaded):
+                members = await coordinator.load_collection(result.key, result.kind, result.floor)
+                loaded[result.key.digest] = members
+            elif isinstance(result, SadikError):
+                raise result
+            else:
+                break
+        failures = replication.commit(transaction, options, deadline_ns, ended.set_result)
+        if failures is None:
+            transaction.on_commit()
+            failures = (await ended).of_writes
+        if failures:
+            raise next(iter(failures.values()))
+        return result  # type: ignore[no-any-return]
+
     async def read(
         self, name: str, key: bytes, bucket: bytes = BUCKET, options: Options = NO_OPTIONS
     ) -> Record | SadikError:
         """The record of a key, read with R replies."""
-        found: list[Any] = []
-        self.node(name).coordinator.read_records([(bucket, key)], options, found.append)
-        await self.wait_until(lambda: bool(found), "a record")
-        assert len(found) == 1
-        return found[0] if isinstance(found[0], SadikError) else found[0][bucket, key]
+        try:
+            return await self._waited(self.transact(name, lambda one: one.key(key), bucket, options))
+        except SadikError as error:
+            return error
+
+    async def members(
+        self, name: str, key: bytes, kind: int, bucket: bytes = BUCKET, options: Options = NO_OPTIONS
+    ) -> kernel.Members | None:
+        """The collection of a key, compared with R replicas. Errors are raised."""
+        return await self.transact(name, lambda one: one.members(one.key(key), kind), bucket, options)
 
     async def update(
         self,
@@ -573,26 +642,24 @@ class Cluster:
         bucket: bytes = BUCKET,
         options: Options = NO_OPTIONS,
     ) -> SadikError | None:
-        """Read a key, change its record and commit it; None when that is acknowledged."""
-        coordinator = self.node(name).coordinator
-        ended: list[SadikError | None] = []
+        """Read a key, change its record once and commit it; None when that is acknowledged."""
 
-        def done(found: Any) -> None:
-            if isinstance(found, SadikError):
-                ended.append(found)
-                return
-            record = found[bucket, key]
-            try:
+        def work(transaction: Transaction) -> None:
+            record = transaction.key(key)
+            if not transaction.unasked:
                 change(record)
-            except SadikError as error:
-                ended.append(error)
-                return
-            coordinator.commit([record], options, ended.append)
 
-        coordinator.read_records([(bucket, key)], options, done)
-        await self.wait_until(lambda: bool(ended), "an update")
-        assert len(ended) == 1
-        return ended[0]
+        try:
+            await self._waited(self.transact(name, work, bucket, options))
+        except SadikError as error:
+            return error
+        return None
+
+    async def _waited(self, work: Coroutine[Any, Any, T]) -> T:
+        """The result of some work, once its last messages have had time to arrive."""
+        task = self.loop.create_task(work)
+        await self.wait_until(task.done, "a transaction")
+        return task.result()
 
     async def repair(self, *names: str) -> None:
         """Let nodes compare all they have with all others, now."""
@@ -609,14 +676,22 @@ class Cluster:
                 left = exchange.statistics().round.unbuilt
 
     def connect(self, name: str) -> NodeClient:
-        """A Redis client of a node; from now on all nodes serve commands."""
+        """A Redis client of a node."""
+        self._clients += 1
+        return NodeClient(self.server(name), self._clients)
+
+    def plain(self, name: str) -> PlainValues:
+        """Reads and writes values with their contexts at a node, as HTTP does."""
+        return self.server(name).values
+
+    def server(self, name: str) -> RespServer:
+        """The server of a node; from now on all nodes that run serve commands."""
         for life in self.lives.values():
             if life.server is None:
                 life.server = self._serve(life)
         server = self.lives[name].server
         assert server is not None
-        self._clients += 1
-        return NodeClient(server, self._clients)
+        return server
 
     def _serve(self, life: Life) -> RespServer:
         facts = Facts(
@@ -683,6 +758,11 @@ class Cluster:
         view = next(iter(self.lives.values())).node.members.view
         partition = view.partition_of(self.digest(key, bucket))
         return [str(node) for node in view.preference(partition, len(view.nodes))]
+
+    def commit_group(self, name: str, key: bytes, bucket: bytes = BUCKET) -> Any:
+        """A value that is equal for the keys that a node can change in one commit."""
+        node = self.node(name)
+        return node.coordinator.replication_of(bucket).commit_group(node.buckets.get(bucket), key)
 
     def keys_of(self, primaries: Sequence[str], count: int = 1) -> list[bytes]:
         """Keys whose first primaries are these, in that order."""

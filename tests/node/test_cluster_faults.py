@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 import pytest
 
+from sadik.commands.plain_values import PlainValues
 from sadik.errors import InvalidRequest, SadikError
 from sadik.ids import NodeId
 from sadik.node.options import Options
@@ -222,7 +223,7 @@ class Campaign:
         self.plain = [b"plain-%d" % number for number in range(4)]
         self.exact = [b"exact-%d" % number for number in range(4)]
         self._open: list[Pending] = []
-        self._clients: list[asyncio.Task[None]] = []
+        self._clients: dict[asyncio.Task[None], Life] = {}
         self._begun: dict[bytes, list[bytes]] = {}
         self._number = 0
         self._down = ""
@@ -248,29 +249,33 @@ class Campaign:
         self._open.append(Pending(self.one.lives[name], self.one.submit(name, operations), operations, notes))
 
     def _begin(self, name: str, key: bytes, *, blind: float = 0.4) -> None:
-        story = self.client(self.one.lives[name], key, blind)
-        self._clients.append(self.one.loop.create_task(story))
+        story = self.client(self.one.lives[name], self.one.plain(name), key, blind)
+        self._clients[self.one.loop.create_task(story)] = self.one.lives[name]
 
-    async def client(self, life: Life, key: bytes, blind: float) -> None:
+    async def client(self, life: Life, values: PlainValues, key: bytes, blind: float) -> None:
         """Read, but for a share of ``blind``, and write with the context."""
         value = self._value()
-        coordinator, options = life.node.coordinator, Options(timeout_ms=600)
+        options = Options(timeout_ms=600)
         choice = self.rng.random()
         written = Written("unknown", frozenset(), is_delete=choice < 0.15)
         context: bytes | None = None
         try:
             if choice < 1 - blind:
-                read = await coordinator.read(b"0", key, options)
+                read = await values.read(b"0", key, options)
                 context = read.context or None
                 written = written._replace(replaced=frozenset(one.payload for one in read.siblings))
         except (SadikError, OSError):
             return
         try:
             if written.is_delete:
-                await coordinator.delete(b"0", key, context=context, options=options)
+                await values.delete(b"0", key, context=context, options=options)
             else:
-                await coordinator.write(b"0", key, value, context=context, metadata=b"", options=options)
+                await values.write(b"0", key, value, context=context, metadata=b"", options=options)
             outcome = "ok"
+        except asyncio.CancelledError:
+            # A dead node may never answer.
+            self.history.note(key, value, written)
+            raise
         except (SadikError, OSError) as error:
             outcome = "unknown" if getattr(error, "maybe_applied", True) else "refused"
             if isinstance(error, InvalidRequest):
@@ -300,7 +305,7 @@ class Campaign:
                 self.history.note(key, value, Written(outcome, replaced))
         self._open = left
         for task in [task for task in self._clients if task.done()]:
-            self._clients.remove(task)
+            del self._clients[task]
             task.result()
 
     # Faults.
@@ -360,11 +365,15 @@ class Campaign:
         one.network.heal()
         if self._down:
             await one.restart(self._down, agreed=False)
-        await one.wait_until(lambda: all(task.done() for task in self._clients))
+        await one.wait_until(
+            lambda: all(task.done() or life.files.dead for task, life in self._clients.items())
+        )
         await one.wait_until(
             lambda: all(pending.request.done or pending.life.files.dead for pending in self._open)
         )
         self.collect()
+        for task in self._clients:
+            task.cancel()
         await one.settle()
         self.ledger.look(one)
         for key in self.plain + self.exact:

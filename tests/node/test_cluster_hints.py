@@ -6,12 +6,15 @@ from __future__ import annotations
 import asyncio
 import random
 
-from sadik.errors import Overloaded, QuorumMissed, SadikError, StorageError, StorageFailed, StorageFull
+import pytest
+
+from sadik.errors import Overloaded, QuorumMissed, StorageError, StorageFailed, StorageFull
 from sadik.ids import NodeId
 from sadik.node.buckets import BucketProperties
 from sadik.node.items import Item
 from sadik.node.options import Options
 from sadik.node.repair.hint_records import OwnerRange
+from sadik.node.transaction import Transaction
 from tests.node.cluster import BUCKET, GET, SET, Cluster, cluster, dots, payloads, run
 
 KEYS = [b"key-%d" % number for number in range(200)]
@@ -560,7 +563,7 @@ def test_writes_without_context_through_a_fallback_are_siblings_however_its_hint
             stand_in = one.node(others[0])
 
             async def put(value: bytes) -> None:
-                await stand_in.coordinator.write(
+                await one.plain(others[0]).write(
                     b"0", b"k", value, context=None, metadata=b"", options=Options()
                 )
 
@@ -607,20 +610,14 @@ def test_an_update_that_is_kept_in_part_is_answered() -> None:
                 raise StorageFull("no room for hints")
 
             one.hint_engines[me].put_many = fail  # type: ignore[method-assign]
-            coordinator = one.node(me).coordinator
-            ended: list[SadikError | None] = []
 
-            def change(found: object) -> None:
-                assert isinstance(found, dict)
-                for record in found.values():
-                    record.put(b"v")
-                coordinator.commit(found.values(), Options(w=1), ended.append)
+            def change(transaction: Transaction) -> None:
+                for key in (own, b"k"):
+                    transaction.key(key).put(b"v")
 
-            coordinator.read_records([(b"0", own), (b"0", b"k")], Options(r=1), change)
-            await one.wait_until(lambda: bool(ended), within_s=5.0)
-            (error,) = ended
-            assert isinstance(error, StorageError)
-            assert error.maybe_applied, "one of the two keys is written"
+            with pytest.raises(StorageError) as failure:
+                await one.transact(me, change, options=Options(r=1, w=1))
+            assert failure.value.maybe_applied, "one of the two keys is written"
             assert one.values(me, own) == [b"v"]
             del one.hint_engines[me].put_many
 

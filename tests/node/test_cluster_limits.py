@@ -9,7 +9,7 @@ import pytest
 
 from sadik.comms.messages import Kind
 from sadik.comms.transport import Frame
-from sadik.errors import SadikError, StorageFull, Unavailable
+from sadik.errors import StorageFull, Unavailable
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import digest, packets
@@ -54,9 +54,8 @@ def test_what_was_read_too_late_is_not_written() -> None:
             bucket = one.node("n1").buckets.get(BUCKET)
             (record,) = one.node("n1").vnodes.records([(bucket, KEY)]).values()
             record.put(b"w", -1)
-            refusals: list[SadikError | None] = []
             now_ns = one.node("n1").clock.monotonic_ns()
-            coordinator.commit([record], Options(), refusals.append, deadline_ns=now_ns)
+            refusals = coordinator.batches.updates.commit([record], Options(), now_ns, lambda failures: None)
             assert "nothing was done" in str(refusals)
             assert one.values("n1", KEY) == [b"v"]
 
@@ -159,7 +158,7 @@ def test_an_http_write_forwarded_by_a_newer_layout_is_not_acknowledged_by_one_no
             (key,) = one.keys_of(["n1", "n2", "n3"])
             async with behind(one, "n1"):
                 with pytest.raises(Unavailable):
-                    await one.node("n4").coordinator.write(
+                    await one.plain("n4").write(
                         BUCKET, key, b"v", context=None, metadata=b"", options=Options(w=3)
                     )
             assert one.values("n1", key) == []
@@ -248,7 +247,7 @@ def test_stored_sets_count_while_the_last_replica_has_not_answered(writes: bool)
                 if writes:
                     assert (await one.set("n1", key, b"w")).ok
                 else:
-                    coordinator.read_records([(BUCKET, key)], Options(), lambda found: None)
+                    one.ask("n1", key, lambda is_same: None)
             await one.pass_s(0.05)
             assert len(coordinator.batches) == len(keys)
             assert (coordinator.batches.bytes_held > 8_000_000) is not writes

@@ -139,13 +139,13 @@ def test_no_client_sees_that_nodes_learn_of_a_layout_one_after_the_other(late: s
 def test_a_write_with_context_finds_its_coordinator_while_nodes_learn_of_a_layout(late: str) -> None:
     async def story() -> None:
         async with cluster(5, limits={"request_timeout_ms": 3000}, peers={"gossip_interval_ms": 400}) as one:
-            coordinator = one.node("n1").coordinator
+            values = one.plain("n1")
             for layout in steps(one):
-                contexts = [(await coordinator.read(BUCKET, key, Options())).context for key in KEYS]
+                contexts = [(await values.read(BUCKET, key, Options())).context for key in KEYS]
                 learn(one, layout, *told_first(late))
                 value = b"%d" % layout.mark
                 for key, context in zip(KEYS, contexts, strict=True):
-                    await coordinator.write(
+                    await values.write(
                         BUCKET, key, value, context=context or None, metadata=b"", options=Options()
                     )
                 await one.wait_until(one.is_agreed)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from sadik.api.resp.scripts import Scripts
+from sadik.api.resp.server import RespServer
 from sadik.sim.files import UNLIMITED
 from tests.api.resp_node import OK, bulk, command
 from tests.node.cluster import cluster, run
@@ -101,7 +101,7 @@ def test_a_loaded_script_runs_although_its_coordinator_cannot_fetch_it(keys, cou
             assert (await client.wait(count + 1))[1:] == [b":%d\r\n" % (one + 1) for one in range(count)]
             assert (await client.call(b"EVALSHA", 40 * b"0", b"1", KEY)).startswith(b"-NOSCRIPT")
 
-    monkeypatch.setattr(Scripts, "_ask_others", no_answer)
+    monkeypatch.setattr(RespServer, "_ask_others", no_answer)
     run(story())
 
 

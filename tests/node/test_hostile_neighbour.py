@@ -107,7 +107,9 @@ class Talk:
         coordinator, administration = node.coordinator, node.administration
         match rng.randrange(17):
             case 0:
-                await coordinator.write(BUCKET, key, b"v", context=None, metadata=b"", options=Options())
+                await self._cluster.plain(name).write(
+                    BUCKET, key, b"v", context=None, metadata=b"", options=Options()
+                )
             case 1:
                 await coordinator.explain(BUCKET, key)
             case 2:

@@ -20,7 +20,10 @@ KEYS = [b"key%d" % number for number in range(40)]
 def has_slots(one: Cluster, bucket: bytes) -> bool:
     """Whether all nodes place keys by their slots. A node that differs from the others fails the test."""
     (found,) = {
-        all(life.node.coordinator.commit_group(bucket, key) == digest.key_slot(key) >> 10 for key in KEYS)
+        all(
+            one.commit_group(life.node.birth.node_id, key, bucket) == digest.key_slot(key) >> 10
+            for key in KEYS
+        )
         for life in one.lives.values()
     }
     assert {bool(life.node.buckets.get(bucket).properties.slots) for life in one.lives.values()} == {found}

@@ -92,6 +92,7 @@ def test_counter_adds_up_beside_the_plain_value(record: Record) -> None:
 def test_counter_of_too_many_runs_is_refused_until_it_is_set(record: Record, monkeypatch) -> None:
     """Each run of a node has a total of its own; they must not fill a record without limit."""
     monkeypatch.setattr(records, "SERIES_MAX", 2)
+    monkeypatch.setattr(records, "_FEW_TOTALS_BYTES", 0)
     for seed in (1, 2):
         record.mint.actor = draw_actor(SeededEntropy(seed))
         record.add(UNIT)
@@ -132,12 +133,13 @@ def test_emptied_collection_is_free_for_any_type() -> None:
     assert owner is not None
     owner.expire(NOON + 5)
     element.delete()
+    vnodes.commit([element])
     assert not owner.exists
     owner.forget_expiry()
     assert owner.expires_at_ms == -1
     owner.add(UNIT)
     assert (owner.kind, owner.payload) == (0, b"1")
-    vnodes.commit([owner, element])
+    vnodes.commit([owner])
     assert record_of(vnodes, b"k").payload == b"1"
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 import struct
 from contextlib import suppress
+from types import SimpleNamespace
 
 import pytest
 from hypothesis import assume, given
@@ -174,7 +175,7 @@ def key_of(stored: bytes, node: int, at: int) -> Record:
 def change(record: Record, choice: int, amount: int) -> None:
     """One command of a client, which may be refused."""
     soon_ms = NOW + 100 * amount
-    record.has_elements = lambda record: amount > 2
+    record.journal = SimpleNamespace(has_elements=lambda _: amount > 2, before_change=lambda *_: None)
     with suppress(WrongType):
         match choice:
             case 0:

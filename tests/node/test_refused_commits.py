@@ -59,20 +59,19 @@ def full(one: Cluster) -> Callable[[], None]:
 
 def too_late(one: Cluster) -> Callable[[], None]:
     """The deadline passes between the last command and the commit."""
-    for life in one.lives.values():
-        coordinator: Any = life.node.coordinator
-        coordinator.commit = partial(_late, coordinator.commit)
+    all_updates: list[Any] = [life.node.coordinator.batches.updates for life in one.lives.values()]
+    for updates in all_updates:
+        updates.commit = partial(_late, updates.commit)
 
     def end() -> None:
-        for life in one.lives.values():
-            coordinator: Any = life.node.coordinator
-            coordinator.commit = coordinator.commit.args[0]
+        for updates in all_updates:
+            del updates.commit
 
     return end
 
 
-def _late(commit: Any, records: Any, options: Any, done: Any, **named: Any) -> None:
-    commit(records, options, done, deadline_ns=0)
+def _late(commit: Any, records: Any, options: Any, deadline_ns: int, done: Any) -> Any:
+    return commit(records, options, 0, done)
 
 
 async def seen(one: Cluster) -> dict[str, list[bytes]]:

@@ -75,7 +75,7 @@ def test_a_site_that_is_cut_off_goes_on_with_its_own_quorums() -> None:
                 with pytest.raises(
                     QuorumMissed, match=r"replicas in site .* can be reached; nothing was done"
                 ):
-                    await one.node(name).coordinator.write(
+                    await one.plain(name).write(
                         BUCKET, b"k", b"v", context=None, metadata=b"", options=Options(w="each")
                     )
             await one.heal()

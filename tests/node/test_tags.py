@@ -15,7 +15,7 @@ KEYS = [b"{user:7}:%d" % number for number in range(40)]
 
 
 def group(one: Cluster, key: bytes) -> int:
-    return one.node("n1").coordinator.commit_group(b"0", key)
+    return one.commit_group("n1", key)
 
 
 def test_keys_with_one_tag_are_in_one_partition() -> None:
@@ -51,7 +51,7 @@ def test_every_node_finds_what_another_one_wrote() -> None:
                 listed = await client.call(b"KEYS", b"*")
                 assert all(bulk(key) in listed for key in KEYS)
                 assert (await client.call(b"SCAN", b"0", b"COUNT", b"10")).count(b"user") < 20
-            outcome = await one.node("n3").coordinator.read(b"0", KEYS[3], Options())
+            outcome = await one.plain("n3").read(b"0", KEYS[3], Options())
             assert [value.payload for value in outcome.siblings] == [b"3!"]
 
     run(story())

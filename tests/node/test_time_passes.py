@@ -98,6 +98,7 @@ class Asking:
                 life.node.config,
                 Registry(),
                 run=life.server.run,
+                values=life.server.values,
                 clock=life.clock,
                 logins=life.server.logins,
                 backups=backups_of(life.node, life.server, life.disk, SeededEntropy(1), life.worker),

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from typing import Any
 
 import pytest
 
-from sadik.node.buckets import BucketRegistry
+from sadik.node.vnode import Vnodes
 from sadik.sim import effort
 from sadik.sim.effort import KEYS_IN_ONE, KEYS_READ, TOUCHED_MAX, Effort, Walked
 from sadik.sim.loop import Process, VirtualLoop
@@ -46,15 +47,16 @@ def test_a_request_that_walks_through_all_buckets_fails_a_run(monkeypatch: pytes
     plan = draw_plan(1, "calm", nodes=3, operations=20)
     plan = replace(plan, shape=replace(plan.shape, crowd=1300))
     assert run_plan(plan).violations == []
-    check_room = BucketRegistry.check_room
 
-    def careless(self: BucketRegistry, name: bytes) -> None:
-        assert all(one.name for one in self.by_name.values())
-        check_room(self, name)
+    batch_of = Vnodes.batch_of
 
-    monkeypatch.setattr(BucketRegistry, "check_room", careless)
+    def careless(vnodes: Vnodes, records: Any) -> Any:
+        assert all(one.name for one in vnodes.buckets.by_name.values())
+        return batch_of(vnodes, records)
+
+    monkeypatch.setattr(Vnodes, "batch_of", careless)
     found = run_plan(plan).violations
     assert found
     assert {one.invariant for one in found} == {"L2"}
     assert "buckets" in found[0].text
-    assert "node.coordinator.coordinator.check_limits" in found[0].text
+    assert "node.coordinator.updates.commit" in found[0].text

@@ -80,6 +80,74 @@ def test_a_set_that_comes_while_an_update_reads_is_not_lost(later_ms: float) -> 
     run(story())
 
 
+@pytest.mark.parametrize("later_ms", [0, 5, 15, 25])
+def test_an_update_that_comes_while_another_one_asks_follows_it(later_ms: float) -> None:
+    """The other replicas have what the second one has read, and its own replica does not any more."""
+
+    async def story() -> None:
+        async with cluster(3) as one:
+            (key,) = one.keys_of(["n1"])
+            assert (await one.set("n1", key, b"old", w=3)).ok
+            first, second = one.connect("n1"), one.connect("n1")
+            one.delay = lambda: 0.01
+            first.send(command(b"GETSET", key, b"first"))
+            await asyncio.sleep(later_ms / 1000)
+            second.send(command(b"GETSET", key, b"second"))
+            assert [*await first.wait(1), *await second.wait(1)] == [bulk(b"old"), bulk(b"first")]
+            await one.settle()
+            assert [one.values(name, key) for name in one.names] == [[b"second"]] * 3
+
+    run(story())
+
+
+def test_a_script_asks_for_a_key_that_it_finds_in_its_second_run() -> None:
+    """One key has the name of another, and the coordinator has missed the last write of both."""
+    pytest.importorskip("lupa.lua51")
+
+    async def story() -> None:
+        async with cluster(3) as one:
+            first = one.preference(KEY)[0]
+            await fall_behind(one, first)
+            assert (await one.set("n2", b"new!", b"found", w=3)).ok
+            one.put(first, b"new!", b"")
+            script = b"return redis.call('GET', redis.call('GET', KEYS[1]))"
+            assert await one.connect(first).call(b"EVAL", script, b"1", KEY) == bulk(b"found")
+
+    run(story())
+
+
+def test_a_del_finds_a_key_that_its_coordinator_has_missed() -> None:
+    async def story() -> None:
+        async with cluster(3) as one:
+            first = one.preference(KEY)[0]
+            assert (await one.set("n2", KEY, b"v", w=3)).ok
+            one.put(first, KEY, b"")
+            client = one.connect(first)
+            client.send(command(b"MULTI"), command(b"DEL", KEY), command(b"EXEC"))
+            assert (await client.wait(3))[2] == b"*1\r\n:1\r\n"
+            await one.settle()
+            assert [one.values(name, KEY) for name in one.names] == [[]] * 3
+
+    run(story())
+
+
+def test_no_command_meets_a_lent_element() -> None:
+    """The element is on its way to a client that has waited for it."""
+
+    async def story() -> None:
+        async with cluster(3) as one:
+            client = one.connect("n1")
+            assert await client.call(b"RPUSH", KEY, b"x", b"y") == b":2\r\n"
+            assert (await client.call(b"SADIK.LEND", KEY, b"LEFT", b"1")).endswith(bulk(b"x"))
+            for other in map(one.connect, one.names):
+                assert await other.call(b"LLEN", KEY) == b":1\r\n"
+                assert await other.call(b"LREM", KEY, b"0", b"x") == b":0\r\n"
+                assert await other.call(b"LSET", KEY, b"0", b"new") == OK
+                assert await other.call(b"LRANGE", KEY, b"0", b"-1") == b"*1\r\n" + bulk(b"new")
+
+    run(story())
+
+
 def test_a_write_replaces_nothing_that_was_in_a_lost_record() -> None:
     """A set from another node has taken the place of what rotted here. It knows less: one more write by the
     same actor would claim to have seen all that this one wrote.

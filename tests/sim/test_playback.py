@@ -58,7 +58,8 @@ def test_a_cas_replaces_what_its_client_has_read() -> None:
 
 
 def test_a_read_is_stale_if_it_misses_a_delete_and_not_if_it_shows_one() -> None:
-    steps = [(0, "delete", 0), (0.005, "get", 1), (0.1, "get", 1), (0.2, "set", 0), (0.205, "get", 1)]
+    # The writer is a client of the key's coordinator, which takes all deletes.
+    steps = [(0, "delete", 1), (0.005, "get", 2), (0.1, "get", 2), (0.2, "set", 1), (0.205, "get", 2)]
     told = played(*(Traced(at_s, b"k", word, 10, client) for at_s, word, client in steps), r=1, w=1)
     assert [one.behind for one in told.reads.samples] == [1, 0, 1]
 

@@ -52,6 +52,7 @@ from sadik.api.http.problems import Problem
 from sadik.api.http.transfers import ByteBudget, Reservation, body_bytes, read_body, send
 from sadik.api.logins import Logins
 from sadik.api.traces import Note, Tracer, hidden
+from sadik.commands.plain_values import PlainValues
 from sadik.env.clock import Clock
 from sadik.errors import InvalidContext, InvalidRequest, LimitReached, SadikError, WrongType
 from sadik.metrics import Registry
@@ -91,6 +92,7 @@ class Application:
         limits: HttpLimits,
         logins: Logins,
         run: typed_routes.Run,
+        values: PlainValues,
         backups: backup_routes.Backups | None = None,
         quotas: Quotas | None = None,
         tracer: Tracer | None = None,
@@ -106,6 +108,7 @@ class Application:
         self._limits = limits
         self._logins = logins
         self._run = run
+        self._values = values
         self._served = False
         self.budget = ByteBudget(limits.transfer_bytes_max)
         self._document = openapi.encoded(limits)
@@ -358,11 +361,11 @@ class Application:
         if request.method == "PUT":
             metadata = _metadata(request)
             payload = await self._body(request, self._limits.value_bytes_max, reservation)
-            written = await self._coordinator.write(
+            written = await self._values.write(
                 *address, payload, context=context, metadata=metadata, options=options, condition=condition
             )
         else:
-            written = await self._coordinator.delete(
+            written = await self._values.delete(
                 *address, context=context, options=options, condition=condition
             )
         response = web.Response(status=204)
@@ -388,7 +391,7 @@ class Application:
 
     async def _read(self, request: web.BaseRequest, target: Target, options: Options) -> web.Response:
         is_exact = self._coordinator.is_exact(target.bucket)
-        found = await self._coordinator.read(target.bucket, target.key, options)
+        found = await self._values.read(target.bucket, target.key, options)
         siblings, context = found.siblings, found.context
         headers = {"Vary": "Accept", "Cache-Control": "no-cache"}
         if is_exact:

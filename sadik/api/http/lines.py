@@ -31,9 +31,9 @@ import msgspec
 from sadik.api.http.bodies import CONTENT_TYPE_DEFAULT, decode_metadata, encode_metadata
 from sadik.api.http.problems import Problem, from_error
 from sadik.api.http.typed_routes import Run, Score
-from sadik.api.resp.replies import bulk_array, texts_of
 from sadik.client.answers import failure_of
 from sadik.client.replies import ErrorReply
+from sadik.commands.replies import bulk_array, texts_of
 from sadik.decoding import from_json, utf8_of
 from sadik.errors import InvalidRequest, LimitReached, SadikError
 from sadik.kernels import typed
@@ -42,6 +42,8 @@ from sadik.node.options import Options
 from sadik.node.whole_buckets.listing import CURSOR_BITS
 
 if TYPE_CHECKING:
+    from sadik.commands.call import Call
+    from sadik.commands.plain_values import PlainValues
     from sadik.env.clock import Clock
     from sadik.kernels import versions
     from sadik.node.coordinator.coordinator import Coordinator
@@ -112,12 +114,14 @@ class Lines:
     def __init__(
         self,
         coordinator: Coordinator,
+        values: PlainValues,
         run: Run,
         find_refused: FindRefused,
         clock: Clock,
         value_bytes_max: int,
     ) -> None:
         self._coordinator = coordinator
+        self._values = values
         self._run = run
         self._find_refused = find_refused
         self._clock = clock
@@ -131,10 +135,6 @@ class Lines:
         Raises:
             SadikError: As the reads of these keys: none is left out.
         """
-        page = self._page(bucket, cursor)
-        return await self._coordinator.confirmed(bucket, None, Options(), page, writes=False)
-
-    async def _page(self, bucket: bytes, cursor: int) -> tuple[bytes, int]:
         keys, following = await self._coordinator.scan(bucket, cursor, PAGE_KEYS)
         lines: list[bytes] = []
         size, count = 0, PART_KEYS
@@ -142,9 +142,8 @@ class Lines:
             if size >= PAGE_BYTES:
                 place = Named.of(self._coordinator.vnodes.buckets.get(bucket), keys[0]).digest
                 return b"".join(lines), int.from_bytes(place[:8], "big") >> (64 - CURSOR_BITS)
-            addresses = [(bucket, key) for key in keys[:count]]
             try:
-                records = await self._coordinator.change(addresses, Options(), dict)
+                records = await self._values.look(bucket, keys[:count], Options(), _existing)
             except LimitReached:
                 if count == 1:
                     raise
@@ -152,9 +151,9 @@ class Lines:
                 count //= 2
                 continue
             keys = keys[count:]
-            for record in records.values():
+            for record in records:
                 if record.kind:
-                    found = [line async for line in self._elements(record)] if record.exists else []
+                    found = [line async for line in self._elements(record)]
                 else:
                     values = record.siblings()
                     found = [_line(record, partial(_values, values))] if values else []
@@ -185,7 +184,9 @@ class Lines:
 
     async def _list_parts(self, record: Record) -> AsyncIterator[list[bytes]]:
         """Positions and values of a list or stream, part by part. Indexes would move with each pop."""
-        members = await self._coordinator.members(record.bucket, record.key, record.kind, Options())
+        members = await self._values.look(
+            record.bucket, [record.key], Options(), lambda call: call.members(record.kind)
+        )
         first = 0
         while members is not None and (part := members.entries(first, first + ELEMENTS)):
             yield [word for entry in part for word in entry]
@@ -242,10 +243,10 @@ class Lines:
             # There are no siblings, and no reader must see an older value in between.
             values = values[:1]
         else:
-            context = (await self._coordinator.read(bucket, key, Options())).context or None
+            context = (await self._values.read(bucket, key, Options())).context or None
         for payload, value in reversed(values):
             ttl_ms = None if value.expires_at_ms is None else value.expires_at_ms - now_ms
-            await self._coordinator.write(
+            await self._values.write(
                 bucket,
                 key,
                 payload,
@@ -342,6 +343,11 @@ def _about(number: int, error: SadikError) -> Problem:
     problem = from_error(error, writing=True)
     problem.members["line"] = number
     return problem
+
+
+def _existing(call: Call) -> list[Record]:
+    """The records of a command's keys, without those of empty collections."""
+    return [record for record in call.records if not record.kind or record.exists]
 
 
 def _line(record: Record, fields: Callable[[Callable[[bytes], str]], dict[str, Any]]) -> bytes:

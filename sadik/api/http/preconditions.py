@@ -10,8 +10,8 @@ from aiohttp import web
 
 from sadik.api.http.bodies import CONTEXT_HEADER, READ_HEADER, entity_tag
 from sadik.api.http.problems import Problem
+from sadik.commands.plain_values import ReadOutcome
 from sadik.errors import ConditionFailed, InvalidRequest
-from sadik.node.coordinator.coordinator import ReadOutcome
 from sadik.node.exact.conditions import ANY, Condition
 
 _BY_TAG: Final = ("If-Match", "If-None-Match")

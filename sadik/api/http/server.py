@@ -18,6 +18,7 @@ from sadik.api.http.typed_routes import Run
 from sadik.api.listening import Listener, listen
 from sadik.api.logins import Logins
 from sadik.api.traces import Tracer
+from sadik.commands.plain_values import PlainValues
 from sadik.config import NodeConfig
 from sadik.env.certificates import Certificates
 from sadik.env.clock import Clock, SystemClock
@@ -59,6 +60,7 @@ class HttpServer:
         registry: Registry,
         *,
         run: Run,
+        values: PlainValues,
         clock: Clock | None = None,
         limits: HttpLimits | None = None,
         administration: Administration | None = None,
@@ -93,6 +95,7 @@ class HttpServer:
             limits=self._limits,
             logins=logins,
             run=run,
+            values=values,
             backups=backups,
             quotas=quotas,
             tracer=tracer,

@@ -1,28 +1,33 @@
-"""The input of a turn that is not ordinary. ``plain.py`` has the ordinary way, and calls these steps.
+"""The turn of the Redis interface: the input of all connections, in rounds.
 
-A turn goes in rounds. In each round every connection adds the plain commands at the head of its input to one
-batch. Then comes at most one other command of each connection, with the commands behind it that may share
-its group. ``execution.py`` runs these, and the operations that the batch could not do (``leftovers.py``).
+In each round every connection adds the *plain* commands at the head of its input to one batch. A kernel
+parses these commands, and another one writes their replies. The operations of one connection in a batch are a
+*run*. Operations that the batch could not do go to their handlers (``leftovers.py``).
+
+The other commands at the head of each connection's input go to the executor (``pipelines.py``).
+
+A connection *waits* until its commands are answered, and contributes nothing more. So each connection's order
+is kept. There is no order between connections.
+
+This module is compiled (``batcher.pxd``).
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
 from sadik.api.resp import metering
-from sadik.api.resp.admission import Admitted, Answered
 from sadik.api.resp.connection import Connection
-from sadik.api.resp.execution import Execution
-from sadik.api.resp.instruments import RespInstruments
-from sadik.api.resp.job import GROUP_MAX, Item
+from sadik.api.resp.gathering import Gathering
 from sadik.api.resp.leftovers import Leftovers
-from sadik.api.resp.list_ends import EndRun, ListEnds
-from sadik.api.resp.plain import BatchRuns, Others, PlainTurn
-from sadik.api.resp.replies import encode
-from sadik.api.resp.values import NOT_RUN, Failure, Reply
+from sadik.api.resp.pipelines import Pipelines, Received
+from sadik.commands.executor import Executor
+from sadik.commands.instruments import RespInstruments
+from sadik.commands.replies import encode
+from sadik.commands.values import Failure, Reply
 from sadik.config import NodeConfig
 from sadik.env.clock import Clock
 from sadik.errors import ProtocolError
@@ -32,63 +37,166 @@ from sadik.node.coordinator.coordinator import Coordinator
 
 log = logging.getLogger("sadik.resp")
 
+_ROUNDS_PER_TURN: Final = 8
 _NEED_INPUT: Final = resp.NEED_INPUT
 _COMMAND: Final = resp.COMMAND
 _ASIDE: Final = resp.ASIDE
 
-_PLAIN: Final = frozenset(resp.PLAIN)
-_PLAIN_MAX: Final = 8
-"""A run ends after so many plain commands in a row, because a batch does more of them faster."""
-
-Received = tuple[Connection, list[bytes]]
-"""A command and its connection."""
+Others = list[tuple[Connection, int | ProtocolError]]
+"""Connections whose next input is no plain command, each with the parser's result."""
 
 
-class CommandRun:
-    """Commands of one connection that run in one group.
+class BatchRuns(resp.Runs):
+    """The runs of one batch, until the last one is answered.
 
     Attributes:
-        replies: The replies by the numbers of their commands, in the order of arrival.
-        left: Commands without a reply.
-        answered: Replies that were sent.
-        is_grouped: The commands share a few messages to other nodes, like a batch.
-        blocks: The run is one command that may wait for an element, so its time is no latency.
-        confirms: The run is one command whose reply is sent although CLIENT REPLY has switched replies off.
+        arrived_ns: Monotonic time at which the turn's first input came.
+        unanswered: The number of runs without an answer.
+        in_flight: The turn has ended before the last answer.
+        is_far: Some operations wait for another site.
+        logged: The slow log has one operation, which stands for the whole batch.
     """
 
-    def __init__(self, connection: Connection, commands: list[list[bytes]]) -> None:
-        self.connection = connection
-        self.commands = commands
-        self.replies: dict[int, Reply] = {}
-        self.left = self.answered = 0
-        self.is_grouped = False
-        self.blocks = self.confirms = False
-
-    def take(self, replies: list[Reply]) -> list[Reply]:
-        """The replies of the commands that have run. The other commands go back to their connection."""
-        self.left = 0
-        if NOT_RUN in replies:
-            first = replies.index(NOT_RUN)
-            self.connection.defer(self.commands[first:], first=True)
-            del replies[first:]
-        self.answered = len(replies)
-        return replies
+    arrived_ns = 0
+    unanswered = 0
+    in_flight = False
+    is_far = False
+    logged = False
 
 
-class Batcher(PlainTurn):
-    """Runs all input of all connections of one server."""
+class Batcher:
+    """Runs all input of all connections of one server.
+
+    Attributes:
+        gathering: Begins the turns.
+        on_answered: Sees the runs of each batch that are answered, while a trace is recorded.
+    """
 
     def __init__(
         self,
         coordinator: Coordinator,
-        execution: Execution,
+        executor: Executor,
         instruments: RespInstruments,
         config: NodeConfig,
         clock: Clock,
     ) -> None:
-        super().__init__(coordinator, instruments, config, clock)
-        self._execution = execution
-        self._list_ends = ListEnds(execution, instruments, clock, config.limits.value_bytes_max)
+        self.gathering = Gathering(self._turn, lambda: coordinator.has_others, clock)
+        self.on_answered: Callable[[BatchRuns, columns.Batch, Sequence[int]], None] | None = None
+        self._pipelines = Pipelines(coordinator, executor, instruments, config, clock)
+        self._coordinator = coordinator
+        self._instruments = instruments
+        self._clock = clock
+        self._operations_max = config.resp.batch_operations_max
+        self._bytes_max = config.resp.batch_bytes_max
+        self._run_operations_max = config.resp.pipeline_operations_max
+        self._value_bytes_max = config.limits.value_bytes_max
+        self._loading = True
+
+    def is_loading(self) -> bool:
+        """True until default quorums can be met for the first time. Later each request meets its own."""
+        if self._loading:
+            self._loading = not self._coordinator.was_ready()
+        return self._loading
+
+    def _turn(self) -> None:
+        """Run the input of all connections in rounds: one batch, then the other commands."""
+        taken = lanes = self.gathering.take()
+        arrived_ns = self.gathering.arrived_ns
+        try:
+            for _ in range(_ROUNDS_PER_TURN):
+                batch = columns.Batch(self._operations_max, self._bytes_max)
+                runs = BatchRuns()
+                runs.arrived_ns = arrived_ns
+                others, received = resp.take_plain(lanes, batch, self._run_operations_max, runs)
+                self._instruments.bytes_in.value += received
+                if not others:
+                    if runs.lanes:
+                        self._run_batch(runs, batch)
+                    return
+                lanes = self._run_mixed(runs, batch, others)
+                if not lanes:
+                    return
+        except BaseException:
+            # After a bug some clients would wait for ever, or take one reply for another. A closed connection
+            # says "unknown", which is the truth.
+            for lane in taken:
+                lane.owner.cut_off("an internal error")
+            raise
+        # A deep pipeline goes on in the next turn, after the new input of all clients. Its own socket is not
+        # read meanwhile, or the client could send faster than it is served.
+        for lane in lanes:
+            lane.owner.limit_backlog()
+            lane.owner.wake()
+
+    def _run_batch(self, runs: BatchRuns, batch: columns.Batch) -> None:
+        """Hand a batch to the coordinator."""
+        if batch.longest > self._value_bytes_max or self.is_loading():
+            self._hand_back(runs, batch)
+            return
+        self._instruments.batch_operations.observe(batch.count)
+        runs.unanswered = len(runs.lanes)
+        runs.wait()
+        runs.is_far = self._coordinator.submit(batch, runs.stops, partial(self._answer, runs))
+        if runs.unanswered:
+            runs.in_flight = True
+            if not runs.is_far:
+                self.gathering.on_sent(runs)
+
+    def _answer(self, runs: BatchRuns, batch: columns.Batch, numbers: Sequence[int]) -> None:
+        """Send the replies of some runs."""
+        instruments = self._instruments
+        if self.on_answered is not None:
+            self.on_answered(runs, batch, numbers)
+        try:
+            commands, sent, rest, needing, uneven = runs.answer(numbers, batch, self._clock.wall_ms())
+            instruments.bytes_out.value += sent
+            for connection, data in rest:
+                connection.send(data)
+            if uneven:
+                numbers = [number for number in numbers if number not in uneven]
+                self._answer_leftovers(runs, batch, uneven)
+            if numbers:
+                counts, hits, misses = runs.take_counts()
+                instruments.hits.value += hits
+                instruments.misses.value += misses
+                instruments.ok_replies.value += commands
+                self._count(runs, batch, runs.stops[numbers[0] - 1] if numbers[0] else 0, counts)
+                self._close(runs, numbers, needing)
+        except BaseException:
+            self._give_up(runs, numbers)
+            raise
+
+    def _give_up(self, runs: BatchRuns, numbers: Sequence[int]) -> None:
+        """Cut off clients after a bug. They would wait for ever, or take one reply for another."""
+        for number in numbers:
+            runs.lanes[number].owner.cut_off("an internal error")
+        self._close(runs, numbers, ())
+
+    def _count(
+        self, runs: BatchRuns, batch: columns.Batch, first: int, counts: Sequence[tuple[str, int]]
+    ) -> None:
+        """Count commands by name, which all took equally long. Operation ``first`` is for the slow log."""
+        instruments, total = self._instruments, 0
+        took_ns = self._clock.monotonic_ns() - runs.arrived_ns
+        took_us = took_ns // 1000
+        for name, count in counts:
+            instruments.figures[name].observe(took_us, count)
+            total += count
+        instruments.latency.observe(took_ns / 1e9, total)
+        if 0 <= instruments.slow_log.slower_than_us <= took_us and not runs.logged and counts:
+            runs.logged = True
+            self._log_slow(runs, batch, first, took_us)
+
+    def _close(self, runs: BatchRuns, numbers: Sequence[int], needing: Sequence[Connection]) -> None:
+        """End answered runs, and resume the connections that have more to do than to wait for input."""
+        runs.unanswered -= len(numbers)
+        if runs.in_flight and (runs.is_far or not runs.unanswered):
+            whole = len(numbers) == len(runs.lanes)
+            lanes = runs.lanes if whole else [runs.lanes[number] for number in numbers]
+            awaited = None if runs.is_far else runs
+            self.gathering.on_answered(awaited, lanes, runs.arrived_ns, self._clock.monotonic_ns())
+        for connection in needing:
+            connection.resume()
 
     # Plain commands that a batch does not finish.
 
@@ -132,7 +240,7 @@ class Batcher(PlainTurn):
             self._close(runs, (number,), (lane.owner,))
 
         if leftovers.parts:
-            self._execution.begin_parts(lane.owner.session, leftovers.parts, finish)
+            self._pipelines.run_parts(lane.owner.session, leftovers.parts, finish)
         else:
             finish([])
 
@@ -149,7 +257,7 @@ class Batcher(PlainTurn):
     # Rounds with other commands.
 
     def _run_mixed(self, runs: BatchRuns, batch: columns.Batch, others: Others) -> list[resp.Lane]:
-        """Run a batch, and the first other command of each connection; returns lanes that may have more."""
+        """Run a batch, and the other commands of each connection; returns lanes that may have more."""
         commands: list[Received] = []
         again: list[resp.Lane] = []
         ended: list[tuple[Connection, str]] = []
@@ -190,7 +298,7 @@ class Batcher(PlainTurn):
                     connection.defer([arguments])
             commands = [received for received in commands if received[0].session.id not in behind]
         if commands:
-            self._run_commands(commands, runs.arrived_ns)
+            self._pipelines.run(commands, self.gathering, runs.arrived_ns, self.is_loading())
         for connection, text in ended:
             if connection.pending or connection.lane.waiting:
                 # Earlier input comes first; the parser will report the same end again.
@@ -199,7 +307,11 @@ class Batcher(PlainTurn):
                 again.append(connection.lane)
             else:
                 self._end(connection, text, runs.arrived_ns)
-        return again
+        return [
+            lane
+            for lane in again
+            if lane.buffered() or (lane.needs_attention if lane.waiting else not lane.plain)
+        ]
 
     def _pull(self, connection: Connection, runs: BatchRuns, batch: columns.Batch) -> int | ProtocolError:
         """Take input from a lane that is not plain. In MULTI, for example, all input comes as commands."""
@@ -228,134 +340,5 @@ class Batcher(PlainTurn):
             reply = Failure(f"ERR {text}")
             self._instruments.error(reply)
             connection.send(encode(reply, 2))
-            self._observe(arrived_ns, 1)
+            self._instruments.latency.observe((self._clock.monotonic_ns() - arrived_ns) / 1e9, 1)
         connection.linger_after_replies(text)
-
-    def _run_commands(self, commands: Sequence[Received], arrived_ns: int) -> None:
-        """Run a command of each connection, with those behind it that may share its group."""
-        items: list[Item] = []
-        places: list[tuple[CommandRun, int]] = []
-        runs = [CommandRun(connection, [arguments]) for connection, arguments in commands]
-        now_ms = self._clock.wall_ms()
-        loading = self.is_loading()
-        most = GROUP_MAX // len(runs)
-        in_flight = False
-        grouped: list[resp.Lane] = []
-        # No turn waits for these commands if they may need another site.
-        awaited = None if self._coordinator.has_sites else object()
-        unanswered = 0
-
-        def finish(number: int, reply: Reply) -> None:
-            run, place = places[number]
-            run.replies[place] = reply
-            run.left -= 1
-            if not run.left:
-                answer(run, [run.replies[place] for place in range(len(run.commands))])
-
-        def answer(run: CommandRun, replies: list[Reply]) -> None:
-            nonlocal unanswered
-            connection = run.connection
-            session = connection.session
-            replies = run.take(replies)
-            if session.reply_mode == "on" or (run.confirms and not isinstance(replies[0], Failure)):
-                connection.send(b"".join([encode(reply, session.protocol) for reply in replies]))
-            if session.reply_mode == "skipping":
-                session.reply_mode = "on"
-            if in_flight:
-                if not run.blocks:
-                    self._observe(arrived_ns, len(replies))
-                connection.lane.waiting = False
-            connection.apply_session()
-            if in_flight and run.is_grouped:
-                unanswered -= 1
-                if not unanswered:
-                    now_ns = self._clock.monotonic_ns()
-                    self.gathering.on_answered(awaited, grouped, arrived_ns, now_ns)
-            if session.close_after_reply:
-                connection.close_after_replies()
-            elif in_flight:
-                connection.resume()
-
-        ends: list[EndRun] = []
-        for run in runs:
-            session = run.connection.session
-            session.last_command_ms = now_ms
-            if session.reply_mode == "skip":
-                session.reply_mode = "skipping"
-            item = self._execution.admit(session, run.commands[0], loading=loading, is_new=True)
-            if isinstance(item, Failure) and run.connection.is_metered and item.code == "THROTTLED":
-                metering.let_rest(run.connection)
-            admitted = [item] if loading else self._lengthen(run, item, most)
-            run.left = len(run.commands)
-            if not admitted:
-                assert isinstance(item, Admitted), "a refusal is no push or pop"
-                run.is_grouped = True
-                ends.append(EndRun(session, item, run.commands, partial(answer, run)))
-                continue
-            items += [(session, one) for one in admitted]
-            places += [(run, place) for place in range(len(admitted))]
-            run.is_grouped = isinstance(item, Admitted) and item.command.runs_with != ""
-            run.blocks = isinstance(item, Admitted) and "blocking" in item.command.flags
-            run.confirms = isinstance(item, Admitted) and item.command.confirms
-        if items:
-            self._execution.run(items, finish, arrived_ns)
-        if ends:
-            self._list_ends.run(ends, arrived_ns)
-        in_flight = True
-        if answered := sum(run.answered for run in runs):
-            self._observe(arrived_ns, answered)
-        for run in runs:
-            if run.left:
-                run.connection.lane.wait()
-                if run.is_grouped:
-                    grouped.append(run.connection.lane)
-        unanswered = len(grouped)
-        if unanswered and awaited is not None:
-            self.gathering.on_sent(awaited)
-
-    def _lengthen(self, run: CommandRun, first: Admitted | Answered, most: int) -> list[Admitted | Answered]:
-        """The first command, and those behind it that may share its group; none for an ``EndRun``."""
-        connection, session = run.connection, run.connection.session
-        # Commands that a batch could not do are pending, and run one by one.
-        has_more = connection.uses_batch and connection.lane.buffered() and not connection.pending
-        is_at_end = isinstance(first, Admitted) and self._list_ends.takes(first)
-        if not (has_more and (is_at_end or self._execution.may_share(session, first))):
-            return [] if is_at_end else [first]
-        assert isinstance(first, Admitted), "a refusal shares no group"
-        admitted: list[Admitted | Answered] = [first]
-        arguments = connection.next_command() if most > 1 else None
-        if is_at_end:
-            arguments = self._take_alike(run, first, arguments, most)
-            if arguments is None:
-                return []
-            if not self._execution.may_share(session, first):
-                connection.defer([arguments], first=True)
-                return []
-            admitted = [first._replace(arguments=words) for words in run.commands]
-        plain = 0
-        while arguments is not None:
-            following = self._execution.follow(session, first, arguments)
-            if following is None:
-                connection.defer([arguments], first=True)
-                break
-            run.commands.append(arguments)
-            admitted.append(following)
-            is_plain = following.command.name in _PLAIN and following.command is not first.command
-            plain = plain + 1 if is_plain else 0
-            arguments = connection.next_command() if len(admitted) < most and plain < _PLAIN_MAX else None
-        return admitted
-
-    def _take_alike(
-        self, run: CommandRun, first: Admitted, arguments: list[bytes] | None, most: int
-    ) -> list[bytes] | None:
-        """Add the commands from ``arguments`` on that are like ``first``; returns the next other one."""
-        connection, commands, is_like = run.connection, run.commands, self._list_ends.is_like
-        while arguments is not None and is_like(first.arguments, arguments):
-            if not metering.passes(connection.session, first.command, arguments):
-                break
-            commands.append(arguments)
-            arguments = connection.next_command() if len(commands) < most else None
-        return arguments
-
-    def _observe(self, arrived_ns: int, replies: int) -> None:
-        self._instruments.latency.observe((self._clock.monotonic_ns() - arrived_ns) / 1e9, replies)

@@ -6,14 +6,14 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
 from sadik.api.resp.leftovers import Leftovers
-from sadik.api.resp.values import Failure, Reply
+from sadik.commands.values import Failure, Reply
 from sadik.env.awaiting import result_of
 from sadik.kernels import batch as columns
 from sadik.kernels import resp
 
 if TYPE_CHECKING:
-    from sadik.api.resp.commands.services import Services
-    from sadik.api.resp.session import Session
+    from sadik.commands.services import Services
+    from sadik.commands.session import Session
     from sadik.node.coordinator.coordinator import Coordinator
 
 
@@ -36,7 +36,7 @@ async def find_refused(
             replies = await _run(server, session, batch)
         else:
             stop += 1
-            replies = await server.execute(session, commands[start:stop])
+            replies = await server.executor.execute(session, commands[start:stop])
         for number, reply in enumerate(replies):
             if isinstance(reply, Failure):
                 return start + number, reply
@@ -51,7 +51,7 @@ async def _run(server: Services, session: Session, batch: columns.Batch) -> list
         return []
     now_ms = server.coordinator.vnodes.clock.wall_ms()
     leftovers = Leftovers(batch, 0, batch.count, resp3=True, now_ms=now_ms)
-    replies = await server.execute(session, leftovers.parts + leftovers.rest)
+    replies = await server.executor.execute(session, leftovers.parts + leftovers.rest)
     cut = len(leftovers.parts)
     return [*(reply for _, reply in leftovers.answers(replies[:cut])), *replies[cut:]]
 

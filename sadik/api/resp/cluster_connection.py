@@ -17,8 +17,8 @@ from typing import Final, NamedTuple
 from sadik.api.resp.cluster_port import ClusterPort
 from sadik.api.resp.commands import table
 from sadik.api.resp.connection import Connection, Owner
-from sadik.api.resp.session import CommandError, Session
 from sadik.api.resp.slot_map import Master, SlotMap
+from sadik.commands.session import CommandError, Session
 from sadik.env.clock import Clock
 from sadik.kernels import digest
 

@@ -1,8 +1,8 @@
 """One Redis client's connection: order of replies, limits on unread input and unsent output, closing.
 
-One request is in flight at a time, a run of plain commands or one other; later input runs after its
-answer. So replies leave in the order of requests, and each request sees the effects of earlier ones. Input
-that comes meanwhile stays in the lane, and beyond a limit in the socket.
+One request is in flight at a time, a run of plain commands or a pipeline of others; later input runs after
+its answer. So replies leave in the order of requests, and each request sees the effects of earlier ones.
+Input that comes meanwhile stays in the lane, and beyond a limit in the socket.
 
 A client that does not read its replies gets no more of them, but its input is still read: many clients send a
 whole pipeline before they read the first reply. The client is cut off once so much input waits, or so many
@@ -22,21 +22,21 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Protocol, cast
 
-from sadik.api.resp.admission import Oversized
-from sadik.api.resp.session import Session
+from sadik.commands.admission import Oversized
+from sadik.commands.session import Session
 from sadik.env.tls import TlsStream
-from sadik.errors import ProtocolError
 from sadik.kernels import resp
 from sadik.node.rights import Level
 
 if TYPE_CHECKING:
-    from sadik.api.resp.instruments import RespInstruments
+    from sadik.commands.instruments import RespInstruments
     from sadik.config import RespConfig
     from sadik.node.quotas import Allowance
 
 log = logging.getLogger("sadik.resp")
 
 _HIGH_WATER_BYTES = 256 * 1024
+_PART_BYTES = 1 << 20
 _LINGER_TICKS_MAX = 30
 """Longest lingering of a client that is sending a value, in ticks of the server, which are seconds: 64 MiB at
 20 Mbit/s.
@@ -259,15 +259,6 @@ class Connection(asyncio.BaseProtocol):
         refusal = self.lane.refusal
         return self.lane.arguments if refusal is None else Oversized(refusal)
 
-    def next_command(self) -> list[bytes] | None:
-        """The command behind the last one; None where it has not come yet, or is malformed."""
-        try:
-            return self.command() if self.lane.pull(None, self.lane.prefix, 0) == resp.COMMAND else None
-        except ProtocolError:
-            # As for the end of input: earlier commands come first, and the parser will report it again.
-            self.ended = True
-            return None
-
     def send(self, data: bytes) -> None:
         """Send a reply; past the hard limit of unsent bytes cut the client off."""
         if self.lost:
@@ -278,20 +269,28 @@ class Connection(asyncio.BaseProtocol):
         if self.blocked and self.transport.get_write_buffer_size() > self.server.limits.output_bytes_max:
             self.cut_off("its replies exceed the output limit")
 
-    async def until_taken(self) -> None:
-        """Wait until the client has taken all but a little of what was sent; cut it off if it does not."""
+    async def send_in_parts(self, data: bytes) -> None:
+        """Send a reply, or a part of one, as fast as the client reads."""
+        size = min(_PART_BYTES, self.server.limits.output_bytes_max // 4)
+        for first in range(0, len(data), size):
+            self.send(data[first : first + size])
+            await self._until_taken()
+
+    async def until_unblocked(self) -> None:
+        """Wait until the client reads its replies, or is gone. ``on_tick`` cuts off one that never does."""
         # The transport tells in its next turn whether it is blocked.
         await asyncio.sleep(0)
-        if not self.blocked or self.lost:
-            return
-        self.taken = asyncio.get_running_loop().create_future()
+        if self.blocked and not self.lost:
+            self.taken = asyncio.get_running_loop().create_future()
+            await self.taken
+
+    async def _until_taken(self) -> None:
+        """Wait until the client has taken all but a little of what was sent; cut it off if it does not."""
         try:
             async with asyncio.timeout(self.server.limits.output_soft_ms / 1000):
-                await self.taken
+                await self.until_unblocked()
         except TimeoutError:
             self.cut_off("it does not take its reply")
-        finally:
-            self.taken = None
 
     def _note_taken(self) -> None:
         if self.taken is not None and not self.taken.done():

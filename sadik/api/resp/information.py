@@ -8,11 +8,11 @@ from dataclasses import dataclass
 from typing import Final
 
 import sadik
-from sadik.api.resp.commands.arguments import VALUE_BYTES_MAX_SETTING
-from sadik.api.resp.commands.handshake import REDIS_VERSION
-from sadik.api.resp.commands.keys import NUMBERED_BUCKETS
 from sadik.api.resp.commands.settings import DEFAULTS
-from sadik.api.resp.instruments import RespInstruments
+from sadik.commands.arguments import VALUE_BYTES_MAX_SETTING
+from sadik.commands.command import REDIS_VERSION
+from sadik.commands.instruments import RespInstruments
+from sadik.commands.keys import NUMBERED_BUCKETS
 from sadik.config import NodeConfig
 from sadik.env.clock import Clock
 from sadik.env.platforms import machine_bytes, peak_resident_bytes, resident_bytes

@@ -14,13 +14,12 @@ from typing import TYPE_CHECKING, Final, Protocol
 import numpy as np
 
 from sadik.api.resp.commands import table
-from sadik.api.resp.commands.call import Command
-from sadik.api.resp.commands.containers import find
-from sadik.api.resp.commands.keys import selected_bucket
-from sadik.api.resp.error_replies import refusal
-from sadik.api.resp.instruments import RespInstruments
-from sadik.api.resp.replies import error
-from sadik.api.resp.session import CommandError, Recipient, Session
+from sadik.commands.containers import find
+from sadik.commands.error_replies import refusal
+from sadik.commands.instruments import RespInstruments
+from sadik.commands.keys import selected_bucket
+from sadik.commands.replies import error
+from sadik.commands.session import CommandError, Recipient, Session
 from sadik.kernels import batch as columns
 from sadik.kernels import resp
 
@@ -87,19 +86,6 @@ def requests_in(batch: columns.Batch, first: int) -> int:
     starts = np.frombuffer(batch.name_starts, np.int64, batch.count)[first:]
     # The key of elements has a name of its own.
     return 1 + int(np.count_nonzero(np.diff(starts))) - batch.kinds[first : batch.count].count(columns.KEY)
-
-
-def passes(session: Session, command: Command, arguments: Sequence[bytes]) -> bool:
-    """Count a command that joins a group of others; False where a limit forbids it. The caller then admits
-    the command alone, which makes the error reply.
-    """
-    allowance = session.allowance
-    if allowance is None:
-        return True
-    if not allowance.room() or (command.grows and allowance.is_full):
-        return False
-    allowance.charge(command.requests(arguments))
-    return True
 
 
 def give_back(session: Session, commands: Iterable[Sequence[bytes]]) -> None:

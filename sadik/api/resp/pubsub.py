@@ -14,9 +14,9 @@ import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final
 
-from sadik.api.resp.commands.glob import matcher
-from sadik.api.resp.replies import push
-from sadik.api.resp.session import Recipient, Session
+from sadik.commands.glob import matcher
+from sadik.commands.replies import push
+from sadik.commands.session import Recipient, Session
 from sadik.comms.messages import REPLY, Kind, Packed, decoded, encode
 from sadik.comms.peers import Peers
 from sadik.comms.transport import Frame, Identity

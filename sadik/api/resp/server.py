@@ -16,17 +16,19 @@ from sadik.api.resp.batcher import Batcher
 from sadik.api.resp.bulk import find_refused
 from sadik.api.resp.cluster_connection import ClusterConnection
 from sadik.api.resp.cluster_port import ClusterPort
-from sadik.api.resp.commands.call import Session
+from sadik.api.resp.commands import table
 from sadik.api.resp.commands.settings import without_effect
 from sadik.api.resp.connection import Connection
-from sadik.api.resp.execution import Execution
-from sadik.api.resp.instruments import RespInstruments
 from sadik.api.resp.pubsub import PubSub
-from sadik.api.resp.replies import error
-from sadik.api.resp.scripts import Scripts
-from sadik.api.resp.values import Failure, Reply, plain
-from sadik.api.resp.waiting import Waiting
 from sadik.client.replies import ErrorReply
+from sadik.commands.executor import Executor
+from sadik.commands.instruments import RespInstruments
+from sadik.commands.plain_values import PlainValues
+from sadik.commands.replies import error
+from sadik.commands.script_store import ScriptStore
+from sadik.commands.session import Session
+from sadik.commands.values import Failure, Reply, plain
+from sadik.commands.waiting import Waiting
 from sadik.config import NodeConfig
 from sadik.env.certificates import Certificates
 from sadik.env.clock import Clock
@@ -57,7 +59,9 @@ class RespServer:
         waiting: The clients that wait for an element.
         cluster: The port for clients of Redis Cluster.
         pubsub: Channels and their subscribers.
-        scripts: Keeps and runs the scripts of clients.
+        scripts: The scripts of clients.
+        executor: Runs all commands that are no operations of a batch.
+        values: Reads and writes values for HTTP.
     """
 
     def __init__(
@@ -75,6 +79,7 @@ class RespServer:
         self.coordinator = coordinator
         self.settings = information.settings(config)
         self.limits = config.resp
+        self.value_bytes_max = config.limits.value_bytes_max
         self.underway_ms = config.limits.request_timeout_ms + config.limits.clock_offset_max_ms
         self.instruments = instruments
         self.logins = logins
@@ -87,10 +92,10 @@ class RespServer:
         self._certificates = certificates
         self._ipv6_only = config.ipv6_only
         self.waiting = Waiting(coordinator, clock)
-        self._execution = Execution(self, coordinator, instruments, config, clock)
-        self.exact = self._execution.exact
-        self.scripts: Scripts = Scripts(self, self._execution, clock)
-        self.batcher = Batcher(coordinator, self._execution, instruments, config, clock)
+        self.scripts = ScriptStore(self.limits, self._ask_others)
+        self.executor = Executor(self, table.COMMANDS, config, clock)
+        self.values = PlainValues(self)
+        self.batcher = Batcher(coordinator, self.executor, instruments, config, clock)
         self._connections: dict[int, Connection] = {}
         self.pubsub = PubSub(self._connections)
         self._last_id = 0
@@ -129,6 +134,11 @@ class RespServer:
         self._facts.resp_port = port.address.port
 
     async def stop(self, grace_s: float) -> None:
+        """``drain``, and end the commands that are still under way."""
+        await self.drain(grace_s)
+        await self.executor.stop()
+
+    async def drain(self, grace_s: float) -> None:
         """Stop listening and running input, send the remaining replies, and close.
 
         Clients that do not read theirs, or whose request is not answered, are cut off after ``grace_s``.
@@ -150,7 +160,6 @@ class RespServer:
                 for connection in list(self._connections.values()):
                     connection.transport.abort()
         self.pubsub.stop()
-        await self._execution.stop()
 
     def _tick(self) -> None:
         self._ticker = asyncio.get_running_loop().call_later(_TICK_S, self._tick)
@@ -198,16 +207,18 @@ class RespServer:
 
     # For commands.
 
-    async def execute(self, session: Session, commands: Sequence[list[bytes]]) -> list[Reply]:
-        """Run queued commands in order, without isolation, and return their replies (EXEC)."""
-        return await self._execution.run_in_order(session, commands, self.limits.output_bytes_max)
-
     async def ask(self, nodes: Iterable[NodeId], *command: bytes) -> dict[NodeId, Reply]:
         """The replies of other nodes to a command. Nodes that cannot be reached are left out."""
-        nodes, session = list(nodes), Session.of_node(0, b"0", 3, self._clock.wall_ms())
-        calls = (self._execution.ask(node, session, list(command), _ASK_MS) for node in nodes)
+        nodes = list(nodes)
+        calls = (self.executor.forwarding.ask(node, list(command), _ASK_MS) for node in nodes)
         replies = zip(nodes, await asyncio.gather(*calls, return_exceptions=True), strict=True)
         return {node: reply for node, reply in replies if not isinstance(reply, BaseException)}
+
+    async def _ask_others(self, *command: bytes) -> list[Reply]:
+        """Send a command to all other nodes that are up, and return the replies that come."""
+        view = self.coordinator.view
+        nodes = [node for number, node in enumerate(view.nodes) if number != view.me and view.up[number]]
+        return list((await self.ask(nodes, *command)).values())
 
     async def run(
         self, bucket: bytes, commands: Sequence[list[bytes]], is_gone: Callable[[], bool] | None = None
@@ -217,35 +228,16 @@ class RespServer:
         Args:
             is_gone: Tells whether the client has gone. Only with it do commands wait for elements.
         """
-        session = self._http_session(bucket)
+        session = Session.of_http(bucket)
         session.is_gone = is_gone
-        return [plain(reply) for reply in await self.execute(session, commands)]
+        return [plain(reply) for reply in await self.executor.execute(session, commands)]
 
     async def find_refused(
         self, bucket: bytes, commands: Sequence[list[bytes]]
     ) -> tuple[int, ErrorReply] | None:
         """``bulk.find_refused`` for an HTTP request."""
-        found = await find_refused(self, self._http_session(bucket), commands)
+        found = await find_refused(self, Session.of_http(bucket), commands)
         return None if found is None else (found[0], plain(found[1]))
-
-    def _http_session(self, bucket: bytes) -> Session:
-        """The session of the commands of an HTTP request."""
-        return Session(
-            id=0,
-            address="an HTTP client",
-            local_address="an HTTP client",
-            created_ms=self._clock.wall_ms(),
-            authenticated=True,
-            protocol=3,
-            bucket=bucket,
-        )
-
-    async def send_part(self, session: Session, data: bytes) -> None:
-        """Send a part of a reply; returns once the client has taken all but a little of it, or is gone."""
-        connection = self._connections.get(session.id)
-        if connection is not None:
-            connection.send(data)
-            await connection.until_taken()
 
     def sessions(self) -> list[Session]:
         """The sessions of all connections, as they are now."""

@@ -15,8 +15,8 @@ from typing import Final, NamedTuple
 import numpy as np
 import numpy.typing as npt
 
-from sadik.api.resp.replies import array, encode
-from sadik.api.resp.values import Reply, Verbatim
+from sadik.commands.replies import array, encode
+from sadik.commands.values import Reply, Verbatim
 from sadik.ids import NodeId
 from sadik.kernels import digest
 from sadik.members.view import Targets, View

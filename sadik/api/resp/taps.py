@@ -9,14 +9,14 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final
 
-from sadik.api.resp.batcher import Batcher
+from sadik.api.resp.batcher import Batcher, BatchRuns
 from sadik.api.resp.commands import table
-from sadik.api.resp.commands.call import Command
-from sadik.api.resp.commands.strings import set_is_blind
-from sadik.api.resp.job import Job
-from sadik.api.resp.plain import BatchRuns
-from sadik.api.resp.values import NOT_RUN, Failure, NoArray, Reply, Status, plain, size_of
-from sadik.api.traces import Note, Request, hidden
+from sadik.api.traces import Note, Request
+from sadik.commands.command import Command
+from sadik.commands.executor import Executor
+from sadik.commands.job import Job, Pipeline
+from sadik.commands.strings import set_is_blind
+from sadik.commands.values import NOT_RUN, Failure, NoArray, Reply, Status, plain, size_of
 from sadik.kernels import batch as columns
 from sadik.kernels import resp
 
@@ -40,22 +40,14 @@ _SIMPLE: Final = bytes((columns.GET, columns.SET))
 
 
 @contextmanager
-def tap(batcher: Batcher, note: Note) -> Iterator[None]:
-    """Note each command with keys. Plain commands end in the batcher, and all others in its execution."""
-    execution = batcher._execution
-    answer, finish = batcher._answer, execution.finish
-
-    def answer_and_note(runs: BatchRuns, batch: columns.Batch, numbers: Sequence[int]) -> None:
-        answer(runs, batch, numbers)
-        note(_of_runs(runs, batch, numbers))
-
-    def note_and_finish(job: Job, reply: Reply) -> None:
-        if not (job.part or job.session.from_node or reply is NOT_RUN):
-            note(_of_job(job, reply))
-        finish(job, reply)
-
-    with hidden(batcher, "_answer", answer_and_note), hidden(execution, "finish", note_and_finish):
+def tap(batcher: Batcher, executor: Executor, note: Note) -> Iterator[None]:
+    """Note each command with keys. Plain commands end in the batcher, and all others in the executor."""
+    batcher.on_answered = lambda runs, batch, numbers: note(_of_runs(runs, batch, numbers))
+    executor.on_finished = lambda pipeline: note(_of_jobs(pipeline, pipeline.jobs))
+    try:
         yield
+    finally:
+        batcher.on_answered = executor.on_finished = None
 
 
 def _of_runs(runs: BatchRuns, batch: columns.Batch, numbers: Sequence[int]) -> Iterator[Request]:
@@ -99,11 +91,17 @@ def _of_runs(runs: BatchRuns, batch: columns.Batch, numbers: Sequence[int]) -> I
             yield from _requests(arrived_ns, client, bucket, command, words, found)
 
 
-def _of_job(job: Job, reply: Reply) -> Iterator[Request]:
-    count = len(job.item.keys)
-    if not count:
-        return
-    if job.item.command.name == "sadik.get":
+def _of_jobs(pipeline: Pipeline, jobs: Sequence[Job]) -> Iterator[Request]:
+    for job in jobs:
+        if job.inner is not None:
+            yield from _of_jobs(pipeline, job.inner)
+        elif job.command is not None and job.keys and job.reply is not NOT_RUN:
+            yield from _of_job(pipeline, job, job.reply)
+
+
+def _of_job(pipeline: Pipeline, job: Job, reply: Reply) -> Iterator[Request]:
+    count = len(job.keys)
+    if job.command.name == "sadik.get":
         # The context comes first, and the newest value is the first one.
         reply = (
             next((value for value, *_ in plain(reply)[1]), None) if not isinstance(reply, Failure) else None
@@ -113,8 +111,8 @@ def _of_job(job: Job, reply: Reply) -> Iterator[Request]:
     else:
         has_items = not isinstance(reply, int | float | Status | Failure | NoArray | None)
         found = [size_of(reply) // count * has_items] * count
-    session, item = job.session, job.item
-    yield from _requests(job.begun_ns, str(session.id), session.bucket, item.command, item.arguments, found)
+    client = str(pipeline.session.id)
+    yield from _requests(pipeline.begun_ns, client, pipeline.bucket, job.command, job.arguments, found)
 
 
 def _requests(

@@ -73,12 +73,14 @@ def element_name(bucket: Buffer, key: Buffer, kind: int, element: Buffer, /) -> 
     Raises as ``address_name``.
     """
 
-def name_digest(name: Buffer, /) -> bytes:
+def name_digest(name: Buffer, buckets: bytes = b"", /) -> bytes:
     """The digest of an address or element by its name.
 
     That of an element is the first half of its key's digest, then the first half of the digest of its own
     name: it lies in its key's partition, and all elements of a key are one range.
 
+    Args:
+        buckets: The buckets with tags or slots, as for ``apply_tags``.
     Raises:
         InvalidRequest: It is not such a name.
     """

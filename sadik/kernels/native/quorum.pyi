@@ -76,8 +76,8 @@ class Table:
         sites: uint8, (nodes,): the site of each, numbered by distance from this node, whose own is 0. None:
             all are in one.
         updaters: uint16, (partitions,): the coordinator of all operations of a client's batch on a key if
-            clients act on the answer of one: an update, an ADD, or a MAKE of a set or sorted set. None:
-            ``coordinators``.
+            clients act on the answer of one: an update, an ADD, a DELETE, or a MAKE of a set or sorted set.
+            None: ``coordinators``.
         forwards_updates: All nodes know updates (``batch.UPDATES``).
     Raises:
         ValueError: Numbers out of range; sites of ``SITES_MAX`` or more.

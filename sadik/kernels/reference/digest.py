@@ -104,12 +104,15 @@ def element_name(bucket: Buffer, key: Buffer, kind: int, element: Buffer, /) -> 
     return address_name(bucket, key) + bytes([kind]) + bytes(memoryview(element))
 
 
-def name_digest(name: Buffer, /) -> bytes:
+def name_digest(name: Buffer, buckets: bytes = b"", /) -> bytes:
     name = bytes(memoryview(name))
     own = _key_bytes(name)
     if own < 0:
         raise InvalidRequest("this is not the name of an address")
-    return digest(name) if own == len(name) else digest(name[:own])[:8] + digest(name)[:8]
+    found = bytearray(digest(name) if own == len(name) else digest(name[:own])[:8] + digest(name)[:8])
+    if buckets:
+        apply_tags(1, name, bytes(8), len(name).to_bytes(8, "little"), found, buckets)
+    return bytes(found)
 
 
 def name_digests(count: int, data: Buffer, starts: Buffer, lengths: Buffer, out: Buffer) -> None:

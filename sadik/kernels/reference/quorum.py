@@ -10,6 +10,7 @@ from sadik.kernels.reference.batch import (
     ADD,
     AGAIN,
     ASKING,
+    DELETE,
     END,
     FAILED,
     HERE,
@@ -345,9 +346,11 @@ def _must_ask(batch: Batch, i: int) -> bool:
 
 
 def _is_update(batch: Batch, i: int) -> bool:
-    """Whether clients act on the answer of an operation: an update, or an addition to a counter or set."""
+    """Whether clients act on the answer of an operation: an update, a delete, or an addition."""
     kind = batch.kinds[i]
-    return bool(kind & UPDATES) or kind == ADD or (kind == MAKE and batch.payload(i) != bytes((HASH,)))
+    if kind == MAKE:
+        return batch.payload(i) != bytes((HASH,))
+    return bool(kind & UPDATES) or kind in (ADD, DELETE)
 
 
 def _set_needs(

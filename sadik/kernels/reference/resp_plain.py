@@ -31,6 +31,7 @@ from sadik.kernels.reference.batch import (
 )
 
 KEY_BYTES_MAX = 65535
+NAME_BYTES_MAX = 65793
 TTL_MS_MAX = 2**48
 
 SCORED = -1
@@ -222,7 +223,7 @@ def add_plain(batch: Batch, prefix: bytes, limit: int, command: Plain) -> bool |
         values[0] = bytes([row.element])
     size = sum(map(len, (*names, *command.values, command.span)))
     count = sum(map(len, operations))
-    if size > batch.bytes_max or count > batch.operations_max:
+    if size > batch.bytes_max or count > batch.operations_max or max(map(len, names)) > NAME_BYTES_MAX:
         return None
     if (
         batch.count >= limit

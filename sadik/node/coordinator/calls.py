@@ -1,8 +1,7 @@
-"""Updates that one node has another node run, because that node coordinates their keys.
+"""The messages that bring commands to the coordinator of their keys.
 
-An update that no kernel does is a call of a function: the handler of a command, or a write with a context.
-The calls travel apart from the operations of FORWARD. A message is answered as a whole, so a slow script
-would hold up the reads beside it.
+Commands travel apart from the operations of FORWARD. A message is answered as a whole, so a slow script would
+hold up the reads beside it.
 """
 
 from __future__ import annotations
@@ -18,7 +17,6 @@ from sadik.comms.peers import Peers
 from sadik.errors import Misrouted, Unavailable
 from sadik.ids import NodeId
 from sadik.node.coordinator.batches import Batches
-from sadik.node.coordinator.routing import Routing
 from sadik.node.exact.conditions import Condition
 from sadik.node.items import BucketName
 from sadik.node.options import Options
@@ -26,6 +24,9 @@ from sadik.node.quorums import Quorum
 
 TICK_MS: Final = 50
 """A coordinator looks this often for overdue requests, and repeats misrouted ones."""
+
+_CALLS_MAX: Final = 512
+"""Messages with commands that are under way. Further ones wait, because calls to other nodes are limited."""
 
 T = TypeVar("T")
 
@@ -45,19 +46,24 @@ class CallRequest(Packed, array_like=True, frozen=True):
 
 
 class CallsOfClient(Packed, array_like=True, frozen=True):
-    """Commands of one connection in their order, with the connection's options."""
+    """Commands of one connection in their order, with the connection's options.
+
+    Attributes:
+        is_part: The commands are parts of other commands.
+    """
 
     bucket: BucketName
     protocol: Annotated[int, msgspec.Meta(ge=2, le=3)]
     commands: list[list[bytes]]
     options: Options | None = None
+    is_part: bool = False
 
 
 class CallsRequest(Packed, array_like=True, frozen=True):
     """Commands for the coordinator of their keys by ``layout``. The reply has their values.
 
     Attributes:
-        is_grouped: The commands may share their read and their commit with those of other messages.
+        is_grouped: A node of level 3 may run the commands side by side. Later nodes keep their order anyway.
     """
 
     clients: list[CallsOfClient]
@@ -66,7 +72,7 @@ class CallsRequest(Packed, array_like=True, frozen=True):
 
 
 class WriteRequest(Packed, array_like=True, frozen=True):
-    """One write with context, from HTTP; ``payload`` None records a delete."""
+    """One write with context, from HTTP. A ``payload`` of None deletes. A time of 0 is the default."""
 
     bucket: bytes
     key: bytes
@@ -82,7 +88,10 @@ class WriteRequest(Packed, array_like=True, frozen=True):
 
 
 class WriteReply(Packed, array_like=True, frozen=True):
-    """The fields of ``WriteOutcome``."""
+    """The result of a write. It has no context if siblings remain that the client has not seen.
+
+    A value that was written to an exact bucket has a ``version`` (``conditions.version_of``).
+    """
 
     context: bytes | None
     version: bytes = b""
@@ -90,10 +99,10 @@ class WriteReply(Packed, array_like=True, frozen=True):
 
 RunCommand: TypeAlias = Callable[[bytes, int, list[bytes], Options | None], Awaitable[bytes]]
 """(bucket, protocol, arguments, options of the connection) -> the encoded reply."""
-RunCalls: TypeAlias = Callable[[list[CallsOfClient], bool], Awaitable[bytes]]
-"""(commands of several clients, whether they are grouped) -> their packed replies."""
-ExistsAt: TypeAlias = Callable[[NodeId, bytes, bytes, int], Awaitable[bool]]
-"""(node, bucket, key, timeout in milliseconds) -> whether the node finds the key."""
+RunCalls: TypeAlias = Callable[[list[CallsOfClient]], Awaitable[bytes]]
+"""(commands of several clients) -> their packed replies."""
+RunWrite: TypeAlias = Callable[[WriteRequest], Awaitable[bytes]]
+"""(write) -> its encoded ``WriteReply``."""
 
 
 async def until_routed(
@@ -121,21 +130,21 @@ class Calls:
     """Sends commands to other nodes, and takes theirs.
 
     Attributes:
-        holder: ``Routing.holder``.
-        run_command, run_calls: Run the commands of CALL and of CALLS. The RESP server sets them.
-        exists_at: Asks another node whether a key exists. The RESP server sets it.
+        run_command, run_calls, run_write: Run the commands of CALL, CALLS and WRITE. The executor sets them.
+        keep_links_alive: ``Peers.keep_alive``.
     """
 
-    def __init__(self, batches: Batches, peers: Peers, routing: Routing, timeout_ms: int) -> None:
+    def __init__(self, batches: Batches, peers: Peers) -> None:
         self.batches = batches
-        self.holder = routing.holder
         self.run_command: RunCommand = _no_server
         self.run_calls: RunCalls = _no_server
-        self.exists_at: ExistsAt | None = None
+        self.run_write: RunWrite = _no_server
+        self.keep_links_alive = peers.keep_alive
         self._peers = peers
-        self._timeout_ms = timeout_ms
+        self._room = asyncio.Semaphore(_CALLS_MAX)
         peers.serve(Kind.CALL, self._serve_call)
         peers.serve(Kind.CALLS, self._serve_calls)
+        peers.serve(Kind.WRITE, self._serve_write)
         peers.watch(lambda peer: batches.fitness.forget_refusal(peer.node), lambda node, reason: None)
 
     async def forward_command(
@@ -163,9 +172,7 @@ class Calls:
 
         return await self._until_routed(call, timeout_ms)
 
-    async def forward_calls(
-        self, node: NodeId, clients: list[CallsOfClient], timeout_ms: int, *, is_grouped: bool
-    ) -> bytes:
+    async def forward_calls(self, node: NodeId, clients: list[CallsOfClient], timeout_ms: int) -> bytes:
         """Have another node run commands, and return their packed replies.
 
         Raises:
@@ -173,28 +180,36 @@ class Calls:
         """
 
         async def call(left_ms: int) -> bytes:
-            request = CallsRequest(clients, self.batches.view.layout.mark, is_grouped)
+            request = CallsRequest(clients, self.batches.view.layout.mark, False)
             return await self._peers.call(node, Kind.CALLS, encode(request), timeout_ms=left_ms)
 
         return await self._until_routed(call, timeout_ms)
 
-    async def _ask_holder(self, bucket: bytes, key: bytes, options: Options) -> bool | None:
-        """Ask a node that holds a key whether the key exists; None if this node must look."""
-        node = self.holder(bucket, key)
-        if node is None or self.exists_at is None:
-            return None
-        return await self.exists_at(node, bucket, key, options.timeout_ms or self._timeout_ms)
+    async def forward_write(self, node: NodeId, request: WriteRequest, timeout_ms: int) -> bytes:
+        """Have a node of any version run a write with a context. Raises like ``forward_command``."""
 
-    def _until_routed(self, attempt: Callable[[int], Awaitable[T]], timeout_ms: int) -> Awaitable[T]:
+        async def call(left_ms: int) -> bytes:
+            sent = msgspec.structs.replace(request, timeout_ms=left_ms, layout=self.batches.view.layout.mark)
+            return await self._peers.call(node, Kind.WRITE, encode(sent), timeout_ms=left_ms)
+
+        return await self._until_routed(call, timeout_ms)
+
+    async def _until_routed(self, attempt: Callable[[int], Awaitable[T]], timeout_ms: int) -> T:
         now_ns = self.batches.now_ns
-        return until_routed(attempt, now_ns, now_ns() + timeout_ms * 1_000_000)
+        async with self._room:
+            return await until_routed(attempt, now_ns, now_ns() + timeout_ms * 1_000_000)
 
-    async def _serve_call(self, peer: NodeId, payload: bytes) -> bytes:
+    def _serve_call(self, peer: NodeId, payload: bytes) -> Awaitable[bytes]:
         request = decoded(payload, CallRequest)
         self.batches.check_layout(peer, request.layout)
-        return await self.run_command(request.bucket, request.protocol, request.arguments, request.options)
+        return self.run_command(request.bucket, request.protocol, request.arguments, request.options)
 
-    async def _serve_calls(self, peer: NodeId, payload: bytes) -> bytes:
+    def _serve_calls(self, peer: NodeId, payload: bytes) -> Awaitable[bytes]:
         request = decoded(payload, CallsRequest)
         self.batches.check_layout(peer, request.layout)
-        return await self.run_calls(request.clients, request.is_grouped)
+        return self.run_calls(request.clients)
+
+    def _serve_write(self, peer: NodeId, payload: bytes) -> Awaitable[bytes]:
+        request = decoded(payload, WriteRequest)
+        self.batches.check_layout(peer, request.layout)
+        return self.run_write(request)

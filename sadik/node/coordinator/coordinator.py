@@ -1,77 +1,52 @@
 """The coordinator as the APIs call it: requests of clients over a key's replicas (Dynamo 4.5, 5).
 
-Plain reads and writes come as the batch of a turn (``submit``). Other commands read and commit records
-(``read_records``, ``commit``). Both go the way of every batch (``turn.py``).
+Plain reads and writes come as the batch of a turn (``submit``). Other commands run on a transaction, which
+the replication of their bucket asks for and commits (``replication_of``). Both reach the replicas as batches.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, NamedTuple, TypeVar, cast
+from typing import Any, Final, cast
 
 import numpy as np
 
 from sadik.causality.context import decode_context, decode_floor, encode_context
-from sadik.comms.messages import Kind, decoded, encode
 from sadik.comms.peers import Peers
 from sadik.config import NodeConfig
-from sadik.env.awaiting import result_of
 from sadik.env.entropy import Entropy
-from sadik.errors import InvalidRequest, LimitReached, Misrouted, SadikError, Unavailable
+from sadik.errors import InvalidRequest, Unavailable
 from sadik.ids import NodeId
-from sadik.kernels import members as kernel
-from sadik.kernels import typed, versions
+from sadik.kernels import versions
 from sadik.members.membership import Members
 from sadik.members.view import NOBODY, View
 from sadik.node.about import About
 from sadik.node.buckets import BucketProperties
 from sadik.node.coordinator.batches import Batches
-from sadik.node.coordinator.calls import TICK_MS, Calls, WriteReply, WriteRequest
+from sadik.node.coordinator.calls import TICK_MS, Calls
 from sadik.node.coordinator.forwards import Forwards
 from sadik.node.coordinator.routing import Routing, node_hint
 from sadik.node.coordinator.standing_in import StandIn
-from sadik.node.coordinator.updates import Read
 from sadik.node.elements.loans import Loans
 from sadik.node.elements.reading import MemberRequests
 from sadik.node.elements.watches import Watches
-from sadik.node.exact.conditions import Condition, version_of
 from sadik.node.exact.records import ExactRecords
 from sadik.node.exact.service import Exact
-from sadik.node.fitness import is_refusal
 from sadik.node.instruments import CoordinatorInstruments
 from sadik.node.options import Options
-from sadik.node.records import Record, require_values
+from sadik.node.records import Record
 from sadik.node.repair.hints import HintStore
-from sadik.node.vnode import Address, Vnodes
+from sadik.node.replication.exact import ExactReplication
+from sadik.node.replication.interface import Replication
+from sadik.node.replication.quorum import QuorumReplication
+from sadik.node.vnode import Vnodes
 from sadik.node.whole_buckets.changes import LEVEL, BucketChanges
 from sadik.node.whole_buckets.requests import BucketRequests
 from sadik.storage.service import SyncService
 
-T = TypeVar("T")
-
-
-class ReadOutcome(NamedTuple):
-    """Live siblings, newest first, and the context a following write hands back.
-
-    ``context`` is text-safe bytes, and is ``b""`` only if nothing is known of the key. A deleted or flushed
-    key has a context, but no siblings. Counters and values of exact buckets have a ``version``.
-    """
-
-    siblings: list[versions.Value]
-    context: bytes
-    version: bytes = b""
-
-
-class WriteOutcome(NamedTuple):
-    """The result of a write. It has no context if siblings remain that the client has not seen.
-
-    A value that was written to an exact bucket has a ``version`` (``conditions.version_of``).
-    """
-
-    context: bytes | None
-    version: bytes = b""
+TRANSACTIONS_LEVEL: Final = 4
 
 
 class Coordinator(Calls):
@@ -84,13 +59,15 @@ class Coordinator(Calls):
         fitness: Knows which nodes should not coordinate.
         stand_in: Coordinates in the place of primaries that are down.
         submit, deadline_ns, on_link_down: Of ``Batches``.
-        route, commit_group: Of ``Routing``.
+        route, holder: Of ``Routing``.
         exact: The exact buckets.
-        exact_records: Their records. Whoever uses them must have the result confirmed.
+        exact_records: Requests for their owners.
+        load_collection: ``MemberRequests.indexed``.
         loans, watches: For clients that wait for elements.
         scan, count, random_key, explain, keys_here: Of ``BucketRequests``.
         flush, set_properties: Of ``BucketChanges``.
-        takes_calls: All members take commands in groups.
+        takes_calls: All members take several commands in one message.
+        takes_transactions: All members run any commands of a message in their order, and MULTI as one step.
     """
 
     def __init__(
@@ -118,7 +95,6 @@ class Coordinator(Calls):
         self._check_level: Callable[[int, str], None] = lambda level, what: None
         self._check_told_level = self._check_level
         self._buckets = vnodes.buckets
-        self._limits = config.limits
         self._context_key = context_key
         self._ticker: asyncio.TimerHandle | None = None
         self._open = False
@@ -146,23 +122,30 @@ class Coordinator(Calls):
             exact=self.exact,
             instruments=instruments,
         )
-        self._collections = MemberRequests(batches, vnodes, hints, peers, self._ask_holder)
+        self._collections = MemberRequests(batches, vnodes, hints, peers)
+        self.load_collection = self._collections.indexed
         self.exact_records = ExactRecords(
-            self.exact, vnodes, peers, self._collections.indexed, batches.deadline_ns, instruments
+            self.exact, vnodes, peers, self.load_collection, batches.deadline_ns
         )
         routing = Routing(lambda: batches.view, vnodes.buckets, batches.fitness, self.exact_records.owner)
-        super().__init__(batches, peers, routing, config.limits.request_timeout_ms)
+        super().__init__(batches, peers)
+        self.holder = routing.holder
         # The bound methods save a call for each batch.
         self.submit = self.batches.submit
         self.deadline_ns = self.batches.deadline_ns
         self.fitness = self.batches.fitness
         self.route = routing.route
-        self.commit_group = routing.commit_group
         self.on_link_down = self.batches.on_link_down
         self._forwards = Forwards(self.batches, peers, instruments)
         self._stale_reads = instruments.stale_reads
         self.loans = Loans(self.batches.now_ns, 2 * config.limits.request_timeout_ms)
         self.watches = Watches(self.batches, routing, vnodes, peers, self.loans)
+        self._quorum_replication = QuorumReplication(
+            batches, routing, self._collections, self.stand_in, vnodes, peers, self.loans, config.limits
+        )
+        self._exact_replication = ExactReplication(
+            self.exact, self.exact_records, vnodes, self.loans, config.limits, instruments
+        )
         self._whole = BucketRequests(
             self.batches, vnodes, sync, peers, hints, self.exact, entropy, config.limits.request_timeout_ms
         )
@@ -173,8 +156,7 @@ class Coordinator(Calls):
         self.keys_here = self._whole.keys_here
         self._changes = BucketChanges(lambda: batches.view, vnodes, sync, self._whole, self.exact_records)
         self.flush, self.set_properties = self._changes.flush, self._changes.set_properties
-        self.takes_calls = False
-        peers.serve(Kind.WRITE, self._serve_write)
+        self.takes_calls = self.takes_transactions = False
 
     @property
     def view(self) -> View:
@@ -207,7 +189,7 @@ class Coordinator(Calls):
     def stop(self) -> None:
         self._open = False
         self._collections.stop()
-        self.exact_records.stop()
+        self._exact_replication.stop()
         if self._ticker is not None:
             self._ticker.cancel()
             self._ticker = None
@@ -263,16 +245,18 @@ class Coordinator(Calls):
     def _tick(self) -> None:
         self._ticker = asyncio.get_running_loop().call_later(TICK_MS / 1000, self._tick)
         self.fitness.look()
-        self.takes_calls = self._have_all_level()
+        self.takes_transactions = self._have_all_level(TRANSACTIONS_LEVEL)
+        self.takes_calls = self.takes_transactions or self._have_all_level(LEVEL)
         self.batches.on_level(self.takes_calls)
         self.exact.on_tick(self.batches.now_ns(), self.fitness.unfit)
         self.batches.on_tick(self.batches.now_ns())
         self._forwards.on_tick()
+        self._collections.on_tick(self.batches.now_ns())
         self.watches.on_tick(self.batches.now_ns())
 
-    def _have_all_level(self) -> bool:
+    def _have_all_level(self, level: int) -> bool:
         try:
-            self._check_level(LEVEL, "groups of commands")
+            self._check_level(level, "forwarded commands")
         except Unavailable:
             return False
         return True
@@ -285,266 +269,10 @@ class Coordinator(Calls):
         if not self.takes_calls:
             self._check_told_level(LEVEL, "lists, streams and blocking pops")
 
-    def note_refusal(self, node: NodeId | None) -> None:
-        """Note that a node has refused to coordinate a write, and has done nothing. None is this node."""
-        self.fitness.note_refusal(node or self.node_id)
+    # Transactions and contexts.
 
-    # Single requests (HTTP).
-
-    async def read(self, bucket: bytes, key: bytes, options: Options) -> ReadOutcome:
-        """Live siblings and context of a key.
-
-        Raises:
-            CorruptRecord: The key has a record, but no replica can read it.
-            InvalidRequest: A bad address, or a quorum beyond the effective N.
-            QuorumMissed: Fewer than R replicas answered.
-        """
-        self.check_options(bucket, options)
-
-        async def read() -> ReadOutcome:
-            record = (await result_of(partial(self.read_records, [(bucket, key)], options)))[bucket, key]
-            has_version = self.is_exact(bucket) or record.view.total is not None
-            version = version_of(record) if has_version else b""
-            return ReadOutcome(record.siblings(), self.encode_context(record), version)
-
-        return await self.confirmed(bucket, key, options, read(), writes=False)
-
-    async def confirmed(
-        self, bucket: bytes, key: bytes | None, options: Options, work: Awaitable[T], *, writes: bool
-    ) -> T:
-        """The result or the error of some work. In an exact bucket a majority confirms it first.
-
-        Args:
-            key: The one key that the work uses; None if it may use any.
-        """
-        if not self.is_exact(bucket) or (options.r == 1 and not writes):
-            return await work
-        keys = [] if key is None else [key]
-        confirm = partial(self.exact_records.confirmed, bucket, keys, self.batches.now_ns(), options)
-        try:
-            result = await work
-        except InvalidRequest:
-            # The refusal may depend on the value, so it is a read.
-            await confirm(writes=False)
-            raise
-        await confirm(writes=writes)
-        return result
-
-    async def write(
-        self,
-        bucket: bytes,
-        key: bytes,
-        payload: bytes,
-        *,
-        context: bytes | None,
-        metadata: bytes,
-        options: Options,
-        condition: Condition | None = None,
-    ) -> WriteOutcome:
-        """Store a value that replaces the siblings of ``context``, or is a new sibling without one.
-
-        Raises:
-            ConditionFailed: The condition does not hold. Only an exact bucket takes one.
-            InvalidContext, LimitReached, ClockError, StorageError: ``maybe_applied`` tells whether the write
-                may have happened.
-            Unavailable: Too few replicas have stored the write in time, as durably as their mode promises.
-        """
-        self.check_options(bucket, options)
-        limit = self._limits.value_bytes_max
-        if len(payload) > limit:
-            raise LimitReached(f"the value has {len(payload)} bytes; at most {limit} are taken")
-        return await self._write(bucket, key, payload, context, metadata, options, condition)
-
-    async def delete(
-        self,
-        bucket: bytes,
-        key: bytes,
-        *,
-        context: bytes | None,
-        options: Options,
-        condition: Condition | None = None,
-    ) -> WriteOutcome:
-        """Record a delete of what ``context`` has seen. Raises as ``write``."""
-        self.check_options(bucket, options)
-        return await self._write(bucket, key, None, context, b"", options, condition)
-
-    async def _write(
-        self,
-        bucket: bytes,
-        key: bytes,
-        payload: bytes | None,
-        context: bytes | None,
-        metadata: bytes,
-        options: Options,
-        condition: Condition | None,
-    ) -> WriteOutcome:
-        timeout_ms = self._limits.request_timeout_ms if options.timeout_ms is None else options.timeout_ms
-        written = (bucket, key, payload, context, metadata, options.w, options.pw)
-
-        async def write(left_ms: int) -> WriteReply:
-            request = WriteRequest(*written, left_ms, options.ttl_ms, self.view.layout.mark, condition)
-            node = self.holder(bucket, key, context)
-            try:
-                if node is None:
-                    return await self._write_here(request)
-                reply = await self._peers.call(node, Kind.WRITE, encode(request), timeout_ms=left_ms)
-            except SadikError as failure:
-                if is_refusal(failure) and not self.is_exact(bucket):
-                    self.note_refusal(node)
-                    if self.holder(bucket, key, context) != node:
-                        raise Misrouted(str(failure)) from None
-                raise
-            return decoded(reply, WriteReply)
-
-        done = await self._until_routed(write, timeout_ms)
-        return WriteOutcome(done.context, done.version)
-
-    async def _serve_write(self, peer: NodeId, payload: bytes) -> bytes:
-        request = decoded(payload, WriteRequest)
-        self.batches.check_layout(peer, request.layout)
-        if self.is_exact(request.bucket) and (
-            owner := self.exact_records.owner(request.bucket, request.key, is_passed=True)
-        ):
-            return await self._peers.call(owner, Kind.WRITE, payload, timeout_ms=request.timeout_ms)
-        return encode(await self._write_here(request))
-
-    async def _write_here(self, request: WriteRequest) -> WriteReply:
-        is_exact = self.is_exact(request.bucket)
-        if request.condition is not None and not is_exact:
-            raise Misrouted("the node does not know of the exact bucket yet; nothing was done")
-        options = Options(w=request.w, pw=request.pw, timeout_ms=request.timeout_ms, ttl_ms=request.ttl_ms)
-        address = request.bucket, request.key
-        write = self.change(
-            [address], options, lambda found: self._put(request, found[address]), quorum=False
-        )
-        record = await self.confirmed(*address, options, write, writes=True)
-        own = 0 if request.payload is None else 1
-        if len(record.siblings()) > own:
-            return WriteReply(None)
-        return WriteReply(self.encode_context(record), version_of(record) if is_exact else b"")
-
-    def _put(self, request: WriteRequest, record: Record) -> Record:
-        if request.condition is not None:
-            request.condition.check(record)
-        covers: versions.Entries | None = ()
-        if request.context:
-            covers = self.decode_context(request.context, record)
-        elif record.readable and typed.is_typed(record.stored):
-            # A counter or a collection has no siblings. A later write ends it.
-            covers = None
-        if request.payload is None:
-            record.delete(covers=covers)
-        else:
-            require_values(record)
-            ttl_ms = self.properties(request.bucket).ttl_ms if request.ttl_ms is None else request.ttl_ms
-            expires_at_ms = -1 if ttl_ms is None else self.vnodes.clock.wall_ms() + ttl_ms
-            record.put(request.payload, expires_at_ms, metadata=request.metadata, covers=covers)
-        return record
-
-    # Records and contexts. The records of one call are all in plain buckets, or all in exact ones.
-
-    def read_records(
-        self,
-        addresses: Sequence[Address],
-        options: Options,
-        done: Read,
-        *,
-        quorum: bool = True,
-        kinds: Mapping[Address, int] | None = None,
-    ) -> None:
-        """``MemberRequests.read_records``, or ``ExactRecords.read``."""
-        if addresses and self.is_exact(addresses[0][0]):
-            self.exact_records.read(addresses, options, done, quorum=quorum)
-        else:
-            self._collections.read_records(addresses, options, done, quorum=quorum, kinds=kinds)
-
-    def commit(
-        self,
-        records: Iterable[Record],
-        options: Options,
-        done: Callable[[SadikError | None], None],
-        *,
-        deadline_ns: int | None = None,
-    ) -> None:
-        """``Updates.commit``, or ``ExactRecords.commit``."""
-        changed = [record for record in records if record.changed]
-        if any(self.is_exact(record.bucket) for record in changed):
-            self.exact_records.commit(changed, done, deadline_ns or self.deadline_ns(options))
-        else:
-            self.batches.updates.commit(changed, options, done, deadline_ns=deadline_ns)
-
-    async def members(self, bucket: bytes, key: bytes, kind: int, options: Options) -> kernel.Members | None:
-        """``MemberRequests.members``, or ``ExactRecords.members``."""
-        collections = self.exact_records if self.is_exact(bucket) else self._collections
-        return await collections.members(bucket, key, kind, options)
-
-    async def usual_members(
-        self, bucket: bytes, key: bytes, kind: int, options: Options
-    ) -> kernel.Members | None:
-        """``MemberRequests.usual``. An exact bucket has no such short cut."""
-        return None if self.is_exact(bucket) else await self._collections.usual(bucket, key, kind, options)
-
-    async def change(
-        self,
-        addresses: Sequence[Address],
-        options: Options,
-        apply: Callable[[dict[Address, Record]], T],
-        *,
-        quorum: bool = True,
-    ) -> T:
-        """Read records, let ``apply`` change them, and commit the changes; returns the result of ``apply``.
-
-        No other write comes between ``apply`` and the commit. If ``apply`` raises, nothing is done. This node
-        must coordinate the keys (``route``).
-
-        Args:
-            quorum: False reads only the own replica. That is enough for elements that ``members`` has shown
-                since the last await.
-        """
-        deadline_ns = self.deadline_ns(options)
-
-        def start(done: Callable[[Any], None]) -> None:
-            def ready(found: dict[Address, Record] | SadikError) -> None:
-                if isinstance(found, SadikError):
-                    done(found)
-                    return
-                try:
-                    result = apply(found)
-                    for record in found.values():
-                        if record.changed:
-                            self.check_limits(record)
-                except Exception as failure:  # noqa: BLE001  The waiting task raises it.
-                    done(failure)
-                    return
-                self.commit(
-                    found.values(),
-                    options,
-                    lambda failure: done(result if failure is None else failure),
-                    deadline_ns=deadline_ns,
-                )
-
-            self.read_records(addresses, options, ready, quorum=quorum)
-
-        return cast(T, await result_of(start))
-
-    def check_limits(self, record: Record) -> None:
-        """Raise ``LimitReached`` for a record with too many bytes or siblings, or in a bucket too many.
-
-        Call this before a group commits, so that only the record's own command fails.
-        """
-        self._buckets.check_room(record.bucket)
-        if len(record.stored) > self._limits.set_bytes_max:
-            raise LimitReached(
-                f"the values of this key would take more than {self._limits.set_bytes_max} bytes"
-            )
-        limit = min(
-            self._buckets.get(record.bucket).properties.siblings_max,
-            self._limits.siblings_max,
-        )
-        if limit < versions.SIBLINGS_MAX and len(versions.decode(record.stored)[1]) > limit:
-            raise LimitReached(
-                f"more than {limit} siblings would remain; read the key and write with its context"
-            )
+    def replication_of(self, bucket: bytes) -> Replication:
+        return self._exact_replication if bucket in self.exact.buckets else self._quorum_replication
 
     def encode_context(self, record: Record, entries: versions.Entries | None = None) -> bytes:
         """The opaque context of all that ``record`` knows, or of other entries; ``b""`` for nothing."""

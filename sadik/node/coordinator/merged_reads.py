@@ -85,8 +85,8 @@ class _Read:
         batch, name = flight.batch, flight.batch.name(i)
         element = name[key_bytes(name) :]
         self._flight, self._batch, self._i, self._now_ms = flight, batch, i, now_ms
-        self._key, self._key_differs = key, key_at in flight.merged
         self.kind = element[0] if element else 0
+        self._key, self._may_be_hidden = key, bool(self.kind) and key_at in flight.merged
         self._floor = key.bottom if self.kind else flight.bucket(i).floor
         self._view = typed.look(_seen(flight, i), self._floor, now_ms, bool(self.kind))
         if batch.kinds[i] == columns.GET:
@@ -113,8 +113,8 @@ class _Read:
         payload = amounts.shown(view)
         if payload is None:
             batch.answer(self._i, columns.NOTHING)
-            if self._change == columns.DELETE and self.kind and self._key_differs:
-                # The key has hidden the element before, so this delete counts nothing.
+            if self._change == columns.DELETE and (self._i in self._flight.merged or self._may_be_hidden):
+                # Other replicas know that the value had ended before, so this delete counts nothing.
                 batch.status[self.write] = columns.NOTHING
         elif batch.kinds[self._i] == columns.LOOK:
             batch.answer(self._i, columns.OK, _LOOK.pack(view.expires_at_ms, len(payload)))

@@ -88,16 +88,6 @@ class Routing:
         number = next(iter(fastest or live), int(targets.coordinator[partition]))
         return None if number in (view.me, NOBODY) else view.nodes[number]
 
-    def commit_group(self, bucket: bytes, key: bytes) -> int:
-        """A number that is the same for keys that can change in one commit.
-
-        The number is the key's partition, or -1 if every node holds all keys of a plain bucket.
-        """
-        found, view = self._buckets.get(bucket), self._view()
-        if not found.is_exact and (view.alone or view.targets(found.properties.n, bucket).everywhere):
-            return -1
-        return view.partition_of(Named.of(found, key).digest)
-
 
 def table_of(
     view: View,

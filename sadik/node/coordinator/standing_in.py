@@ -21,10 +21,10 @@ from sadik.members.view import Targets, View
 from sadik.metrics.instruments import CounterChild
 from sadik.node.coordinator.flight import Flight
 from sadik.node.coordinator.refusals import end, leave
-from sadik.node.items import Item, Named
+from sadik.node.items import Item
 from sadik.node.records import Record, draw_actor
 from sadik.node.repair.hints import HintStore
-from sadik.node.vnode import Address, Vnodes
+from sadik.node.vnode import Vnodes
 from sadik.storage.engine import ABSENT, ERROR, STORED, ReadBatch
 from sadik.storage.service import SyncService
 
@@ -98,41 +98,20 @@ class StandIn:
                 batch.status[i] = columns.AGAIN
         return ticket
 
-    def strangers(self, addresses: Sequence[Address], view: View) -> dict[bytes, None]:
-        """The digests of those addresses of which this node is no primary."""
-        found: dict[bytes, None] = {}
-        for name, *place in addresses:
-            bucket = self._vnodes.buckets.get(name)
-            targets = view.targets(bucket.properties.n, bucket.name)
-            if view.me >= 0 and targets.everywhere:
-                continue
-            digest = Named.of(bucket, *place).digest
-            if view.me not in targets.primaries[view.partition_of(digest)]:
-                found[digest] = None
-        return found
+    def adopt(self, record: Record) -> None:
+        """Add this node's hints to a record of which the node is no primary.
 
-    def records(
-        self, addresses: Sequence[Address], others: dict[bytes, bytes], view: View
-    ) -> dict[Address, Record]:
-        """This node's records, like ``Vnodes.records``, merged with the version sets ``others`` (by digest).
-
-        If this node is no primary of a key, the record includes the node's hints of the key. Otherwise a
-        write would drop these hints as seen. The actor of the stand-in mints such a write, because that actor
-        has minted the hints.
+        Otherwise a write would drop these hints as seen. The actor of the stand-in mints such a write,
+        because that actor has minted the hints.
         """
-        vnodes, strange = self._vnodes, self.strangers(addresses, view)
-        if strange and self._hints.has_sets:
-            kept = self._hints.sets_for(list(strange), vnodes.read_bytes_max)
-            if len(kept) < len(strange):
-                raise vnodes.too_much()
-            for digest, one in zip(strange, kept, strict=True):
-                if one:
-                    others[digest] = versions.merge(others.get(digest, b""), one)
-        records = vnodes.records([(vnodes.buckets.get(name), *place) for name, *place in addresses], others)
-        for record in records.values() if strange else ():
-            if record.digest in strange:
-                record.mint = self
-        return records
+        record.mint = self
+        if self._hints.has_sets and (
+            kept := self._hints.sets_for([record.digest], self._vnodes.read_bytes_max)[0]
+        ):
+            record.first = versions.merge(record.stored, kept)
+            if self._vnodes.buckets.get(record.bucket).properties.lww:
+                record.first = versions.keep_newest(record.first)
+            record.restore((record.first, False, True))
 
     def is_involved(self, batch: columns.Batch) -> bool:
         """True if the own data alone may not be this node's answer to a routed batch of reads."""

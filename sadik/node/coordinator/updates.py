@@ -10,7 +10,7 @@ Other batches may write the keys between the steps. The second step sees these w
 own replica anew. So the updates of one coordinator follow each other.
 
 The function is a kernel for SETNX, APPEND, ZINCRBY and the first element of a collection (``run``). Any other
-function is Python on records, between ``read`` and ``commit``.
+function is a transaction, which runs before ``read``, and runs again if the answers bring news.
 
 A key with two kinds of writes on one address takes the way of the kernels, too. Its first write might have to
 be done again (``merged_reads.py``), and would then undo the second one.
@@ -18,14 +18,11 @@ be done again (``merged_reads.py``), and would then undo the second one.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
-import numpy as np
-
 from sadik.errors import LimitReached, Misrouted, SadikError, StorageError, Unavailable
-from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import quorum, replica
 from sadik.members.view import View
@@ -34,17 +31,16 @@ from sadik.node.coordinator import refusals
 from sadik.node.coordinator.flight import Flight
 from sadik.node.coordinator.standing_in import StandIn
 from sadik.node.fitness import UNREAD
-from sadik.node.items import KEY_DIGEST_BYTES, Named
+from sadik.node.items import KEY_DIGEST_BYTES
 from sadik.node.options import Options
 from sadik.node.records import Record
-from sadik.node.vnode import Address, Vnodes
+from sadik.node.replication.interface import Failures, by_key
+from sadik.node.vnode import Vnodes
 from sadik.storage.engine import ERROR
 
 if TYPE_CHECKING:
     from sadik.node.coordinator.batches import Batches
 
-Read = Callable[[dict[Address, Record] | SadikError], None]
-"""Gets the records of a read, or its error."""
 News = dict[int, bytes]
 """By read, a set that the own replica may lack. An empty set stands in for a record that cannot be read."""
 
@@ -52,9 +48,9 @@ News = dict[int, bytes]
 class Updates:
     """Takes both steps of updates. ``refused`` counts the reads that an overloaded node refuses."""
 
-    def __init__(self, turn: Batches, vnodes: Vnodes, stand_in: StandIn, refused: CounterChild) -> None:
+    def __init__(self, batches: Batches, vnodes: Vnodes, stand_in: StandIn, refused: CounterChild) -> None:
         self._refused = refused
-        self._turn = turn
+        self._batches = batches
         self._vnodes = vnodes
         self._stand_in = stand_in
 
@@ -64,20 +60,16 @@ class Updates:
         deadline_ns: int,
         options: Options | None,
         then: Callable[[Flight, News], None],
-        *,
-        needs_all: bool = False,
     ) -> bool:
-        """Take the first step with a batch of GETs; True if the batch waits for another site.
-
-        Args:
-            needs_all: No replica is asked if one key cannot be read.
-        """
-        turn, view = self._turn, self._turn.view
+        """Take the first step with a batch of GETs; True if the batch waits for another site."""
+        batches, view = self._batches, self._batches.view
 
         def answered(batch: columns.Batch, runs: Sequence[int]) -> None:
+            # This ends a cycle of references, so the memory of the requests is free at once.
+            flight.done = _ignore
             news = dict(flight.merged)
             # Replicas have compared with the sets that were here then. A hint may have been delivered since.
-            has_moved = is_strange or turn.view is not view
+            has_moved = is_strange or batches.view is not view
             for i in range(stored.taken) if has_moved or ERROR in stored.status else ():
                 if has_moved or stored.status[i] == ERROR:
                     news.setdefault(i, flight.before(i))
@@ -85,15 +77,15 @@ class Updates:
 
         batch.link()
         self._vnodes.lay_out(batch)
-        flight = Flight(batch, [batch.count], answered, turn.now_ns(), deadline_ns, options)
+        flight = Flight(batch, [batch.count], answered, batches.now_ns(), deadline_ns, options)
         flight.is_internal = True
-        turn.route(flight, quorum.READER)
+        batches.route(flight, quorum.READER)
         is_strange = self._stand_in.is_involved(batch)
         stored = flight.stored = self._stand_in.held(batch) if is_strange else self._vnodes.read(batch)
-        if stored.taken < batch.count or (needs_all and batch.errors):
-            refusals.leave(batch, 0 if needs_all else stored.taken)
+        if stored.taken < batch.count:
+            refusals.leave(batch, stored.taken)
         replica.look(batch, stored)
-        turn.ask(flight, 0)
+        batches.ask(flight, 0)
         return flight.is_far
 
     # Kernels.
@@ -104,21 +96,25 @@ class Updates:
         Args:
             question: A batch that reads the addresses of ``part``, in the same order.
         """
-        return self._ask(question, part.deadline_ns, part.options, partial(self._run, part, self._turn.view))
+        return self._ask(
+            question, part.deadline_ns, part.options, partial(self._run, part, self._batches.view)
+        )
 
     def _run(self, part: Flight, view: View, question: Flight, news: News) -> None:
         """Take the second step, for the keys of which the own replica now knows enough."""
-        turn, batch = self._turn, part.batch
-        if turn.now_ns() >= part.deadline_ns and not question.batch.errors:
-            turn.refuse(part, Unavailable(f"reading the old value took all of the request's time; {UNREAD}"))
-        elif turn.view is not view:
+        batches, batch = self._batches, part.batch
+        if batches.now_ns() >= part.deadline_ns and not question.batch.errors:
+            batches.refuse(
+                part, Unavailable(f"reading the old value took all of the request's time; {UNREAD}")
+            )
+        elif batches.view is not view:
             # Another node may coordinate the keys now.
             refusals.leave(batch, 0)
         elif unknown := self._learn(question.batch, news):
             for index in range(batch.count):
                 if (key := batch.digest(index)[:KEY_DIGEST_BYTES]) in unknown:
                     refusals.end(batch, index, unknown[key])
-        turn.run(part, quorum.ASKED)
+        batches.run(part, quorum.ASKED)
 
     def _learn(self, question: columns.Batch, news: News) -> dict[bytes, SadikError | None]:
         """Merge the answers into the own replica.
@@ -135,170 +131,108 @@ class Updates:
                 statuses = self._vnodes.merge_items(list(items.values()))
                 failed += [i for i, one in zip(items, statuses, strict=True) if one > replica.KNOWN]
             except StorageError:
-                self._turn.fitness.look()
+                self._batches.fitness.look()
                 failed += items
         errors: dict[int, SadikError | None] = {**dict.fromkeys(failed), **question.errors}
         return {question.digest(i)[:KEY_DIGEST_BYTES]: error for i, error in errors.items()}
 
-    # Functions on records.
+    # Transactions.
 
     def read(
-        self, addresses: Sequence[Address], options: Options, done: Read, *, quorum: bool = True
+        self,
+        records: Sequence[Record],
+        options: Options | None,
+        deadline_ns: int,
+        then: Callable[[Flight, News], None],
+        refuse: Callable[[SadikError], None],
     ) -> None:
-        """Read keys from R replicas each, and merge them with the own replica at the moment of ``done``.
-
-        If ``done`` calls ``commit``, no other write comes between the read and the commit.
-
-        Args:
-            quorum: False reads only the own replica, for writes that do not look at the old value. A cluster
-                of one node always reads so.
-        """
-        turn, buckets = self._turn, self._vnodes.buckets
-        if turn.view.alone or not quorum or not addresses:
-            done(self._records(addresses, {}))
-            return
-
-        def answered(flight: Flight, news: News) -> None:
-            if batch.errors or columns.END in batch.places:
-                done(next(iter(batch.errors.values()), None) or self._vnodes.too_much())
-                return
-            found = self._records(addresses, {batch.digest(i): one for i, one in news.items()})
-            if flight.answered and not isinstance(found, SadikError):
-                _name_fastest(flight, found.values())
-            done(found)
-
-        try:
-            named = [Named.of(buckets.get(one[0]), *one[1:]) for one in dict.fromkeys(addresses)]
-        except SadikError as failure:
-            done(failure)
-            return
-        if (overload := turn.overload()) is not None:
-            self._refused.value += len(named)
-            done(overload)
+        """Ask R replicas for each of some records. ``refuse`` gets the error if none is asked."""
+        if (overload := self._batches.overload()) is not None:
+            self._refused.value += len(records)
+            refuse(overload)
             return
         batch = columns.Batch()
-        for one in named:
-            batch.append(columns.GET, one.name)
-        batch.digests[: 16 * batch.count] = b"".join(one.digest for one in named)
-        self._ask(batch, turn.deadline_ns(options), options, answered, needs_all=True)
-
-    def _records(
-        self, addresses: Sequence[Address], others: dict[bytes, bytes]
-    ) -> dict[Address, Record] | SadikError:
-        try:
-            return self._stand_in.records(addresses, others, self._turn.view)
-        except SadikError as failure:
-            return failure
+        for record in records:
+            batch.append(columns.GET, record.name)
+        batch.digests[: 16 * batch.count] = b"".join([record.digest for record in records])
+        self._ask(batch, deadline_ns, options, then)
 
     def commit(
         self,
-        records: Iterable[Record],
-        options: Options,
-        done: Callable[[SadikError | None], None],
-        *,
-        deadline_ns: int | None = None,
-    ) -> None:
-        """Store the changed records here now, and send them to the other replicas.
-
-        ``done`` is called once W replicas have them as durably as promised, or with an error. It may be
-        called before this returns. This node must coordinate the keys (``Coordinator.route``).
+        records: list[Record],
+        options: Options | None,
+        deadline_ns: int,
+        done: Callable[[Failures], None],
+    ) -> Failures | None:
+        """Store changed records here now, and send them to the other replicas.
 
         Args:
-            deadline_ns: The monotonic deadline of a write whose read has used some of its time. None counts
-                the time of ``options`` from now.
+            done: Called once W replicas have each record as durably as promised, or have failed. It gets the
+                errors, and may be called before this returns.
+        Returns:
+            None, or the errors of a commit that is refused. Then nothing is stored.
         """
-        changed = [record for record in records if record.changed]
-        if not changed:
-            done(None)
-            return
-        turn, now_ns = self._turn, self._turn.now_ns()
-        if deadline_ns is None:
-            deadline_ns = turn.deadline_ns(options)
+        batches, now_ns = self._batches, self._batches.now_ns()
         if deadline_ns <= now_ns:
-            done(Unavailable("reading the old value took all of the request's time; nothing was done"))
-            return
-        if (overload := turn.overload()) is not None:
-            done(overload)
-            return
-        waiting, worst = 1, None
+            late = Unavailable("reading the old value took all of the request's time; nothing was done")
+            return by_key(records, late)
+        if (overload := batches.overload()) is not None:
+            return by_key(records, overload)
+        failures: Failures = {}
+        foreign = [record for record in records if record.is_foreign]
+        parts = [[record for record in records if not record.is_foreign], foreign] if foreign else [records]
+        waiting = 1
 
-        def count(errors: Iterable[SadikError]) -> None:
-            """The worst error is the one that says that something may have been applied."""
-            nonlocal waiting, worst
-            for error in errors:
-                if worst is None or not getattr(worst, "maybe_applied", False):
-                    worst = error
+        def count(part: Sequence[Record], batch: columns.Batch | None, runs: Sequence[int] = ()) -> None:
+            nonlocal waiting
+            for i, error in batch.errors.items() if batch is not None else ():
+                failures.update(by_key([part[i]], error))
             waiting -= 1
             if not waiting:
-                done(worst)
+                done(failures)
 
-        strange = self._stand_in.strangers([(one.bucket, one.key, one.element) for one in changed], turn.view)
         flights: list[tuple[Flight, list[Record]]] = []
-        for stands_in in (False, True):
-            part = [record for record in changed if (record.digest in strange) == stands_in]
-            if not part:
-                continue
+        for part in filter(None, parts):
             try:
                 batch = self._vnodes.batch_of(part)
             except SadikError as error:
                 # The disk may have refused a new bucket.
-                turn.fitness.look()
-                done(error)
-                return
-            flight = Flight(
-                batch,
-                [batch.count],
-                lambda batch, runs: count(batch.errors.values()),
-                now_ns,
-                deadline_ns,
-                options,
-            )
-            flight.stands_in = stands_in
-            found = turn.route(flight, quorum.PEER)
+                batches.fitness.look()
+                return by_key(records, error)
+            flight = Flight(batch, [batch.count], partial(count, part), now_ns, deadline_ns, options)
+            flight.stands_in = part is foreign
+            found = batches.route(flight, quorum.PEER)
             if found & quorum.STRANGE:
                 text = "the layout, or who is up, has just changed; nothing was done, try again"
-                done(turn.fitness.trouble or Misrouted(text))
-                return
+                return by_key([part[i] for i in batch.errors], batches.fitness.trouble or Misrouted(text))
             if found & quorum.SHORT:
-                done(next(iter(batch.errors.values())))
-                return
+                return {(part[i].owner or part[i]).digest: error for i, error in batch.errors.items()}
             flights.append((flight, part))
-        written = False
-        for flight, part in flights:
-            waiting += 1
+        for number, (flight, part) in enumerate(flights):
             try:
                 ticket = self._write(flight, part)
             except (StorageError, LimitReached) as error:
-                turn.fitness.look()
-                if written:
-                    # Earlier parts stay written, and the one answer must cover them, too.
-                    error = error if isinstance(error, StorageError) else StorageError(str(error))
-                    error.maybe_applied = True
-                count((error,))
+                batches.fitness.look()
+                if not number and not getattr(error, "maybe_applied", False):
+                    return by_key(records, error)
+                # Earlier parts stay written, and a command may have records in both.
+                unknown = error if isinstance(error, StorageError) else StorageError(str(error))
+                unknown.maybe_applied = True
+                failures.update(by_key([one for _, rest in flights[number:] for one in rest], unknown))
                 break
-            written = True
-            turn.ask(flight, ticket)
-        count(())
+            waiting += 1
+            batches.ask(flight, ticket)
+        count((), None)
+        return None
 
     def _write(self, flight: Flight, records: Sequence[Record]) -> int:
         """Write the records to the engine, or to the hints; returns the ticket."""
         batch = flight.batch
         if flight.stands_in:
             batch.places[:] = bytes((columns.HERE,)) * batch.count
-            return self._stand_in.keep(records, self._turn.view)
-        ticket = self._vnodes.store(batch)
-        for record in records:
-            record.base = record.stored
-            record.changed = False
-        return ticket
+            return self._stand_in.keep(records, self._batches.view)
+        return self._vnodes.store(batch, records)
 
 
-def _name_fastest(flight: Flight, records: Iterable[Record]) -> None:
-    """Note the replica that answered first, in the records of which this node is no replica."""
-    batch, (node, index) = flight.batch, flight.answered[0]
-    answered: set[bytes] = {
-        batch.digest(i) for i in np.frombuffer(index, np.int32).tolist() if batch.places[i] != columns.HERE
-    }
-    for record in records:
-        if record.digest in answered:
-            record.fastest = NodeId(node)
+def _ignore(batch: columns.Batch, runs: Sequence[int]) -> None:
+    """Do nothing with a batch whose only run is answered."""

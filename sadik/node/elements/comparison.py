@@ -1,30 +1,35 @@
 """Asks whether other replicas have the same elements in a collection.
 
-All questions of a turn go to each node in one small message. Usually the replicas agree, and a question costs
-one fingerprint. If they differ, ``reading.py`` finds the elements that differ.
+All questions of a transaction go to each node in one small message. Usually the replicas agree, and a
+question costs one fingerprint. If they differ, ``reading.py`` finds the elements that differ.
+
+This module is compiled (``comparison.pxd``).
 """
 
 from __future__ import annotations
 
-import asyncio
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from sadik.comms.messages import REPLY, Kind, Packed, Unsigned, decoded, encode
 from sadik.comms.peers import Peers
 from sadik.comms.transport import Frame, Identity
-from sadik.errors import ProtocolError, StorageError
+from sadik.errors import LimitReached, ProtocolError, StorageError
 from sadik.ids import NodeId
-from sadik.kernels import digest
+from sadik.kernels import digest, replica, typed
 from sadik.members.view import NOBODY, Targets, View
+from sadik.node.buckets import Bucket
+from sadik.node.copies import Whole
 from sadik.node.elements.index import Kept
 from sadik.node.items import CollectionKind, Digest, Item, Named
+from sadik.node.needs import Needs, replies_of
+from sadik.node.records import Record
 from sadik.node.vnode import Vnodes
 
 log = logging.getLogger("sadik.coordinator")
 
-_PATIENCE_S: Final = 0.5
+_PATIENCE_NS: Final = 500_000_000
 """After so long without an answer the comparison by parts begins. Its error names the silent nodes."""
 _ITEM_BYTES_MAX: Final = 256 * 1024
 """The most bytes of new elements in one answer. Beyond that the nodes compare the collection by parts."""
@@ -33,6 +38,11 @@ _UNLIKE, _SAME, _NEWS = range(3)
 """The answers. UNLIKE asks for a comparison by parts. SAME says that the receiver shows the same elements.
 NEWS brings all elements that the asker does not know yet.
 """
+_UNKNOWN: Final = (0, 0, 0)
+
+Done = Callable[[Whole, bool], None]
+Replicas = tuple[int, list[NodeId]]
+"""The answers that a partition needs of others, and its other live primaries if this node is a primary."""
 
 
 class Question(Packed, array_like=True, frozen=True):
@@ -56,7 +66,7 @@ class Answer(Packed, array_like=True, frozen=True):
 
 
 class Questions(Packed, array_like=True, frozen=True):
-    """The questions of one turn, in a NEWS message."""
+    """The questions of one transaction, in a NEWS message."""
 
     questions: tuple[Question, ...]
 
@@ -67,29 +77,26 @@ class Answers(Packed, array_like=True, frozen=True):
     answers: tuple[Answer, ...]
 
 
-class _Asked:
-    """Counts the replicas that know no more of a collection than this node, until there are ``need``."""
+class Comparison:
+    """Counts the replicas that know no more of a collection than this node, until there are ``need``.
 
-    __slots__ = ("digest", "fingerprint", "futures", "kept", "need", "nodes", "open")
+    Args:
+        done: Gets True if these replicas show the same, and False if they have sent news.
+        fail: Called instead if too few have answered, or the collection has left memory.
+    """
 
-    def __init__(self, digest: bytes, kept: Kept, nodes: Sequence[NodeId], need: int) -> None:
-        self.digest = digest
+    def __init__(
+        self, whole: Whole, kept: Kept, nodes: int, need: int, done: Done, fail: Callable[[Whole], None]
+    ) -> None:
+        self.whole = whole
+        self.digest = whole[0]
         self.kept = kept
-        self.nodes = nodes
         self.need = need
-        self.open = len(nodes)
-        self.fingerprint = 0
-        self.futures: list[asyncio.Future[bool]] = []
-
-    def count(self, is_known: bool) -> None:
-        """Take in one node's answer."""
-        self.open -= 1
-        self.need -= is_known
-        if self.need <= 0 or self.open < self.need:
-            futures, self.futures = self.futures, []
-            for one in futures:
-                if not one.done():
-                    one.set_result(self.need <= 0)
+        self.open = nodes
+        self.fingerprint, self.record = kept.members.fingerprint, kept.members.record_print
+        self.is_same = True
+        self.is_ended = False
+        self.done, self.fail = done, fail
 
 
 class MemberComparison:
@@ -97,77 +104,102 @@ class MemberComparison:
 
     def __init__(self, vnodes: Vnodes, peers: Peers) -> None:
         self._vnodes = vnodes
+        self._index = vnodes.member_index
         self._peers = peers
-        self._next: dict[tuple[bytes, int], _Asked] = {}
-        self._asked: dict[int, tuple[NodeId, list[_Asked]]] = {}
+        # By request: the node, its comparisons, and the time at which the patience ends.
+        self._asked: dict[int, tuple[NodeId, list[Comparison], int]] = {}
         self._view: View | None = None
-        self._nodes: dict[tuple[Targets, int], list[NodeId]] = {}
+        self._known: dict[tuple[Targets, int, int], dict[int, Replicas]] = {}
         peers.on_batch(Kind.NEWS, self._on_questions)
         peers.on_batch(Kind.NEWS | REPLY, self._on_answers)
         peers.watch(_ignore, self._on_link_down)
 
-    def others(self, view: View, key: Named) -> list[NodeId]:
-        """The other live primaries of a key; none if this node is no primary."""
-        if view is not self._view:
-            self._view, self._nodes = view, {}
-        targets = view.targets(key.bucket.properties.n, key.bucket.name)
-        place = (targets, view.partition_of(key.digest))
-        found = self._nodes.get(place)
-        if found is None:
-            numbers = targets.primaries[place[1]].tolist()
-            found = [view.nodes[one] for one in numbers if one not in (view.me, NOBODY) and view.up[one]]
-            self._nodes[place] = found = found if view.me in numbers else []
-        return found
+    def compare(
+        self,
+        view: View,
+        bucket: Bucket,
+        wanted: Mapping[Whole, Record],
+        needs: Needs,
+        done: Done,
+        fail: Callable[[Whole], None],
+    ) -> set[bytes]:
+        """Ask for collections and the records of their keys. New elements are merged into the collections.
 
-    async def is_known(self, key: Named, kept: Kept, nodes: Sequence[NodeId], need: int) -> bool:
-        """Whether this node knows all that ``need`` of the nodes knew of a collection when they were asked.
-
-        The new elements of their answers are merged into the collection.
+        Args:
+            done, fail: See ``Comparison``. ``fail`` is called at once if a collection cannot be asked for.
+        Returns:
+            The digests of the other keys.
         """
-        if need <= 0:
-            return True
-        if len(nodes) < need:
-            return False
-        loop = asyncio.get_running_loop()
-        if not self._next:
-            loop.call_soon(self._send)
-        place = (key.digest, need)
-        asked = self._next.get(place)
-        if asked is None or asked.kept is not kept:
-            asked = self._next[place] = _Asked(key.digest, kept, nodes, need)
-        future: asyncio.Future[bool] = loop.create_future()
-        asked.futures.append(future)
-        return await future
-
-    def _send(self) -> None:
-        waiting, self._next = self._next, {}
-        by_node: dict[NodeId, list[_Asked]] = {}
-        for one in waiting.values():
-            one.fingerprint = one.kept.members.fingerprint
-            for node in one.nodes:
+        targets, covered = view.targets(bucket.properties.n, bucket.name), set()
+        by_node: dict[NodeId, list[Comparison]] = {}
+        replicas, shift = self._replicas(view, targets, needs), 16 - view.partition_bits
+        for whole, owner in wanted.items():
+            partition = (owner.digest[0] << 8 | owner.digest[1]) >> shift
+            if partition not in replicas:
+                replicas[partition] = _replicas_of(view, targets, partition, needs)
+            need, others = replicas[partition]
+            kept = None if owner.is_foreign else self._index.get(owner.digest)
+            if kept is None or len(others) < need:
+                fail(whole)
+                continue
+            covered.add(owner.digest)
+            if need <= 0:
+                done(whole, True)
+                continue
+            if owner.base and not kept.members.record_print:
+                kept.members.record = owner.base
+            one = Comparison(whole, kept, len(others), need, done, fail)
+            for node in others:
                 by_node.setdefault(node, []).append(one)
-        requests = []
         for node, asked in by_node.items():
-            request = self._peers.next_request()
-            payload = encode(Questions(tuple([_question(one, node) for one in asked])))
-            if self._peers.send(node, Kind.NEWS, request, (payload,)):
-                self._asked[request] = (node, asked)
-                requests.append(request)
+            self.ask(node, asked)
+        return covered
+
+    def _replicas(self, view: View, targets: Targets, needs: Needs) -> dict[int, Replicas]:
+        """By partition, the known results of ``_replicas_of``."""
+        if view is not self._view:
+            self._view, self._known = view, {}
+        return self._known.setdefault((targets, needs.r, needs.pr), {})
+
+    def ask(self, node: NodeId, asked: list[Comparison]) -> None:
+        """Send some questions to a node in one message."""
+        request, questions = self._peers.next_request(), []
+        for one in asked:
+            life, mark, _ = one.kept.known.get(node, _UNKNOWN)
+            questions.append(Question(one.digest, one.kept.kind, one.record, one.fingerprint, life, mark))
+        if self._peers.send(node, Kind.NEWS, request, (encode(Questions(tuple(questions))),)):
+            self._asked[request] = node, asked, self._vnodes.clock.monotonic_ns() + _PATIENCE_NS
+        else:
+            self._give_up(asked)
+
+    def _count(self, one: Comparison, is_known: bool) -> None:
+        """Take in one node's answer."""
+        one.open -= 1
+        one.need -= is_known
+        if not one.is_ended and (one.need <= 0 or one.open < one.need):
+            one.is_ended = True
+            if one.need <= 0 and self._index.get(one.digest) is not None:
+                one.done(one.whole, one.is_same)
             else:
-                _give_up(asked)
-        asyncio.get_running_loop().call_later(_PATIENCE_S, self._lose, requests)
+                one.fail(one.whole)
+
+    def _give_up(self, asked: list[Comparison]) -> None:
+        for one in asked:
+            self._count(one, False)
+
+    def on_tick(self, now_ns: int) -> None:
+        self._lose([request for request, (_, _, due_ns) in self._asked.items() if due_ns <= now_ns])
+
+    def _on_link_down(self, node: NodeId, reason: str) -> None:
+        self._lose([request for request, (other, _, _) in self._asked.items() if other == node])
 
     def _lose(self, requests: Sequence[int]) -> None:
         for request in requests:
-            if request in self._asked:
-                _give_up(self._asked.pop(request)[1])
-
-    def _on_link_down(self, node: NodeId, reason: str) -> None:
-        self._lose([request for request, (other, _) in self._asked.items() if other == node])
+            self._give_up(self._asked.pop(request)[1])
 
     def _on_answers(self, replies: Sequence[tuple[NodeId, Frame]]) -> None:
         for node, (_, request, payload) in replies:
-            sender, asked = self._asked.get(request, (None, []))
+            sender, asked, _ = self._asked.get(request, (None, [], 0))
             if sender != node:
                 continue
             del self._asked[request]
@@ -175,30 +207,33 @@ class MemberComparison:
                 answers = decoded(payload, Answers).answers
                 if len(answers) != len(asked):
                     raise ProtocolError(f"{len(answers)} answers to {len(asked)} questions")
-                known = [self._take(node, *pair) for pair in zip(asked, answers, strict=True)]
+                known = [self._take(node, asked[at], answers[at]) for at in range(len(asked))]
             except (ProtocolError, StorageError) as error:
                 log.warning("what node %s says of collections is not taken: %s", node, error)
-                _give_up(asked)
+                self._give_up(asked)
                 continue
-            for one, is_known in zip(asked, known, strict=True):
-                one.count(is_known)
+            for at in range(len(asked)):
+                self._count(asked[at], known[at])
 
-    def _take(self, node: NodeId, asked: _Asked, answer: Answer) -> bool:
+    def _take(self, node: NodeId, asked: Comparison, answer: Answer) -> bool:
         """Merge the elements of an answer; returns whether this node now knows all that the other does."""
-        if answer.state not in (_SAME, _NEWS):
+        state = answer.state
+        if state not in (_SAME, _NEWS):
             return False
         unshared = 0
         if answer.items:
             for key, name, _ in answer.items:
                 if key[:8] != asked.digest[:8] or not is_element(asked.kept.members.key, key, name):
                     raise ProtocolError("an element of another collection")
-            self._vnodes.merge_items(answer.items)
-        elif answer.state == _NEWS:
+            asked.is_same = False
+            if max(self._vnodes.merge_items(answer.items)) > replica.KNOWN:
+                return False
+        elif state == _NEWS:
             unshared = asked.fingerprint
-        before = asked.kept.known.get(node)
+        before = asked.kept.known.get(node) if unshared else None
         asked.kept.known[node] = (answer.life, answer.mark, unshared)
         # The same difference twice is no write on its way. The comparison by parts mends it.
-        return not unshared or before is None or before[2] != unshared
+        return before is None or before[2] != unshared
 
     def _on_questions(self, messages: Sequence[tuple[NodeId, Frame]]) -> None:
         for node, (_, request, payload) in messages:
@@ -211,13 +246,17 @@ class MemberComparison:
             self._peers.send(node, Kind.NEWS | REPLY, request, (encode(answers),))
 
     def _answer(self, question: Question) -> Answer:
-        kept = self._vnodes.member_index.get(question.digest)
-        if kept is None:
-            return Answer(_UNLIKE)
+        kept, record = self._index.get(question.digest), question.record
+        is_same = kept is not None and kept.members.fingerprint == question.fingerprint
+        if kept is None or not is_same or kept.members.record_print != record:
+            kept = self._refreshed(question)
+            if kept is None or kept.members.record_print != record:
+                return Answer(_UNLIKE)
+            is_same = kept.members.fingerprint == question.fingerprint
         found = kept.members
-        if (found.kind, found.record_print) != (question.kind, question.record) or not question.record:
+        if kept.kind != question.kind or not record:
             return Answer(_UNLIKE)
-        if found.fingerprint == question.fingerprint:
+        if is_same:
             return Answer(_SAME, kept.life, found.mark())
         changed = found.since(question.mark) if question.life == kept.life else None
         if changed is None:
@@ -229,6 +268,22 @@ class MemberComparison:
             return Answer(_UNLIKE)
         return Answer(_NEWS, kept.life, found.mark(), items)
 
+    def _refreshed(self, question: Question) -> Kept | None:
+        """The collection of a question above its present floor. A small one is read into memory."""
+        vnodes, index = self._vnodes, self._vnodes.member_index
+        entry = next(iter(vnodes.engine.entries(question.digest)), None)
+        if entry is None or entry.value is None:
+            return None
+        bucket, now_ms = vnodes.buckets.of(entry.name), vnodes.clock.wall_ms()
+        key = Named(bucket, entry.name[len(bucket.prefix) + 2 :], entry.name, entry.digest)
+        view = typed.look(entry.value, bucket.floor, now_ms)
+        try:
+            if view.kind == question.kind and index.get(key.digest) is None:
+                index.read_small(key, view.kind, view.bottom)
+            return index.current(key, question.kind, now_ms)
+        except LimitReached:
+            return None
+
 
 def is_element(key: bytes, place: bytes, name: bytes) -> bool:
     """Whether ``name`` is an element of the key with the name ``key``, and has the digest ``place``."""
@@ -236,15 +291,13 @@ def is_element(key: bytes, place: bytes, name: bytes) -> bool:
     return name.startswith(key) and digest.name_digest(name)[8:] == place[8:]
 
 
-def _question(asked: _Asked, node: NodeId) -> Question:
-    found = asked.kept.members
-    life, mark, _ = asked.kept.known.get(node, (0, 0, 0))
-    return Question(asked.digest, found.kind, found.record_print, asked.fingerprint, life, mark)
-
-
-def _give_up(asked: Sequence[_Asked]) -> None:
-    for one in asked:
-        one.count(False)
+def _replicas_of(view: View, targets: Targets, partition: int, needs: Needs) -> Replicas:
+    numbers, need = targets.primaries[partition].tolist(), needs.r
+    others = [one for one in numbers if one not in (view.me, NOBODY) and view.up[one] and view.me in numbers]
+    if need < 0:
+        need, among = replies_of(need, view, targets, partition)
+        others = [one for one in others if one in among]
+    return max(need, needs.pr) - 1, [view.nodes[one] for one in others]
 
 
 def _ignore(peer: Identity) -> None:

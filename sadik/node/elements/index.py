@@ -2,6 +2,8 @@
 
 One is read from the engine when it is first asked for, and kept up to date by each write from then on
 (``kernels.members``). Those asked for last stay, as far as there is room.
+
+This module is compiled (``index.pxd``).
 """
 
 from __future__ import annotations
@@ -24,6 +26,8 @@ _PAGE_KEYS: Final = 2048
 """Elements read in a step: a millisecond."""
 _PAGE_BYTES: Final = 1024 * 1024
 
+Listener = Callable[[columns.Batch], None]
+
 _NOTHING: Final = typed.View(0, -1, -1, None, None)
 
 
@@ -31,16 +35,16 @@ class Kept:
     """A collection in memory.
 
     Attributes:
+        key, kind: Those of ``members``.
         size: Memory that it took when it was asked for last.
-        life: Random number of this reading of it: marks (``Members.mark``) of another one mean nothing.
+        life: The number of this reading of it. Marks (``Members.mark``) of another reading mean nothing.
         known: By node, the life and mark up to which all of its elements are known here, and the fingerprint
             of ours that it did not share though it had nothing new.
     """
 
-    __slots__ = ("_record", "_view", "known", "life", "members", "size")
-
     def __init__(self, members: kernel.Members, life: int) -> None:
         self.members = members
+        self.key, self.kind = members.key, members.kind
         self.life = life
         self.size = 0
         self.known: dict[NodeId, tuple[int, int, int]] = {}
@@ -73,9 +77,11 @@ class MemberIndex:
         self._engine = engine
         self._bytes_max = bytes_max
         self._entropy = entropy
+        self._life = 0
         self._on_unreadable = on_unreadable
         self._index = kernel.Index()
-        self.update: Callable[[columns.Batch], None] = self._index.update
+        self.update: Listener = self._index.update
+        self._listeners: list[Listener] = []
         # By the first half of their elements' digests; the one asked for longest ago first.
         self._kept: dict[bytes, Kept] = {}
         self.bytes_used = 0
@@ -83,15 +89,18 @@ class MemberIndex:
     def __len__(self) -> int:
         return len(self._kept)
 
-    def listen(self, listener: Callable[[columns.Batch], None] | None) -> None:
-        """Show each stored batch to a listener, too. Without one ``update`` stays a single native call."""
+    def listen(self, listener: Listener, *, is_on: bool = True) -> None:
+        """Begin or end to show each stored batch to a listener, before the collections take it over.
 
-        def update(batch: columns.Batch) -> None:
-            self._index.update(batch)
-            assert listener is not None
+        Without listeners ``update`` stays a single native call.
+        """
+        self._listeners = [one for one in self._listeners if one != listener] + [listener] * is_on
+        self.update = self._tell_and_update if self._listeners else self._index.update
+
+    def _tell_and_update(self, batch: columns.Batch) -> None:
+        for listener in self._listeners:
             listener(batch)
-
-        self.update = self._index.update if listener is None else update
+        self._index.update(batch)
 
     def check_room(self, members: kernel.Members | None, more: int) -> None:
         """Raise ``LimitReached`` if a list may not grow by so many bytes.
@@ -150,24 +159,35 @@ class MemberIndex:
         self._keep(key.digest, kept)
         return kept
 
-    def find(self, key: Named, kind: int, floor: int) -> Kept | None:
+    def find(self, name: bytes, digest: bytes, kind: int, floor: int) -> Kept | None:
         """This node's part of a collection above ``floor``; None: it is to be read.
 
         Raises as ``current``.
         """
-        kept = self.get(key.digest)
-        if kept is None or (kept.members.key, kept.members.kind) != (key.name, kind):
+        kept = self.get(digest)
+        if kept is None or kept.kind != kind or kept.key != name or not self._raise(kept.members, floor):
             return None
-        if not self._raise(kept.members, floor):
-            return None
-        self._keep(key.digest, kept)
+        # The order of use matters only once room is short.
+        if self.bytes_used > self._bytes_max // 2 or kept.members.bytes_used != kept.size:
+            self._keep(digest, kept)
         return kept
+
+    def read_small(self, key: Named, kind: int, floor: int) -> kernel.Members | None:
+        """Read a collection in one step; None if it is too large for that. Raises as ``current``."""
+        if self._index.get(key.digest) is not None and self.get(key.digest) is None:
+            # Another reader has begun.
+            return None
+        made, is_done = next(self.read(key, kind, floor))
+        if is_done:
+            return made
+        self._forget(key.digest)
+        return None
 
     def _raise(self, found: kernel.Members, floor: int) -> bool:
         return floor == found.floor or (floor > found.floor and found.raise_floor(floor))
 
-    def read(self, key: Named, kind: int, floor: int) -> Iterator[kernel.Members]:
-        """Read a collection in steps; each gives what there is of it, the last one all.
+    def read(self, key: Named, kind: int, floor: int) -> Iterator[tuple[kernel.Members, bool]]:
+        """Read a collection in steps. Each step gives the elements so far, and says if it is the last one.
 
         It is not ``is_whole`` then where some record cannot be read, or another reader has taken its place.
         Raises as ``current``.
@@ -187,12 +207,14 @@ class MemberIndex:
                 self._report(after, page.last)
             after = page.last
             self._check(key.digest, made)
-            yield made
+            if after < last:
+                yield made, False
         if is_sound and self._index.get(key.digest) is made:
             self._read_record(key, made)
             made.is_whole = True
-            self._keep(key.digest, Kept(made, random_uint64(self._entropy)))
-        yield made
+            self._life = (self._life or random_uint64(self._entropy) >> 1) + 1
+            self._keep(key.digest, Kept(made, self._life))
+        yield made, True
 
     def _read_record(self, key: Named, found: kernel.Members) -> bool:
         own = self._engine.entries(key.digest)
@@ -214,8 +236,9 @@ class MemberIndex:
             self._check(digest, kept.members)
             self.bytes_used += size - kept.size
             kept.size = size
-        self._kept.pop(digest[:8], None)
-        self._kept[digest[:8]] = kept
+        half = digest[:8]
+        self._kept.pop(half, None)
+        self._kept[half] = kept
         while self.bytes_used > self._bytes_max:
             self._forget(next(iter(self._kept)) + bytes(8))
 

@@ -1,7 +1,7 @@
-"""Elements of lists that are on their way to a client. Pops pass over them, until they are removed.
+"""Elements of lists that are on their way to a client. No command sees them until they are removed.
 
 A loan is kept in the memory of the list's coordinator only. If it ends, or the coordinator dies, the next pop
-gets the element. The guard of a watched key is kept like a loan (``api/resp/commands/watching.py``).
+gets the element. The guard of a watched key is kept like a loan (``commands/watching.py``).
 """
 
 from __future__ import annotations
@@ -10,10 +10,17 @@ import sys
 from collections import deque
 from collections.abc import Callable, Collection, Iterator, Sequence
 
+from sadik.kernels import batch as columns
+
 
 def token_of(digest: bytes) -> int:
     """A number that a key and its elements share."""
     return int.from_bytes(digest[:8], sys.byteorder)
+
+
+def tokens_of(batch: columns.Batch) -> list[int]:
+    """``token_of`` each operation."""
+    return memoryview(batch.digests)[: 16 * batch.count].cast("Q")[::2].tolist()
 
 
 class Loans:
@@ -31,9 +38,13 @@ class Loans:
         self._lent: dict[int, dict[bytes, int]] = {}
         self._ends: deque[tuple[int, int, Sequence[bytes]]] = deque()
 
+    @property
+    def is_empty(self) -> bool:
+        return not self._lent
+
     def of(self, digest: bytes) -> Collection[bytes]:
         """The positions that are lent of the list with this digest."""
-        return self._lent.get(token_of(digest), ())
+        return self._lent.get(token_of(digest), ()) if self._lent else ()
 
     def add(self, digest: bytes, positions: Sequence[bytes]) -> None:
         if positions:

@@ -4,38 +4,43 @@ This node takes its own elements from its index in memory (``node/elements/index
 compare one fingerprint with theirs. If the fingerprints differ, both nodes compare the collection by parts,
 and find the elements that differ. This node stores the version sets that it lacked, and sends the replica
 those that the replica lacks.
-
-The record of a key says only that the key is a collection. If this node holds no live element, another node
-may. So ``read_records`` asks for the elements before it says that the key does not exist.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from functools import partial
+import logging
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 import numpy as np
 
 from sadik.comms.messages import BULK, Kind, Packed, Unsigned, decoded, encode
 from sadik.comms.peers import Peers
-from sadik.env.awaiting import result_of
-from sadik.errors import CorruptRecord, InvalidRequest, ProtocolError, QuorumMissed, SadikError, WrongType
+from sadik.errors import (
+    CorruptRecord,
+    InternalError,
+    InvalidRequest,
+    ProtocolError,
+    QuorumMissed,
+    SadikError,
+)
 from sadik.ids import NodeId
 from sadik.kernels import members as kernel
 from sadik.kernels import versions
 from sadik.node import amounts
+from sadik.node.buckets import Bucket
 from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.read_repair import repair_own
-from sadik.node.coordinator.updates import Read
+from sadik.node.copies import Whole
 from sadik.node.elements.comparison import MemberComparison, is_element
 from sadik.node.items import READ_REPAIR, CollectionKind, Item, Named, encode_items
-from sadik.node.needs import needs_of, replies_of
-from sadik.node.options import Options
+from sadik.node.needs import Needs, replies_of
 from sadik.node.records import Record
 from sadik.node.repair.hints import HintStore
-from sadik.node.vnode import Address, Vnodes
+from sadik.node.vnode import Vnodes
+
+log = logging.getLogger("sadik.coordinator")
 
 _PART_ELEMENTS: Final = 32
 """A part has about so many elements. If a part differs, the fingerprints of its elements are sent."""
@@ -43,9 +48,8 @@ _BITS_MAX: Final = 12
 _PRINTS_MAX: Final = 4096
 _REPLY_BYTES: Final = 4 * 1024 * 1024
 _PRINT_BYTES: Final = 16
-_TRIES_MAX: Final = 5
-
-AskHolder = Callable[[bytes, bytes, Options], Awaitable[bool | None]]
+_AT_ONCE: Final = 64
+"""Comparisons by parts that are under way. Further ones wait, because calls to other nodes are limited."""
 
 
 class MembersRequest(Packed, array_like=True, frozen=True):
@@ -103,25 +107,25 @@ class Held(NamedTuple):
     apart: dict[bytes, tuple[bytes, bytes]]
 
 
+Compared = Callable[[Whole, bool | Held | SadikError | None], None]
+"""Gets the result of a comparison. True says that nothing has changed, and False that this node has taken
+news. ``Held`` has elements beside the node's own data. None says that a replica knows a later floor."""
+
+
 class MemberRequests:
-    """Reads whole collections, and answers other nodes that do.
+    """Compares whole collections with other replicas, and answers other nodes that do."""
 
-    Args:
-        ask_holder: Asks a node that holds a key whether the key exists. Gives None if this node must look.
-    """
-
-    def __init__(
-        self, batches: Batches, vnodes: Vnodes, hints: HintStore, peers: Peers, ask_holder: AskHolder
-    ) -> None:
+    def __init__(self, batches: Batches, vnodes: Vnodes, hints: HintStore, peers: Peers) -> None:
         self._batches = batches
         self._vnodes = vnodes
         self._hints = hints
         self._buckets = vnodes.buckets
         self._peers = peers
-        self._ask_holder = ask_holder
         self._tasks: set[asyncio.Task[None]] = set()
         self._comparison = MemberComparison(vnodes, peers)
+        self.on_tick = self._comparison.on_tick
         self._loading: dict[bytes, asyncio.Future[None]] = {}
+        self._room = asyncio.Semaphore(_AT_ONCE)
         peers.serve(Kind.MEMBERS, self._serve)
 
     def stop(self) -> None:
@@ -129,117 +133,43 @@ class MemberRequests:
         for task in self._tasks:
             task.cancel()
 
-    def read_records(
-        self,
-        addresses: Sequence[Address],
-        options: Options,
-        done: Read,
-        *,
-        quorum: bool = True,
-        kinds: Mapping[Address, int] | None = None,
-    ) -> None:
-        """Read records through ``Updates.read``, and find out which of their collections exist.
+    def compare(
+        self, bucket: Bucket, wanted: Mapping[Whole, Record], needs: Needs, deadline_ns: int, done: Compared
+    ) -> set[bytes]:
+        """Learn all that R replicas know of some collections. One short question is enough for most.
 
-        A collection exists if any replica has one of its elements.
-
-        Args:
-            quorum: False asks no other node for elements either.
-            kinds: By key, a kind of collection that need not be searched for elements.
+        Returns:
+            The digests of the keys that get the short question, which compares the key's record, too.
         """
-        read = self._batches.updates.read
-        if not quorum or self._batches.view.alone:
-            read(addresses, options, done, quorum=False)
-            return
-        known: dict[Address, bool] = {}
 
-        def ready(found: dict[Address, Record] | SadikError) -> None:
-            unsure: dict[Address, Record] = {}
-            for address, record in () if isinstance(found, SadikError) else found.items():
-                if record.element or not record.readable or not record.kind:
-                    continue
-                if known.get(address):
-                    record.has_elements = lambda record: True
-                elif address not in known and (kinds or {}).get(address) != record.kind and not record.exists:
-                    unsure[address] = record
-            if not unsure:
-                done(found)
-                return
-            task = asyncio.get_running_loop().create_task(learn(unsure))
+        def by_parts(whole: Whole) -> None:
+            owner = wanted[whole]
+            named = Named(bucket, owner.key, owner.name, owner.digest)
+            task = asyncio.get_running_loop().create_task(
+                self._by_parts(named, whole, needs, deadline_ns, done)
+            )
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
 
-        async def learn(unsure: dict[Address, Record]) -> None:
-            try:
-                answers = await asyncio.gather(*(self._has_elements(one, options) for one in unsure.values()))
-            except SadikError as failure:
-                done(failure)
-                return
-            known.update(zip(unsure, answers, strict=True))
-            read(addresses, options, ready)
+        if not self._hints.has_sets:
+            return self._comparison.compare(self._batches.view, bucket, wanted, needs, done, by_parts)
+        for whole in wanted:
+            by_parts(whole)
+        return set()
 
-        read(addresses, options, ready)
-
-    async def _has_elements(self, record: Record, options: Options) -> bool:
-        """True if the collection of a key has an element, as R replicas know it."""
-        if (answer := await self._ask_holder(record.bucket, record.key, options)) is not None:
-            return answer
+    async def _by_parts(
+        self, named: Named, whole: Whole, needs: Needs, deadline_ns: int, done: Compared
+    ) -> None:
+        found: Held | SadikError | None
         try:
-            return await self.members(record.bucket, record.key, record.kind, options) is not None
-        except WrongType:
-            # The key has just changed its type. The next read shows the new type.
-            return False
-
-    async def members(self, bucket: bytes, key: bytes, kind: int, options: Options) -> kernel.Members | None:
-        """A collection as R replicas know it; None if there is none, or no element is left.
-
-        Writes keep the result up to date. So a caller that awaits something else may find it changed.
-
-        Raises:
-            WrongType: The key holds something else.
-            LimitReached: It takes too much memory.
-            QuorumMissed: Fewer than R replicas answered.
-        """
-        named = Named.of(self._buckets.get(bucket), key)
-        if (found := await self._usual(named, kind, options)) is not None:
-            return found if len(found) else None
-        read = partial(self.read_records, [(bucket, key)], options, kinds={(bucket, key): kind})
-        for _ in range(_TRIES_MAX):
-            record: Record = (await result_of(read))[bucket, key]
-            if record.kind != kind:
-                if record.exists:
-                    raise WrongType
-                return None
-            found = await self._agreed(named, kind, record.view.bottom, options)
-            if found is not None:
-                return found if len(found) else None
-        raise QuorumMissed("the key was deleted again and again while it was read; nothing was read")
-
-    async def usual(self, bucket: bytes, key: bytes, kind: int, options: Options) -> kernel.Members | None:
-        """Like ``members`` if one short question is enough; else None.
-
-        The result may be empty. R replicas have the same record of the key as this node.
-        """
-        return await self._usual(Named.of(self._buckets.get(bucket), key), kind, options)
-
-    async def _usual(self, named: Named, kind: int, options: Options) -> kernel.Members | None:
-        """The collection if it is in memory and enough replicas have little to add; else None."""
-        index, view, now_ms = self._vnodes.member_index, self._batches.view, self._vnodes.clock.wall_ms()
-        kept = None if self._hints.has_sets else index.current(named, kind, now_ms)
-        if kept is None or view.alone:
-            return None if kept is None else kept.members
-        others = self._comparison.others(view, named)
-        if not others:
-            return None
-        properties = named.bucket.properties
-        targets = view.targets(properties.n, named.bucket.name)
-        needs = needs_of(properties, options, targets.n)
-        need, among = replies_of(needs.r, view, targets, view.partition_of(named.digest))
-        if needs.r < 0:
-            others = [node for node in others if view.nodes.index(node) in among]
-        if not await self._comparison.is_known(named, kept, others, max(need, needs.pr) - 1):
-            return None
-        # The collection may have been dropped from memory, or deleted, meanwhile.
-        return kept.members if index.current(named, kind, now_ms) is kept else None
+            async with self._room:
+                found = await self._agreed(named, whole[1], whole[2], needs, deadline_ns)
+        except SadikError as failure:
+            found = failure
+        except Exception:
+            log.exception("a collection was not compared")
+            found = InternalError("an internal error; nothing was read")
+        done(whole, found)
 
     async def _here(self, named: Named, kind: int, floor: int) -> Held:
         view = self._batches.view
@@ -261,7 +191,7 @@ class MemberRequests:
         """This node's own elements of a collection, which are read into memory if need be."""
         index = self._vnodes.member_index
         while True:
-            if (kept := index.find(named, kind, floor)) is not None:
+            if (kept := index.find(named.name, named.digest, kind, floor)) is not None:
                 return kept.members
             if (other := self._loading.get(named.digest)) is not None:
                 await other
@@ -269,9 +199,10 @@ class MemberRequests:
             found: kernel.Members | None = None
             done = self._loading[named.digest] = asyncio.get_running_loop().create_future()
             try:
-                for part in index.read(named, kind, floor):
+                for part, is_done in index.read(named, kind, floor):
                     found = part
-                    await asyncio.sleep(0)
+                    if not is_done:
+                        await asyncio.sleep(0)
             finally:
                 del self._loading[named.digest]
                 done.set_result(None)
@@ -290,17 +221,18 @@ class MemberRequests:
                 found[key] = (name, versions.merge(found[key][1], one) if key in found else one)
         return found
 
-    async def _agreed(self, named: Named, kind: int, floor: int, options: Options) -> kernel.Members | None:
+    async def _agreed(
+        self, named: Named, kind: int, floor: int, needs: Needs, deadline_ns: int
+    ) -> Held | None:
         """The collection above a floor, once R replicas have answered; None if one has a later floor."""
         view, properties = self._batches.view, named.bucket.properties
         targets = view.targets(properties.n, named.bucket.name)
         partition = view.partition_of(named.digest)
-        needs = needs_of(properties, options, targets.n)
         held = await self._here(named, kind, floor)
         need, live = replies_of(needs.r, view, targets, partition)
         got = int(view.me in live and held.shown.is_whole)
         if got < need:
-            timeout_ms = max(1, (self._batches.deadline_ns(options) - self._batches.now_ns()) // 1_000_000)
+            timeout_ms = max(1, (deadline_ns - self._batches.now_ns()) // 1_000_000)
             primaries = {view.nodes[number] for number in targets.primaries[partition].tolist()}
             asked = {
                 asyncio.ensure_future(self._compare(node, named, held, timeout_ms, node in primaries)): node
@@ -308,7 +240,7 @@ class MemberRequests:
             }
             if not await self._answered(asked, need, got):
                 return None
-        return held.shown
+        return held
 
     async def _answered(self, asked: dict[asyncio.Task[bool], NodeId], need: int, got: int) -> bool:
         """Wait until enough replicas are compared; False if one of them knows a later floor."""

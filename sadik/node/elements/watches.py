@@ -5,6 +5,9 @@ collection has an element, and at once if it has one already. So no element is m
 found nothing and the WATCH. The node whose client has waited longest is told first.
 
 A WAKE promises nothing. A node also wakes itself if the coordinator is lost, or the key gets another one.
+
+A node that was woken sends another WATCH once its clients have tried their pops. Until then the coordinator
+lets other pops of the key wait, because the waiting clients came first.
 """
 
 from __future__ import annotations
@@ -22,7 +25,7 @@ from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.routing import Routing
-from sadik.node.elements.loans import Loans, token_of
+from sadik.node.elements.loans import Loans, token_of, tokens_of
 from sadik.node.items import BucketName, CollectionKind, Named
 from sadik.node.vnode import Vnodes
 
@@ -30,6 +33,8 @@ log = logging.getLogger("sadik.coordinator")
 
 _EVERYBODY: Final = 1 << 30
 """An entry of a stream counts as so many elements, because all readers get the entry."""
+_HEAD_START_S: Final = 0.25
+"""The longest time for which a pop lets waiting clients go first."""
 _POLL_NS: Final = 500_000_000
 """The time between two tries of a client if no coordinator can tell it of elements."""
 
@@ -74,6 +79,9 @@ class Watches:
         self._routed_by: tuple[object, object] = None, None
         # As a coordinator, by the token of the key: the nodes that wait, each with its oldest arrival.
         self._kept: dict[int, dict[Watched, dict[NodeId, int]]] = {}
+        # By token, the nodes that were woken and have not reported since, each with the time of its WAKE.
+        self._woken: dict[int, dict[NodeId, int]] = {}
+        self._behind: dict[int, asyncio.Future[None]] = {}
         self._changed: dict[int, None] = {}
         self._unsettled: dict[int, None] = {}
         # Watches that no write will wake, with their nodes.
@@ -99,8 +107,8 @@ class Watches:
 
     def end(self, place: Watched) -> None:
         """Nobody waits for a key any more."""
-        if (own := self._own.pop(place, None)) is not None:
-            self._send(own[0], Kind.WATCH, place, 0)
+        own = self._own.pop(place, None)
+        self._send(self._coordinator_of(place) if own is None else own[0], Kind.WATCH, place, 0)
 
     def _coordinator_of(self, place: Watched) -> NodeId:
         return self._routing.route(place.bucket, place.key) or self._batches.node
@@ -157,14 +165,39 @@ class Watches:
                 self._send(node, Kind.WAKE, place, 1)
         self._changed |= self._unsettled | dict.fromkeys(self._loans.end_overdue(now_ns))
         self._unsettled.clear()
+        for token, nodes in list(self._woken.items()):
+            for node in [node for node, at_ns in nodes.items() if now_ns - at_ns > _HEAD_START_S * 1e9]:
+                self._settle(token, node)
         self._look()
 
     # The coordinator.
+
+    def is_awaited(self, digest: bytes) -> bool:
+        """Whether clients wait for the elements of a key."""
+        return bool(self._kept or self._woken) and (
+            token_of(digest) in self._kept or token_of(digest) in self._woken
+        )
+
+    async def until_served(self, digest: bytes) -> None:
+        """Return once the clients that wait for a key have had their turn."""
+        token = token_of(digest)
+        if token not in self._behind:
+            self._behind[token] = asyncio.get_running_loop().create_future()
+        self._note([token])
+        await asyncio.wait([self._behind[token]], timeout=_HEAD_START_S)
+
+    def _settle(self, token: int, node: NodeId) -> None:
+        """Note that the clients of a woken node have tried their pops."""
+        nodes = self._woken.get(token, {})
+        if nodes.pop(node, None) is not None and not nodes:
+            del self._woken[token]
+            self._note([token])
 
     def _keep(self, node: NodeId, place: Watched, since_ms: int) -> None:
         named = Named.of(self._vnodes.buckets.get(place.bucket), place.key)
         token, view = token_of(named.digest), self._batches.view
         targets = view.targets(named.bucket.properties.n, place.bucket)
+        self._settle(token, node)
         if not since_ms:
             self._drop(token, place, node)
         elif view.me not in targets.primaries[view.partition_of(named.digest)]:
@@ -183,11 +216,10 @@ class Watches:
         if not places:
             del self._kept[token]
         if not self._kept:
-            self._vnodes.member_index.listen(None)
+            self._vnodes.member_index.listen(self._on_stored, is_on=False)
 
     def _on_stored(self, batch: columns.Batch) -> None:
-        tokens = memoryview(batch.digests)[: 16 * batch.count].cast("Q")[::2]
-        if written := self._kept.keys() & tokens:
+        if written := self._kept.keys() & tokens_of(batch):
             self._note(sorted(written))
 
     def _note(self, tokens: Sequence[int]) -> None:
@@ -208,6 +240,9 @@ class Watches:
                 for node in first:
                     if self._send(node, Kind.WAKE, place, elements - len(first) + 1):
                         self._drop(token, place, node)
+                        self._woken.setdefault(token, {})[node] = self._batches.now_ns()
+            if token in self._behind and token not in self._woken:
+                self._behind.pop(token).set_result(None)
 
     def _count(self, place: Watched) -> int:
         """The elements that pops can take; one at least if the number is unknown."""

@@ -114,7 +114,11 @@ class ExactBatches:
             refusals.refuse(part, error)
             self._end(flight, index, part)
             return
-        term.confirm(partial(self._on_confirmed, flight, index, part), flight.deadline_ns)
+        if min(part.status[: part.count]) <= columns.NOTHING:
+            term.confirm(partial(self._on_confirmed, flight, index, part), flight.deadline_ns)
+        else:
+            # All operations are left to handlers, or have failed. So there is no answer to confirm.
+            self._end(flight, index, part)
         term.flush()
 
     def _apply(self, term: Term, part: columns.Batch) -> None:
@@ -122,7 +126,6 @@ class ExactBatches:
         vnodes = self._vnodes
         if not term.is_open:
             raise Misrouted("the owner of the exact partition has just changed; nothing was done")
-        term.use()
         vnodes.lay_out(part)
         now_ms = vnodes.clock.wall_ms()
         stored = vnodes.read(part)

@@ -8,7 +8,6 @@ first replica once that one has all records.
 from __future__ import annotations
 
 import asyncio
-import itertools
 import logging
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass
@@ -66,11 +65,9 @@ class ExactBucket:
 
     Attributes:
         run: A random number of this run, which makes its ballots new.
-        next_mark: Gives a positive number that no term has used as a mark (``Term.mark``).
         wanted: By partition, the replicas by the newest layout.
         roles: By partition, this node's role.
         terms: The terms that are not closed.
-        lost_ns: The last time at which a request has seen records that no majority has confirmed since.
     """
 
     def __init__(
@@ -94,12 +91,10 @@ class ExactBucket:
         self.members = members
         self.timeout_ns = timeout_ms * 1_000_000
         self.run = random_uint64(entropy)
-        self.next_mark: Callable[[], int] = itertools.count(1 + self.run // 4).__next__
         self.soon: Callable[[Callable[[], None]], object] = asyncio.get_running_loop().call_soon
         self.wanted: list[tuple[NodeId, ...]] = [()] * count
         self.roles: list[Term | Following | Election | None] = [None] * count
         self.terms: list[Term] = []
-        self.lost_ns = -1
         self._entropy = entropy
         self._counts = counts
         self._followings: list[Following] = []
@@ -231,11 +226,9 @@ class ExactBucket:
             term.close(str(error))
             raise
 
-    def on_closed(self, term: Term, *, is_clean: bool) -> None:
+    def on_closed(self, term: Term) -> None:
         self.terms.remove(term)
         self._take(term.partitions, None)
-        if not is_clean:
-            self.lost_ns = max(self.lost_ns, term.used_ns)
 
     def _on_left(self, following: Following) -> None:
         if following in self._followings:

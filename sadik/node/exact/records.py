@@ -1,17 +1,15 @@
-"""Records and collections of exact buckets, for the handlers of commands.
+"""Requests for the owner of an exact partition, and its answers: records, collections, marks and flushes.
 
-The owner of a partition gives a handler its own records at once, and commits them at once. The caller must
-then wait for ``confirm`` before the caller sends the result to a client. Any other node gets a copy that the
-owner's majority has confirmed already. Such a copy cannot be committed.
+The owner answers once a majority has confirmed. So another node gets a copy that cannot be lost any more.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
@@ -24,22 +22,18 @@ from sadik.errors import (
     LimitReached,
     Misrouted,
     SadikError,
-    StorageError,
     Unavailable,
     WrongType,
 )
 from sadik.ids import NodeId
 from sadik.kernels import members as kernel
-from sadik.node import amounts
+from sadik.kernels import typed
 from sadik.node.buckets import ELEMENTS
 from sadik.node.coordinator.calls import TICK_MS
 from sadik.node.exact import restoring, upkeep
 from sadik.node.exact.batches import no_owner
-from sadik.node.exact.bucket import ExactBucket
 from sadik.node.exact.service import Exact
 from sadik.node.exact.term import Term, outcome_of
-from sadik.node.exact.voting import SOUND
-from sadik.node.instruments import CoordinatorInstruments
 from sadik.node.items import BucketName, Item, Named
 from sadik.node.options import Options
 from sadik.node.ranges import digest_range, range_of
@@ -56,16 +50,6 @@ _AT_ONCE: Final = 32
 """Partitions whose owners one request asks at the same time."""
 
 
-@dataclass(frozen=True, slots=True)
-class AtHome(Options):
-    """The options of a command that writes in one partition, and may read others.
-
-    The command gets confirmed copies of all other partitions. So it stores nothing that may yet be lost.
-    """
-
-    partition: int = -1
-
-
 class _Copied:
     """The ``Mint`` of records that cannot be committed."""
 
@@ -76,17 +60,7 @@ class _Copied:
         return stamp + 1
 
 
-_COPIED: Final = _Copied()
-
-
-def is_owned(record: Record) -> bool:
-    """Return True if this node has read the record as the owner of its exact partition."""
-    return isinstance(record.mint, Term)
-
-
-def mark_of(record: Record) -> int:
-    """The mark of a key (``Term.mark``); 0 if this node does not own the record."""
-    return record.mint.mark(record.digest) if isinstance(record.mint, Term) else 0
+COPIED: Final = _Copied()
 
 
 class _Request(Packed, array_like=True, frozen=True):
@@ -119,7 +93,7 @@ class Restore(_Request, tag=4, frozen=True):
 
 
 class Mark(_Request, tag=5, frozen=True):
-    """Asks for the mark of a key (``Term.mark``)."""
+    """Asks for the mark of a key (``Marks``)."""
 
     key: bytes
 
@@ -142,7 +116,7 @@ class OwnerReply(Packed, array_like=True, frozen=True):
 
 
 class ExactRecords:
-    """Reads and commits in exact buckets.
+    """Asks the owners of exact partitions, and answers for this node's terms.
 
     Args:
         deadline_ns: Gives the end of a request with some options.
@@ -155,21 +129,14 @@ class ExactRecords:
         peers: Peers,
         load: Load,
         deadline_ns: Callable[[Options], int],
-        instruments: CoordinatorInstruments,
     ) -> None:
         self._buckets = exact.buckets
         self._vnodes = vnodes
         self._peers = peers
         self._load = load
-        self._instruments = instruments
-        self._deadline_ns = deadline_ns
+        self.deadline_ns = deadline_ns
         self._now_ns = vnodes.clock.monotonic_ns
-        self._tasks: set[asyncio.Task[None]] = set()
         peers.serve(Kind.OWNER, self._serve)
-
-    def stop(self) -> None:
-        for task in self._tasks:
-            task.cancel()
 
     def partition_of(self, bucket: bytes, key: bytes) -> int:
         ledger = self._buckets[bucket].ledger
@@ -180,141 +147,7 @@ class ExactRecords:
         place = self._buckets[bucket].places(is_passed=is_passed)[self.partition_of(bucket, key)]
         return None if isinstance(place, Term) else place
 
-    def _term(self, bucket: ExactBucket, partition: int, options: Options) -> Term | None:
-        """The open term whose records a request may see before they are confirmed."""
-        place = bucket.places()[partition]
-        is_away = isinstance(options, AtHome) and options.partition != partition
-        return place if isinstance(place, Term) and not is_away else None
-
-    def _may_be_old(self, bucket: ExactBucket, partition: int, options: Options) -> bool:
-        """Whether a request takes this replica's copy without asking anybody."""
-        is_replica = bucket.me in bucket.wanted[partition] and bucket.ledger.conditions[partition] == SOUND
-        return options.r == 1 and is_replica and not isinstance(options, AtHome)
-
-    # Confirmations.
-
-    def confirm(
-        self,
-        name: bytes,
-        keys: Sequence[bytes],
-        since_ns: int,
-        deadline_ns: int,
-        done: Callable[[Unavailable | None], None],
-        *,
-        writes: bool,
-    ) -> None:
-        """Call ``done`` once majorities have confirmed all that a request may have seen of this node's terms.
-
-        Args:
-            keys: The keys that the request has used; none if they are unknown.
-            since_ns: The time at which the request began.
-        """
-        bucket = self._buckets[name]
-        if bucket.lost_ns >= since_ns:
-            done(Unavailable("no majority of the exact partition has confirmed, the owner has changed"))
-            return
-        terms = [term for term in bucket.terms if term.used_ns >= since_ns]
-        if len(terms) > 1 and 0 < len(keys) <= _PAGE_KEYS:
-            roles = [bucket.roles[self.partition_of(name, key)] for key in keys]
-            terms = [term for term in terms if term in roles]
-        left, worst = len(terms) + 1, None
-
-        def count(error: Unavailable | None) -> None:
-            nonlocal left, worst
-            left, worst = left - 1, worst or error
-            if not left:
-                if terms:
-                    self._instruments.count_confirmed(
-                        worst is None, self._now_ns() - since_ns, not writes, writes
-                    )
-                done(worst)
-
-        for term in terms:
-            term.confirm(count, deadline_ns)
-        count(None)
-
-    async def confirmed(
-        self, name: bytes, keys: Sequence[bytes], since_ns: int, options: Options, *, writes: bool
-    ) -> None:
-        """Wait for ``confirm``. Raises ``Unavailable`` with the outcome of the request."""
-        try:
-            await result_of(
-                partial(self.confirm, name, keys, since_ns, self._deadline_ns(options), writes=writes)
-            )
-        except Unavailable as error:
-            raise outcome_of(error, wrote=writes) from None
-
-    # Records.
-
-    def read(
-        self,
-        addresses: Sequence[Address],
-        options: Options,
-        done: Callable[[Found | SadikError], None],
-        *,
-        quorum: bool = True,
-    ) -> None:
-        """Like ``Updates.read``. The records of open terms come before this returns."""
-        parts: dict[tuple[ExactBucket, int], list[Address]] = {}
-        partitions = {place: self.partition_of(*place) for place in {(one[0], one[1]) for one in addresses}}
-        for address in addresses:
-            parts.setdefault((self._buckets[address[0]], partitions[address[0], address[1]]), []).append(
-                address
-            )
-        if all(self._term(*part, options) or self._may_be_old(*part, options) for part in parts):
-            try:
-                found = self._read_here(parts, options)
-            except Misrouted:
-                # The term has ended, because a record cannot be read. The next owner has a sound copy.
-                pass
-            except SadikError as error:
-                done(error)
-                return
-            else:
-                done(found)
-                return
-        self._spawn(self._read_later(parts, options, quorum=quorum), done)
-
-    def _spawn(self, work: Coroutine[Any, Any, Callable[[], Any]], done: Callable[[Any], None]) -> None:
-        """Run ``work``, and give ``done`` the result of the step that it returns, or its error."""
-
-        async def run() -> None:
-            try:
-                result = (await work)()
-            except SadikError as error:
-                result = error
-            done(result)
-
-        task = asyncio.get_running_loop().create_task(run())
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-
-    async def _read_later(
-        self, parts: dict[tuple[ExactBucket, int], list[Address]], options: Options, *, quorum: bool
-    ) -> Callable[[], Found]:
-        """Get copies of the partitions that are not here. The result reads the others."""
-        deadline_ns, copies = self._deadline_ns(options), {}
-
-        async def fetch(bucket: ExactBucket, partition: int) -> None:
-            await self._wait_for_owner(bucket, partition, deadline_ns)
-            # A caller without a quorum may have used an older copy before it has waited.
-            if not (quorum and self._term(bucket, partition, options)):
-                wanted = parts.pop((bucket, partition))
-                request = ReadSets(bucket.name, partition, 0, [address[1:] for address in wanted])
-                copies.update(self._copies(wanted, await self._ask(request, deadline_ns)))
-
-        while away := [part for part in parts if not (quorum and self._term(*part, options))]:
-            await _all(fetch(*part) for part in away[:_AT_ONCE])
-        return lambda: copies | self._read_here(parts, options)
-
-    def _read_here(self, parts: dict[tuple[ExactBucket, int], list[Address]], options: Options) -> Found:
-        by_term: dict[Term | None, list[Address]] = {}
-        for part, addresses in parts.items():
-            by_term.setdefault(self._term(*part, options), []).extend(addresses)
-        found: Found = {}
-        for term, addresses in by_term.items():
-            found |= self._records(term, addresses)
-        return found
+    # The owner's records.
 
     def _records(self, term: Term | None, addresses: Sequence[Address]) -> Found:
         """This node's records. The owner first deletes the keys that have expired."""
@@ -326,18 +159,16 @@ class ExactRecords:
             now_ms = max(before_ms, vnodes.clock.wall_ms())
             expired: list[Item] = []
             for record in records.values():
-                record.mint = term or _COPIED
+                record.mint = term or COPIED
                 if not record.readable:
-                    self._doubt(term, record.bucket, record.digest)
+                    self.doubt(term, record.bucket, record.digest)
                 elif term and not record.element and upkeep.has_expired(record.stored, now_ms):
                     expired.append((record.digest, record.name, record.stored))
-            if term is not None:
-                term.use()
             if term is None or not expired:
                 return records
             upkeep.delete(term, expired)
 
-    def _doubt(self, term: Term | None, name: bytes, digest: bytes) -> None:
+    def doubt(self, term: Term | None, name: bytes, digest: bytes) -> None:
         """Have a copy with an unreadable record replaced. Raises ``Misrouted`` if the term ends."""
         bucket = self._buckets[name]
         bucket.doubt(bucket.ledger.partition_of(digest))
@@ -346,85 +177,7 @@ class ExactRecords:
                 "the owner cannot read a record, and gets it from another replica; nothing was done"
             )
 
-    def _copies(self, addresses: Sequence[Address], reply: OwnerReply) -> Found:
-        found: Found = {}
-        for address, (digest, name, stored), exists in zip(addresses, reply.items, reply.exist, strict=True):
-            record = found[address] = Record(
-                bucket=address[0],
-                key=address[1],
-                name=name,
-                digest=digest,
-                stored=stored,
-                base=stored,
-                readable=True,
-                floor=0,
-                now_ms=reply.number,
-                mint=_COPIED,
-                element=address[2] if len(address) > 2 else b"",
-            )
-            record.has_elements = partial(_says, exists)
-        for address, record in found.items():
-            if record.element:
-                record.owner = found[address[:2]]
-        return found
-
-    def commit(
-        self, records: Sequence[Record], done: Callable[[SadikError | None], None], deadline_ns: int
-    ) -> None:
-        """Store changed records here, as one entry for each term. No majority has confirmed them yet."""
-        by_term: dict[Term, list[Record]] = {}
-        for record in records:
-            if not isinstance(record.mint, Term) or not record.mint.is_open:
-                self._spawn(self._misrouted(record, deadline_ns), done)
-                return
-            by_term.setdefault(record.mint, []).append(record)
-        failure: SadikError | None = None
-        for number, (term, changed) in enumerate(by_term.items()):
-            try:
-                upkeep.write_records(term, changed)
-            except (LimitReached, StorageError) as error:
-                failure = StorageError(str(error), maybe_applied=True) if number else error
-                break
-        done(failure)
-
-    async def _misrouted(self, record: Record, deadline_ns: int) -> Callable[[], SadikError]:
-        """Refuse a commit once its command can go to an owner."""
-        if (bucket := self._buckets.get(record.bucket)) is not None:
-            await self._wait_for_owner(bucket, bucket.ledger.partition_of(record.digest), deadline_ns)
-        return partial(Misrouted, "this node does not own the exact partition; nothing was done")
-
-    async def mark(self, name: bytes, key: bytes, options: Options) -> int:
-        """The owner's mark of a key (``Term.mark``). Raises ``Unavailable``."""
-        request = Mark(name, self.partition_of(name, key), 0, key)
-        return (await self._ask(request, self._deadline_ns(options))).number
-
     # Whole collections, and whole buckets.
-
-    async def members(self, name: bytes, key: bytes, kind: int, options: Options) -> kernel.Members | None:
-        """Like ``MemberRequests.members``."""
-        bucket, partition, deadline_ns = (
-            self._buckets[name],
-            self.partition_of(name, key),
-            self._deadline_ns(options),
-        )
-        named = Named.of(bucket.ledger.bucket, key)
-        while True:
-            if not self._may_be_old(bucket, partition, options):
-                await self._wait_for_owner(bucket, partition, deadline_ns)
-            term = self._term(bucket, partition, options)
-            if term is not None or self._may_be_old(bucket, partition, options):
-                try:
-                    found = await self._members_here(term, named, kind)
-                except Misrouted:
-                    continue
-                return found if found is not None and len(found) else None
-            reply = await self._ask(ReadCollection(name, partition, 0, key, kind), deadline_ns)
-            if self._term(bucket, partition, options) is None:
-                found = kernel.Members(named.name, kind, reply.number, amounts.add_up)
-                found.is_whole = True
-                for item in reply.items:
-                    found.put(*item)
-                return found if len(found) else None
 
     async def _members_here(self, term: Term | None, named: Named, kind: int) -> kernel.Members | None:
         """Raises ``Misrouted`` if the term ends meanwhile."""
@@ -435,11 +188,13 @@ class ExactRecords:
                 if record.exists:
                     raise WrongType
                 return None
-            if (kept := self._vnodes.member_index.find(named, kind, record.view.bottom)) is not None:
+            if (
+                kept := self._vnodes.member_index.find(named.name, named.digest, kind, record.view.bottom)
+            ) is not None:
                 return kept.members
             found = await self._load(named, kind, record.view.bottom)
             if not found.is_whole:
-                self._doubt(term, named.bucket.name, named.digest)
+                self.doubt(term, named.bucket.name, named.digest)
                 raise CorruptRecord("a record of this collection cannot be read")
         raise Misrouted("the owner of the exact partition has just changed; nothing was done")
 
@@ -449,7 +204,7 @@ class ExactRecords:
         try:
             for first in range(0, count, _AT_ONCE):
                 partitions = range(first, min(count, first + _AT_ONCE))
-                await _all(self._ask(Clear(name, one, 0), self._deadline_ns(options)) for one in partitions)
+                await _all(self.ask(Clear(name, one, 0), self.deadline_ns(options)) for one in partitions)
         except SadikError as error:
             why = str(error).rpartition("; ")[0] or str(error)
             raise Unavailable(
@@ -458,22 +213,16 @@ class ExactRecords:
 
     async def restore(self, name: bytes, partition: int, pieces: list[restoring.Piece]) -> int:
         """``restoring.restore`` at the owner, confirmed by a majority. Raises ``Unavailable``."""
-        return (await self._ask(Restore(name, partition, 0, pieces), self._deadline_ns(Options()))).number
+        return (await self.ask(Restore(name, partition, 0, pieces), self.deadline_ns(Options()))).number
 
     async def wait_until_open(self, name: bytes, options: Options) -> None:
         """Return once each partition has an owner that a majority follows. Raises ``Unavailable``."""
         count = len(self._buckets[name].roles)
         for first in range(0, count, _AT_ONCE):
             partitions = range(first, min(count, first + _AT_ONCE))
-            await _all(
-                self._ask(ReadSets(name, one, 0, []), self._deadline_ns(options)) for one in partitions
-            )
+            await _all(self.ask(ReadSets(name, one, 0, []), self.deadline_ns(options)) for one in partitions)
 
     # Requests for the owner.
-
-    async def _wait_for_owner(self, bucket: ExactBucket, partition: int, deadline_ns: int) -> None:
-        while bucket.places()[partition] is None:
-            await self._pause(no_owner(bucket, partition), deadline_ns)
 
     async def _pause(self, error: Unavailable, deadline_ns: int) -> None:
         """Wait for a tick. Raises the error instead if no repetition can succeed in time."""
@@ -483,7 +232,8 @@ class ExactRecords:
             raise Unavailable(str(error))
         await asyncio.sleep(TICK_MS / 1000)
 
-    async def _ask(self, request: OwnerRequest, deadline_ns: int) -> OwnerReply:
+    async def ask(self, request: OwnerRequest, deadline_ns: int) -> OwnerReply:
+        """The confirmed answer of a partition's owner, which may be this node. Raises ``Unavailable``."""
         while True:
             try:
                 return await self._pass_on(request, deadline_ns, is_passed=False)
@@ -538,7 +288,11 @@ class ExactRecords:
         if isinstance(request, Mark):
             # The read deletes a key that has expired already, which must not count as a change.
             (record,) = self._records(term, [(request.bucket, request.key)]).values()
-            return OwnerReply(mark_of(record))
+            if record.kind in (typed.SET, typed.SORTED):
+                # Only a collection in memory shows that a write has left a member as it was.
+                with suppress(LimitReached, WrongType):
+                    await self._members_here(term, Named.of(term.ledger.bucket, request.key), record.kind)
+            return OwnerReply(self._vnodes.marks.of(record.digest, term))
         if isinstance(request, ReadCollection):
             named = Named.of(term.ledger.bucket, request.key)
             members = await self._members_here(term, named, request.kind)
@@ -586,10 +340,6 @@ class ExactRecords:
             upkeep.delete(term, keys, lost)
             after = page[-1].digest
             await asyncio.sleep(0)
-
-
-def _says(exists: bool, record: Record) -> bool:
-    return exists
 
 
 async def _all(work: Iterable[Awaitable[object]]) -> None:

@@ -8,7 +8,7 @@ began after the request ran. So nobody hears of a write that may be lost, and no
 from __future__ import annotations
 
 import logging
-from collections import OrderedDict, deque
+from collections import deque
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -26,7 +26,6 @@ from sadik.node.exact.messages import Compare, Confirm, Differences, End, Entry,
 from sadik.node.exact.talks import Talk, Talks
 from sadik.node.exact.voting import Position, Voter, Voters, is_majority, nodes_of
 from sadik.node.records import EXACT_ACTOR
-from sadik.storage.engine import DIGEST_BYTES
 
 log = logging.getLogger("sadik.exact")
 
@@ -40,10 +39,6 @@ _INVITE_NS: Final = 250_000_000
 _QUICK_NS: Final = 3_000_000
 """Requests wait for the round before theirs only if the last one has taken less time than this."""
 _ROUND_BYTES: Final = 1 << 20
-MARKS_MAX: Final = 65_536
-"""A term forgets the oldest marks beyond so many. Their transactions fail, as if the keys had changed."""
-_KEY_BYTES: Final = 8
-"""The digests of a key and of its elements begin with the same bytes."""
 
 
 class Keeper(Protocol):
@@ -55,11 +50,10 @@ class Keeper(Protocol):
     clock: Clock
     timeout_ns: int
     soon: Callable[[Callable[[], None]], object]
-    next_mark: Callable[[], int]
 
     def on_change(self) -> None: ...
 
-    def on_closed(self, term: Term, *, is_clean: bool) -> None: ...
+    def on_closed(self, term: Term) -> None: ...
 
     def doubt(self, partition: int) -> None: ...
 
@@ -102,7 +96,6 @@ class Term:
     Attributes:
         wanted: The replicas by the layout. The first one should be the owner.
         is_open: Requests may run, because a majority follows.
-        used_ns: The time at which a request has last seen the records.
     """
 
     actor: Final = EXACT_ACTOR
@@ -121,7 +114,6 @@ class Term:
         self.wanted = wanted
         self.is_salvaged = is_salvaged
         self.is_open = self.is_retiring = self.is_closed = False
-        self.used_ns = -1
         self.ledger = keeper.ledger
         self.stand = self.ledger.new_stand(position, self.partitions[0])
         self._keeper = keeper
@@ -138,7 +130,6 @@ class Term:
         # The round whose time is being measured, and when it was sent.
         self._timed_round = self._timed_ns = 0
         self._waiters: deque[_Waiter] = deque()
-        self._marks: OrderedDict[bytes, int] = OrderedDict()
         self._hope_ns = self._begun_ns = keeper.clock.monotonic_ns()
 
     def begin(self) -> None:
@@ -151,26 +142,10 @@ class Term:
 
     # Requests.
 
-    def use(self) -> None:
-        """Note that a request sees the records now."""
-        self.used_ns = self._keeper.clock.monotonic_ns()
-
     def stamp_above(self, stamp: int) -> int:
         """A stamp above all that the partitions ever had, whatever the wall clock says."""
         self._minted = max(self._minted + 1, stamp + 1, stamp_at(self._keeper.clock.wall_ms()))
         return self._minted
-
-    def mark(self, digest: bytes) -> int:
-        """A number that stays the same until the key changes, or gets another owner. WATCH compares it."""
-        marks, key = self._marks, digest[:_KEY_BYTES]
-        marks[key] = marks.pop(key, 0) or self._keeper.next_mark()
-        if len(marks) > MARKS_MAX:
-            marks.popitem(last=False)
-        return marks[key]
-
-    def unmark(self, digest: bytes) -> None:
-        """Note that a key has changed, or one of its elements."""
-        self._marks.pop(digest[:_KEY_BYTES], None)
 
     def write(
         self,
@@ -191,19 +166,10 @@ class Term:
         """
         stamp = self.stamp_above(stamp)
         self.ledger.append(self.stand, stamp, batch, removed, voters)
-        if self._marks and batch is not None:
-            self._unmark_written(batch)
         self._entries.append(Entry(stamp, packet, list(removed), voters))
         if sum([len(entry.packet) for entry in self._entries]) > _ROUND_BYTES:
             self._send_round()
         self._flush_soon()
-
-    def _unmark_written(self, batch: columns.Batch) -> None:
-        digests, marks = bytes(batch.digests[: DIGEST_BYTES * batch.count]), self._marks
-        for i, at in enumerate(range(0, len(digests), DIGEST_BYTES)):
-            # A batch also has the reads that came with its writes.
-            if (key := digests[at : at + _KEY_BYTES]) in marks and batch.set(i):
-                del marks[key]
 
     def confirm(self, done: Confirmed, deadline_ns: int) -> None:
         """Call ``done`` once a majority has all entries so far, and has followed this owner until now."""
@@ -416,7 +382,7 @@ class Term:
         error = None if is_clean else self._missed(reason)
         for follower in self._followers.values():
             self._drop(follower, reason)
-        self._keeper.on_closed(self, is_clean=is_clean)
+        self._keeper.on_closed(self)
         waiters, self._waiters = self._waiters, deque()
         for waiter in waiters:
             _tell(waiter.done, error)

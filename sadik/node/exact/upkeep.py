@@ -62,7 +62,7 @@ def delete(term: Term, keys: Iterable[Item], removed: Sequence[bytes] = ()) -> N
     gone = list(removed)
     for digest, name, stored in keys:
         if stored and not versions.is_dead(stored):
-            term.unmark(digest)
+            vnodes.marks.forget(digest)
         if not vnodes.may_have_elements(bucket, name):
             gone.append(digest)
         elif not stored or not versions.is_dead(stored):

@@ -54,12 +54,13 @@ def _server(one, name):
     if life not in _servers:
         one.connect(name)
         node, resp = life.node, life.server
-        lines = Lines(node.coordinator, resp.run, resp.find_refused, life.clock, 1 << 20)
+        lines = Lines(node.coordinator, resp.values, resp.run, resp.find_refused, life.clock, 1 << 20)
         _servers[life] = HttpServer(
             node.coordinator,
             node.config,
             Registry(process=False),
             run=resp.run,
+            values=resp.values,
             clock=life.clock,
             administration=node.administration,
             backups=Backups(None, None, lines, node.administration.siblings),

@@ -53,7 +53,14 @@ class Bucketful:
 async def serving() -> AsyncIterator[Bucketful]:
     async with running() as world:
         server = world.server
-        lines = Lines(world.node.coordinator, server.run, server.find_refused, world.clock, VALUE_BYTES_MAX)
+        lines = Lines(
+            world.node.coordinator,
+            server.values,
+            server.run,
+            server.find_refused,
+            world.clock,
+            VALUE_BYTES_MAX,
+        )
         yield Bucketful(lines, server.run, world.clock)
 
 

@@ -59,6 +59,7 @@ def run(story: Callable[[Web], Awaitable[None]]) -> None:
                 config,
                 Registry(process=False),
                 run=world.server.run,
+                values=world.server.values,
                 logins=world.server.logins,
                 quotas=quotas,
             )

@@ -33,6 +33,7 @@ async def serving() -> AsyncIterator[int]:
             config,
             Registry(process=False),
             run=world.server.run,
+            values=world.server.values,
             clock=world.clock,
             logins=world.server.logins,
         )

@@ -14,9 +14,9 @@ import pytest
 from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
-from sadik.api.resp.commands.glob import matcher
 from sadik.api.resp.commands.settings import DEFAULTS
 from sadik.api.resp.commands.table import COMMANDS
+from sadik.commands.glob import matcher
 from tests.api.resp_harness import REDIS_SERVER, Harness, Redis, encode_words, integer, running_redis
 
 pytestmark = [
@@ -51,10 +51,9 @@ def redis(redis_port: int) -> Iterator[Redis]:
 
 
 @pytest.fixture
-def sadik() -> Harness:
-    harness = Harness()
-    harness.coordinator.now_ms = time.time_ns() // 1_000_000
-    return harness
+def sadik(sadik: Harness) -> Harness:
+    sadik.clock.now_ms = time.time_ns() // 1_000_000
+    return sadik
 
 
 # Generated sequences. Times to live are either long (and all different, so that GT and LT never depend on a
@@ -201,18 +200,20 @@ def test_generated_sequences_get_the_same_replies(
     redis_port: int, resp3: bool, sequence: list[list[bytes]]
 ) -> None:
     """All data commands: options in any order, wrong numbers and arities, and MULTI around them."""
-    redis, sadik = Redis(redis_port), Harness()
+    redis = Redis(redis_port)
     try:
         redis("FLUSHALL")
         if resp3:
             redis("HELLO", 3)
-            sadik("HELLO", 3)
-        sadik.coordinator.now_ms = time.time_ns() // 1_000_000
+        now_ms = time.time_ns() // 1_000_000
         expected = redis.pipeline(sequence)
     finally:
         redis.close()
-    for at, command in enumerate(sequence):
-        _compare(sequence[: at + 1], sadik(*command), expected[at])
+    with Harness() as sadik:
+        sadik.clock.now_ms = now_ms
+        sadik("HELLO", 2 + resp3)
+        for at, command in enumerate(sequence):
+            _compare(sequence[: at + 1], sadik(*command), expected[at])
 
 
 UNORDERED = (b"KEYS", b"SCAN")
@@ -312,7 +313,10 @@ def test_connection_and_server_commands_get_the_same_replies(
     redis: Redis, sadik: Harness, protocol: int
 ) -> None:
     """A written list, because these commands have texts rather than arguments."""
-    sadik.opened[0].id = integer(redis("CLIENT", "ID")) or 0
+    client_id = integer(redis("CLIENT", "ID")) or 0
+    while sadik.session.id < client_id:
+        sadik("QUIT")
+        sadik.client = sadik.connect()
     for row in SESSIONS.strip().splitlines():
         for line in [f"hello {protocol}", *row.split("|")]:
             words = shlex.split(line)

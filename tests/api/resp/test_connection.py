@@ -9,8 +9,8 @@ from typing import Any, cast
 import pytest
 
 from sadik.api.resp.connection import Connection
-from sadik.api.resp.instruments import RespInstruments
-from sadik.api.resp.session import Session
+from sadik.commands.instruments import RespInstruments
+from sadik.commands.session import Session
 from sadik.config import RespConfig
 from sadik.kernels import resp
 from sadik.metrics.registry import Registry

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Coroutine
 from typing import Any
 
-from sadik.errors import StorageFull
-from sadik.node.options import Options
-from sadik.node.records import Record
+from tests.api.held_answers import HeldWorld
 from tests.api.resp_harness import Harness
 from tests.api.resp_node import OK, HandClock, HandWorker, bulk, command, configuration, running
+from tests.commands.messages import full_disk
 
 MIB = 1 << 20
 
@@ -27,42 +26,32 @@ def test_a_large_exec_is_stored_in_batches() -> None:
 
     async def story() -> None:
         config = configuration(storage={"sync": "always"}, resp={"batch_bytes_max": 128 << 10})
-        async with running(config) as world:
-            commits = 0
-            commit = world.node.coordinator.commit
-
-            def counted(
-                records: Sequence[Record], options: Options, done: Callable[..., None], **how: Any
-            ) -> None:
-                nonlocal commits
-                commits += 1
-                commit(records, options, done, **how)
-
-            world.node.coordinator.commit = counted  # type: ignore[method-assign, assignment]
+        async with running(config) as plain:
+            world = HeldWorld(plain)
             client = world.connect()
             sets = b"".join(command(b"SET", b"k%d" % number, bytes(1024)) for number in range(1000))
             client.send(command(b"MULTI") + sets + command(b"EXEC"))
             assert (await client.wait(1002))[-1] == b"*1000\r\n" + OK * 1000
-            assert commits < 20
+            assert world.commits < 20
 
     run(story())
 
 
 def test_a_long_exec_lets_others_have_their_turn() -> None:
-    """In a cluster of one node no command of an EXEC ever waits: it would be one turn of seconds."""
+    """DBSIZE keeps the EXEC from being one step. On a node alone none of its commands ever waits."""
 
     async def story() -> None:
         async with running() as world:
             client, other = world.connect(), world.connect()
             sets = b"".join(command(b"SET", b"k%d" % number, b"v") for number in range(5000))
-            client.send(command(b"MULTI") + sets)
-            await client.wait(5001)
+            client.send(command(b"MULTI") + sets + command(b"DBSIZE"))
+            await client.wait(5002)
             client.send(command(b"EXEC"))
             await asyncio.sleep(0)
             other.send(command(b"PING"))
             assert await other.wait(1) == [b"+PONG\r\n"]
-            assert len(client.replies()) == 5001
-            assert (await client.wait(5002))[-1] == b"*5000\r\n" + OK * 5000
+            assert len(client.replies()) == 5002
+            assert (await client.wait(5003))[-1] == b"*5001\r\n" + OK * 5000 + b":5000\r\n"
 
     run(story())
 
@@ -106,9 +95,8 @@ def test_who_still_reads_a_reply_is_not_idle() -> None:
     run(story())
 
 
-def test_long_name_of_an_option_does_not_hold_up_the_others() -> None:
+def test_long_name_of_an_option_does_not_hold_up_the_others(sadik: Harness) -> None:
     """Bytes 0x80 to 0x9F take longest: 60 MiB of them stopped the node for four seconds."""
-    sadik = Harness()
     started_s = time.process_time()
     sadik("SADIK.GET", "k", b"\x80" * (16 * MIB), 1)
     assert time.process_time() - started_s < 0.3
@@ -134,16 +122,12 @@ def test_replies_that_are_made_again_take_no_room_twice() -> None:
         async with running(configuration(resp=limits)) as world:
             client, value = world.connect(), bytes(20_000)
             assert await client.call(b"SET", b"k", value) == OK
-
-            def refuse(
-                records: Sequence[Record], options: Options, done: Callable[..., None], **how: Any
-            ) -> None:
-                done(StorageFull("no room"))
-
-            world.node.coordinator.commit = refuse  # type: ignore[method-assign, assignment]
+            world.node.vnodes.store = full_disk
+            client.send(command(b"SETRANGE", b"k", b"0", b"x") + command(b"GETEX", b"k") * 3)
+            assert (await client.wait(5))[1:] == [b"-OOM the disk is full\r\n", *[bulk(value)] * 3]
             queued = command(b"APPEND", b"k", b"x") + command(b"GET", b"k") * 3
             client.send(command(b"MULTI") + queued + command(b"EXEC"))
-            assert (await client.wait(7))[-1] == b"*4\r\n-OOM no room\r\n" + bulk(value) * 3
+            assert (await client.wait(11))[-1] == b"-OOM the disk is full\r\n"
 
     run(story())
 

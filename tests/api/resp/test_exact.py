@@ -7,7 +7,7 @@ import random
 
 import pytest
 
-from sadik.api.resp.replies import texts_of
+from sadik.commands.replies import texts_of
 from tests.api.resp_node import OK, bulk, command
 from tests.node.cluster import cluster, run
 from tests.node.exact.stories import UNKNOWN, at_rest, call, exact_cluster, owners_of, records_at, replicas_of

@@ -11,7 +11,7 @@ from sadik.api.resp import gathering
 from sadik.sim.latency import Constant
 from sadik.sim.load import Load, Mixed
 from sadik.sim.testbed import Testbed, measure, steady
-from tests.api.alone import running_told
+from tests.api.held_answers import running_held
 from tests.api.resp.test_batcher import run, turns
 from tests.api.resp_node import command
 
@@ -22,9 +22,8 @@ def test_those_who_are_answered_meet_in_one_batch_with_those_who_waited(
     """A turn costs every node of a cluster much more than an operation does."""
 
     async def story() -> None:
-        async with running_told() as world:
-            coordinator = world.coordinator
-            coordinator.has_others = coordinator.holds = True
+        async with running_held() as world:
+            world.coordinator.has_others = world.holds = True
             clients = [world.connect() for _ in range(3)]
             for client in clients[:2]:
                 client.send(command(b"SET", b"k", b"1"))
@@ -32,14 +31,14 @@ def test_those_who_are_answered_meet_in_one_batch_with_those_who_waited(
             # However busy the machine is.
             monkeypatch.setattr(gathering, "_GATHER_S", 5.0)
             clients[2].send(command(b"SET", b"k", b"2"))
-            coordinator.release_all()
+            world.release_all()
             await turns(5)
             clients[0].send(command(b"GET", b"k"))
             await turns(5)
-            assert coordinator.submitted == [2]
+            assert world.submitted == [2]
             clients[1].send(command(b"GET", b"k"))
             await turns(5)
-            assert coordinator.submitted == [2, 3]
+            assert world.submitted == [2, 3]
 
     run(story())
 
@@ -48,17 +47,16 @@ def test_nobody_is_waited_for_after_a_pause() -> None:
     """A client that is silent for longer does not delay the next batch."""
 
     async def story() -> None:
-        async with running_told() as world:
-            coordinator = world.coordinator
-            coordinator.has_others = coordinator.holds = True
+        async with running_held() as world:
+            world.coordinator.has_others = world.holds = True
             first, second = world.connect(), world.connect()
             first.send(command(b"SET", b"k", b"1"))
             await world.settle()
-            coordinator.release_all()
+            world.release_all()
             world.clock.now_ms += 20
             second.send(command(b"SET", b"k", b"2"))
             await turns(5)
-            assert coordinator.submitted == [1, 1]
+            assert world.submitted == [1, 1]
 
     run(story())
 
@@ -68,22 +66,21 @@ def test_clients_that_take_their_time_are_not_waited_for_again(monkeypatch: pyte
     monkeypatch.setattr(gathering, "_GATHER_S", 0.05)
 
     async def story() -> None:
-        async with running_told() as world:
-            coordinator = world.coordinator
-            coordinator.has_others = True
+        async with running_held() as world:
+            world.coordinator.has_others = True
             slow, quick = world.connect(), world.connect()
             waited = []
             for _ in range(40):
-                coordinator.holds = True
+                world.holds = True
                 for client in (slow, quick):
                     client.send(command(b"SET", b"k", b"1"))
                 await world.settle()
-                coordinator.holds = False
-                coordinator.release_all()
+                world.holds = False
+                world.release_all()
                 quick.send(command(b"GET", b"k"))
-                before = len(coordinator.submitted)
+                before = len(world.submitted)
                 await turns(5)
-                waited.append(len(coordinator.submitted) == before)
+                waited.append(len(world.submitted) == before)
                 await world.settle()
             # After one in vain the next is not waited for, then two, then four: some 5 of 40.
             assert waited[0]
@@ -96,9 +93,9 @@ def test_a_turn_does_not_wait_for_a_batch_that_is_answered() -> None:
     """The wait that was set for a slow batch in flight ends with it."""
 
     async def story() -> None:
-        async with running_told() as world:
-            coordinator, gathering = world.coordinator, world.server.batcher.gathering
-            coordinator.has_others = coordinator.holds = True
+        async with running_held() as world:
+            gathering = world.server.batcher.gathering
+            world.coordinator.has_others = world.holds = True
             gathering._usual_s = 0.01
             first, second = world.connect(), world.connect()
             first.send(command(b"GET", b"a"))
@@ -106,9 +103,9 @@ def test_a_turn_does_not_wait_for_a_batch_that_is_answered() -> None:
             second.send(command(b"GET", b"b"))
             await turns(1)
             late_s = gathering._timer.when()
-            coordinator.release()
+            world.release()
             assert gathering._timer.when() < late_s - 0.005
-            coordinator.holds = False
+            world.holds = False
 
     asyncio.run(story())
 

@@ -20,7 +20,7 @@ from collections import deque
 import pytest
 
 from sadik.api.resp.commands import table
-from sadik.api.resp.commands.glob import PATTERN_BYTES_MAX
+from sadik.commands.glob import PATTERN_BYTES_MAX
 from sadik.kernels.native import resp as native
 from sadik.sim.files import SimFiles
 from tests.api.resp_node import (

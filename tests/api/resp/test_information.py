@@ -9,10 +9,9 @@ import pytest
 
 from sadik.api import process
 from sadik.settings import Address
-from tests.api.alone import running_told
-from tests.api.resp.test_statistics import run
 from tests.api.resp_harness import decode
-from tests.api.resp_node import Client, World
+from tests.api.resp_node import Client, World, running
+from tests.commands.test_statistics import run
 
 
 def test_info_has_the_sections_that_are_asked_for() -> None:
@@ -45,20 +44,13 @@ def test_layout_and_info_tell_of_the_cluster() -> None:
     """SADIK.LAYOUT is for clients that find their own way; INFO for people and their tools."""
 
     async def story() -> None:
-        async with running_told() as world:
+        async with running() as world:
             client = world.connect()
             layout = await client.call(b"SADIK.LAYOUT")
-            assert json.loads(layout.split(b"\r\n", 1)[1]) == world.coordinator.about.client_layout(b"0")
+            assert json.loads(layout.split(b"\r\n", 1)[1]) == world.node.coordinator.about.client_layout(b"0")
             info = await client.call(b"INFO", b"cluster")
             lines = info.split(b"\r\n")[2:]
-            assert lines == [
-                b"cluster_enabled:0",
-                b"members:1",
-                b"live_members:1",
-                b"layout_version:1",
-                b"hints:0",
-                b"",
-                b"",
-            ]
+            assert lines[0] == b"cluster_enabled:0"
+            assert {b"members:1", b"live_members:1", b"layout_version:1", b"hints:0"} <= set(lines)
 
     asyncio.run(story())

@@ -7,11 +7,10 @@ from collections.abc import Coroutine
 from typing import Any
 
 from sadik.errors import Unavailable
-from sadik.ids import NodeId
 from sadik.kernels import batch as columns
-from sadik.kernels import digest, versions
-from tests.api.alone import Forwarded, ToldWorld, running_told
+from tests.api.held_answers import HeldWorld, running_held
 from tests.api.resp_node import OK, array, bulk, command, configuration
+from tests.commands.messages import full_disk
 
 
 def run(story: Coroutine[Any, Any, None]) -> None:
@@ -20,17 +19,16 @@ def run(story: Coroutine[Any, Any, None]) -> None:
 
 def test_clients_meet_in_one_batch_and_each_has_its_answer() -> None:
     async def story() -> None:
-        async with running_told(configuration(limits={"value_bytes_max": 1000})) as world:
-            coordinator = world.coordinator
-            coordinator.has_others = coordinator.holds = True
+        async with running_held(configuration(limits={"value_bytes_max": 1000})) as world:
+            world.coordinator.has_others = world.holds = True
             clients = [world.connect() for _ in range(3)]
             for number, client in enumerate(clients):
                 client.send(command(b"MSET", b"k%d" % number, b"1", b"l%d" % number, b"2"))
             await world.settle()
-            assert coordinator.submitted == [6]
+            assert world.submitted == [6]
             assert [client.replies() for client in clients] == [[], [], []]
-            coordinator.holds = False
-            coordinator.release_all()
+            world.holds = False
+            world.release_all()
             await world.settle()
             assert [client.replies() for client in clients] == [[OK], [OK], [OK]]
             assert await clients[0].call(b"MGET", b"k0", b"l1", b"l2") == array(
@@ -48,55 +46,51 @@ def test_bytes_behind_the_last_operation_are_no_part_of_its_command() -> None:
     """The spare room of a column holds old bytes. A LOOK with a DELETE behind it would be a DEL."""
 
     async def story() -> None:
-        async with running_told() as world:
-            submit = world.coordinator.submit
+        async with running_held() as world:
 
-            def soiled(batch: columns.Batch, *rest: Any) -> None:
+            def soiled(batch: columns.Batch, stops: list[int], done: Any) -> None:
                 batch.kinds[batch.count : batch.count + 1] = bytes((columns.DELETE,))
-                submit(batch, *rest)
+                batch.link()
+                batch.status[0], batch.errors = columns.FAILED, {0: Unavailable("nothing was read")}
+                done(batch, [0])
 
-            world.coordinator.submit, world.coordinator.fault = soiled, Unavailable("nothing was read")
+            world.coordinator.submit = soiled
             assert await world.connect().call(b"EXISTS", b"k") == b"-UNAVAILABLE nothing was read\r\n"
 
     run(story())
 
 
-def fill(world: ToldWorld, *keys: bytes) -> None:
-    """Store version sets of as many earlier runs as one may name.
-
-    A batch cannot write them; a command forgets those runs first.
-    """
-    stored = b""
-    for run_before in range(1, versions.ENTRIES_MAX + 1):
-        stored = versions.event(stored, None, run_before, run_before, 0, 0, -1, b"", b"old")
-    space = world.coordinator.bucket_for_write(b"0").space
+async def fill(world: HeldWorld, *keys: bytes) -> None:
+    """Give keys values that are too large for one batch, so it leaves the operations behind the first one."""
+    client = world.connect()
     for key in keys:
-        name = digest.address_name(b"0", key)
-        world.coordinator.engine.put(digest.digest(name), name, stored, space)
+        assert await client.call(b"SET", key, bytes(1000)) == OK
+    assert await client.call(b"CONFIG", b"RESETSTAT") == OK
+    world.node.vnodes.read_bytes_max = 1500
+    world.submitted.clear()
 
 
 def test_second_try_writes_only_what_is_not_done() -> None:
     """A value that another client has replaced meanwhile would come back as a sibling."""
 
     async def story() -> None:
-        async with running_told() as world:
-            coordinator = world.coordinator
-            coordinator.has_others = coordinator.holds = True
+        async with running_held() as world:
+            await fill(world, b"full", b"filled")
+            world.coordinator.has_others = world.holds = True
             client, other = world.connect(), world.connect()
-            fill(world, b"full", b"filled")
-            words = (b"a", b"1", b"full", b"2", b"b", b"3", b"filled", b"4", b"full", b"5")
+            words = (b"a", b"1", b"b", b"3", b"full", b"2", b"filled", b"4", b"full", b"5")
             client.send(command(b"MSET", *words))
             await world.settle()
-            assert coordinator.submitted == [5]
-            coordinator.release()
+            assert world.submitted == [5]
+            world.release()
             await world.settle()
             assert client.replies() == []
-            coordinator.holds = False
+            world.holds = False
             assert await other.call(b"SET", b"a", b"replaced") == OK
-            done = [coordinator.record(b"0", key).stored for key in (b"a", b"b")]
-            coordinator.release_all()
+            done = [world.record(key).stored for key in (b"a", b"b")]
+            world.release_all()
             assert await client.wait(1) == [OK]
-            assert [coordinator.record(b"0", key).stored for key in (b"a", b"b")] == done
+            assert [world.record(key).stored for key in (b"a", b"b")] == done
             assert await other.call(b"MGET", b"a", b"full", b"b", b"filled") == array(
                 [bulk(b"replaced"), bulk(b"5"), bulk(b"3"), bulk(b"4")]
             )
@@ -105,43 +99,33 @@ def test_second_try_writes_only_what_is_not_done() -> None:
 
 
 def test_error_of_a_second_try_says_that_other_keys_were_done() -> None:
-    """Its "nothing was done" is true only of the keys that were tried again."""
+    """The error is true only of the keys that were tried again."""
 
     async def story() -> None:
-        async with running_told() as world:
-            coordinator, client = world.coordinator, world.connect()
-            coordinator.has_others = True
-            sent = []
-
-            async def refuse(forwarded: Forwarded) -> bytes:
-                sent.append(forwarded)
-                raise Unavailable("no link; nothing was done")
-
-            coordinator.elsewhere, coordinator.forwards = {b"far": NodeId("n2")}, refuse
-            fill(world, b"far", b"near")
-            assert await client.call(b"MSET", b"a", b"1", b"far", b"2", b"near", b"3") == (
-                b"-UNAVAILABLE no link; nothing was done; other keys of it may have been applied\r\n"
+        async with running_held() as world:
+            client = world.connect()
+            await fill(world, b"full", b"filled")
+            # Handlers store their records in this way, and batches in another.
+            world.node.vnodes.store = full_disk
+            assert await client.call(b"MSET", b"a", b"1", b"b", b"3", b"full", b"2", b"filled", b"4") == (
+                b"-OOM the disk is full; other keys of it may have been applied\r\n"
             )
-            assert await client.call(b"MSET", b"a", b"1", b"far", b"2") == (
-                b"-UNAVAILABLE no link; nothing was done; other keys of it may have been applied\r\n"
-            )
-            # All of it is tried again, so this is true of all.
-            assert await client.call(b"MSET", b"far", b"2") == b"-UNAVAILABLE no link; nothing was done\r\n"
-            assert [forwarded[3] for forwarded in sent] == [[b"MSET", b"far", b"2"]] * 3
-            assert await client.call(b"MGET", b"a", b"near") == array([bulk(b"1"), bulk(b"3")])
+            assert await client.call(b"MGET", b"a", b"b") == array([bulk(b"1"), bulk(b"3")])
 
     run(story())
 
 
 def test_second_try_counts_as_the_same_command() -> None:
     async def story() -> None:
-        async with running_told() as world:
+        async with running_held() as world:
             world.coordinator.has_others = True
             client = world.connect()
-            fill(world, b"full")
-            assert await client.call(b"MSET", b"a", b"1", b"full", b"2") == OK
+            await fill(world, b"full", b"filled")
+            assert await client.call(b"MSET", b"full", b"1", b"filled", b"2") == OK
+            assert world.commits == 1
             assert await client.call(b"MSET", b"a", b"1", b"b", b"2") == OK
             information = await client.call(b"INFO", b"stats")
-            assert b"total_commands_processed:2\r\n" in information
+            # The third command is CONFIG RESETSTAT.
+            assert b"total_commands_processed:3\r\n" in information
 
     run(story())

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from types import SimpleNamespace
 
-from sadik.api.resp.commands.call import Session
 from sadik.api.resp.pubsub import PubSub
+from sadik.commands.session import Session
 from sadik.comms.messages import DATA, Kind
 from tests.api.resp_node import array, bulk, configuration, running
 from tests.comms.test_peers import A, B, Two, until

@@ -16,7 +16,6 @@ from hypothesis import strategies as st
 
 from sadik.kernels import digest, versions
 from sadik.node.items import digest_in
-from sadik.node.options import Options
 from sadik.node.records import Record
 from sadik.sim.files import Fault, SimFiles
 from tests.api.resp_node import (
@@ -505,7 +504,7 @@ def test_reads_of_one_big_value_do_not_multiply_it_in_memory() -> None:
             assert client.transport.unsent_max < 40 * MIB
             assert await other.call(b"ECHO", b"fine") == bulk(b"fine")
             taken = bytearray()
-            for _ in range(3000):
+            for _ in range(10_000):
                 client.transport.take()
                 taken += client.transport.received[:64]
                 whole = len(client.transport.received)
@@ -571,8 +570,11 @@ def test_mget_of_one_key_named_often_is_refused_before_it_is_built() -> None:
     run(story())
 
 
-def test_exec_stops_running_when_its_replies_are_too_long() -> None:
-    """EXEC answers with one array, which is in memory whole: the rest of the batch is refused, one by one."""
+@pytest.mark.parametrize("is_one_step", [True, False])
+def test_exec_stops_running_when_its_replies_are_too_long(is_one_step: bool) -> None:
+    """EXEC answers with one array, which is in memory whole. One step is refused as a whole. Of any other
+    EXEC the rest is refused, one by one.
+    """
 
     async def story() -> None:
         config = configuration(resp={"output_bytes_max": 20 * MIB, "output_soft_bytes_max": 20 * MIB})
@@ -583,11 +585,16 @@ def test_exec_stops_running_when_its_replies_are_too_long() -> None:
                 command(b"MULTI")
                 + command(b"GET", b"big") * 100
                 + command(b"SET", b"k", b"1")
+                + command(b"PING" if is_one_step else b"DBSIZE")
                 + command(b"EXEC")
             )
-            reply = (await client.wait(104))[-1]
-            assert 20 * MIB < len(reply) < 22 * MIB
-            assert reply.count(b"-LIMIT not run") == 81
+            reply = (await client.wait(105))[-1]
+            if is_one_step:
+                assert reply.startswith(b"-LIMIT the replies of this transaction exceed the output limit")
+                assert reply.endswith(b"; nothing was done\r\n")
+            else:
+                assert 20 * MIB < len(reply) < 22 * MIB
+                assert reply.count(b"-LIMIT not run") == 82
             assert await client.call(b"GET", b"k") == NIL
 
     run(story())
@@ -603,15 +610,13 @@ def test_short_commands_that_make_long_values_are_not_stored_together(batched: b
     async def story() -> None:
         async with running() as world:
             sizes: list[int] = []
-            commit = world.node.coordinator.commit
+            store = world.node.vnodes.store
 
-            def measured(
-                records: Sequence[Record], options: Options, done: Callable[..., None], **how: Any
-            ) -> None:
+            def measured(batch: Any, records: Sequence[Record]) -> int:
                 sizes.append(sum(len(record.stored) for record in records))
-                commit(records, options, done, **how)
+                return store(batch, records)
 
-            world.node.coordinator.commit = measured  # type: ignore[method-assign, assignment]
+            world.node.vnodes.store = measured  # type: ignore[method-assign]
             grow = [
                 command(b"SETRANGE", b"k%d" % (number % 20), b"%d" % (3 * MIB), b"x") for number in range(40)
             ]
@@ -680,21 +685,21 @@ def test_value_above_the_limit_is_refused_in_a_batch_as_in_a_command() -> None:
 
 
 def test_client_is_not_read_from_faster_than_it_is_served() -> None:
-    """A pipeline of commands that are run one a round would pile up in the parser."""
+    """A client that sends more in each turn than a turn runs would fill the parser."""
 
     async def story() -> None:
         async with running() as world:
             client = world.connect()
             sent = taken = 0
-            for _ in range(2000):
+            for _ in range(20):
                 if client.transport.reading:
-                    client.send(command(b"ECHO", b"x" * 50) * 500)
-                    sent += 500
+                    client.send(command(b"ECHO", b"x") * 5000)
+                    sent += 5000
                 await asyncio.sleep(0)
                 assert client.connection.lane.buffered() < 256 * 1024
                 taken = len(client.replies())
             assert sent > taken > 5000
-            assert await client.wait(sent) == [bulk(b"x" * 50)] * sent
+            assert await client.wait(sent) == [bulk(b"x")] * sent
 
     run(story())
 
@@ -964,7 +969,10 @@ def test_unsent_replies_beyond_the_hard_limit_cut_the_client_off() -> None:
             client, other = world.connect(), world.connect()
             await other.call(b"SET", b"big", bytes(70_000))
             client.transport.taking = False
-            client.send(command(b"MULTI") + command(b"GET", b"big") * 5 + command(b"EXEC"))
+            # With DBSIZE the EXEC is no single step, which would be refused for the size of its replies.
+            client.send(
+                command(b"MULTI") + command(b"DBSIZE") + command(b"GET", b"big") * 5 + command(b"EXEC")
+            )
             await world.settle()
             assert client.transport.aborted
             assert client.closed

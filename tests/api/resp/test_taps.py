@@ -21,7 +21,7 @@ def noted(lines: Sequence[str], **options: object) -> list[Request]:
         async with running(configuration(**options)) as world:
             client = world.connect()
             await client.call(b"SET", b"old", b"12345")
-            with tap(world.server.batcher, found.extend):
+            with tap(world.server.batcher, world.server.executor, found.extend):
                 client.send(*(command(*line.encode().split(b" ")) for line in lines))
                 assert len(await client.wait(1 + len(lines))) == 1 + len(lines)
             await client.call(b"GET", b"old")
@@ -67,11 +67,10 @@ def test_commands_that_run_again_count_once() -> None:
 def test_a_server_is_as_before_after_its_tap() -> None:
     async def story() -> None:
         async with running() as world:
-            parts = world.server.batcher, world.server.batcher._execution
-            before = [dict(vars(one)) for one in parts]
-            with tap(world.server.batcher, list):
-                assert [vars(one) for one in parts] != before
-            assert [vars(one) for one in parts] == before
+            batcher, executor = world.server.batcher, world.server.executor
+            with tap(batcher, executor, list):
+                assert None not in (batcher.on_answered, executor.on_finished)
+            assert (batcher.on_answered, executor.on_finished) == (None, None)
 
     asyncio.run(story())
 
@@ -80,7 +79,8 @@ def test_only_the_asked_node_notes_a_forwarded_command() -> None:
     async def story(bed: Testbed) -> list[int]:
         found: list[list[Request]] = [[] for _ in bed.nodes]
         taps = [
-            tap(node.serving.resp.batcher, own.extend) for node, own in zip(bed.nodes, found, strict=True)
+            tap(node.serving.resp.batcher, node.serving.resp.executor, own.extend)
+            for node, own in zip(bed.nodes, found, strict=True)
         ]
         for one in taps:
             one.__enter__()

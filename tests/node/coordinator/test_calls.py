@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from sadik.api.resp.values import Encoded, pack
+from sadik.commands.values import Encoded, pack
 from sadik.errors import Misrouted, Unavailable
 from sadik.node.coordinator.calls import until_routed
 from tests.api.resp_node import bulk
@@ -34,7 +34,7 @@ def test_a_read_goes_to_a_holder_and_stays_if_that_fails() -> None:
 
 @pytest.mark.parametrize("payload", [pack([]), pack([1, 2]), b"garbage", pack([Encoded(b":1")])])
 def test_a_wrong_answer_leaves_the_outcome_unknown(payload: bytes) -> None:
-    async def answer(clients, is_grouped):
+    async def answer(clients):
         return payload
 
     async def story() -> None:
@@ -77,14 +77,16 @@ WATCH k; MULTI; INCR k; HGET k f; EXEC; EVAL return(redis.call('GET',KEYS[1])) 1
 
 
 @pytest.mark.parametrize("protocol", [b"2", b"3"])
-def test_replies_in_resp_from_an_earlier_version_mean_the_same_as_values(protocol: bytes) -> None:
-    async def story(*, takes_calls: bool) -> list[bytes]:
+def test_commands_for_earlier_versions_have_the_same_replies(protocol: bytes) -> None:
+    """Nodes of level 2 take single commands and answer in RESP. Those of level 3 run MULTI in parts."""
+
+    async def story(level: int) -> list[bytes]:
         async with cluster(5) as one:
             client, coordinator = one.connect("n1"), one.node("n1").coordinator
-            coordinator._have_all_level = lambda: takes_calls
+            coordinator._have_all_level = lambda needed: needed <= level
             await one.pass_s(1)
             await client.call(b"HELLO", protocol)
             lines = COMMANDS.strip().replace("\n", ";").split(";")
             return [await client.call(*words.encode().split()) for words in lines]
 
-    assert run(story(takes_calls=False)) == run(story(takes_calls=True))
+    assert run(story(2)) == run(story(3)) == run(story(4))

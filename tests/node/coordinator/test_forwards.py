@@ -248,11 +248,11 @@ def test_a_write_with_context_goes_to_the_replica_that_answered_the_read() -> No
         async with cluster(5) as one:
             first, second, _, _, entry = one.preference(KEY)
             await one.set(first, KEY, b"v")
-            read = await one.node(second).coordinator.read(b"0", KEY, Options())
+            read = await one.plain(second).read(b"0", KEY, Options())
             assert [value.payload for value in read.siblings] == [b"v"]
 
             async def write(context: bytes | None, value: bytes) -> int:
-                await one.node(entry).coordinator.write(
+                await one.plain(entry).write(
                     b"0", KEY, value, context=context, metadata=b"", options=Options(w=3)
                 )
                 (actor,) = {
@@ -268,9 +268,9 @@ def test_a_write_with_context_goes_to_the_replica_that_answered_the_read() -> No
             assert payloads(one.holds(first, KEY)) == [b"w"]
             assert await write(None, b"x") == one.node(first).vnodes.actor
             # The hint is advice: with that node away another primary does it.
-            read = await one.node(second).coordinator.read(b"0", KEY, Options())
+            read = await one.plain(second).read(b"0", KEY, Options())
             # Read through a node without the key, it is the replica that answered first.
-            through = await one.node(entry).coordinator.read(b"0", KEY, Options())
+            through = await one.plain(entry).read(b"0", KEY, Options())
             primaries = one.preference(KEY)[:3]
             assert decode_hint(through.context) in {node_hint(NodeId(name)) for name in primaries}
             one.crash(second)
@@ -301,8 +301,8 @@ def test_a_node_that_is_not_in_the_layout_serves_all_requests_and_keeps_nothing(
             assert await client.call(b"APPEND", keys[0], b"!") == b":6\r\n"
             assert await client.call(b"DEL", *keys[:10]) == b":10\r\n"
             assert await client.call(b"DBSIZE") == b":40\r\n"
-            read = await guest.coordinator.read(b"0", keys[20], Options())
-            await guest.coordinator.write(
+            read = await one.plain("n4").read(b"0", keys[20], Options())
+            await one.plain("n4").write(
                 b"0", keys[20], b"w", context=read.context, metadata=b"", options=Options()
             )
             assert (await one.get("n1", keys[20])).value == b"w"
@@ -342,14 +342,14 @@ def test_whole_collections_are_read_where_they_are() -> None:
             outsider = next(name for name in one.names if name not in one.preference(KEY)[:3])
             client, members = one.connect(outsider), [b"m%d" % number for number in range(3000)]
             assert await client.call(b"SADD", KEY, *members) == b":3000\r\n"
-            coordinator, looks = one.node(outsider).coordinator, []
-            look = coordinator.members
+            collections, looks = one.node(outsider).coordinator._collections, []
+            look = collections.compare
 
-            async def counted(*asked: Any) -> Any:
+            def counted(*asked: Any) -> None:
                 looks.append(asked)
-                return await look(*asked)
+                look(*asked)
 
-            coordinator.members = counted
+            collections.compare = counted
             assert await client.call(b"SCARD", KEY) == b":3000\r\n"
             assert (await client.call(b"SMEMBERS", KEY)).startswith(b"*3000\r\n")
             assert (await client.call(b"HLEN", KEY)).startswith(b"-WRONGTYPE")

@@ -125,7 +125,7 @@ def test_writes_without_a_context_stay_siblings_among_the_hints() -> None:
     async def story() -> None:
         async with cluster(4, partitions=64) as one:
             aside, _, _ = await one_copy(one)
-            write = one.node("n1").coordinator.write
+            write = one.plain("n1").write
             for value in (b"a", b"b"):
                 await write(BUCKET, aside, value, context=None, metadata=b"", options=Options())
             assert sorted(payloads(one.kept("n1", aside))) == [b"a", b"b"]

@@ -12,8 +12,8 @@ from sadik.ids import stamp_at
 from sadik.kernels import versions
 from sadik.members.view import View
 from sadik.node.buckets import BucketProperties
-from sadik.node.options import Options
 from sadik.node.records import Record
+from sadik.node.transaction import Transaction
 from tests.api.resp_node import NIL, OK, bulk, command
 from tests.node.cluster import BUCKET, cluster, run
 
@@ -184,7 +184,7 @@ def test_updates_reach_a_node_of_an_earlier_version_as_commands():
             forwarded = one.node(first).instruments.forwarded_in
             await one.wait_until(lambda: coordinator.takes_calls)
             assert (await client.call(b"APPEND", KEY, b"x"), forwarded.value) == (b":1\r\n", 1)
-            coordinator._have_all_level = lambda: False
+            coordinator._have_all_level = lambda level: False
             await one.wait_until(lambda: not coordinator.takes_calls)
             assert (await client.call(b"APPEND", KEY, b"x"), forwarded.value) == (b":2\r\n", 1)
 
@@ -296,20 +296,14 @@ def test_a_command_without_its_quorum_is_refused_or_unknown_as_plain_ones_are() 
             await one.heal()
             assert await client.call(b"GET", KEY) == bulk(b"v")
             # Its read is answered, and then the others are gone.
-            ended: list[object] = []
-            coordinator = one.node("n1").coordinator
 
-            def commit(found: object) -> None:
-                assert isinstance(found, dict)
-                record = found[b"0", KEY]
+            def change(record: Record) -> None:
                 record.put(b"unknown")
                 one.cut("n1")
-                coordinator.commit([record], Options(), ended.append)
 
-            coordinator.read_records([(b"0", KEY)], Options(), commit)
-            await one.wait_until(lambda: bool(ended))
-            assert isinstance(ended[0], QuorumMissed)
-            assert ended[0].maybe_applied
+            error = await one.update("n1", KEY, change)
+            assert isinstance(error, QuorumMissed)
+            assert error.maybe_applied
             await one.settle()
             assert (await one.get("n2", KEY)).value == b"unknown"
 
@@ -386,11 +380,9 @@ def test_a_change_is_made_on_what_r_replicas_know_and_whole_or_not_at_all() -> N
 
     async def story() -> None:
         async with cluster(3) as one:
-            coordinator = one.node(one.preference(KEY)[0]).coordinator
-            addresses = [(b"0", KEY), (b"0", b"other")]
 
-            def extend(records: dict[tuple[bytes, ...], Record]) -> int:
-                first, second = records.values()
+            def extend(transaction: Transaction) -> int:
+                first, second = transaction.key(KEY), transaction.key(b"other")
                 first.put(first.payload + b"x")
                 if len(first.payload) > 20:
                     raise LimitReached("long enough")
@@ -398,7 +390,7 @@ def test_a_change_is_made_on_what_r_replicas_know_and_whole_or_not_at_all() -> N
                 return len(first.payload)
 
             async def change() -> int:
-                return await coordinator.change(addresses, Options(), extend)
+                return await one.transact(one.preference(KEY)[0], extend)
 
             tasks = [asyncio.ensure_future(change()) for _ in range(21)]
             await one.wait_until(lambda: all(task.done() for task in tasks))

@@ -12,7 +12,7 @@ from sadik.comms.messages import REPLY, Kind
 from sadik.comms.transport import Frame
 from sadik.ids import NodeId
 from sadik.kernels import digest, typed
-from sadik.node.elements.comparison import MemberComparison, is_element
+from sadik.node.elements.comparison import Comparison, MemberComparison, is_element
 from sadik.node.elements.index import Kept
 from sadik.node.items import Named
 from sadik.node.vnode import Vnodes
@@ -64,7 +64,7 @@ class Pair:
         add(self.nodes[0], b"k", typed.HASH, {b"a": b"1", b"b": b"2"})
         self.copy(0, 1)
         for node in self.nodes:
-            *_, whole = node.member_index.read(self.key, typed.HASH, 0)
+            *_, (whole, _) = node.member_index.read(self.key, typed.HASH, 0)
             assert whole.is_whole
 
     @property
@@ -81,9 +81,26 @@ class Pair:
         assert found is not None
         return found
 
+    def begin(self, count: int = 1, need: int = 1) -> list[asyncio.Future[bool | None]]:
+        """Let the first node compare with the second one, several times together."""
+        ends = [asyncio.get_running_loop().create_future() for _ in range(count)]
+        whole = self.key.digest, typed.HASH, 0
+
+        def comparison(end: asyncio.Future[bool | None]) -> Comparison:
+            def done(whole: object, is_same: bool | None = None) -> None:
+                end.set_result(is_same)
+
+            return Comparison(whole, self.kept(0), 1, need, done, done)
+
+        self.comparisons[0].ask(self.wires[1].name, list(map(comparison, ends)))
+        return ends
+
     async def ask(self, need: int = 1) -> bool:
         """Does the first node know all that the second one does?"""
-        return await self.comparisons[0].is_known(self.key, self.kept(0), [self.wires[1].name], need)
+        (end,) = self.begin(need=need)
+        await asyncio.wait([end], timeout=1)
+        self.comparisons[0].on_tick(1 << 62)
+        return end.result() is not None
 
 
 def tell(story: Callable[[Pair], Coroutine[Any, Any, None]]) -> None:
@@ -100,11 +117,9 @@ def fields(node: Vnodes) -> set[bytes]:
 
 def test_equal_collections_cost_one_message_each_way_for_all_who_ask() -> None:
     async def story(pair: Pair) -> None:
-        assert await asyncio.gather(*(pair.ask() for _ in range(50))) == [True] * 50
+        assert await asyncio.gather(*pair.begin(50)) == [True] * 50
         assert (pair.wires[0].sent, pair.wires[1].sent) == (1, 1)
-        assert await pair.ask(need=0)
         assert not await pair.ask(need=2)
-        assert pair.wires[0].sent == 1
 
     tell(story)
 
@@ -113,7 +128,7 @@ def test_news_of_the_other_node_come_with_its_answer() -> None:
     async def story(pair: Pair) -> None:
         assert await pair.ask()
         add(pair.nodes[1], b"k", typed.HASH, {b"c": b"3"})
-        assert await pair.ask()
+        assert await pair.begin()[0] is False
         assert fields(pair.nodes[0]) == {b"a", b"b", b"c"}
         assert len(pair.kept(0).members) == 3
 

@@ -103,7 +103,7 @@ def test_collection_with_an_unreadable_element_is_not_taken_for_whole() -> None:
     vnodes.trees = Trees(0)
     add(vnodes, b"k", typed.HASH, {b"a": b"1", b"b": b"2"})
     engine.spoilt = record_of(vnodes, b"k", bytes((typed.HASH,)) + b"a").digest
-    *_, last = vnodes.member_index.read(named(vnodes, b"k"), typed.HASH, 0)
+    *_, (last, _) = vnodes.member_index.read(named(vnodes, b"k"), typed.HASH, 0)
     assert not last.is_whole
     assert count_of(vnodes, b"k") is None
     assert set(vnodes.trees.unreadable) == {engine.spoilt}

@@ -23,7 +23,7 @@ async def command(one: Cluster, name: str, *arguments: bytes) -> bytes:
 
 async def members(one: Cluster, name: str, key: bytes, kind: int = typed.HASH, **options: Any) -> dict | None:
     """What a node says is in a collection."""
-    asked = one.node(name).coordinator.members(BUCKET, key, kind, Options(**options))
+    asked = one.members(name, key, kind, options=Options(**options))
     task = asyncio.ensure_future(asked)
     await one.wait_until(task.done)
     found = task.result()

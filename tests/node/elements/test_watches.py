@@ -5,8 +5,9 @@ from __future__ import annotations
 import pytest
 
 from sadik.comms.messages import Kind
-from tests.api.resp.test_waiting import served, waiting
 from tests.api.resp_harness import decode
+from tests.commands.messages import served
+from tests.commands.test_waiting import waiting
 from tests.node.cluster import cluster, run
 
 

@@ -28,7 +28,7 @@ def test_earlier_versions_and_this_one_read_each_other():
 def test_node_that_takes_the_bucket_for_plain_writes_nothing():
     async def story():
         async with cluster(1) as one:
-            write = one.node("n1").coordinator.write
+            write = one.plain("n1").write
             with pytest.raises(Misrouted, match="does not know of the exact bucket"):
                 await write(
                     *(b"0", b"k", b"v"),

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from sadik.api.resp.replies import texts_of
+from sadik.commands.replies import texts_of
 from sadik.errors import Unavailable
 from tests.api.resp_node import OK, bulk
 from tests.node.cluster import BUCKET, NO_OPTIONS, run
@@ -22,15 +22,11 @@ from tests.node.exact.stories import (
 
 
 async def put(one, name, value, context=None):
-    return await one.node(name).coordinator.write(
-        BUCKET, b"k", value, context=context, metadata=b"", options=NO_OPTIONS
-    )
+    return await one.plain(name).write(BUCKET, b"k", value, context=context, metadata=b"", options=NO_OPTIONS)
 
 
 async def values(one, name):
-    return [
-        value.payload for value in (await one.node(name).coordinator.read(BUCKET, b"k", NO_OPTIONS)).siblings
-    ]
+    return [value.payload for value in (await one.plain(name).read(BUCKET, b"k", NO_OPTIONS)).siblings]
 
 
 def test_writes_without_a_context_leave_no_siblings():
@@ -48,7 +44,7 @@ def test_a_delete_with_a_context_spares_a_newer_value():
     async def story():
         async with exact_cluster(3) as one:
             old, new = await put(one, "n1", b"old"), await put(one, "n2", b"new")
-            delete = one.node("n3").coordinator.delete
+            delete = one.plain("n3").delete
             await delete(BUCKET, b"k", context=old.context, options=NO_OPTIONS)
             assert await values(one, "n1") == [b"new"]
             await delete(BUCKET, b"k", context=new.context, options=NO_OPTIONS)

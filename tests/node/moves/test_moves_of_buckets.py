@@ -10,8 +10,8 @@ import random
 
 import pytest
 
-from sadik.api.resp.error_replies import UNKNOWN
 from sadik.backup.merging import above
+from sadik.commands.error_replies import UNKNOWN
 from sadik.errors import Unavailable
 from sadik.kernels import versions
 from sadik.node.buckets import BucketProperties

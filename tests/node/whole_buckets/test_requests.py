@@ -219,9 +219,9 @@ def test_a_write_by_who_has_seen_a_flush_is_above_it_wherever_it_goes() -> None:
             assert (await one.set("n1", KEY, b"flushed")).ok
             await one.isolate("n3")
             await one.node("n1").coordinator.flush([b"0"])
-            seen = await one.node("n1").coordinator.read(b"0", KEY, Options())
+            seen = await one.plain("n1").read(b"0", KEY, Options())
             assert (seen.siblings, bool(seen.context)) == ([], True)
-            await one.node("n3").coordinator.write(
+            await one.plain("n3").write(
                 b"0", KEY, b"after", context=seen.context, metadata=b"", options=Options(w=1)
             )
             await one.settle()

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from typing import Final
 
-from sadik.api.resp.commands.arguments import SYNTAX_ERROR, option_word, parse_integer
-from sadik.api.resp.commands.call import Call, Command, CommandError, NeedsMore
-from sadik.api.resp.commands.containers import container
-from sadik.api.resp.values import OK, Reply, Verbatim
+from sadik.api.resp.commands.server_side import server_of
+from sadik.commands.arguments import SYNTAX_ERROR, option_word, parse_integer
+from sadik.commands.call import Call
+from sadik.commands.command import Command
+from sadik.commands.containers import container
+from sadik.commands.session import CommandError
+from sadik.commands.values import OK, Reply, Verbatim
 from sadik.node.rights import Right
 
 _RECORD_BYTES: Final = 40
@@ -20,7 +23,7 @@ _ON_DEMAND: Final = frozenset({b"COMMANDSTATS", b"LATENCYSTATS"})
 def info(call: Call) -> Reply:
     """INFO [section ...]: ``default`` stands for most sections, ``all`` and ``everything`` for each."""
     wanted = {option_word(argument) for argument in call.arguments[1:]} or {b"DEFAULT"}
-    found = call.server.information()
+    found = server_of(call).information()
     if call.session.cluster is not None:
         port = call.session.local_address.rpartition(":")[2]
         found["Server"] |= {"redis_mode": "cluster", "tcp_port": port}
@@ -79,16 +82,10 @@ def memory_usage(call: Call) -> Reply:
     if not record.exists:
         return None
     if record.kind:
-        raise NeedsMore
+        # A collection counts with its bytes when it is in memory as a whole.
+        members = call.members(record.kind)
+        return None if members is None else members.bytes_used
     return len(record.name) + len(record.stored) + _RECORD_BYTES
-
-
-async def collection_memory_usage(call: Call) -> Reply:
-    """MEMORY USAGE of a set, a hash or a sorted set: its bytes when it is kept in memory as a whole."""
-    coordinator, address = call.server.coordinator, (call.session.bucket, call.arguments[2])
-    kind = await coordinator.change([address], call.options, lambda records: records[address].kind)
-    members = await coordinator.members(*address, kind, call.options) if kind else None
-    return None if members is None else members.bytes_used
 
 
 _OPEN: Final = ("loading", "stale")
@@ -117,7 +114,6 @@ _MEMORY: Final = (
         "4.0.0",
         "Counts the bytes that a key takes.",
         memory_usage,
-        awaited=collection_memory_usage,
     ),
 )
 

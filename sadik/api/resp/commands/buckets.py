@@ -8,9 +8,11 @@ import msgspec
 
 from sadik.api.audit import audited
 from sadik.api.properties import decode_properties, properties_document
-from sadik.api.resp.commands.call import Call, Command
-from sadik.api.resp.commands.containers import container
-from sadik.api.resp.values import Reply
+from sadik.api.resp.commands.server_side import server_of
+from sadik.commands.call import Call
+from sadik.commands.command import Command
+from sadik.commands.containers import container
+from sadik.commands.values import Reply
 from sadik.errors import LimitReached
 from sadik.node.rights import Right
 
@@ -30,7 +32,7 @@ async def set_(call: Call) -> Reply:
         raise LimitReached(f"properties take at most {_DOCUMENT_BYTES_MAX} bytes")
     properties = decode_properties(changes, coordinator.properties(session.bucket))
     if properties.requests_per_second or properties.bytes_max:
-        call.server.check_quotas()
+        server_of(call).check_quotas()
     given = {"bucket": session.bucket.decode("latin-1"), **properties_document(properties)}
     with audited(session.user.name, session.address, "SADIK.BUCKET SET", lambda: given):
         await coordinator.set_properties(session.bucket, properties)

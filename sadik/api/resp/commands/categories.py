@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from sadik.api.resp.commands.call import Command
+from sadik.commands.command import Command
 
 CATEGORIES: Final = (
     *(

@@ -6,12 +6,15 @@ from collections.abc import Sequence
 from typing import Final
 from urllib.parse import quote_from_bytes
 
-from sadik.api.resp.commands.arguments import INT64_MAX, SYNTAX_ERROR, as_text, option_word, parse_integer
-from sadik.api.resp.commands.call import Call, Command, CommandError, Session
-from sadik.api.resp.commands.containers import container
 from sadik.api.resp.commands.handshake import check_client_name, is_printable
-from sadik.api.resp.commands.keys import NUMBERED_BUCKETS
-from sadik.api.resp.values import NOTHING, OK, Reply, Verbatim
+from sadik.api.resp.commands.server_side import server_of
+from sadik.commands.arguments import INT64_MAX, SYNTAX_ERROR, as_text, option_word, parse_integer
+from sadik.commands.call import Call
+from sadik.commands.command import Command
+from sadik.commands.containers import container
+from sadik.commands.keys import NUMBERED_BUCKETS
+from sadik.commands.session import CommandError, Session
+from sadik.commands.values import NOTHING, OK, Reply, Verbatim
 from sadik.node.rights import Right
 
 _NUMBERED: Final = frozenset(b"%d" % number for number in range(NUMBERED_BUCKETS))
@@ -58,7 +61,7 @@ def info(call: Call) -> Reply:
 def list_(call: Call) -> Reply:
     """CLIENT LIST [TYPE type | ID id [id ...]]."""
     arguments = call.arguments[2:]
-    sessions = sorted(call.server.sessions(), key=lambda session: session.id)
+    sessions = sorted(server_of(call).sessions(), key=lambda session: session.id)
     word = option_word(arguments[0]) if arguments else b""
     if word == b"TYPE" and len(arguments) == 2:
         wanted_type = _client_type(arguments[1])
@@ -126,7 +129,7 @@ def kill(call: Call) -> Reply:
     """CLIENT KILL address, or CLIENT KILL filter value [filter value ...], which spares the caller."""
     if len(call.arguments) == 3:
         address = as_text(call.arguments[2])
-        victims = [session for session in call.server.sessions() if session.address == address]
+        victims = [session for session in server_of(call).sessions() if session.address == address]
         if not victims:
             raise CommandError("ERR No such client")
         _close(call, victims)
@@ -139,7 +142,7 @@ def kill(call: Call) -> Reply:
 def _filtered(call: Call, arguments: list[bytes]) -> list[Session]:
     if len(arguments) % 2:
         raise CommandError(SYNTAX_ERROR)
-    victims = sorted(call.server.sessions(), key=lambda session: session.id)
+    victims = sorted(server_of(call).sessions(), key=lambda session: session.id)
     skip_me = True
     for option, operand in zip(arguments[::2], arguments[1::2], strict=True):
         word, value = option_word(option), as_text(operand)
@@ -156,7 +159,7 @@ def _filtered(call: Call, arguments: list[bytes]) -> list[Session]:
         elif word == b"LADDR":
             victims = [session for session in victims if session.local_address == value]
         elif word == b"USER":
-            if not call.server.has_user(value):
+            if not server_of(call).has_user(value):
                 raise CommandError(f"ERR No such user '{value}'")
             victims = [session for session in victims if session.user.name == value]
         elif word == b"SKIPME" and option_word(operand) in (b"YES", b"NO"):
@@ -171,7 +174,7 @@ def _close(call: Call, victims: Sequence[Session]) -> None:
         if session.id == call.session.id:
             call.session.close_after_reply = True
         else:
-            call.server.kill(session.id)
+            server_of(call).kill(session.id)
 
 
 def reply(call: Call) -> Reply:

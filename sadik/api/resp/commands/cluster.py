@@ -7,11 +7,13 @@ from typing import Final
 
 import numpy as np
 
-from sadik.api.resp.commands.arguments import as_text, parse_integer
-from sadik.api.resp.commands.call import AwaitedHandler, Call, Command, CommandError, Handler
-from sadik.api.resp.commands.containers import container
-from sadik.api.resp.session import ClusterSide
-from sadik.api.resp.values import OK, Encoded, Reply, Verbatim
+from sadik.api.resp.commands.server_side import ClusterPortSide, cluster_of
+from sadik.commands.arguments import as_text, parse_integer
+from sadik.commands.call import Call
+from sadik.commands.command import AwaitedHandler, Command, Handler
+from sadik.commands.containers import container
+from sadik.commands.session import CommandError
+from sadik.commands.values import OK, Encoded, Reply, Verbatim
 from sadik.kernels import digest
 from sadik.node.rights import Right
 
@@ -19,9 +21,10 @@ _GROUP: Final = "cluster"
 _PAGE_KEYS: Final = 2000
 
 
-def _side(call: Call) -> ClusterSide:
-    assert call.session.cluster is not None, "admission refuses the command on other connections"
-    return call.session.cluster
+def _side(call: Call) -> ClusterPortSide:
+    side = cluster_of(call.session)
+    assert side is not None, "admission refuses the command on other connections"
+    return side
 
 
 def show_map(name: str, call: Call) -> Reply:

@@ -9,21 +9,21 @@ from __future__ import annotations
 
 from typing import Final
 
-from sadik.api.resp.commands import transactions
-from sadik.api.resp.commands.arguments import (
+from sadik.api.resp.commands.server_side import server_of
+from sadik.commands import transactions
+from sadik.commands.arguments import (
     SYNTAX_ERROR,
     as_text,
     option_word,
     parse_integer,
     wrong_arity_error,
 )
-from sadik.api.resp.commands.call import Call, Command, CommandError, Session
-from sadik.api.resp.commands.keys import selected_bucket
-from sadik.api.resp.values import OK, Reply, Status
+from sadik.commands.call import Call
+from sadik.commands.command import REDIS_VERSION, Command
+from sadik.commands.keys import selected_bucket
+from sadik.commands.session import CommandError, Session
+from sadik.commands.values import OK, Reply, Status
 from sadik.node.rights import OPERATOR, Right, User
-
-REDIS_VERSION: Final = "7.2.4"
-"""The version for clients, which check for 7.0 and later: the last one under Redis' old licence."""
 
 _PRINTABLE: Final = bytes(range(0x21, 0x7F))
 
@@ -52,14 +52,14 @@ def reset(call: Call) -> Reply:
     """RESET: the connection gets its first state back, apart from the library's name."""
     session = call.session
     transactions.leave(session)
-    call.server.pubsub.leave(session)
+    server_of(call).pubsub.leave(session)
     session.protocol = 2
     session.home = session.bucket = b"0"
     session.quorums = None
     session.name = b""
     if session.reply_mode != "skipping":
         session.reply_mode = "on"
-    session.authenticated = not call.server.password_required
+    session.authenticated = not server_of(call).password_required
     session.user = OPERATOR
     return Status("RESET")
 
@@ -74,7 +74,7 @@ async def auth(call: Call) -> Reply:
     """AUTH [user] password."""
     if len(call.arguments) > 3:
         raise CommandError(SYNTAX_ERROR)
-    if len(call.arguments) == 2 and not call.server.password_required:
+    if len(call.arguments) == 2 and not server_of(call).password_required:
         raise CommandError(
             "ERR AUTH <password> called without any password configured for the default user. "
             "Are you sure your configuration is correct?"
@@ -92,8 +92,8 @@ async def _authenticate(call: Call, given: bytes, password: bytes) -> None:
         call.server.coordinator.properties(bucket)
     # Without a password the default user may give any.
     user: User | None = OPERATOR
-    if name != b"default" or call.server.password_required:
-        user = await call.server.log_in(call.session, name, password)
+    if name != b"default" or server_of(call).password_required:
+        user = await server_of(call).log_in(call.session, name, password)
     if user is None:
         raise CommandError("WRONGPASS invalid username-password pair or user is disabled.")
     call.session.user = user

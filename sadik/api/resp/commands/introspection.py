@@ -10,14 +10,16 @@ from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from typing import Final
 
-from sadik.api.resp.commands.arguments import SYNTAX_ERROR, as_text, option_word
-from sadik.api.resp.commands.call import Call, Command, CommandError
 from sadik.api.resp.commands.categories import categories
-from sadik.api.resp.commands.containers import container, find
-from sadik.api.resp.commands.glob import matcher
 from sadik.api.resp.commands.key_specifications import specifications, used_keys
 from sadik.api.resp.commands.syntax import Argument, arguments, complexity
-from sadik.api.resp.values import Reply, Status, Unordered
+from sadik.commands.arguments import SYNTAX_ERROR, as_text, option_word
+from sadik.commands.call import Call
+from sadik.commands.command import Command
+from sadik.commands.containers import container, find
+from sadik.commands.glob import matcher
+from sadik.commands.session import CommandError
+from sadik.commands.values import Reply, Status, Unordered
 from sadik.node.rights import Right
 
 Commands = Mapping[bytes, Command]

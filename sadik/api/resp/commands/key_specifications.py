@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
-from sadik.api.resp.commands.arguments import is_integer, option_word
-from sadik.api.resp.commands.call import Command
-from sadik.api.resp.commands.sorting import stored_key
+from sadik.commands.arguments import is_integer, option_word
+from sadik.commands.command import Command
+from sadik.commands.sorting import stored_key
 
 _READ: Final = ("RO", "access")
 _CHANGE: Final = ("RW", "access", "update")
@@ -22,7 +22,7 @@ _USES: Final = {
     for uses, names in {
         "RO": "exists hexists hlen hstrlen llen memory|usage object|encoding object|freq object|idletime "
         "object|refcount scard sismember strlen touch type watch xlen zcard",
-        "OW insert": "setnx",
+        "OW insert": "msetnx setnx",
         "OW update": "mset psetex sadik.put setex",
         "RW access": "pfcount",
         "RW access delete": "blmpop blpop brpop bzmpop bzpopmax bzpopmin getdel hgetdel lmpop lpop rpop spop "

@@ -6,12 +6,15 @@ from collections.abc import Iterable, Sequence
 from operator import add
 from typing import Any, Final
 
-from sadik.api.resp.commands.arguments import check_value_bytes
-from sadik.api.resp.commands.call import Call, Command, CommandError
-from sadik.api.resp.commands.containers import container
-from sadik.api.resp.commands.glob import matcher
-from sadik.api.resp.replies import push
-from sadik.api.resp.values import Encoded, Failure, Reply, plain
+from sadik.api.resp.commands.server_side import server_of
+from sadik.commands.arguments import check_value_bytes
+from sadik.commands.call import Call
+from sadik.commands.command import Command
+from sadik.commands.containers import container
+from sadik.commands.glob import matcher
+from sadik.commands.replies import push
+from sadik.commands.session import CommandError
+from sadik.commands.values import Encoded, Failure, Reply, plain
 from sadik.ids import NodeId
 from sadik.node.rights import Right
 
@@ -23,35 +26,35 @@ def publish(call: Call) -> Reply:
     _, channel, message = call.arguments
     _check_channels([channel])
     check_value_bytes(call.server, len(message))
-    return call.server.pubsub.publish(channel, message, call.session.bucket)
+    return server_of(call).pubsub.publish(channel, message, call.session.bucket)
 
 
 async def subscribe(call: Call) -> Reply:
     """SUBSCRIBE channel [channel ...]."""
     channels = call.arguments[1:]
     _check_channels(channels)
-    counts = await call.server.pubsub.subscribe(call.session, channels)
+    counts = await server_of(call).pubsub.subscribe(call.session, channels)
     return _confirmations(call, b"subscribe", channels, counts)
 
 
 async def psubscribe(call: Call) -> Reply:
     """PSUBSCRIBE pattern [pattern ...]."""
     patterns = call.arguments[1:]
-    counts = await call.server.pubsub.subscribe_patterns(call.session, patterns)
+    counts = await server_of(call).pubsub.subscribe_patterns(call.session, patterns)
     return _confirmations(call, b"psubscribe", patterns, counts)
 
 
 def unsubscribe(call: Call) -> Reply:
     """UNSUBSCRIBE [channel ...]: without one, all channels."""
     channels = call.arguments[1:] or list(call.session.channels)
-    counts = call.server.pubsub.unsubscribe(call.session, channels)
+    counts = server_of(call).pubsub.unsubscribe(call.session, channels)
     return _confirmations(call, b"unsubscribe", channels, counts)
 
 
 def punsubscribe(call: Call) -> Reply:
     """PUNSUBSCRIBE [pattern ...]: without one, all patterns."""
     patterns = call.arguments[1:] or list(call.session.patterns)
-    counts = call.server.pubsub.unsubscribe_patterns(call.session, patterns)
+    counts = server_of(call).pubsub.unsubscribe_patterns(call.session, patterns)
     return _confirmations(call, b"punsubscribe", patterns, counts)
 
 
@@ -73,7 +76,7 @@ async def channels(call: Call) -> Reply:
     """PUBSUB CHANNELS [pattern]: the channels of all nodes that can be reached."""
     if len(call.arguments) > 3:
         raise CommandError("ERR wrong number of arguments for 'pubsub|channels' command")
-    names = call.server.pubsub.channels
+    names = server_of(call).pubsub.channels
     found = set(names if len(call.arguments) == 2 else filter(matcher(call.arguments[2]), names))
     for channels in _values(await _ask_others(call, *call.arguments)):
         found.update(channels)
@@ -83,7 +86,7 @@ async def channels(call: Call) -> Reply:
 async def numsub(call: Call) -> Reply:
     """PUBSUB NUMSUB [channel ...]: subscribers at all nodes that can be reached."""
     names = call.arguments[2:]
-    counts = [len(call.server.pubsub.channels.get(name, ())) for name in names]
+    counts = [len(server_of(call).pubsub.channels.get(name, ())) for name in names]
     for pairs in _values(await _ask_others(call, *call.arguments)):
         counts = list(map(add, counts, pairs[1::2]))
     return [part for pair in zip(names, counts, strict=True) for part in pair]
@@ -94,20 +97,20 @@ async def numpat(call: Call) -> Reply:
 
     Nodes of earlier versions do not name their patterns, so such a pattern may count twice.
     """
-    found = set(call.server.pubsub.patterns)
+    found = set(server_of(call).pubsub.patterns)
     if call.session.from_node:
         return len(found)
     replies = await _ask_others(call, b"PUBSUB", b"PATTERNS")
     for patterns in _values(replies):
         found.update(patterns)
     earlier = [node for node, reply in replies.items() if isinstance(reply, Failure)]
-    counts: list[int] = _values(await call.server.ask(earlier, b"PUBSUB", b"NUMPAT")) if earlier else []
+    counts: list[int] = _values(await server_of(call).ask(earlier, b"PUBSUB", b"NUMPAT")) if earlier else []
     return len(found) + sum(counts)
 
 
 def patterns(call: Call) -> Reply:
     """PUBSUB PATTERNS: the patterns of this node."""
-    return list(call.server.pubsub.patterns)
+    return list(server_of(call).pubsub.patterns)
 
 
 def _values(replies: dict[NodeId, Reply]) -> list[Any]:
@@ -120,9 +123,9 @@ async def _ask_others(call: Call, *command: bytes) -> dict[NodeId, Reply]:
 
     Also empty for a client of Redis Cluster, because such a client asks each node and adds up the replies.
     """
-    nodes, session = call.server.pubsub.listening, call.session
+    nodes, session = server_of(call).pubsub.listening, call.session
     is_local = session.from_node or session.cluster is not None
-    return {} if is_local or not nodes else await call.server.ask(nodes, *command)
+    return {} if is_local or not nodes else await server_of(call).ask(nodes, *command)
 
 
 _OPEN: Final = ("pubsub", "loading", "stale")

@@ -16,14 +16,17 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from sadik.api.audit import audited
 from sadik.api.listening import KEEPALIVE_S
-from sadik.api.resp.commands.arguments import INT64_MAX, INT64_MIN, SYNTAX_ERROR, as_text
-from sadik.api.resp.commands.call import Call, Command, CommandError
-from sadik.api.resp.commands.containers import container
-from sadik.api.resp.commands.glob import matcher
-from sadik.api.resp.values import OK, Reply
+from sadik.api.resp.commands.server_side import server_of
+from sadik.commands.arguments import INT64_MAX, INT64_MIN, SYNTAX_ERROR, as_text
+from sadik.commands.call import Call
+from sadik.commands.command import Command
+from sadik.commands.containers import container
+from sadik.commands.glob import matcher
+from sadik.commands.session import CommandError
+from sadik.commands.values import OK, Reply
 
 if TYPE_CHECKING:
-    from sadik.api.resp.commands.services import Services
+    from sadik.api.resp.commands.server_side import ServerSide
 
 log = logging.getLogger("sadik.resp")
 
@@ -63,7 +66,7 @@ class Setting(NamedTuple):
 
     default: str
     parse: Callable[[str], str]
-    apply: Callable[[Services, int], None] | None = None
+    apply: Callable[[ServerSide, int], None] | None = None
 
 
 def _integer(low: int, high: int, given: str) -> str:
@@ -127,15 +130,15 @@ def _size(default: int, low: int = 0) -> Setting:
     return Setting(str(default), partial(_memory, low))
 
 
-def _keep_alive(server: Services, seconds: int) -> None:
+def _keep_alive(server: ServerSide, seconds: int) -> None:
     server.keep_alive(seconds)
 
 
-def _log_slower_than(server: Services, microseconds: int) -> None:
+def _log_slower_than(server: ServerSide, microseconds: int) -> None:
     server.instruments.slow_log.slower_than_us = microseconds
 
 
-def _log_entries(server: Services, length: int) -> None:
+def _log_entries(server: ServerSide, length: int) -> None:
     server.instruments.slow_log.resize(length)
 
 
@@ -206,14 +209,14 @@ def get(call: Call) -> Reply:
     patterns = [matcher(pattern, ignore_case=True) for pattern in call.arguments[2:]]
     return {
         name: value.encode("utf-8", "surrogateescape")
-        for name, value in sorted(call.server.settings.items())
+        for name, value in sorted(server_of(call).settings.items())
         if any(matches(name.encode()) for matches in patterns)
     }
 
 
 def set_(call: Call) -> Reply:
     """CONFIG SET name value [name value ...]: all or nothing."""
-    settings = call.server.settings
+    settings = server_of(call).settings
     names, values = call.arguments[2::2], call.arguments[3::2]
     if len(names) != len(values):
         raise CommandError(SYNTAX_ERROR)
@@ -240,7 +243,7 @@ def set_(call: Call) -> Reply:
         if name in SETTABLE and value != settings[name]:
             apply = SETTABLE[name].apply
             if apply is not None:
-                apply(call.server, int(value))
+                apply(server_of(call), int(value))
             else:
                 log.warning("%s: CONFIG SET %s has no effect here", call.session.address, name)
     told: dict[str, object] = {**changes}
@@ -257,7 +260,7 @@ def _not_set(argument: bytes, reason: str) -> CommandError:
 
 def reset_statistics(call: Call) -> Reply:
     """CONFIG RESETSTAT."""
-    call.server.reset_statistics()
+    server_of(call).reset_statistics()
     return OK
 
 

@@ -158,6 +158,7 @@ SYNTAX: Final = {
     "memory|usage": "key [SAMPLES count]",
     "mget": "key...",
     "mset": "{key value}...",
+    "msetnx": "{key value}...",
     "multi": "",
     "object": "",
     "object|encoding": "key",
@@ -309,7 +310,7 @@ _WHOLE: Final = "O(N) in the keys of the bucket"
 _PER_CLIENT: Final = "O(N) in the number of connections"
 
 _COMPLEXITY: Final = {
-    **dict.fromkeys(("del", "exists", "mget", "mset", "touch", "unlink"), _PER_KEY),
+    **dict.fromkeys(("del", "exists", "mget", "mset", "msetnx", "touch", "unlink"), _PER_KEY),
     **dict.fromkeys(("append", "getrange", "setbit", "setrange", "substr"), _PER_BYTE),
     **dict.fromkeys(("bitcount", "bitfield", "bitpos"), _PER_BYTE),
     "bitop": "O(N) in the length of the values",

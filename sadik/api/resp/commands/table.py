@@ -1,6 +1,6 @@
-"""The command table: every command by lower-case name, with its arity, flags, keys and handler.
+"""The command table: the commands on keys, and those of sessions and of the node, by lower-case name.
 
-The rows stand beside their handlers. COMMAND answers from the same table, so its replies match the behaviour.
+COMMAND answers from the same table, so its replies match the behaviour.
 """
 
 from __future__ import annotations
@@ -9,75 +9,33 @@ from typing import Final
 
 from sadik.api.resp.commands import (
     admin,
-    bitfield,
-    bits,
-    blocking,
     buckets,
     clients,
     cluster,
-    conditional,
-    copying,
-    counters,
-    expiry,
     handshake,
-    hashes,
-    hyperloglog,
     introspection,
-    keys,
-    list_reads,
-    list_writes,
-    native,
     pubsub,
-    scripts,
-    sets,
     settings,
-    sorted_set_ranges,
-    sorted_set_unions,
-    sorted_sets,
-    sorting,
-    streams,
-    strings,
     timings,
-    transactions,
     users,
-    watching,
+    whole_buckets,
 )
-from sadik.api.resp.commands.call import Command
+from sadik.commands import table
+from sadik.commands.command import Command
 
 _MODULES: Final = (
-    strings,
-    counters,
-    hashes,
-    sets,
-    sorted_set_ranges,
-    sorted_set_unions,
-    sorted_sets,
-    list_reads,
-    list_writes,
-    blocking,
-    sorting,
-    streams,
-    hyperloglog,
-    bits,
-    bitfield,
-    conditional,
-    keys,
-    copying,
-    expiry,
-    transactions,
-    watching,
+    table,
+    whole_buckets,
     handshake,
     clients,
     cluster,
     admin,
     settings,
     timings,
-    native,
     buckets,
     pubsub,
-    scripts,
 )
 
-COMMANDS: Final[dict[bytes, Command]] = {row.name.encode(): row for module in _MODULES for row in module.ROWS}
+COMMANDS: Final[dict[bytes, Command]] = {row.word: row for module in _MODULES for row in module.ROWS}
 COMMANDS[b"command"] = introspection.command_row(COMMANDS)
 COMMANDS[b"acl"] = users.acl_row(COMMANDS)

@@ -5,11 +5,13 @@ from __future__ import annotations
 from itertools import islice
 from typing import Final
 
-from sadik.api.resp.commands.arguments import as_text, parse_integer
-from sadik.api.resp.commands.call import Call, Command, CommandError
-from sadik.api.resp.commands.containers import container
-from sadik.api.resp.statistics import CommandFigures
-from sadik.api.resp.values import OK, Reply
+from sadik.commands.arguments import as_text, parse_integer
+from sadik.commands.call import Call
+from sadik.commands.command import Command
+from sadik.commands.containers import container
+from sadik.commands.session import CommandError
+from sadik.commands.statistics import CommandFigures
+from sadik.commands.values import OK, Reply
 
 _ENTRIES_DEFAULT: Final = 10
 

@@ -10,12 +10,15 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final
 
-from sadik.api.resp.commands.arguments import as_text
-from sadik.api.resp.commands.call import Call, Command, CommandError
 from sadik.api.resp.commands.categories import CATEGORIES, categories
-from sadik.api.resp.commands.containers import container
 from sadik.api.resp.commands.introspection import with_subcommands
-from sadik.api.resp.values import Reply
+from sadik.api.resp.commands.server_side import server_of
+from sadik.commands.arguments import as_text
+from sadik.commands.call import Call
+from sadik.commands.command import Command
+from sadik.commands.containers import container
+from sadik.commands.session import CommandError
+from sadik.commands.values import Reply
 from sadik.node.rights import OPERATOR, Right
 from sadik.node.users import Account
 
@@ -69,7 +72,7 @@ def cat(commands: Commands, call: Call) -> Reply:
 def list_(call: Call) -> Reply:
     """ACL LIST."""
     first = f"user {OPERATOR.name} on ~* &* +@all"
-    return [first.encode(), *map(_line, call.server.logins.users.accounts())]
+    return [first.encode(), *map(_line, server_of(call).logins.users.accounts())]
 
 
 def _line(account: Account) -> bytes:
@@ -83,7 +86,7 @@ def _line(account: Account) -> bytes:
 
 def users(call: Call) -> Reply:
     """ACL USERS."""
-    names = [account.name.encode() for account in call.server.logins.users.accounts()]
+    names = [account.name.encode() for account in server_of(call).logins.users.accounts()]
     return [OPERATOR.name.encode(), *names]
 
 

@@ -8,8 +8,7 @@ from tests.api.resp_node import OK
 
 def test_client_list_has_the_fields_that_clients_read(sadik: Harness) -> None:
     """One line a connection; names that would break a line are refused."""
-    other = sadik.open()
-    sadik.run(other, [b"SADIK.USE", b"my bucket"])
+    sadik("SADIK.USE", "my bucket", client=sadik.connect())
     sadik("CLIENT", "SETNAME", "worker")
     assert sadik("CLIENT", "SETINFO", "LIB-NAME", "redis-py") == OK
     assert sadik("CLIENT", "SETINFO", "lib-ver", "8.1") == OK
@@ -32,22 +31,21 @@ def test_client_list_has_the_fields_that_clients_read(sadik: Harness) -> None:
 
 def test_client_kill_spares_the_caller_unless_told(sadik: Harness) -> None:
     """The filter form by default; the old form with an address never."""
-    sadik.open()
-    sadik.open()
+    others = [sadik.connect(), sadik.connect()]
     assert sadik("CLIENT", "KILL", "TYPE", "normal") == b":2\r\n"
-    assert sadik.killed == [2, 3]
+    assert [client.transport.closing for client in (sadik.client, *others)] == [False, True, True]
+    third = sadik.connect()
+    assert sadik("CLIENT", "KILL", third.connection.session.address) == OK
+    assert (sadik.client.transport.closing, third.transport.closing) == (False, True)
     assert sadik("CLIENT", "KILL", "ID", 1, "SKIPME", "no") == b":1\r\n"
-    assert (sadik.opened[0].close_after_reply, sadik.killed) == (True, [2, 3])
-    third = sadik.open()
-    assert sadik("CLIENT", "KILL", third.address) == OK
-    assert sadik.killed == [2, 3, third.id]
+    assert sadik.client.transport.closing
 
 
 def test_replies_off_is_not_answered(sadik: Harness) -> None:
     """Only ON is; and SKIP while off changes nothing."""
     assert sadik("CLIENT", "REPLY", "SKIP") == b""
-    assert sadik.opened[0].reply_mode == "skip"
+    assert sadik.session.reply_mode == "skip"
     assert sadik("CLIENT", "REPLY", "OFF") == b""
     assert sadik("CLIENT", "REPLY", "SKIP") == b""
-    assert sadik.opened[0].reply_mode == "off"
+    assert sadik.session.reply_mode == "off"
     assert sadik("CLIENT", "REPLY", "ON") == OK

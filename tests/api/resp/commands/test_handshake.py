@@ -6,55 +6,55 @@ from tests.api.resp_harness import Harness, decode
 from tests.api.resp_node import OK
 
 NIL = b"$-1\r\n"
+SECRET = b"sixteen bytes or more"
 
 
 def test_a_password_opens_the_connection() -> None:
     """Before it only what needs none runs; RESET closes it again."""
-    sadik = Harness(password=b"secret")
-    assert sadik("GET", "k") == b"-NOAUTH Authentication required.\r\n"
-    assert sadik("HELLO", 3).startswith(b"-NOAUTH HELLO must be called")
-    assert sadik("AUTH", "wrong") == b"-WRONGPASS invalid username-password pair or user is disabled.\r\n"
-    assert sadik("HELLO", 3, "AUTH", "default", "wrong", "SETNAME", "x").startswith(b"-WRONGPASS")
-    assert sadik.opened[0].protocol == 2
-    assert decode(sadik("HELLO", 3, "AUTH", "default", "secret", "SETNAME", "x"))[b"proto"] == 3
-    assert decode(sadik("CLIENT", "GETNAME")) == b"x"
-    assert sadik("GET", "k") == b"_\r\n"
-    assert sadik("RESET") == b"+RESET\r\n"
-    assert sadik("GET", "k") == b"-NOAUTH Authentication required.\r\n"
-    assert sadik("AUTH", "secret") == OK
-    assert sadik("GET", "k") == NIL
+    with Harness(password=SECRET) as sadik:
+        assert sadik("GET", "k") == b"-NOAUTH Authentication required.\r\n"
+        assert sadik("HELLO", 3).startswith(b"-NOAUTH HELLO must be called")
+        assert sadik("AUTH", "wrong") == b"-WRONGPASS invalid username-password pair or user is disabled.\r\n"
+        assert sadik("HELLO", 3, "AUTH", "default", "wrong", "SETNAME", "x").startswith(b"-WRONGPASS")
+        assert sadik.session.protocol == 2
+        assert decode(sadik("HELLO", 3, "AUTH", "default", SECRET, "SETNAME", "x"))[b"proto"] == 3
+        assert decode(sadik("CLIENT", "GETNAME")) == b"x"
+        assert sadik("GET", "k") == b"_\r\n"
+        assert sadik("RESET") == b"+RESET\r\n"
+        assert sadik("GET", "k") == b"-NOAUTH Authentication required.\r\n"
+        assert sadik("AUTH", SECRET) == OK
+        assert sadik("GET", "k") == NIL
 
 
 def test_a_log_in_names_a_bucket() -> None:
     """Clients repeat it on each connection of a pool. The bucket is their only database then."""
-    for password in (b"secret", None):
-        sadik = Harness(password=password)
-        session = sadik.opened[0]
-        assert sadik("AUTH", "default~carts", "secret") == OK
-        assert (session.user.name, session.bucket) == ("default", b"carts")
-        sadik("SET", "k", 1)
-        assert b"names bucket 'carts', so database 0 is the only one" in sadik("SELECT", 3)
-        assert sadik("SADIK.USE", "other") == OK
-        assert sadik("GET", "k") == NIL
-        assert sadik("SELECT", 0) == OK
-        assert sadik("GET", "k") == b"$1\r\n1\r\n"
-        assert sadik("COPY", "k", "l", "DB", 0) == b":1\r\n"
-        assert sadik("AUTH", "default~", "secret").startswith(b"-ERR a bucket name is 1 to 255 bytes")
-        assert sadik("AUTH", "default~" + "b" * 256, "secret").startswith(b"-ERR a bucket name is")
-        assert sadik("AUTH", "nobody~other", "secret").startswith(b"-WRONGPASS")
-        assert session.bucket == b"carts"
-        assert decode(sadik("HELLO", 3, "AUTH", "default~a~b", "secret"))[b"proto"] == 3
-        assert session.bucket == b"a~b"
-        assert sadik("AUTH", "default", "secret") == OK
-        assert (sadik("SELECT", 3), session.bucket) == (OK, b"3")
-        sadik("AUTH", "default~carts", "secret")
-        sadik("RESET")
-        assert (session.home, session.bucket) == (b"0", b"0")
+    for password in (SECRET, None):
+        with Harness(password=password) as sadik:
+            session = sadik.session
+            assert sadik("AUTH", "default~carts", SECRET) == OK
+            assert (session.user.name, session.bucket) == ("default", b"carts")
+            sadik("SET", "k", 1)
+            assert b"names bucket 'carts', so database 0 is the only one" in sadik("SELECT", 3)
+            assert sadik("SADIK.USE", "other") == OK
+            assert sadik("GET", "k") == NIL
+            assert sadik("SELECT", 0) == OK
+            assert sadik("GET", "k") == b"$1\r\n1\r\n"
+            assert sadik("COPY", "k", "l", "DB", 0) == b":1\r\n"
+            assert sadik("AUTH", "default~", SECRET).startswith(b"-ERR a bucket name is 1 to 255 bytes")
+            assert sadik("AUTH", "default~" + "b" * 256, SECRET).startswith(b"-ERR a bucket name is")
+            assert sadik("AUTH", "nobody~other", SECRET).startswith(b"-WRONGPASS")
+            assert session.bucket == b"carts"
+            assert decode(sadik("HELLO", 3, "AUTH", "default~a~b", SECRET))[b"proto"] == 3
+            assert session.bucket == b"a~b"
+            assert sadik("AUTH", "default", SECRET) == OK
+            assert (sadik("SELECT", 3), session.bucket) == (OK, b"3")
+            sadik("AUTH", "default~carts", SECRET)
+            sadik("RESET")
+            assert (session.home, session.bucket) == (b"0", b"0")
 
 
-def test_flushall_of_a_log_in_with_a_bucket_leaves_the_others() -> None:
+def test_flushall_of_a_log_in_with_a_bucket_leaves_the_others(sadik: Harness) -> None:
     """To its client that bucket is all that there is."""
-    sadik = Harness()
     sadik("SET", "k", 1)
     sadik("AUTH", "default~carts", "")
     sadik("SET", "k", 2)
@@ -74,6 +74,6 @@ def test_reset_makes_the_connection_as_new(sadik: Harness) -> None:
     ):
         sadik(*command)
     sadik("RESET")
-    session = sadik.opened[0]
+    session = sadik.session
     assert (session.protocol, session.bucket, session.name, session.queue) == (2, b"0", b"", None)
     assert session.library_name == b"y"

@@ -16,7 +16,7 @@ def test_defaults_are_values_that_can_be_set(sadik: Harness) -> None:
     """Tools set back what they have read."""
     for name, value in DEFAULTS.items():
         assert sadik("CONFIG", "SET", name, value) == OK, name
-    assert {name: sadik.settings[name] for name in DEFAULTS} == DEFAULTS
+    assert {name: sadik.server.settings[name] for name in DEFAULTS} == DEFAULTS
 
 
 def test_inert_settings_are_kept_and_said_to_do_nothing(
@@ -31,7 +31,7 @@ def test_inert_settings_are_kept_and_said_to_do_nothing(
         "127.0.0.1:40001: CONFIG SET maxmemory has no effect here",
         "127.0.0.1:40001: CONFIG SET save has no effect here",
     ]
-    assert without_effect(sadik.settings) == ["maxmemory", "save"]
+    assert without_effect(sadik.server.settings) == ["maxmemory", "save"]
     sadik("HELLO", 3)
     assert decode(sadik("CONFIG", "GET", "SAV?", "nosuch*")) == {b"save": b""}
 
@@ -47,7 +47,7 @@ def test_no_setting_takes_anything(sadik: Harness, name: str) -> None:
     assert reply.startswith(
         b"-ERR CONFIG SET failed (possibly related to argument '%b') - argument" % name.encode()
     )
-    assert {name: sadik.settings[name] for name in DEFAULTS} == DEFAULTS
+    assert {name: sadik.server.settings[name] for name in DEFAULTS} == DEFAULTS
 
 
 @pytest.mark.parametrize(
@@ -76,15 +76,15 @@ def test_refusals_give_the_reason(sadik: Harness, name: str, value: str, reason:
 def test_live_settings_act(sadik: Harness) -> None:
     """From now on, without a new start."""
     assert sadik("CONFIG", "SET", "tcp-keepalive", 10, "slowlog-log-slower-than", 0) == OK
-    assert sadik.keepalive_s == 10
-    assert sadik.instruments.slow_log.takes(0)
+    assert [listener._keep_alive_s for listener in sadik.server._listeners] == [10]
+    assert sadik.server.instruments.slow_log.takes(0, 1)
     assert sadik("CONFIG", "SET", "slowlog-log-slower-than", -1, "slowlog-max-len", 3) == OK
-    assert not sadik.instruments.slow_log.takes(1 << 40)
-    assert sadik.instruments.slow_log.entries.maxlen == 3
+    assert not sadik.server.instruments.slow_log.takes(1 << 40, 2)
+    assert sadik.server.instruments.slow_log.entries.maxlen == 3
 
 
 def test_fixed_settings_can_only_be_set_to_what_they_are(sadik: Harness) -> None:
     """An OK that changes nothing would be a lie; asking for what is so is none."""
     assert sadik("CONFIG", "SET", "appendonly", "yes") == OK
     assert b"it is fixed while the node runs" in sadik("CONFIG", "SET", "value_bytes_max", "1")
-    assert sadik.settings["value_bytes_max"] == str(16 << 20)
+    assert sadik.server.settings["value_bytes_max"] == str(16 << 20)

@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from sadik.api.resp.commands import unsupported
-from sadik.api.resp.commands.call import Command
 from sadik.api.resp.commands.syntax import SYNTAX, Argument, arguments
 from sadik.api.resp.commands.table import COMMANDS
+from sadik.commands import unsupported
+from sadik.commands.command import Command
 from tests.api.resp_harness import REDIS_SERVER, Harness, Redis, decode, running_redis
 
 ROWS = [row for command in COMMANDS.values() for row in (command, *command.subcommands)]
@@ -108,8 +108,8 @@ def test_arguments_are_those_of_redis(tmp_path: Any) -> None:
         "copy",
         "rename",
     ]
-    with running_redis(str(tmp_path)) as port:
-        redis, sadik = Redis(port), Harness()
+    with running_redis(str(tmp_path)) as port, Harness() as sadik:
+        redis = Redis(port)
         for server in (redis, sadik):
             server("HELLO", 3)
         for name in names:

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from tests.api.resp.test_statistics import run
 from tests.api.resp_harness import decode
 from tests.api.resp_node import OK, Client, World, command
+from tests.commands.test_statistics import run
 
 
 def test_slow_commands_are_logged() -> None:

@@ -1,0 +1,16 @@
+from sadik.api.resp.gathering cimport Gathering
+from sadik.kernels.native.batch cimport Batch
+
+cdef int _ROUNDS_PER_TURN
+
+
+cdef class Batcher:
+    cdef public Gathering gathering
+    cdef public object on_answered, _pipelines, _coordinator, _instruments, _clock, _operations_max, _bytes_max, _run_operations_max
+    cdef public Py_ssize_t _value_bytes_max
+    cdef public bint _loading
+
+    cpdef is_loading(self)
+    cpdef _run_batch(self, runs, Batch batch)
+    cpdef _count(self, runs, batch, first, counts)
+    cpdef _close(self, runs, numbers, needing)

@@ -1,0 +1,65 @@
+"""The parts of the RESP server that commands of sessions and of the node use."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Protocol, cast
+
+from sadik.commands.call import Call
+from sadik.commands.services import Services
+from sadik.commands.session import Session
+from sadik.commands.values import Reply
+
+if TYPE_CHECKING:
+    from sadik.api.logins import Logins
+    from sadik.api.resp.cluster_port import ClusterPort
+    from sadik.api.resp.pubsub import PubSub
+    from sadik.api.resp.slot_map import SlotMap
+    from sadik.ids import NodeId
+    from sadik.node.rights import User
+
+
+class ServerSide(Services, Protocol):
+    """``RespServer`` explains the members."""
+
+    settings: dict[str, str]
+    logins: Logins
+    pubsub: PubSub
+
+    @property
+    def password_required(self) -> bool: ...
+
+    async def ask(self, nodes: Iterable[NodeId], *command: bytes) -> dict[NodeId, Reply]: ...
+
+    async def log_in(self, session: Session, name: bytes, password: bytes) -> User | None: ...
+
+    def has_user(self, name: str) -> bool: ...
+
+    def sessions(self) -> list[Session]: ...
+
+    def kill(self, session_id: int) -> None: ...
+
+    def check_quotas(self) -> None: ...
+
+    def information(self) -> dict[str, dict[str, str | int]]: ...
+
+    def keep_alive(self, seconds: int) -> None: ...
+
+    def reset_statistics(self) -> None: ...
+
+
+class ClusterPortSide(Protocol):
+    """A connection on the port for clients of Redis Cluster. ``ClusterConnection`` explains the members."""
+
+    port: ClusterPort
+
+    def slot_map(self) -> SlotMap: ...
+
+
+def server_of(call: Call) -> ServerSide:
+    return cast(ServerSide, call.server)
+
+
+def cluster_of(session: Session) -> ClusterPortSide | None:
+    """The connection of a client of Redis Cluster; None for any other client."""
+    return cast("ClusterPortSide | None", session.cluster)

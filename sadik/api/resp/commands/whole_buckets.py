@@ -1,0 +1,164 @@
+"""Commands on all keys of a bucket, such as SCAN, KEYS and FLUSHDB. They ask all nodes.
+
+SCAN walks the digests in order, so its cursor needs no state on the node and survives restarts. DBSIZE may
+count expired keys until their space is reclaimed.
+
+A client of Redis Cluster sends SCAN, KEYS and DBSIZE to each node, and joins the replies. So on its port a
+node answers for its own slots.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sadik.api.audit import audited
+from sadik.api.resp.commands.server_side import cluster_of
+from sadik.commands.admission import job_of
+from sadik.commands.arguments import SYNTAX_ERROR, option_word, parse_integer
+from sadik.commands.call import Call
+from sadik.commands.command import BY_FLAGS, AwaitedHandler, Command
+from sadik.commands.glob import matcher
+from sadik.commands.keys import SCAN_COUNT_DEFAULT, SCAN_COUNT_MAX, TYPE, parse_cursor
+from sadik.commands.replies import bulk
+from sadik.commands.session import CommandError, Session
+from sadik.commands.values import OK, Encoded, Reply, plain
+from sadik.node.key_placement import DATABASES
+from sadik.node.rights import Right
+from sadik.node.whole_buckets.listing import Partitions
+
+KEYS_PAGE: Final = 2000
+_PART_BYTES: Final = 64 * 1024
+"""Of a reply to KEYS, which is sent in parts of about this size or of a page."""
+
+
+async def keys(call: Call) -> Reply:
+    """KEYS pattern: walks the whole bucket in one command; programs should use SCAN."""
+    matches = matcher(call.arguments[1])
+    parts = [b""]
+    count = cursor = 0
+    only = _own_partitions(call.session)
+    while True:
+        page = await call.server.coordinator.scan(call.session.bucket, cursor, KEYS_PAGE, only)
+        found = [bulk(key) for key in page.keys if matches(key)]
+        count += len(found)
+        if len(parts[-1]) < _PART_BYTES:
+            found.insert(0, parts.pop())
+        parts.append(b"".join(found))
+        cursor = page.cursor
+        if cursor == 0:
+            break
+    head = b"*%d\r\n" % count
+    if call.pipeline.send is None:
+        return Encoded(head + b"".join(parts))
+    for part in parts[:-1]:
+        await call.pipeline.send(head + part)
+        head = b""
+    return Encoded(head + parts[-1])
+
+
+async def scan(call: Call) -> Reply:
+    """SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]."""
+    cursor = parse_cursor(call.arguments[1])
+    count, pattern, kind = SCAN_COUNT_DEFAULT, b"*", b""
+    rest = iter(call.arguments[2:])
+    for option in rest:
+        word, operand = option_word(option), next(rest, None)
+        if operand is None or word not in (b"COUNT", b"MATCH", b"TYPE"):
+            raise CommandError(SYNTAX_ERROR)
+        if word == b"COUNT":
+            count = parse_integer(operand)
+            if count < 1:
+                raise CommandError(SYNTAX_ERROR)
+        elif word == b"MATCH":
+            pattern = operand
+        else:
+            kind = option_word(operand)
+    matches = matcher(pattern)
+    count, only = min(count, SCAN_COUNT_MAX), _own_partitions(call.session)
+    page = await call.server.coordinator.scan(call.session.bucket, cursor, count, only)
+    found = [key for key in page.keys if matches(key)]
+    if kind and found:
+        types = await call.server.executor.run_jobs(
+            call.session, [job_of(call.session, TYPE, [b"TYPE", key]) for key in found]
+        )
+        found = [key for key, reply in zip(found, types, strict=True) if plain(reply) == kind.lower()]
+    return [b"%d" % page.cursor, found]
+
+
+def _own_partitions(session: Session) -> Partitions | None:
+    """The partitions that this node lists for a client; None for all."""
+    cluster = cluster_of(session)
+    return None if cluster is None else cluster.slot_map().own_partitions
+
+
+async def random_key(call: Call) -> Reply:
+    """RANDOMKEY."""
+    return await call.server.coordinator.random_key(call.session.bucket)
+
+
+async def database_size(call: Call) -> Reply:
+    """DBSIZE. Keys are not counted by slot, so a client of Redis Cluster gets the node's share of all."""
+    count, cluster = await call.server.coordinator.count(call.session.bucket), cluster_of(call.session)
+    return count if cluster is None else cluster.slot_map().share_of(count)
+
+
+async def flush_database(call: Call) -> Reply:
+    """FLUSHDB [ASYNC | SYNC]: hides every present key of the bucket, in constant time."""
+    _check_flush_mode(call)
+    await _flush(call, "FLUSHDB", [call.session.bucket])
+    return OK
+
+
+async def flush_all(call: Call) -> Reply:
+    """FLUSHALL [ASYNC | SYNC]: empties the buckets that SELECT reaches; others are no Redis databases."""
+    _check_flush_mode(call)
+    # Unknown buckets too: another node may have one that this node has not heard of yet.
+    home = call.session.home
+    await _flush(call, "FLUSHALL", list(DATABASES) if home == b"0" else [home])
+    return OK
+
+
+async def _flush(call: Call, name: str, buckets: list[bytes]) -> None:
+    session = call.session
+    given: dict[str, object] = {"buckets": [bucket.decode("latin-1") for bucket in buckets]}
+    with audited(session.user.name, session.address, name, lambda: given):
+        await call.server.coordinator.flush(buckets)
+
+
+def _check_flush_mode(call: Call) -> None:
+    modes = [option_word(argument) for argument in call.arguments[1:]]
+    if modes not in ([], [b"ASYNC"], [b"SYNC"]):
+        raise CommandError(SYNTAX_ERROR)
+
+
+_READ: Final = ("readonly",)
+_READ_FAST: Final = ("readonly", "fast")
+_WRITE: Final = ("write",)
+_GENERIC: Final = "generic"
+_SERVER: Final = "server"
+
+
+def _bucket_row(
+    name: str,
+    arity: int,
+    flags: tuple[str, ...],
+    group: str,
+    since: str,
+    summary: str,
+    handler: AwaitedHandler,
+    right: Right = BY_FLAGS,
+) -> Command:
+    """The row of a command on a whole bucket. Such a command asks all nodes."""
+    return Command(name, arity, flags, 0, 0, 0, group, since, summary, awaited=handler, right=right)
+
+
+ROWS: Final = (
+    _bucket_row("keys", 2, _READ, _GENERIC, "1.0.0", "All keys that match a pattern.", keys),
+    _bucket_row("scan", -2, _READ, _GENERIC, "2.8.0", "Walks through the keys in steps.", scan),
+    _bucket_row("randomkey", 1, _READ, _GENERIC, "1.0.0", "Some key.", random_key),
+    _bucket_row("dbsize", 1, _READ_FAST, _SERVER, "1.0.0", "Number of keys, about.", database_size),
+    _bucket_row("flushdb", -1, _WRITE, _SERVER, "1.0.0", "Empties a bucket.", flush_database),
+    _bucket_row(
+        "flushall", -1, _WRITE, _SERVER, "1.0.0", "Empties buckets 0 to 15.", flush_all, Right.WRITE_ALL
+    ),
+)

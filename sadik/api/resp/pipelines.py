@@ -1,0 +1,280 @@
+"""Hands the commands of connections to the executor, and sends their replies.
+
+A connection gives all commands at the head of its input that may be under way together. A long row of plain
+commands ends the pipeline, because a batch does these faster.
+
+This module is compiled (``pipelines.pxd``).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final
+
+from sadik.api.resp import metering
+from sadik.api.resp.connection import Connection
+from sadik.api.resp.gathering import Gathering
+from sadik.commands.executor import Executor
+from sadik.commands.instruments import RespInstruments
+from sadik.commands.job import REPLIES_BYTES, Budget, Job, Pipeline
+from sadik.commands.replies import encode
+from sadik.commands.session import Session
+from sadik.commands.values import Failure, Reply
+from sadik.config import NodeConfig
+from sadik.env.clock import Clock
+from sadik.errors import ProtocolError
+from sadik.kernels import resp
+from sadik.node.coordinator.coordinator import Coordinator
+
+_COMMANDS_MAX: Final = 2048
+"""Commands of all connections in one round. They take some ten milliseconds."""
+_TOGETHER_ALONE: Final = 128
+"""Commands that share a transaction on a node that is alone. It saves no messages by taking more, and the
+objects of more commands do not fit into the processor's cache."""
+_PLAIN: Final = frozenset(resp.PLAIN)
+_PLAIN_MAX: Final = 8
+_COMMAND: Final = resp.COMMAND
+
+Received = tuple[Connection, list[bytes]]
+"""A command and its connection."""
+
+
+class Round:
+    """The pipelines of one round of a turn.
+
+    Attributes:
+        in_flight: The round has ended, so the connections without an answer wait.
+        lanes: The lanes of those that the next turn waits for.
+        unanswered: The number of these lanes that have no answer yet.
+    """
+
+    def __init__(self, gathering: Gathering, arrived_ns: int) -> None:
+        self.gathering = gathering
+        self.arrived_ns = arrived_ns
+        self.in_flight = False
+        self.lanes: list[resp.Lane] = []
+        self.unanswered = 0
+
+
+class Asker:
+    """The connection behind a pipeline.
+
+    Attributes:
+        sent: The number of replies that have left.
+        is_awaited: The next turn waits for the replies.
+        is_answered: All replies have left.
+    """
+
+    def __init__(self, connection: Connection, round_: Round) -> None:
+        self.connection = connection
+        self.round = round_
+        self.sent = 0
+        self.is_awaited = self.is_answered = False
+
+
+class Pipelines:
+    """Runs the commands of one server that are no operations of a batch."""
+
+    def __init__(
+        self,
+        coordinator: Coordinator,
+        executor: Executor,
+        instruments: RespInstruments,
+        config: NodeConfig,
+        clock: Clock,
+    ) -> None:
+        self._coordinator = coordinator
+        self._executor = executor
+        self._instruments = instruments
+        self._clock = clock
+        # A batch of GETs has the same limit. A client must not be cut off for a single reply.
+        self._reply_bytes_max = config.resp.output_bytes_max // 2
+        self._done, self._on_spent = self._answer, self._hold_back
+
+    def run(self, commands: Sequence[Received], gathering: Gathering, arrived_ns: int, loading: bool) -> None:
+        """Run a command of each connection, with those behind it that may be under way together."""
+        round_, pipelines = Round(gathering, arrived_ns), []
+        most, now_ms = _COMMANDS_MAX // len(commands), self._clock.wall_ms()
+        count, together = 0, _COMMANDS_MAX if self._coordinator.has_others else _TOGETHER_ALONE
+        for connection, arguments in commands:
+            session = connection.session
+            session.last_command_ms = now_ms
+            if session.reply_mode == "skip":
+                session.reply_mode = "skipping"
+            pipeline = Pipeline(session, Budget(REPLIES_BYTES, self._on_spent), self._done, arrived_ns)
+            pipeline.owner, pipeline.may_wait = Asker(connection, round_), True
+            self._executor.add(pipeline, arguments, True, loading)
+            if session.reply_mode == "on" and not loading:
+                self._fill(pipeline, connection, most)
+            if (
+                len(pipeline.jobs) == 1
+                and pipeline.is_closed
+                and session.reply_mode == "on"
+                and not session.subscriptions
+            ):
+                # Neither other replies nor a message to a subscriber may come between the parts of a reply.
+                pipeline.send = connection.send_in_parts
+            if connection.is_metered and _is_throttled(pipeline.jobs[-1]):
+                metering.let_rest(connection)
+            pipelines.append(pipeline)
+            self._executor.submit(pipeline)
+            count += len(pipeline.jobs)
+            if count >= together:
+                self._executor.flush()
+                pipelines, count = _unanswered(pipelines), 0
+        self._executor.flush()
+        round_.in_flight = True
+        for pipeline in pipelines:
+            asker = pipeline.owner
+            if not asker.is_answered:
+                asker.connection.lane.wait()
+                if not pipeline.jobs[-1].is_awaited:
+                    asker.is_awaited = True
+                    round_.lanes.append(asker.connection.lane)
+        round_.unanswered = len(round_.lanes)
+        # No turn waits for these commands if they may need another site.
+        if round_.unanswered and not self._coordinator.has_sites:
+            gathering.on_sent(round_)
+
+    def _fill(self, pipeline: Pipeline, connection: Connection, most: int) -> None:
+        """Add the commands behind the first one."""
+        plain, lane, pending = 0, connection.lane, connection.pending
+        first = pipeline.jobs[0].command
+        while not pipeline.is_closed and len(pipeline.jobs) < most and plain < _PLAIN_MAX:
+            if pending:
+                arguments: list[bytes] | None = pending.popleft()
+            else:
+                arguments = _next_command(connection, lane)
+            if arguments is None:
+                return
+            if not self._executor.add(pipeline, arguments, True, False):
+                connection.defer([arguments], first=True)
+                return
+            job = pipeline.jobs[-1]
+            command = job.command
+            is_plain = command is not None and command is not first and command.name in _PLAIN
+            plain = plain + 1 if is_plain and connection.uses_batch else 0
+
+    def run_parts(
+        self, session: Session, commands: Sequence[list[bytes]], done: Callable[[list[Reply]], None]
+    ) -> None:
+        """Run parts of one connection's plain commands, and hand over their replies."""
+        pipeline = Pipeline(session, Budget(self._reply_bytes_max, None), partial(_hand_over, done), 0)
+        pipeline.is_part = True
+        for words in commands:
+            self._executor.add(pipeline, words, False, False)
+        self._executor.submit(pipeline)
+
+    # Replies.
+
+    def _encoded(self, pipeline: Pipeline, asker: Asker) -> bytes:
+        """The replies that have not left yet, up to the first command without one."""
+        session, parts = pipeline.session, []
+        protocol, is_on = session.protocol, session.reply_mode == "on"
+        for at in range(asker.sent, pipeline.at):
+            job = pipeline.jobs[at]
+            if is_on or (
+                job.command is not None and job.command.confirms and not isinstance(job.reply, Failure)
+            ):
+                parts.append(encode(job.reply, protocol))
+        last = pipeline.jobs[-1].command
+        if pipeline.at > asker.sent and (last is None or not last.blocks):
+            seconds = (self._clock.monotonic_ns() - pipeline.begun_ns) / 1e9
+            self._instruments.latency.observe(seconds, pipeline.at - asker.sent)
+        asker.sent = pipeline.at
+        return b"".join(parts)
+
+    def _is_long(self, pipeline: Pipeline, data: bytes) -> bool:
+        """Whether replies must leave in parts. A message to a subscriber could come between the parts."""
+        return len(data) > self._reply_bytes_max and not pipeline.session.subscriptions
+
+    def _hold_back(self, pipeline: Pipeline) -> None:
+        """Send the replies so far, and go on with the other commands once the client has taken them."""
+        asker = pipeline.owner
+        data = self._encoded(pipeline, asker)
+        for job in pipeline.jobs[: pipeline.at]:
+            if not isinstance(job.reply, Failure):
+                job.reply = None
+        self._executor.spawn(self._send_and_go_on(pipeline, asker.connection, data))
+
+    async def _send_and_go_on(self, pipeline: Pipeline, connection: Connection, data: bytes) -> None:
+        if self._is_long(pipeline, data):
+            await connection.send_in_parts(data)
+        else:
+            connection.send(data)
+        await connection.until_unblocked()
+        pipeline.budget.left = REPLIES_BYTES
+        if connection.lost:
+            del pipeline.jobs[pipeline.at :]
+        self._executor.submit(pipeline)
+
+    def _answer(self, pipeline: Pipeline) -> None:
+        asker = pipeline.owner
+        connection = asker.connection
+        try:
+            data = self._encoded(pipeline, asker)
+        except Exception:
+            connection.cut_off("an internal error")
+            self._end(pipeline, asker)
+            raise
+        if self._is_long(pipeline, data):
+            self._executor.spawn(self._send_long(pipeline, asker, data))
+            return
+        if data:
+            connection.send(data)
+        self._end(pipeline, asker)
+
+    async def _send_long(self, pipeline: Pipeline, asker: Asker, data: bytes) -> None:
+        await asker.connection.send_in_parts(data)
+        self._end(pipeline, asker)
+
+    def _end(self, pipeline: Pipeline, asker: Asker) -> None:
+        """Let a connection go on whose replies have left."""
+        connection, session, round_ = asker.connection, pipeline.session, asker.round
+        asker.is_answered = True
+        if session.reply_mode == "skipping":
+            session.reply_mode = "on"
+        lane = connection.lane
+        if round_.in_flight:
+            lane.waiting = False
+        if pipeline.is_closed or session.queue is not None or not connection.uses_batch:
+            connection.apply_session()
+        if asker.is_awaited:
+            round_.unanswered -= 1
+            if not round_.unanswered:
+                awaited = None if self._coordinator.has_sites else round_
+                round_.gathering.on_answered(
+                    awaited, round_.lanes, round_.arrived_ns, self._clock.monotonic_ns()
+                )
+        if session.close_after_reply:
+            connection.close_after_replies()
+        elif round_.in_flight and lane.needs_attention:
+            connection.resume()
+        elif round_.in_flight:
+            lane.plain = True
+
+
+def _next_command(connection: Connection, lane: resp.Lane) -> list[bytes] | None:
+    """The command behind the last one; None if it has not come yet, or is malformed."""
+    try:
+        if lane.pull(None, b"", 0) != _COMMAND:
+            return None
+    except ProtocolError:
+        # As for the end of input: earlier commands come first, and the parser will report it again.
+        connection.ended = True
+        connection.update_lane()
+        return None
+    return lane.arguments or connection.command()
+
+
+def _unanswered(pipelines: list[Pipeline]) -> list[Pipeline]:
+    return [pipeline for pipeline in pipelines if not pipeline.owner.is_answered]
+
+
+def _is_throttled(job: Job) -> bool:
+    return isinstance(job.reply, Failure) and job.reply.code == "THROTTLED"
+
+
+def _hand_over(done: Callable[[list[Reply]], None], pipeline: Pipeline) -> None:
+    done(pipeline.replies())

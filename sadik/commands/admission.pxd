@@ -1,0 +1,22 @@
+cimport cython
+
+from sadik.commands.command cimport Command
+from sadik.commands.session cimport Session
+from sadik.commands.job cimport Job
+
+
+@cython.final
+cdef class Admission:
+    cdef public object commands, _queue_bytes_max
+    cdef dict _by_word
+
+    cpdef Command find(self, arguments)
+    cpdef Job admit(self, Session session, Command command, arguments, bint is_new, bint loading)
+    @cython.locals(arity=Py_ssize_t)
+    cdef Command _check(self, Session session, Command command, arguments, bint loading)
+
+
+@cython.locals(job=Job)
+cpdef Job answered(arguments, reply)
+@cython.locals(job=Job, keys=list)
+cpdef Job job_of(Session session, Command command, arguments)

@@ -1,0 +1,169 @@
+"""Checks before a command runs: name, arity, password, readiness, rights, limits, and lengths of keys.
+
+A command that is refused, or queued by MULTI, is answered here and never reaches a handler.
+
+This module is compiled (``admission.pxd``).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from sadik.commands.arguments import wrong_arity_error
+from sadik.commands.command import Command
+from sadik.commands.containers import find
+from sadik.commands.error_replies import refusal
+from sadik.commands.job import Job
+from sadik.commands.session import CommandError, Session
+from sadik.commands.unsupported import CLUSTER_COMMANDS, NO_CLUSTER, unknown_command_error
+from sadik.commands.values import Reply, Status
+from sadik.errors import LimitReached, SadikError
+from sadik.node.options import DEFAULT
+from sadik.node.replication.interface import REPLICA
+from sadik.node.rights import OPERATOR
+
+KEY_BYTES_MAX: Final = 65535
+LOADING: Final = "LOADING the node cannot serve data yet"
+"""Error until default quorums can be met for the first time; clients of Redis know the word and try again."""
+QUEUED: Final = Status("QUEUED")
+
+_FOR_LISTENERS: Final = frozenset(
+    {"psubscribe", "punsubscribe", "subscribe", "unsubscribe", "ping", "quit", "reset"}
+)
+_ARGUMENT_BYTES: Final = 64
+"""Memory that a queued argument takes beside its own bytes, about."""
+
+
+class Oversized(list[bytes]):
+    """Stands for a command that exceeds a limit of the parser, and has no arguments here."""
+
+    def __init__(self, reason: str) -> None:
+        super().__init__()
+        self.reason = reason
+
+
+class Admission:
+    """Makes jobs of the commands of one table.
+
+    Args:
+        queue_bytes_max: Memory that commands queued by MULTI may take.
+    """
+
+    def __init__(self, commands: Mapping[bytes, Command], queue_bytes_max: int) -> None:
+        self.commands = commands
+        self._queue_bytes_max = queue_bytes_max
+        simple = {name: command for name, command in commands.items() if not command.subcommands}
+        self._by_word = simple | {name.upper(): command for name, command in simple.items()}
+
+    def find(self, arguments: Sequence[bytes]) -> Command | None:
+        """The row of a command; None if there is none."""
+        if not arguments:
+            return None
+        return self._by_word.get(arguments[0]) or find(self.commands, arguments)
+
+    def admit(
+        self, session: Session, command: Command | None, arguments: list[bytes], is_new: bool, loading: bool
+    ) -> Job:
+        """The job of a command. It has its reply already if the command is refused or queued.
+
+        Args:
+            command: The result of ``find``.
+            is_new: The command has just come from its client, and counts against the limits that there are.
+            loading: The node cannot serve data yet, so commands that need data are refused.
+        """
+        try:
+            command = self._check(session, command, arguments, loading)
+            if is_new and session.cluster is not None:
+                for at in command.key_positions(arguments)[:1]:
+                    session.cluster.redirect(arguments[at])
+            if session.queue is not None and command.is_queued:
+                return answered(arguments, self._queue(session, command, arguments))
+            right = command.right
+            if session.user is not OPERATOR and not session.user.may(right, session.bucket):
+                raise CommandError(f"NOPERM {session.user.refusal(right, session.bucket)}")
+            if is_new and session.allowance is not None and command.level:
+                session.allowance.take(command.requests(arguments), grows=command.grows)
+            return job_of(session, command, arguments)
+        except SadikError as failure:
+            if session.queue is not None:
+                session.queue_failed = True
+            return answered(arguments, refusal(failure))
+
+    def _check(
+        self, session: Session, command: Command | None, arguments: list[bytes], loading: bool
+    ) -> Command:
+        if command is None or (
+            not command.uses_data and session.cluster is None and command.group == "cluster"
+        ):
+            session.last_command = b""
+            if isinstance(arguments, Oversized):
+                raise LimitReached(f"{arguments.reason}; nothing was done")
+            if session.cluster is None and arguments[0].lower() in CLUSTER_COMMANDS:
+                raise CommandError(NO_CLUSTER)
+            raise unknown_command_error(self.commands, arguments)
+        session.last_command = command.word
+        arity = command.arity
+        if len(arguments) != arity if arity >= 0 else len(arguments) < -arity:
+            raise wrong_arity_error(command.name)
+        if not session.authenticated and "no_auth" not in command.flags:
+            raise CommandError("NOAUTH Authentication required.")
+        if (
+            (session.channels or session.patterns)
+            and session.only_listens
+            and command.name not in _FOR_LISTENERS
+        ):
+            raise CommandError(
+                f"ERR Can't execute '{command.name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / "
+                "RESET are allowed in this context"
+            )
+        if loading and "loading" not in command.flags:
+            raise CommandError(LOADING)
+        return command
+
+    def _queue(self, session: Session, command: Command, arguments: list[bytes]) -> Reply:
+        """Queue a command for EXEC. Raises ``CommandError`` if the command cannot be queued."""
+        if "no_multi" in command.flags:
+            raise CommandError("ERR Command not allowed inside a transaction")
+        size = _ARGUMENT_BYTES * (len(arguments) + 1) + sum(map(len, arguments))
+        if session.queue_bytes + size > self._queue_bytes_max:
+            raise CommandError(f"LIMIT the queued commands take more than {self._queue_bytes_max} bytes")
+        session.queue_bytes += size
+        assert session.queue is not None
+        session.queue.append(arguments)
+        return QUEUED
+
+
+def answered(arguments: list[bytes], reply: Reply) -> Job:
+    """The job of a command that does not run."""
+    job = Job(None, arguments, [])
+    job.reply = reply
+    return job
+
+
+def job_of(session: Session, command: Command, arguments: list[bytes]) -> Job:
+    """The job of a command that may run. Raises a ``SadikError`` for wrong keys and options."""
+    if command.has_one_key:
+        keys = [arguments[command.first_key]]
+    elif command.first_key or command.uses_data:
+        places = command.key_positions(arguments)
+        keys = arguments[places.start : places.stop : places.step]
+    else:
+        keys = []
+    for key in keys:
+        if len(key) > KEY_BYTES_MAX:
+            raise CommandError(f"ERR key must be at most {KEY_BYTES_MAX} bytes")
+    job = Job(command, arguments, keys)
+    job.need, job.writes = command.need, command.writes
+    if command.options is not None:
+        job.options = command.options(arguments)
+    if session.quorums is not None and (keys or command.uses_data):
+        job.options = session.quorums if job.options is DEFAULT else job.options.over(session.quorums)
+    if command.blind is not None and command.blind(arguments):
+        job.is_blind, job.need = True, REPLICA
+    if command.destination is not None:
+        destination = command.destination(arguments)
+        job.written, job.writes = (keys, False) if destination is None else ([destination], True)
+    elif len(keys) > 1 and (command.target is not None or not job.writes):
+        job.written = [keys[command.target or 0]]
+    return job

@@ -1,0 +1,157 @@
+"""BITFIELD and BITFIELD_RO: integers of any width at any bit of a string."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final, NamedTuple
+
+from sadik.commands.arguments import SYNTAX_ERROR, check_string_bytes, option_word, parse_integer
+from sadik.commands.bits import parse_bit_offset
+from sadik.commands.call import Call
+from sadik.commands.command import Command
+from sadik.commands.session import CommandError
+from sadik.commands.strings import rewrite
+from sadik.commands.values import Reply
+
+_BAD_TYPE: Final = (
+    "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is."
+)
+_ARGUMENTS: Final = {b"GET": 2, b"SET": 3, b"INCRBY": 3, b"OVERFLOW": 1}
+"""Arguments of each operation."""
+
+
+class _Field(NamedTuple):
+    """An integer of ``width`` bits, from bit ``offset`` of a string on."""
+
+    signed: bool
+    width: int
+    offset: int
+
+    @property
+    def stop(self) -> int:
+        """The least length in bytes of a string that holds the whole field."""
+        return (self.offset + self.width + 7) >> 3
+
+    def read(self, data: bytes | bytearray) -> int:
+        number = self._around(data) >> self._below & (1 << self.width) - 1
+        return self._wrap(number)
+
+    def write(self, data: bytearray, number: int) -> None:
+        """Write the field into ``data``, which must be long enough."""
+        mask = (1 << self.width) - 1
+        changed = self._around(data) & ~(mask << self._below) | (number & mask) << self._below
+        first = self.offset >> 3
+        data[first : self.stop] = changed.to_bytes(self.stop - first)
+
+    def fit(self, number: int, overflow: bytes) -> int | None:
+        """Fit a number into the field's range. Returns None if OVERFLOW FAIL refuses the number."""
+        least = -(1 << self.width - 1) if self.signed else 0
+        most = least + (1 << self.width) - 1
+        if least <= number <= most:
+            return number
+        if overflow == b"FAIL":
+            return None
+        return min(max(number, least), most) if overflow == b"SAT" else self._wrap(number)
+
+    @property
+    def _below(self) -> int:
+        """The number of bits behind the field in its last byte."""
+        return self.stop * 8 - self.offset - self.width
+
+    def _around(self, data: bytes | bytearray) -> int:
+        """All bits of the bytes that the field touches. Bits past the string's end are 0."""
+        first = self.offset >> 3
+        return int.from_bytes(data[first : self.stop].ljust(self.stop - first, b"\0"))
+
+    def _wrap(self, number: int) -> int:
+        number &= (1 << self.width) - 1
+        return number - (1 << self.width) if self.signed and number >> self.width - 1 else number
+
+
+class _Operation(NamedTuple):
+    word: bytes
+    field: _Field
+    operand: int
+    overflow: bytes
+
+
+def _parse(arguments: list[bytes]) -> list[_Operation]:
+    found: list[_Operation] = []
+    overflow = b"WRAP"
+    at = 0
+    while at < len(arguments):
+        word = option_word(arguments[at])
+        count = _ARGUMENTS.get(word, len(arguments))
+        words = arguments[at + 1 : at + 1 + count]
+        if len(words) < count:
+            raise CommandError(SYNTAX_ERROR)
+        at += 1 + count
+        if word == b"OVERFLOW":
+            overflow = option_word(words[0])
+            if overflow not in (b"WRAP", b"SAT", b"FAIL"):
+                raise CommandError("ERR Invalid OVERFLOW type specified")
+            continue
+        field = _parse_field(*words[:2])
+        operand = parse_integer(words[2]) if count == 3 else 0
+        found.append(_Operation(word, field, operand, overflow))
+    return found
+
+
+def _parse_field(kind: bytes, offset: bytes) -> _Field:
+    signed = kind[:1] == b"i"
+    width = parse_integer(kind[1:], _BAD_TYPE)
+    if kind[:1] not in (b"i", b"u") or not 1 <= width <= 63 + signed:
+        raise CommandError(_BAD_TYPE)
+    if offset[:1] == b"#":
+        return _Field(signed, width, parse_bit_offset(offset[1:], width))
+    return _Field(signed, width, parse_bit_offset(offset))
+
+
+def bitfield(call: Call, *, read_only: bool = False) -> Reply:
+    """BITFIELD key [GET type offset | [OVERFLOW WRAP | SAT | FAIL] SET type offset value | INCRBY type offset
+    increment]...: for SET the old number, for INCRBY the new one, null if FAIL has refused the change.
+    """
+    operations = _parse(call.arguments[2:])
+    length = max((one.field.stop for one in operations if one.word != b"GET"), default=0)
+    if length and read_only:
+        raise CommandError("ERR BITFIELD_RO only supports the GET subcommand")
+    payload = call.records[0].payload
+    if not length:
+        return [one.field.read(payload) for one in operations]
+    # Checked before a value of that length is built.
+    check_string_bytes(call, length)
+    data = bytearray(payload.ljust(length, b"\0"))
+    replies = [_apply(one, data) for one in operations]
+    rewrite(call, bytes(data))
+    return replies
+
+
+def _apply(operation: _Operation, data: bytearray) -> int | None:
+    word, field, operand, overflow = operation
+    old = field.read(data)
+    if word == b"GET":
+        return old
+    if word == b"SET" and not field.signed:
+        # As in Redis a negative number is one of 64 bits without sign, and so too large.
+        operand &= (1 << 64) - 1
+    new = field.fit(operand if word == b"SET" else old + operand, overflow)
+    if new is None:
+        return None
+    field.write(data, new)
+    return old if word == b"SET" else new
+
+
+_BITMAP: Final = "bitmap"
+
+ROWS: Final = (
+    Command(
+        *("bitfield", -2, ("write", "denyoom"), 1, 1, 1, _BITMAP, "3.2.0"),
+        "Reads and changes integers within a value.",
+        bitfield,
+    ),
+    Command(
+        *("bitfield_ro", -2, ("readonly", "fast"), 1, 1, 1, _BITMAP, "6.0.0"),
+        "Reads integers within a value.",
+        partial(bitfield, read_only=True),
+    ),
+)

@@ -1,0 +1,33 @@
+cimport cython
+
+from sadik.commands.command cimport Command
+from sadik.commands.session cimport Session
+from sadik.commands.job cimport Job, Pipeline
+from sadik.node.records cimport Record
+from sadik.node.copies cimport Copies
+from sadik.node.transaction cimport Transaction
+
+
+@cython.final
+@cython.no_gc
+@cython.freelist(8)
+cdef class Call:
+    cdef public Session session
+    cdef public object server, arguments, options, now_ms
+    cdef public Pipeline pipeline
+    cdef public Transaction transaction
+    cdef public Job job
+    cdef public bint is_nested
+    cdef public list records, elements
+
+    cpdef members(self, kind)
+    cpdef let_waiters_go_first(self, Record owner)
+
+
+@cython.locals(mark=Py_ssize_t)
+cpdef run_command(server, Pipeline pipeline, Session session, Transaction transaction, Job job, Job own)
+@cython.locals(command=Command, transaction=Transaction, record=Record, size=Py_ssize_t)
+cdef _run_part(Call call, Job own)
+@cython.locals(owner=Record, record=Record, size=Py_ssize_t)
+cdef _open_elements(Call call, Job own)
+cdef _check_node(Call call, Record record)

@@ -1,0 +1,197 @@
+"""The argument of a handler, and the running of one handler on a transaction.
+
+A client's command, a command in MULTI and a command of a script all run through ``run_command``.
+
+This module is compiled (``call.pxd``).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Hashable
+from functools import partial
+from typing import TYPE_CHECKING, Final, TypeVar
+
+from sadik.commands.command import NeedsAnswer, NeedsNode, Partial
+from sadik.commands.error_replies import refusal
+from sadik.commands.job import Job, Pipeline
+from sadik.commands.session import CommandError, Session
+from sadik.commands.values import Reply
+from sadik.errors import Misrouted, SadikError
+from sadik.kernels import members as kernel
+from sadik.kernels import typed
+from sadik.node.records import Record
+from sadik.node.replication.interface import ANY_NODE, LENDER, REPLICA
+from sadik.node.transaction import Transaction
+
+if TYPE_CHECKING:
+    from sadik.commands.services import Services
+    from sadik.node.replication.interface import Replication
+
+ELEMENT_BYTES_MAX: Final = 65535
+_SPREAD: Final = 0x9E3779B97F4A7C15
+"""A factor that makes very different seeds of numbers that are almost the same."""
+
+T = TypeVar("T")
+
+
+class Call:
+    """One command to run.
+
+    Args:
+        transaction: None for a command without keys, and for an awaited handler.
+        job: The client's command. That is the command itself, or the EXEC or the script that it is a part of.
+
+    Attributes:
+        records: The record of each key, in the order of the keys.
+        elements: The record of each element that the command names (``Command.elements``).
+        is_nested: The command is a part of an EXEC or of a script.
+    """
+
+    def __init__(
+        self,
+        server: Services,
+        pipeline: Pipeline,
+        session: Session,
+        transaction: Transaction | None,
+        job: Job,
+        own: Job,
+    ) -> None:
+        self.server = server
+        self.pipeline = pipeline
+        self.session = session
+        self.transaction: Transaction = transaction  # type: ignore[assignment]
+        self.job = job
+        self.arguments = own.arguments
+        self.options = own.options
+        self.is_nested = own is not job
+        self.now_ms = server.coordinator.vnodes.clock.wall_ms() if transaction is None else transaction.now_ms
+        self.records: list[Record] = []
+        self.elements: list[Record] = []
+
+    @property
+    def replication(self) -> Replication:
+        return self.server.coordinator.replication_of(self.session.bucket)
+
+    def members(self, kind: int) -> kernel.Members | None:
+        """The collection of the command's first key (``Transaction.members``)."""
+        return self.transaction.members(self.records[0], kind)
+
+    def members_of(self, key: bytes, kind: int) -> kernel.Members | None:
+        """The collection of any key."""
+        return self.transaction.members(self.transaction.key(key), kind)
+
+    def fetched(self, question: Hashable, fetch: Callable[[], Awaitable[T]]) -> T:
+        """The result of some work that takes time. The first call ends the run, and has the work done."""
+        answers = self.job.answers
+        if answers is None or question not in answers:
+            raise NeedsAnswer(question, fetch)
+        found: T = answers[question]
+        return found
+
+    def let_waiters_go_first(self, owner: Record) -> None:
+        """Before a pop, give the elements of a key to the clients that wait for them."""
+        watches = self.server.coordinator.watches
+        if watches.is_awaited(owner.digest) and not (self.is_nested or self.pipeline.is_part):
+            self.fetched(owner.digest, partial(watches.until_served, owner.digest))
+
+    def random(self) -> int:
+        """A random number of 64 bits. Each run of a command gets the same numbers."""
+        self.transaction.draws += 1
+        if not self.job.seed:
+            self.job.seed = int.from_bytes(self.server.coordinator.entropy.random_bytes(8), "big")
+        parts = len(self.job.earlier or ())
+        return (self.job.seed + (parts << 32) + self.transaction.draws) * _SPREAD & 0xFFFFFFFFFFFFFFFF
+
+
+def run_command(
+    server: Services, pipeline: Pipeline, session: Session, transaction: Transaction, job: Job, own: Job
+) -> Reply:
+    """The reply of the command ``own``, which is ``job`` or a part of it. A command that fails is undone.
+
+    Raises:
+        Interruption, Misrouted, Unloaded, Unread: ``job`` cannot go on, and must be undone.
+    """
+    mark = len(transaction.log)
+    try:
+        reply = _run_part(Call(server, pipeline, session, transaction, job, own), own)
+        if own is not job and type(reply) is Partial:
+            reply = _run_rest(Call(server, pipeline, session, transaction, job, own), own, reply)
+        transaction.check_changes(mark)
+    except Misrouted:
+        raise
+    except SadikError as failure:
+        transaction.undo(mark)
+        return refusal(failure)
+    return reply
+
+
+def _run_part(call: Call, own: Job) -> Reply:
+    command, transaction = own.command, call.transaction
+    transaction.is_blind = own.is_blind
+    if command.first_key and own.inner is None:
+        size = 0
+        for key in own.keys:
+            record = transaction.key(key)
+            call.records.append(record)
+            size += len(record.stored)
+            # One MGET can name the same megabyte a thousand times.
+            if len(call.records) > 1 and size > transaction.vnodes.read_bytes_max and not own.is_blind:
+                raise transaction.vnodes.too_much()
+        has_one_key = len(call.records) <= 1
+        if has_one_key and command.elements is not None:
+            _open_elements(call, own)
+        elif has_one_key and own.need == ANY_NODE and not call.is_nested and transaction.asks:
+            _check_node(call, record)
+    if own.handler is not None:
+        return own.handler(call)
+    reply: Reply = command.handler(call)  # type: ignore[misc]
+    if command.reads:
+        for record in call.records:
+            if transaction.is_found(record):
+                transaction.hits += 1
+            else:
+                transaction.misses += 1
+    return reply
+
+
+def _open_elements(call: Call, own: Job) -> None:
+    owner, kind, size = call.records[0], own.command.kind, 0
+    for at in own.command.elements(call.arguments):  # type: ignore[misc]
+        name = call.arguments[at]
+        if len(name) > ELEMENT_BYTES_MAX:
+            raise long_element_error()
+        record = call.transaction.element(owner, kind, name)
+        call.elements.append(record)
+        size += len(record.stored)
+        if len(call.elements) > 1 and size > call.transaction.vnodes.read_bytes_max:
+            raise call.transaction.vnodes.too_much()
+
+
+def long_element_error() -> CommandError:
+    return CommandError(f"ERR an element must be at most {ELEMENT_BYTES_MAX} bytes")
+
+
+def _check_node(call: Call, record: Record) -> None:
+    """Leave the question whether a collection exists to a node that knows its elements and its loans."""
+    if record.readable and (record.kind == typed.LIST or (record.kind and record.is_foreign)):
+        need = LENDER if record.kind == typed.LIST else REPLICA
+        if call.replication.route(
+            call.transaction.bucket, record.key, need, call.options, call.pipeline.is_sent
+        ):
+            raise NeedsNode(record.key, need)
+
+
+def _run_rest(call: Call, own: Job, part: Partial) -> Reply:
+    """Run the remaining parts of a long command in the same step."""
+    rest = Job(own.command, own.arguments, own.keys)
+    reply: Reply = part
+    while isinstance(reply, Partial):
+        rest.go_on(reply, False)
+        call.server.coordinator.keep_links_alive()
+        if call.transaction.on_progress is not None:
+            call.transaction.on_progress()
+        reply = _run_part(
+            Call(call.server, call.pipeline, call.session, call.transaction, call.job, rest), rest
+        )
+    rest.finish(reply)
+    return rest.reply

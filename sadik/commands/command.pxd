@@ -1,0 +1,13 @@
+cimport cython
+
+
+@cython.final
+cdef class Command:
+    cdef public object name, word, flags, group, since, summary, subcommands, right, level, kind, target
+    cdef public object handler, awaited, waits, options, blind, combine, destination, positions, elements
+    cdef public Py_ssize_t arity, first_key, last_key, step, count_at
+    cdef public int need
+    cdef public bint pairs, writes, reads, blocks, is_script, is_for_scripts, is_queued, is_stateless
+    cdef public bint has_one_key, uses_data, runs_alone
+
+    cpdef key_positions(self, arguments)

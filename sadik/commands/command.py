@@ -1,0 +1,209 @@
+"""A row of the command table, and the contract of its handler.
+
+A handler is a plain function that takes a ``Call``, and returns its reply as a value (``values.py``). It sees
+only the call's transaction, and raises ``CommandError`` or another ``SadikError``. A handler that raises has
+changed nothing. A handler may run several times for one command, so it must leave no other trace.
+
+This module is compiled (``command.pxd``).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Hashable, Sequence
+from typing import TYPE_CHECKING, Any, Final, cast
+
+from sadik.commands.values import Reply, Special
+from sadik.node.options import Options
+from sadik.node.replication.interface import ANY_NODE, COORDINATOR
+from sadik.node.rights import Right
+
+if TYPE_CHECKING:
+    from sadik.commands.call import Call
+
+REDIS_VERSION: Final = "7.2.4"
+"""The version for clients, which check for 7.0 and later: the last one under Redis' old licence."""
+
+Handler = Callable[["Call"], Reply]
+AwaitedHandler = Callable[["Call"], Awaitable[Reply]]
+
+
+class Partial(Special[Reply]):
+    """The reply of a handler that has done one part of a long command.
+
+    The node commits the part, and lets other clients in. In MULTI and in a script the parts follow each other
+    in one step. ``Command.combine`` joins their replies.
+
+    Attributes:
+        rest: The command or the handler that does the rest.
+        done: Says what is done so far, for the error of a later part.
+    """
+
+    __slots__ = ("done", "rest")
+
+    def __init__(self, reply: Reply, rest: list[bytes] | Handler, done: str = "") -> None:
+        super().__init__(reply)
+        self.rest = rest
+        self.done = done
+
+
+class Interruption(Exception):
+    """Ends a run of a command without a reply. The command is undone, and runs again after the commit."""
+
+
+class NeedsAnswer(Interruption):
+    """The command needs the result of some work that takes time (``Call.fetched``)."""
+
+    def __init__(self, question: Hashable, fetch: Callable[[], Awaitable[Any]]) -> None:
+        super().__init__(question)
+        self.question = question
+        self.fetch = fetch
+
+
+class NeedsNode(Interruption):
+    """The command must run at the node that a key and a need (``Command.need``) give."""
+
+    def __init__(self, key: bytes, need: int) -> None:
+        super().__init__(key, need)
+        self.key = key
+        self.need = need
+
+
+class NeedsTask(Interruption):
+    """The command cannot be one step, so ``Command.awaited`` runs it as a series of other commands."""
+
+
+_RIGHTS: Final = {"readonly": Right.READ, "write": Right.WRITE, "admin": Right.OPERATE}
+BY_FLAGS: Final = cast("Right", None)
+"""The default of ``Command.right``. The right then follows from the command's flags."""
+
+_NO_STATE: Final = frozenset({"discard", "echo", "multi", "ping"})
+_EACH_KEY: Final = frozenset({"del", "exists", "mget", "mset", "touch", "unlink"})
+_MOVES: Final = frozenset({"blmove", "brpoplpush", "lmove", "msetnx", "rpoplpush", "smove"})
+_NOT_QUEUED: Final = frozenset({"multi", "exec", "discard", "quit", "reset", "watch"})
+
+
+class Command:
+    """One row of the command table. It has the facts that COMMAND tells clients, and the handlers.
+
+    Attributes:
+        arity: The number of arguments, with the command's name. A negative number means "at least".
+        flags: Redis' words: ``readonly``, ``write``, ``fast``, ``admin``, ``loading``, ``no_auth``, ...
+        first_key, last_key, step: The positions of keys in the arguments, or 0, 0, 0. A ``last_key`` of -1 is
+            the last argument. The handler gets the records of these keys.
+        handler: None for a container of subcommands, and if ``awaited`` does everything.
+        awaited: A coroutine function for a command that waits, or whose keys have several coordinators. It
+            has no transaction, and does its work by other commands.
+        waits: Tells from the arguments whether a command with the flag ``blocking`` may wait. None: always.
+        options: Reads quorums, timeout and time to live from the arguments. Raises InvalidRequest.
+        blind: Tells from the arguments whether the command writes without looking at the old value. Such a
+            command asks no other replica first.
+        combine: Joins the replies of the command's parts. None for a command without parts.
+        pairs: The arguments are keys and values in turn.
+        target: The index of the key whose coordinator runs the command. None if the command needs the
+            coordinators of all of its keys.
+        destination: Gives the key that the command writes, if an option names that key.
+        count_at: The position of the number of keys, if the keys follow that number (EVAL). Otherwise 0. A
+            command may also have ``first_key`` for its destination (ZUNIONSTORE).
+        positions: Gives the positions of the keys, if the fields above cannot say them.
+        kind: The kind of collection that the command is for (``typed.SET``, ...), or 0.
+        elements: Gives the positions of the elements that the command names. The handler gets their records.
+        need: The node that runs the command (``replication.interface``). By default a write runs at its key's
+            coordinator, and a read at any node.
+        right: The right that the user needs on the connection's bucket. By default it follows from the flag
+            ``readonly``, ``write`` or ``admin``. A row must have a right or one of these flags.
+        word: The name as bytes.
+        uses_data: The handler runs on a transaction.
+        runs_alone: The command waits, or may change the session. So it shares its pipeline with no other.
+        is_stateless: The reply depends on no earlier command, so the handler may run before these.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        arity: int,
+        flags: tuple[str, ...],
+        first_key: int,
+        last_key: int,
+        step: int,
+        group: str,
+        since: str,
+        summary: str,
+        handler: Handler | None = None,
+        subcommands: tuple[Command, ...] = (),
+        *,
+        awaited: AwaitedHandler | None = None,
+        waits: Callable[[Sequence[bytes]], bool] | None = None,
+        options: Callable[[list[bytes]], Options] | None = None,
+        blind: Callable[[list[bytes]], bool] | None = None,
+        combine: Callable[[Sequence[Reply]], Reply] | None = None,
+        pairs: bool = False,
+        target: int | None = None,
+        destination: Callable[[Sequence[bytes]], bytes | None] | None = None,
+        count_at: int = 0,
+        positions: Callable[[Sequence[bytes]], range] | None = None,
+        kind: int = 0,
+        elements: Callable[[Sequence[bytes]], range] | None = None,
+        need: int = -1,
+        right: Right = BY_FLAGS,
+    ) -> None:
+        self.name, self.word, self.arity, self.flags = name, name.encode(), arity, flags
+        self.first_key, self.last_key, self.step, self.count_at = first_key, last_key, step, count_at
+        self.group, self.since, self.summary, self.subcommands = group, since, summary, subcommands
+        self.handler, self.awaited, self.waits, self.combine = handler, awaited, waits, combine
+        self.options, self.blind, self.pairs, self.target = options, blind, pairs, target
+        self.destination, self.positions, self.kind, self.elements = destination, positions, kind, elements
+        by_flags = [_RIGHTS[flag] for flag in flags if flag in _RIGHTS]
+        assert right or by_flags, f"{name} does not say who may run it"
+        self.right = right or by_flags[0]
+        self.level = self.right.level
+        self.writes, self.reads, self.blocks = "write" in flags, "readonly" in flags, "blocking" in flags
+        self.need = need if need >= 0 else COORDINATOR if self.writes else ANY_NODE
+        self.is_script, self.is_for_scripts = group == "scripting" and count_at > 0, "noscript" not in flags
+        self.is_queued, self.is_stateless = name not in _NOT_QUEUED, name in _NO_STATE
+        self.has_one_key = 0 < first_key == last_key
+        self.uses_data = handler is not None and bool(first_key or count_at or positions or name == "exec")
+        may_join = self.uses_data or self.is_stateless or name == "publish"
+        self.runs_alone = (self.blocks and waits is None) or not may_join
+
+    @property
+    def cuts_keys(self) -> bool:
+        """Each key of the command stands for itself, so the command may run in parts with some keys each."""
+        return self.name in _EACH_KEY
+
+    @property
+    def moves(self) -> bool:
+        """The command writes all of its keys, although the coordinator of one of them runs it."""
+        return self.name in _MOVES
+
+    @property
+    def confirms(self) -> bool:
+        """The command begins or ends subscriptions, so its reply is a message to a subscriber."""
+        return self.group == "pubsub" and "no_multi" in self.flags
+
+    def arity_fits(self, count: int) -> bool:
+        """Whether the command takes ``count`` arguments, including its name."""
+        return count == self.arity if self.arity >= 0 else count >= -self.arity
+
+    def key_positions(self, arguments: Sequence[bytes]) -> range:
+        """The positions of the keys that admission checks. If a command has a destination and a number of
+        sources, only the destination counts.
+        """
+        if self.positions is not None:
+            return self.positions(arguments)
+        if not self.first_key:
+            count = arguments[self.count_at] if self.count_at else b"0"
+            if not count.isdigit() or len(count) > 18:
+                return range(0)
+            return range(self.count_at + 1, min(self.count_at + 1 + int(count), len(arguments)))
+        stop = self.last_key + 1 if self.last_key >= 0 else len(arguments) + self.last_key + 1
+        return range(self.first_key, min(stop, len(arguments)), self.step)
+
+    def requests(self, arguments: Sequence[bytes]) -> int:
+        """Number of requests that limits count for the command: one for each key or element that it names."""
+        elements = 1 if self.elements is None else len(self.elements(arguments))
+        return max(len(self.key_positions(arguments)), 1) * max(elements, 1)
+
+    @property
+    def grows(self) -> bool:
+        """Whether the command may add to what is stored. A script that may write counts as one that adds."""
+        return "denyoom" in self.flags or (self.is_script and self.writes)

@@ -1,0 +1,40 @@
+"""DELEX: deletes a key only if it has a certain value. Clients release locks with it.
+
+DELEX is advisory, like SET NX. It compares the value of a quorum of replicas, and may miss a write that
+reaches another node at the same time. Sadik lacks Redis' digests of values (IFDEQ, IFDNE).
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sadik.commands.arguments import SYNTAX_ERROR, option_word
+from sadik.commands.call import Call
+from sadik.commands.command import Command
+from sadik.commands.session import CommandError
+from sadik.commands.values import Reply
+
+
+def delete_if(call: Call) -> Reply:
+    """DELEX key [IFEQ value | IFNE value]: 1 if the key was deleted."""
+    options = call.arguments[2:]
+    word = option_word(options[0]) if options else b""
+    if word in (b"IFDEQ", b"IFDNE"):
+        raise CommandError("ERR DELEX compares values (IFEQ, IFNE), no digests of them")
+    if options and (len(options) != 2 or word not in (b"IFEQ", b"IFNE")):
+        raise CommandError(SYNTAX_ERROR)
+    record = call.records[0]
+    value = record.value
+    if value is None or (options and (value.payload == options[1]) != (word == b"IFEQ")):
+        return 0
+    record.delete()
+    return 1
+
+
+ROWS: Final = (
+    Command(
+        *("delex", -2, ("write", "fast"), 1, 1, 1, "string", "8.4.0"),
+        "Deletes a key if it has a certain value, as one who releases a lock (advisory).",
+        delete_if,
+    ),
+)

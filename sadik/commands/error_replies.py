@@ -1,0 +1,105 @@
+"""Error replies, with the outcome of a failed write: surely not applied, or unknown."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable
+from typing import Final
+
+from sadik.commands.replies import is_reply
+from sadik.commands.session import CommandError
+from sadik.commands.values import Encoded, Failure, Reply
+from sadik.errors import (
+    ClockError,
+    InternalError,
+    Overloaded,
+    QuorumMissed,
+    SadikError,
+    StorageError,
+    StorageFull,
+    Unavailable,
+)
+from sadik.node.fitness import UNREAD
+from sadik.node.whole_buckets.requests import NOTHING_DONE
+
+log = logging.getLogger("sadik.resp")
+
+UNKNOWN: Final = "may have been applied"
+"""Text of every error after which a write may have happened; clients look for it before they repeat one."""
+
+_OF_NODES: Final = {kind.code for kind in (Unavailable, Overloaded, ClockError, StorageError, StorageFull)}
+
+
+def refusal(failure: SadikError) -> Failure:
+    """The error reply for a failure: a ``CommandError`` as it is, others behind the code of their class.
+
+    It says so where the write may have been applied nevertheless.
+    """
+    if isinstance(failure, CommandError):
+        return Failure(str(failure), failure)
+    text = str(failure)
+    if isinstance(failure, QuorumMissed) and failure.reasons:
+        # Each replica's reason goes before the last part, which tells the outcome.
+        what, _, outcome = text.rpartition("; ")
+        text = f"{what} ({', '.join(f'{node}: {reason}' for node, reason in failure.reasons)}); {outcome}"
+    if getattr(failure, "maybe_applied", False) and UNKNOWN not in text:
+        text += f"; it {UNKNOWN}"
+    return Failure(f"{failure.code} {text}", failure)
+
+
+def reply_of(name: str, failure: Exception) -> Failure:
+    """The reply for any exception of a command; one that is no ``SadikError`` is a bug, and logged."""
+    if isinstance(failure, SadikError):
+        return refusal(failure)
+    log.error("%s failed: %s", name, failure, exc_info=failure)
+    return refusal(InternalError(f"an internal error; it {UNKNOWN}"))
+
+
+def is_node_refusal(reply: Reply) -> bool:
+    """True if a node has done nothing of a write, for reasons that need not hold for another node."""
+    if not isinstance(reply, Failure):
+        return False
+    return reply.code in _OF_NODES and UNKNOWN not in reply.value and UNREAD not in reply.value
+
+
+def checked(reply: Reply) -> Reply:
+    """The reply of another node, or an error if it is malformed.
+
+    The client would take the replies behind a malformed one for those of other commands.
+    """
+    if not isinstance(reply, Encoded) or is_reply(reply.value):
+        return reply
+    return refusal(Unavailable("another node has answered with what is no reply", maybe_applied=True))
+
+
+def raised(reply: Reply) -> Reply:
+    """A reply that is no error. Raises an error as ``CommandError``."""
+    if isinstance(reply, Failure):
+        raise CommandError(reply.value)
+    return reply
+
+
+def failures_in(replies: Iterable[Reply]) -> list[Failure]:
+    return [reply for reply in replies if isinstance(reply, Failure)]
+
+
+def doubted(reply: Failure, what: str = "it") -> Failure:
+    """An error reply that says that the command, or ``what`` of it, may have been applied nevertheless."""
+    text = reply.value
+    if UNKNOWN in text:
+        return reply
+    if what == "it":
+        # One of its reads or writes has done nothing, and says so.
+        text = text.removesuffix(f"; {NOTHING_DONE}")
+    return Failure(f"{text}; {what} {UNKNOWN}")
+
+
+def refusal_of_parts(failed: Iterable[Failure], *, whole: bool) -> Failure:
+    """One error for all that parts of a command have met, at least one.
+
+    Args:
+        whole: Every part has failed; else others were done, and the error says that too.
+    """
+    # An unknown outcome is worse than a write that surely did not happen.
+    worst = min(failed, key=lambda reply: UNKNOWN not in reply.value)
+    return worst if whole else doubted(worst, "other keys of it")

@@ -1,0 +1,45 @@
+cimport cython
+
+from sadik.commands.admission cimport Admission
+from sadik.commands.call cimport Call
+from sadik.commands.command cimport Command
+from sadik.commands.session cimport Session
+from sadik.commands.job cimport Job, Pipeline
+from sadik.commands.loop cimport TransactionLoop
+from sadik.commands.router cimport Router
+from sadik.commands.statistics cimport CommandFigures, SlowLog
+
+
+@cython.final
+cdef class Executor:
+    cdef public Admission admission
+    cdef public object forwarding, on_finished
+    cdef object _server, _coordinator, _instruments, _figures, _ok_replies, _clock, _now_ns, _loop
+    cdef SlowLog _slow_log
+    cdef list _queue
+    cdef bint _is_due
+    cdef dict _holders
+    cdef set _tasks
+
+    cpdef Job admit(self, Session session, arguments)
+    @cython.locals(job=Job, session=Session, command=Command)
+    cpdef bint add(self, Pipeline pipeline, arguments, bint is_new=*, bint loading=*) except -1
+    @cython.locals(runs_alone=bint, command=Command)
+    cdef _prepare(self, Pipeline pipeline, Job job)
+    cdef _run_keyless(self, Pipeline pipeline, Session session, Job job)
+    cpdef submit(self, Pipeline pipeline)
+    cpdef resume(self, Pipeline pipeline)
+    @cython.locals(pipeline=Pipeline, loops=dict, elsewhere=dict, loop=TransactionLoop, router=Router)
+    cpdef flush(self)
+    @cython.locals(job=Job)
+    cdef dict _stage(self, Router router, Pipeline pipeline)
+    @cython.locals(job=Job, writes=bint, is_blind=bint, loop=TransactionLoop)
+    cdef TransactionLoop _loop_of(self, Pipeline pipeline, list jobs, dict loops)
+    cdef _finish(self, Pipeline pipeline)
+    @cython.locals(job=Job, count=Py_ssize_t, good=Py_ssize_t, command=Command, last=Command)
+    cdef _count(self, Pipeline pipeline, list jobs, took_us)
+    @cython.locals(figures=CommandFigures)
+    cdef _count_runs(self, Command command, Py_ssize_t count, took_us)
+
+
+cdef bint _runs_alone(Command command, arguments) except -1

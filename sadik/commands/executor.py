@@ -1,0 +1,328 @@
+"""Takes the commands of all clients, and hands them to a transaction here or to another node.
+
+The commands of one client are a ``Pipeline``. The router cuts it into stages. All stages that begin in one
+turn of the event loop share their transactions (``loop.py``) and their messages (``forwarding.py``). A
+command that a stage leaves without a reply is in the next stage.
+
+A command without keys runs when it is admitted. A command that waits, or that consists of other commands, has
+a task.
+
+This module is compiled (``executor.pxd``).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Coroutine, Mapping, Sequence
+from functools import partial
+from typing import Any
+
+from sadik.commands import transactions
+from sadik.commands.admission import Admission
+from sadik.commands.call import Call
+from sadik.commands.command import Command
+from sadik.commands.error_replies import refusal, reply_of
+from sadik.commands.forwarding import Forwarding
+from sadik.commands.job import JOBS_MAX, Budget, Job, Pipeline, Run
+from sadik.commands.loop import TransactionLoop, retry
+from sadik.commands.parts import is_long, run_in_parts
+from sadik.commands.router import Router
+from sadik.commands.services import Services
+from sadik.commands.session import Session
+from sadik.commands.values import NOT_RUN, Failure, Reply, size_of
+from sadik.config import NodeConfig
+from sadik.env.clock import Clock
+from sadik.errors import LimitReached, Misrouted
+from sadik.ids import NodeId
+from sadik.node.options import DEFAULT
+
+
+class Executor:
+    """Runs the commands of a table for one server.
+
+    Attributes:
+        forwarding: Sends commands to other nodes, and takes theirs.
+        on_finished: Sees each pipeline of a client that has all of its replies, while a trace is recorded.
+    """
+
+    def __init__(
+        self, server: Services, commands: Mapping[bytes, Command], config: NodeConfig, clock: Clock
+    ) -> None:
+        self.admission = Admission(commands, config.resp.request_bytes_max)
+        self.on_finished: Any = None
+        self._server = server
+        self._coordinator = server.coordinator
+        self._instruments = server.instruments
+        self._figures, self._slow_log = server.instruments.figures, server.instruments.slow_log
+        self._ok_replies = server.instruments.ok_replies
+        self._clock = clock
+        self._now_ns = clock.monotonic_ns
+        # Asking for the loop costs a system call.
+        self._loop = asyncio.get_running_loop()
+        self._queue: list[Pipeline] = []
+        self._is_due = False
+        self._holders: dict[bytes, TransactionLoop] = {}
+        self._tasks: set[asyncio.Task[None]] = set()
+        self.forwarding = Forwarding(server, self, config.limits.request_timeout_ms)
+
+    # Admission.
+
+    def admit(self, session: Session, arguments: list[bytes]) -> Job:
+        """The job of a command that is a part of another command."""
+        return self.admission.admit(session, self.admission.find(arguments), arguments, False, False)
+
+    def is_allowed(self, session: Session, arguments: Sequence[bytes]) -> bool | None:
+        """Whether a user may run a command. None if there is no such command."""
+        command = self.admission.find(arguments)
+        return None if command is None else session.user.may(command.right, session.bucket)
+
+    def add(
+        self, pipeline: Pipeline, arguments: list[bytes], is_new: bool = False, loading: bool = False
+    ) -> bool:
+        """Add a command to a pipeline; False if the command must wait until the pipeline has ended.
+
+        Args:
+            is_new, loading: See ``Admission.admit``.
+        """
+        session, command = pipeline.session, self.admission.find(arguments)
+        if command is not None and pipeline.jobs and (session.queue is None or not command.is_queued):
+            runs_now = not (command.uses_data or command.is_stateless)
+            if _runs_alone(command, arguments) or (runs_now and pipeline.is_pending):
+                return False
+        job = self.admission.admit(session, command, arguments, is_new, loading)
+        pipeline.jobs.append(job)
+        if job.command is None:
+            if isinstance(job.reply, Failure):
+                self._instruments.rejected(session.last_command.decode(), job.reply)
+        else:
+            self._prepare(pipeline, job)
+        if len(pipeline.jobs) == JOBS_MAX:
+            pipeline.is_closed = True
+        return True
+
+    def _prepare(self, pipeline: Pipeline, job: Job) -> None:
+        command = job.command
+        runs_alone = _runs_alone(command, job.arguments)
+        pipeline.is_closed |= runs_alone
+        if command.handler is None:
+            job.is_awaited = True
+        elif not command.uses_data:
+            job.reply = self._run_keyless(pipeline, pipeline.session, job)
+            return
+        elif command.blocks:
+            job.is_awaited = pipeline.may_wait and runs_alone
+        elif not command.is_for_scripts and command.handler is transactions.run_as_one_step:
+            transactions.prepare(self._server, pipeline, job)
+        elif len(job.arguments) > JOBS_MAX:
+            job.is_awaited = is_long(job)
+        if job.reply is NOT_RUN:
+            pipeline.is_pending = True
+
+    def run_keyless(self, session: Session, job: Job) -> Reply:
+        """The reply of a command that needs no transaction."""
+        if job.command is None:
+            return job.reply
+        return self._run_keyless(Pipeline(session, Budget(0, None), _ignore, 0), session, job)
+
+    def _run_keyless(self, pipeline: Pipeline, session: Session, job: Job) -> Reply:
+        try:
+            reply: Reply = job.command.handler(Call(self._server, pipeline, session, None, job, job))  # type: ignore[misc]
+        except Exception as failure:  # noqa: BLE001  A bug must not leave its client without an answer.
+            return reply_of(job.command.name, failure)
+        return reply
+
+    # Pipelines.
+
+    def submit(self, pipeline: Pipeline) -> None:
+        """Have the commands without a reply run in the next ``flush``. ``done`` may be called at once."""
+        if pipeline.next_job() is None:
+            self._finish(pipeline)
+            return
+        self._queue.append(pipeline)
+        if not self._is_due:
+            self._is_due = True
+            self._loop.call_soon(self._flush_due)
+
+    def resume(self, pipeline: Pipeline) -> None:
+        """Note that a node has ended its part of a stage."""
+        pipeline.open -= 1
+        if not pipeline.open:
+            self.submit(pipeline)
+
+    def _flush_due(self) -> None:
+        self._is_due = False
+        self.flush()
+
+    def flush(self) -> None:
+        """Begin the next stage of all pipelines that wait."""
+        queue, self._queue = self._queue, []
+        loops: dict[tuple[object, ...], TransactionLoop] = {}
+        elsewhere: dict[NodeId, list[Run]] = {}
+        router = Router(self._coordinator)
+        for pipeline in queue:
+            for node, jobs in self._stage(router, pipeline).items():
+                pipeline.open += 1
+                if node is None:
+                    self._loop_of(pipeline, jobs, loops).runs.append((pipeline, jobs))
+                elif node in elsewhere:
+                    elsewhere[node].append((pipeline, jobs))
+                else:
+                    elsewhere[node] = [(pipeline, jobs)]
+        for node, runs in elsewhere.items():
+            self.forwarding.send(node, runs)
+        for loop in loops.values():
+            loop.start()
+
+    def _stage(self, router: Router, pipeline: Pipeline) -> dict[NodeId | None, list[Job]]:
+        """The next commands of a pipeline by node; none if the pipeline goes on in another way."""
+        while (job := pipeline.next_job()) is not None:
+            if pipeline.budget.left <= 0 and job.earlier is None and job.wait is None:
+                if pipeline.budget.on_spent is not None:
+                    pipeline.is_held = True
+                    pipeline.budget.on_spent(pipeline)
+                    return {}
+                job.finish(
+                    refusal(LimitReached("not run: what this request answers exceeds the output limit"))
+                )
+            elif job.wait is not None or job.is_awaited:
+                self.spawn(self._run_task(pipeline, job))
+                return {}
+            else:
+                try:
+                    if stage := router.next_stage(pipeline):
+                        return stage
+                except Misrouted as failure:
+                    pipeline.deadline_ns = pipeline.deadline_ns or self._coordinator.deadline_ns(job.options)
+                    retry(pipeline, job, failure, self._clock.monotonic_ns())
+                except Exception as failure:  # noqa: BLE001  A bug must not leave its client without an answer.
+                    job.finish(reply_of(job.command.name, failure))
+        self._finish(pipeline)
+        return {}
+
+    def _loop_of(
+        self, pipeline: Pipeline, jobs: list[Job], loops: dict[tuple[object, ...], TransactionLoop]
+    ) -> TransactionLoop:
+        """The loop for some commands. Reads wait for no write, and blind writes wait for no read."""
+        writes, is_blind = False, True
+        for job in jobs:
+            writes |= job.writes
+            is_blind &= job.is_blind
+        options = jobs[0].options
+        kind = pipeline.bucket, None if options is DEFAULT else options, writes, is_blind
+        loop = loops.get(kind)
+        if loop is None:
+            loop = TransactionLoop(self._server, pipeline.bucket, options, self._holders, self.resume)
+            loops[kind] = loop
+        return loop
+
+    def _finish(self, pipeline: Pipeline) -> None:
+        if not (pipeline.is_part or pipeline.session.from_node):
+            self._count(pipeline, pipeline.jobs, (self._now_ns() - pipeline.begun_ns) // 1000)
+            if self.on_finished is not None:
+                self.on_finished(pipeline)
+        pipeline.done(pipeline)
+
+    def _count(self, pipeline: Pipeline, jobs: list[Job], took_us: int) -> None:
+        """Count commands that have run. They all took equally long."""
+        last, count, good = None, 0, 0
+        for job in jobs:
+            command = job.command
+            if command is None or job.reply is NOT_RUN:
+                continue
+            if command is not last:
+                self._count_runs(last, count, took_us)
+                last, count = command, 0
+            count += 1
+            if type(job.reply) is Failure:
+                self._instruments.failed(command.name, job.reply)
+            else:
+                good += 1
+            if job.inner is not None:
+                self._count(pipeline, job.inner, took_us)
+            if not command.blocks and self._slow_log.takes(took_us, pipeline.begun_ns):
+                self._slow_log.add(pipeline.session, job.arguments, took_us, self._clock.wall_ms())
+        self._count_runs(last, count, took_us)
+        self._ok_replies.value += good
+
+    def _count_runs(self, command: Command | None, count: int, took_us: int) -> None:
+        if command is not None:
+            figures = self._figures[command.name]
+            # A wait for an element is no work.
+            figures.observe(0 if command.blocks else took_us, count)
+
+    # Commands that come from no connection.
+
+    async def execute(
+        self, session: Session, commands: Sequence[list[bytes]], *, is_part: bool = False
+    ) -> list[Reply]:
+        """The replies of commands that run one after the other. Other clients may come between them."""
+        budget, at = Budget(self._server.limits.output_bytes_max, None), 0
+        replies: list[Reply] = []
+        while at < len(commands):
+            pipeline = Pipeline(session, budget, _ignore, self._clock.monotonic_ns())
+            pipeline.is_ordered, pipeline.is_part = True, is_part
+            pipeline.may_wait = session.is_gone is not None
+            while at < len(commands) and not pipeline.is_closed and self.add(pipeline, commands[at]):
+                at += 1
+            replies += await self._replies_of(pipeline)
+        return replies
+
+    async def run_jobs(self, session: Session, jobs: Sequence[Job]) -> list[Reply]:
+        """The replies of parts of a command. Parts on different keys run side by side."""
+        pipeline = Pipeline(session, Budget(self._server.limits.output_bytes_max, None), _ignore, 0)
+        pipeline.is_part = True
+        pipeline.jobs += jobs
+        return await self._replies_of(pipeline)
+
+    async def _replies_of(self, pipeline: Pipeline) -> list[Reply]:
+        ended: asyncio.Future[None] = self._loop.create_future()
+        pipeline.done = partial(_set_ended, ended)
+        self.submit(pipeline)
+        await ended
+        return pipeline.replies()
+
+    # Tasks.
+
+    async def _run_task(self, pipeline: Pipeline, job: Job) -> None:
+        wait, job.wait = job.wait, None
+        try:
+            if wait is not None:
+                await wait()
+            else:
+                if job.options is not DEFAULT:
+                    self._coordinator.check_options(pipeline.bucket, job.options)
+                job.then = None
+                call = Call(self._server, pipeline, pipeline.session, None, job, job)
+                job.finish(await (job.command.awaited or run_in_parts)(call))
+                pipeline.budget.left -= size_of(job.reply)
+                pipeline.deadline_ns = 0
+        except Exception as failure:  # noqa: BLE001  A bug must not leave its client without an answer.
+            job.finish(reply_of(job.command.name, failure))
+        self.submit(pipeline)
+
+    def spawn(self, work: Coroutine[Any, Any, None]) -> None:
+        """Run a task that ends with the server."""
+        task = self._loop.create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    async def stop(self) -> None:
+        """Cancel all tasks, because their clients are gone."""
+        tasks = list(self._tasks)
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+
+def _runs_alone(command: Command, arguments: list[bytes]) -> bool:
+    return command.runs_alone or (command.waits is not None and command.waits(arguments))
+
+
+def _ignore(pipeline: Pipeline) -> None:
+    """Do nothing with a pipeline that has ended."""
+
+
+def _set_ended(ended: asyncio.Future[None], pipeline: Pipeline) -> None:
+    # The server's stop may have cancelled the waiting task.
+    if not ended.done():
+        ended.set_result(None)

@@ -1,0 +1,36 @@
+cimport cython
+
+from sadik.commands.command cimport Command
+from sadik.commands.job cimport Budget, Job, Pipeline
+from sadik.commands.session cimport Session
+from sadik.commands.values cimport size_of
+
+
+@cython.final
+cdef class Message:
+    cdef object answered, _answer
+    cdef list jobs
+    cdef Py_ssize_t left
+
+    cpdef count(self, pipeline)
+
+
+@cython.final
+cdef class Forwarding:
+    cdef object _server, _coordinator, _executor, _timeout_ms, _loop
+
+    @cython.locals(job=Job, messages=dict, is_shared=bint)
+    cpdef send(self, node, list runs)
+    @cython.locals(pipeline=Pipeline, job=Job, jobs=list, session=Session, commands=list, clients=list)
+    cdef list _clients_of(self, list runs)
+    @cython.locals(pipeline=Pipeline, job=Job, jobs=list, answers=list, first=Py_ssize_t, at=Py_ssize_t)
+    cdef _take_replies(self, node, list runs, list replies, bint is_in_time, bint is_lost)
+    cdef _words_of(self, Job job, set scripts)
+    @cython.locals(message=Message, pipeline=Pipeline, pipelines=list, sessions=dict)
+    cdef _run(self, clients, answer)
+    cdef _add(self, Pipeline pipeline, words)
+
+
+@cython.locals(job=Job, replies=list)
+cpdef bytes _packed(list jobs)
+cdef _taken(node, reply)

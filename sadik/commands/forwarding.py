@@ -1,0 +1,292 @@
+"""Sends commands to the coordinator of their keys, and runs the commands that other nodes send.
+
+All commands of a turn for one node travel in one message, and their replies come back as values. A node runs
+what it was sent, so two nodes cannot play ping-pong.
+
+A node may refuse writes for reasons of its own, such as a full disk. If it has done nothing, another replica
+is tried. A read whose node fails is done from here.
+
+Earlier versions take the commands of a message one by one, or only single commands with replies in RESP.
+
+This module is compiled (``forwarding.pxd``).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from contextlib import suppress
+from typing import Any, Final, Protocol
+
+from sadik.commands import native, transactions, watching
+from sadik.commands.admission import job_of
+from sadik.commands.error_replies import checked, is_node_refusal, refusal, reply_of
+from sadik.commands.job import REPLIES_BYTES, Budget, Job, Pipeline, Run
+from sadik.commands.replies import encode, from_resp, is_reply
+from sadik.commands.services import Services
+from sadik.commands.session import Session
+from sadik.commands.values import NOT_RUN, Encoded, Failure, NotRun, Raised, Reply, pack, size_of, unpack
+from sadik.comms.failure import decode_failure, encode_failure
+from sadik.comms.messages import decoded
+from sadik.errors import ProtocolError, SadikError, Unavailable
+from sadik.ids import NodeId
+from sadik.node.coordinator.calls import CallsOfClient, WriteRequest
+from sadik.node.options import DEFAULT, Options
+from sadik.node.replication.interface import THIS_NODE
+
+_INNER: Final = {row.word.upper(): row for row in (native.WRITE, watching.MARK)}
+"""Commands that only nodes send."""
+
+
+class Pipelines(Protocol):
+    """The methods of ``Executor`` that run pipelines."""
+
+    def add(self, pipeline: Pipeline, arguments: list[bytes]) -> bool: ...
+
+    def submit(self, pipeline: Pipeline) -> None: ...
+
+    def resume(self, pipeline: Pipeline) -> None: ...
+
+    def spawn(self, work: Coroutine[Any, Any, None]) -> None: ...
+
+
+class Message:
+    """The commands that another node has sent, until all have their replies.
+
+    Attributes:
+        left: The pipelines that have not ended, and one more until all have begun.
+    """
+
+    def __init__(self, answered: asyncio.Future[bytes], answer: Callable[[list[Job]], bytes]) -> None:
+        self.answered = answered
+        self.jobs: list[Job] = []
+        self.left = 1
+        self._answer = answer
+
+    def count(self, pipeline: Pipeline | None) -> None:
+        self.left -= 1
+        if not self.left and not self.answered.done():
+            try:
+                self.answered.set_result(self._answer(self.jobs))
+            except Exception as failure:  # noqa: BLE001  The sender gets the error.
+                self.answered.set_exception(failure)
+
+
+class Forwarding:
+    """Both ends of forwarded commands.
+
+    Args:
+        timeout_ms: For commands without a time limit of their own.
+    """
+
+    def __init__(self, server: Services, executor: Pipelines, timeout_ms: int) -> None:
+        self._server = server
+        self._coordinator = coordinator = server.coordinator
+        self._executor = executor
+        self._timeout_ms = timeout_ms
+        self._loop = asyncio.get_running_loop()
+        coordinator.run_calls = self._run_calls
+        coordinator.run_command = self._run_command
+        coordinator.run_write = self._run_write
+
+    # The sender.
+
+    def send(self, node: NodeId, runs: list[Run]) -> None:
+        """Have a node run some commands, and resume their pipelines then."""
+        messages: dict[object, list[Run]] = {}
+        is_shared = self._coordinator.takes_transactions
+        for number, run in enumerate(runs):
+            job = run[1][0]
+            # A message is answered as a whole, so a command with a time limit of its own travels alone.
+            if not is_shared or (job.options is not DEFAULT and job.options.timeout_ms is not None):
+                kind: object = number
+            else:
+                kind = None if job.options is DEFAULT else (job.options.r, job.options.w)
+            messages.setdefault(kind, []).append(run)
+        for part in messages.values():
+            self._executor.spawn(self._send(node, part))
+
+    async def _send(self, node: NodeId, runs: list[Run]) -> None:
+        timeout_ms = runs[0][1][0].options.timeout_ms or self._timeout_ms
+        began_ns, is_lost = self._coordinator.batches.now_ns(), False
+        try:
+            replies = await self._replies(node, self._clients_of(runs), timeout_ms)
+        except Exception as failure:  # noqa: BLE001  A bug must not leave clients without an answer.
+            replies = [reply_of("a message with commands", failure)] * sum([len(jobs) for _, jobs in runs])
+            is_lost = isinstance(failure, SadikError)
+        is_in_time = self._coordinator.batches.now_ns() - began_ns <= timeout_ms * 1_000_000 // 2
+        self._take_replies(node, runs, replies, is_in_time, is_lost)
+
+    def _clients_of(self, runs: list[Run]) -> list[CallsOfClient]:
+        scripts: set[bytes] = set()
+        clients = []
+        for pipeline, jobs in runs:
+            session, commands = pipeline.session, []
+            for job in jobs:
+                commands.append(self._words_of(job, scripts))
+            clients.append(
+                CallsOfClient(pipeline.bucket, session.protocol, commands, session.quorums, pipeline.is_part)
+            )
+        return clients
+
+    def _take_replies(
+        self, node: NodeId, runs: list[Run], replies: list[Reply], is_in_time: bool, is_lost: bool
+    ) -> None:
+        first = 0
+        for pipeline, jobs in runs:
+            answers, first = replies[first : first + len(jobs)], first + len(jobs)
+            job = jobs[0]
+            may_repeat = is_in_time and (type(answers[0]) is Failure or (len(jobs) > 1 and not job.writes))
+            if not (may_repeat and self._is_repeated(node, pipeline, jobs, answers, is_lost)):
+                pipeline.deadline_ns = 0
+                for at, job in enumerate(jobs):
+                    if answers[at] is not NOT_RUN:
+                        pipeline.budget.left -= size_of(answers[at])
+                        job.finish(answers[at])
+            self._executor.resume(pipeline)
+
+    def _words_of(self, job: Job, scripts: set[bytes]) -> list[bytes]:
+        """A command for another node. That node may lack a script, so each message has its text once.
+
+        Args:
+            scripts: The names of the scripts that the message has already. This adds to them.
+        """
+        if job.inner is not None:
+            return transactions.words_of(
+                job, [self._words_of(one, scripts) for one in transactions.on_data(job)]
+            )
+        if job.handler is not None:
+            raise Unavailable("the key has got another coordinator in the middle of the command")
+        words = job.arguments
+        if not (job.command.is_script and job.command.name.startswith("evalsha")) or words[1] in scripts:
+            return words
+        scripts.add(words[1])
+        source = self._server.scripts.source(words[1])
+        return (
+            words if source is None else [b"EVAL" if job.command.writes else b"EVAL_RO", source, *words[2:]]
+        )
+
+    def _is_repeated(
+        self, node: NodeId, pipeline: Pipeline, jobs: list[Job], replies: Sequence[Reply], is_lost: bool
+    ) -> bool:
+        """Whether a node has done none of a client's commands, and another node can do them.
+
+        If the node has done one write, no other write may be repeated, because the order would change.
+        """
+        writes = [(job, reply) for job, reply in zip(jobs, replies, strict=True) if job.writes]
+        if not writes:
+            for job in jobs if is_lost else ():
+                if job.inner is not None or job.command.is_script:
+                    return False
+            for job in jobs if is_lost else ():
+                job.need = THIS_NODE
+            return is_lost
+        replication = self._coordinator.replication_of(pipeline.bucket)
+        if not all(is_node_refusal(reply) for _, reply in writes) or not replication.pass_over(node):
+            return False
+        if node in pipeline.refusers:
+            # All other replicas are unfit, too.
+            return False
+        pipeline.refusers += (node,)
+        bucket = self._coordinator.vnodes.buckets.get(pipeline.bucket)
+        return any(
+            replication.route(bucket, job.written[0], job.need, job.options, False) != node
+            for job, _ in writes
+        )
+
+    async def _replies(self, node: NodeId, clients: list[CallsOfClient], timeout_ms: int) -> list[Reply]:
+        """The replies of another node. Raises ``Unavailable``, which says if the commands may have run."""
+        coordinator, client = self._coordinator, clients[0]
+        if not coordinator.takes_transactions and _INNER.get(client.commands[0][0]) is native.WRITE:
+            request = decoded(client.commands[0][2], WriteRequest)
+            return [await coordinator.forward_write(node, request, timeout_ms)]
+        if not coordinator.takes_calls:
+            return [await self._reply_in_resp(node, client, words, timeout_ms) for words in client.commands]
+        payload = await coordinator.forward_calls(node, clients, timeout_ms)
+        with suppress(ProtocolError):
+            replies = unpack(payload)
+            if len(replies) == sum([len(client.commands) for client in clients]):
+                return [_taken(node, reply) for reply in replies]
+        raise Unavailable(f"node {node} has not answered each command", maybe_applied=True)
+
+    async def _reply_in_resp(
+        self, node: NodeId, client: CallsOfClient, words: list[bytes], timeout_ms: int
+    ) -> Reply:
+        try:
+            data = await self._coordinator.forward_command(
+                node, client.bucket, client.protocol, words, timeout_ms, client.options
+            )
+        except SadikError as failure:
+            return refusal(failure)
+        return from_resp(data) if is_reply(data) else checked(Encoded(data))
+
+    async def ask(self, node: NodeId, words: list[bytes], timeout_ms: int) -> Reply:
+        """The reply of another node to a command without keys. Raises like ``_replies``."""
+        return (await self._replies(node, [CallsOfClient(b"0", 3, [words])], timeout_ms))[0]
+
+    # The receiver.
+
+    def _run_calls(self, clients: list[CallsOfClient]) -> Awaitable[bytes]:
+        """Run the commands of a message, and give their packed replies."""
+        return self._run(clients, _packed)
+
+    def _run_command(
+        self, bucket: bytes, protocol: int, arguments: list[bytes], quorums: Options | None = None
+    ) -> Awaitable[bytes]:
+        """Run a command of an earlier version's node, and give its reply in RESP."""
+        client = CallsOfClient(bucket, protocol, [arguments], quorums)
+        return self._run([client], lambda jobs: encode(jobs[0].reply, protocol))
+
+    def _run_write(self, request: WriteRequest) -> Awaitable[bytes]:
+        """Run an HTTP write of an earlier version's node."""
+        client = CallsOfClient(request.bucket, 3, [native.words_of_write(request)])
+        return self._run([client], lambda jobs: native.raised_or(jobs[0].reply))
+
+    def _run(self, clients: list[CallsOfClient], answer: Callable[[list[Job]], bytes]) -> Awaitable[bytes]:
+        message = Message(self._loop.create_future(), answer)
+        count, pipelines, sessions = message.count, [], {}
+        # The replies must fit into one message. The sender repeats the commands that have not run.
+        budget = Budget(REPLIES_BYTES, count)
+        for client in clients:
+            place = client.bucket, client.protocol, client.options
+            if place not in sessions:
+                sessions[place] = Session.of_node(*place)
+            pipeline = Pipeline(sessions[place], budget, count, 0)
+            pipeline.is_sent, pipeline.is_part = True, client.is_part
+            pipelines.append(pipeline)
+            for words in client.commands:
+                self._add(pipeline, words)
+            message.jobs += pipeline.jobs
+        message.left += len(pipelines)
+        for pipeline in pipelines:
+            self._executor.submit(pipeline)
+        message.count(None)
+        return message.answered
+
+    def _add(self, pipeline: Pipeline, words: list[bytes]) -> None:
+        if not words:
+            raise ProtocolError("a command has no name")
+        if (inner := _INNER.get(words[0])) is not None and inner.arity_fits(len(words)):
+            pipeline.jobs.append(job_of(pipeline.session, inner, words))
+        elif not self._executor.add(pipeline, words):
+            raise ProtocolError("a command without keys stands behind other commands")
+
+
+def _packed(jobs: list[Job]) -> bytes:
+    """The replies of commands for the node that has sent them."""
+    replies = []
+    for job in jobs:
+        reply = job.reply
+        if type(reply) is Failure and job.command is native.WRITE and reply.cause is not None:
+            reply = Raised(encode_failure(reply.cause))
+        replies.append(reply)
+    return pack(replies)
+
+
+def _taken(node: NodeId, reply: Reply) -> Reply:
+    """A reply of another node as this node uses it."""
+    if type(reply) is int or type(reply) is bytes:
+        return reply
+    if type(reply) is Raised:
+        return refusal(decode_failure(reply.value, node))
+    return NOT_RUN if type(reply) is NotRun else checked(reply)

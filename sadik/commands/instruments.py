@@ -1,0 +1,157 @@
+"""Metrics of the RESP server; INFO shows them too."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from sadik.commands.statistics import CommandFigures, SlowLog
+from sadik.commands.values import Failure
+from sadik.env.on_demand import OnDemand
+from sadik.metrics.instruments import COUNTS, SECONDS, CounterChild
+from sadik.metrics.registry import Registry
+
+KINDS: Final = frozenset(
+    [
+        *("BADCONTEXT", "BUSY", "CLOCK", "CONDITION", "CORRUPT", "CROSSSLOT", "ERR", "EXECABORT", "INTERNAL"),
+        *("INVALIDOBJ", "LIMIT", "LOADING", "MOVED", "NOAUTH", "NOPERM", "NOPROTO", "NOSCRIPT", "NOTBUSY"),
+        *("OOM", "QUOTA", "STORAGE", "THROTTLED", "UNAVAILABLE", "WRONGPASS", "WRONGTYPE"),
+    ]
+)
+"""First words of the errors that nodes give."""
+INVENTED_MAX: Final = 128
+"""First words beside them that are counted by name: scripts of clients may invent any number."""
+_KIND: Final = re.compile(r"([A-Za-z][A-Za-z0-9_]{0,30}) ")
+
+
+class RespInstruments:
+    """The instruments of one RESP server; the batcher adds a whole batch to them at once.
+
+    Attributes:
+        figures: By command, since the start or since CONFIG RESETSTAT.
+        slow_log: The commands that took longest, for SLOWLOG.
+        operations_s, input_s, output_s: Commands, and bytes from and to clients, in the last whole second.
+    """
+
+    def __init__(self, registry: Registry) -> None:
+        self._commands = registry.counter(
+            "sadik_resp_commands_total", "Commands run, by name.", labels=("command",)
+        )
+        self._errors = registry.counter(
+            "sadik_resp_errors_total",
+            "Error replies, by their first word, also those to commands that were not run. "
+            "Scripts may add 128 words of their own; `ERR` counts all others.",
+            labels=("code",),
+        )
+        outcomes = registry.counter(
+            "sadik_resp_replies_total", "Replies to commands, by outcome: ok or error.", labels=("outcome",)
+        )
+        self.ok_replies = outcomes.labels("ok")
+        self.error_replies = outcomes.labels("error")
+        looked_up = registry.counter(
+            "sadik_resp_lookups_total", "Keys read by commands, by outcome: hit or miss.", ("outcome",)
+        )
+        self.hits = looked_up.labels("hit")
+        self.misses = looked_up.labels("miss")
+        connections = registry.counter(
+            "sadik_resp_connections_total",
+            "Connections, by fate: accepted, refused (there were too many), cut_off (the client did "
+            "not read its replies).",
+            labels=("fate",),
+        )
+        self.accepted = connections.labels("accepted")
+        self.refused = connections.labels("refused")
+        self.cut_off = connections.labels("cut_off")
+        self.protocol_errors = registry.counter(
+            "sadik_resp_protocol_errors_total", "Connections ended because the client did not speak RESP."
+        ).child
+        volume = registry.counter(
+            "sadik_resp_bytes_total", "Bytes read from and written to clients.", labels=("direction",)
+        )
+        self.bytes_in = volume.labels("in")
+        self.bytes_out = volume.labels("out")
+        self.latency = registry.histogram(
+            "sadik_resp_request_seconds",
+            "Time from reading a request to handing over its reply, with the wait for its quorum.",
+            SECONDS,
+        ).child
+        self.batch_operations = registry.histogram(
+            "sadik_resp_batch_operations", "Operations of plain commands that ran as one batch.", COUNTS
+        ).child
+        self._invented: set[str] = set()
+        self.figures: dict[str, CommandFigures] = OnDemand(
+            lambda name: CommandFigures(self._commands.labels(name))
+        )
+        self.slow_log = SlowLog()
+        self.operations_s = self.input_s = self.output_s = 0.0
+        self._rated = (0, 0, 0, 0)
+        self.expired_at_reset = 0
+        self._at_reset: dict[CounterChild, int] = {}
+
+    # Counting.
+
+    def failed(self, name: str, reply: Failure, count: int = 1) -> None:
+        """Count an error reply to ``count`` commands that ran."""
+        self.figures[name].failed += count
+        self.error(reply, count)
+
+    def rejected(self, name: str, reply: Failure) -> None:
+        """Count an error reply to a command that did not run; ``name`` is empty for an unknown one."""
+        if name:
+            self.figures[name].rejected += 1
+        self.error(reply)
+
+    def error(self, reply: Failure, count: int = 1) -> None:
+        """Count an error reply, whatever it is to, that was given ``count`` times."""
+        self.error_replies.value += count
+        self._errors.labels(self._kind_of(reply)).value += count
+
+    def _kind_of(self, reply: Failure) -> str:
+        """The first word of an error, or ERR where it has none or there are too many others."""
+        found = _KIND.match(reply.value)
+        kind = "ERR" if found is None else found[1]
+        if kind not in KINDS and kind not in self._invented:
+            if len(self._invented) == INVENTED_MAX:
+                return "ERR"
+            self._invented.add(kind)
+        return kind
+
+    # For INFO.
+
+    def rate(self, now_ns: int) -> None:
+        """Measure commands and bytes a second since the last call."""
+        figures = (now_ns, self.commands_processed, self.bytes_in.value, self.bytes_out.value)
+        seconds = (now_ns - self._rated[0]) / 1e9
+        if seconds > 0:
+            # CONFIG RESETSTAT may have come in between.
+            self.operations_s, self.input_s, self.output_s = (
+                max(now - before, 0) / seconds
+                for now, before in zip(figures[1:], self._rated[1:], strict=True)
+            )
+        self._rated = figures
+
+    @property
+    def commands_processed(self) -> int:
+        """Commands that ran since the start, or since CONFIG RESETSTAT."""
+        return sum(figures.calls for figures in self.figures.values())
+
+    def errors(self) -> dict[str, int]:
+        """Error replies by their first word, since then."""
+        found = {code: self.since_reset(child) for (code,), child in self._errors.children()}
+        return {code: count for code, count in found.items() if count}
+
+    def since_reset(self, counter: CounterChild) -> int:
+        """A counter's value since then."""
+        return counter.value - self._at_reset.get(counter, 0)
+
+    def reset(self, expired: int) -> None:
+        """Start INFO's counters again (CONFIG RESETSTAT); those of Prometheus never fall.
+
+        Args:
+            expired: Expired keys that the node has removed so far.
+        """
+        self.expired_at_reset = expired
+        counters = (self.accepted, self.refused, self.bytes_in, self.bytes_out, self.hits, self.misses)
+        self._at_reset = {counter: counter.value for counter in counters}
+        self._at_reset |= {child: child.value for _, child in self._errors.children()}
+        self.figures.clear()

@@ -1,0 +1,40 @@
+cimport cython
+
+from sadik.commands.command cimport Command
+from sadik.commands.session cimport Session
+
+
+# A job is in no cycle once it has ended, so the collector need not look at it.
+@cython.final
+@cython.no_gc
+cdef class Job:
+    cdef public Command command
+    cdef public object options, context, reply, node, wait, handler, done, then, begun_ms, seed, result
+    cdef public object arguments
+    cdef public list keys, written, earlier, inner, later
+    cdef public dict watched, answers, loaded
+    cdef public int need
+    cdef public bint writes, is_blind, is_awaited, is_interrupted
+    cdef public Py_ssize_t log_first, log_stop, used_first, used_stop
+
+    cpdef finish(self, reply)
+
+
+@cython.final
+@cython.no_gc
+cdef class Budget:
+    cdef public Py_ssize_t left
+    cdef public object on_spent
+
+
+@cython.final
+cdef class Pipeline:
+    cdef public Session session
+    cdef public object bucket, done, begun_ns, deadline_ns, send, owner, refusers
+    cdef public Budget budget
+    cdef public list jobs
+    cdef public Py_ssize_t at, open
+    cdef public bint may_wait, is_sent, is_part, is_ordered, is_held, is_closed, is_pending
+
+    @cython.locals(job=Job)
+    cpdef Job next_job(self)

@@ -1,0 +1,169 @@
+"""A command under way, from its admission to its reply, and the commands of one client in their order.
+
+This module is compiled (``job.pxd``).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Hashable
+from typing import Any, Final
+
+from sadik.commands.command import Command, Handler, Partial
+from sadik.commands.error_replies import UNKNOWN, doubted
+from sadik.commands.session import Session
+from sadik.commands.values import NOT_RUN, Failure, Reply
+from sadik.ids import NodeId
+from sadik.kernels import members as kernel
+from sadik.node.options import DEFAULT
+
+JOBS_MAX: Final = 512
+"""The most commands of one client that are under way together."""
+REPLIES_BYTES: Final = 1 << 20
+"""Commands stop once their replies take more. Further commands run once the client has taken the replies."""
+
+
+class Job:
+    """One command.
+
+    Attributes:
+        command: None for a command that is refused, or queued by MULTI. It has its reply already.
+        keys: The keys in the order of their positions, repetitions included.
+        written: The keys whose coordinators must run the command. For a read that is its first key.
+        need: ``Command.need`` for these arguments.
+        context: The context of a write from HTTP, which names the replica that should take the write.
+        reply: ``NOT_RUN`` until the command has ended.
+        node: The node that the router has chosen; None for this node.
+        is_awaited: The command runs in a task (``Command.awaited``).
+        wait: Work that must end before the command runs again.
+        handler: The handler of the next part of a long command.
+        earlier, done: The replies of the parts that are done, and a text on their writes.
+        inner, watched: The commands of an EXEC, and the marks of its watched keys.
+        then: Turns the reply into the client's reply. It gives ``NOT_RUN`` if a task must run the command.
+        answers: The results of ``Call.fetched``.
+        loaded: By digest, the collections that were loaded for the command.
+        begun_ms, seed: The time and the random numbers that a script sees. They are the same in each run, so
+            that each run asks for the same data.
+        result, log_first, log_stop, used_first, used_stop: The outcome of the latest run, and its places in
+            the transaction's ``log`` and ``used``.
+        is_interrupted: The result is an exception that has ended the run.
+        later: Commands that follow the commit: messages, and deletes of keys that other nodes hold.
+    """
+
+    def __init__(self, command: Command | None, arguments: list[bytes], keys: list[bytes]) -> None:
+        self.command: Command = command  # type: ignore[assignment]
+        self.arguments = arguments
+        self.keys = self.written = keys
+        self.options = DEFAULT
+        self.need = 0
+        self.context: bytes | None = None
+        self.writes = self.is_blind = self.is_awaited = self.is_interrupted = False
+        self.reply: Reply = NOT_RUN
+        self.node: NodeId | None = None
+        self.wait: Callable[[], Awaitable[None]] | None = None
+        self.handler: Handler | None = None
+        self.earlier: list[Reply] | None = None
+        self.done = ""
+        self.inner: list[Job] | None = None
+        self.watched: dict[tuple[bytes, bytes], str] | None = None
+        self.then: Callable[[Job, Reply], Reply] | None = None
+        self.answers: dict[Hashable, Any] | None = None
+        self.loaded: dict[bytes, kernel.Members] | None = None
+        self.begun_ms = self.seed = 0
+        self.result: Any = None
+        self.log_first = self.log_stop = self.used_first = self.used_stop = 0
+        self.later: list[list[bytes]] | None = None
+
+    def go_on(self, part: Partial, has_written: bool) -> None:
+        """Take the reply of a part, and become the command that does the rest."""
+        if self.earlier is None:
+            self.earlier = []
+        self.earlier.append(part.value)
+        if has_written:
+            self.done = part.done or "a part of it was done"
+        if isinstance(part.rest, list):
+            self.arguments, self.handler = part.rest, None
+        else:
+            self.handler = part.rest
+        self.loaded = None
+
+    def finish(self, reply: Reply) -> None:
+        """End the command with the reply of its last part."""
+        if self.earlier is not None:
+            assert self.command.combine is not None, f"{self.command.name} has run in parts"
+            reply = self.command.combine([*self.earlier, reply])
+            if isinstance(reply, Failure) and self.done:
+                text = doubted(reply).value.removesuffix(f"; it {UNKNOWN}")
+                reply = doubted(Failure(f"{text}; {self.done} before"))
+        if self.then is not None:
+            then, self.then = self.then, None
+            reply = then(self, reply)
+            self.is_awaited = reply is NOT_RUN
+        self.reply = reply
+        self.handler = self.loaded = self.result = None
+
+
+class Budget:
+    """The bytes that are left for some replies. A thousand GETs of one large value are a short request.
+
+    Attributes:
+        on_spent: Called if commands are left when the bytes are spent. None refuses these commands.
+    """
+
+    def __init__(self, left: int, on_spent: Callable[[Pipeline], None] | None) -> None:
+        self.left = left
+        self.on_spent = on_spent
+
+
+class Pipeline:
+    """Commands of one client in one bucket. Each command sees the changes of the earlier ones on its keys.
+
+    Attributes:
+        owner: For whoever has made the pipeline.
+        refusers: The nodes that have refused writes for reasons of their own.
+        done: Called once all commands have their replies.
+        begun_ns: Monotonic time at which the commands came.
+        deadline_ns: The end of the time for the commands under way; 0 if none is under way.
+        at: All commands before this one have their replies.
+        open: The number of nodes that are running some of the commands.
+        send: Sends a part of a long reply, and returns when the client has read the part. None if replies do
+            not go straight to the client.
+        may_wait: A command may wait for an element.
+        is_sent: Another node has sent the commands, so they run here whichever node coordinates their keys.
+        is_part: The commands are parts of other commands, which the metrics count as a whole.
+        is_ordered: Commands on different keys keep their order, too, even on different nodes.
+        is_held: The budget was spent once, so only neighbours run together.
+        is_closed: No further command may be added.
+        is_pending: Some command has got no reply at its admission.
+    """
+
+    def __init__(
+        self, session: Session, budget: Budget, done: Callable[[Pipeline], None], begun_ns: int
+    ) -> None:
+        self.session = session
+        self.bucket = session.bucket
+        self.budget = budget
+        self.done = done
+        self.begun_ns = begun_ns
+        self.jobs: list[Job] = []
+        self.owner: Any = None
+        self.refusers: tuple[NodeId, ...] = ()
+        self.deadline_ns = self.at = self.open = 0
+        self.send: Callable[[bytes], Awaitable[None]] | None = None
+        self.may_wait = self.is_sent = self.is_part = self.is_ordered = False
+        self.is_held = self.is_closed = self.is_pending = False
+
+    def next_job(self) -> Job | None:
+        """The first command without a reply."""
+        while self.at < len(self.jobs):
+            job = self.jobs[self.at]
+            if job.reply is NOT_RUN:
+                return job
+            self.at += 1
+        return None
+
+    def replies(self) -> list[Reply]:
+        return [job.reply for job in self.jobs]
+
+
+Run = tuple[Pipeline, list[Job]]
+"""The commands of a pipeline that one node runs together."""

@@ -1,0 +1,100 @@
+"""Positions of the elements of a list. A position is the name of the element's record, and never changes.
+
+A list is in the order of its positions as bytes. A position is one or more *steps* of 13 bytes:
+
+    side (1)    1 counts to the left, 2 to the right
+    time (8)    the stamp of the write; its complement on the left side
+    mark (4)    tells apart the writes of two nodes with one stamp
+
+A push makes one step. So the pushes of two sides of a split are all there afterwards, in the order of their
+times. An insertion adds a step to the position of its left neighbour.
+
+This module is compiled (``list_positions.pxd``).
+"""
+
+from __future__ import annotations
+
+import struct
+from typing import Final
+
+STEP_BYTES: Final = 13
+POSITION_BYTES_MAX: Final = 65535
+_LEFT: Final = 1
+_RIGHT: Final = 2
+_STAMP_MAX: Final = (1 << 64) - 1
+_PRIME: Final = 4_294_967_291
+"""The greatest prime of 32 bits."""
+_pack_start: Final = struct.Struct(">BQ").pack
+_pack_step: Final = struct.Struct(">BQI").pack
+_pack_mark: Final = struct.Struct(">I").pack
+
+
+def between(low: bytes, high: bytes, actor: int, stamp: int) -> bytes:
+    """A new position between two neighbours. ``b""`` stands for an end of the list.
+
+    Args:
+        actor, stamp: Name the write, and no other write uses them.
+    """
+    mark = mark_of(actor, stamp)
+    if not high:
+        return _right_of(low, stamp) + mark
+    shared = 0
+    while shared < len(low) and low[shared : shared + STEP_BYTES] == high[shared : shared + STEP_BYTES]:
+        shared += STEP_BYTES
+    if shared == len(low):
+        return low + _left_of(high[shared:], stamp) + mark
+    shared += STEP_BYTES
+    return low[:shared] + _right_of(low[shared:], stamp) + mark
+
+
+def pushed(end: bytes, count: int, actor: int, stamp: int, left: bool) -> list[bytes]:
+    """New positions beyond one end of a list, from the inside out.
+
+    Args:
+        end: The position at that end; ``b""`` if the list is empty.
+        actor, stamp: See ``between``.
+    """
+    side, mark, positions = _LEFT if left and end else _RIGHT, _mark(actor, stamp), []
+    time = max(stamp, _stamp_of(end) + 1) if end and end[0] == side else stamp
+    for _ in range(count):
+        positions.append(_pack_step(side, _STAMP_MAX - time if side == _LEFT else time, mark))
+        # The first element of a list is on the right side.
+        time, side = time + 1, _LEFT if left else _RIGHT
+    return positions
+
+
+def mark_of(actor: int, stamp: int) -> bytes:
+    """Four bytes that differ for different writes, nearly always."""
+    return _pack_mark(_mark(actor, stamp))
+
+
+def _mark(actor: int, stamp: int) -> int:
+    return (actor ^ stamp) % _PRIME
+
+
+def is_position(name: bytes) -> bool:
+    """True if an imported name is a valid position. Its stamps must leave room for later pushes."""
+    steps = [name[at : at + STEP_BYTES] for at in range(0, len(name), STEP_BYTES)]
+    return bool(steps) and all(
+        len(step) == STEP_BYTES and step[0] in (_LEFT, _RIGHT) and _stamp_of(step) < 1 << 63 for step in steps
+    )
+
+
+def _stamp_of(step: bytes) -> int:
+    time = 0
+    for at in range(1, 9):
+        time = time << 8 | step[at]
+    return _STAMP_MAX - time if step[0] == _LEFT else time
+
+
+def _right_of(step: bytes, stamp: int) -> bytes:
+    """Side and time of a step to the right of another one, whose writer's clock may have been ahead."""
+    if step and step[0] == _RIGHT:
+        stamp = max(stamp, _stamp_of(step) + 1)
+    return _pack_start(_RIGHT, stamp)
+
+
+def _left_of(step: bytes, stamp: int) -> bytes:
+    if step and step[0] == _LEFT:
+        stamp = max(stamp, _stamp_of(step) + 1)
+    return _pack_start(_LEFT, _STAMP_MAX - stamp)

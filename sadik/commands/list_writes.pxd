@@ -1,0 +1,11 @@
+cimport cython
+
+from sadik.commands.arguments cimport check_value_bytes, parse_integer
+from sadik.commands.call cimport Call
+from sadik.commands.ordered cimport Ordered, part_of
+
+
+@cython.locals(found=Ordered, words=list, values=list, count=Py_ssize_t)
+cpdef push(bint left, bint creates, Call call)
+@cython.locals(found=Ordered, options=list, reply=list)
+cpdef pop(bint left, Call call)

@@ -1,0 +1,38 @@
+cimport cython
+
+from sadik.commands.call cimport run_command
+from sadik.commands.command cimport Command
+from sadik.commands.session cimport Session
+from sadik.commands.job cimport Job, Pipeline
+from sadik.commands.values cimport size_of
+from sadik.node.records cimport Record
+from sadik.node.copies cimport Copies
+from sadik.node.transaction cimport Transaction
+
+
+@cython.final
+cdef class TransactionLoop:
+    cdef public list runs
+    cdef object _server, _coordinator, _now_ns, _bucket, _options, _resume, _replication, _state, _deadline_ns
+    cdef dict _holders
+    cdef Copies _copies
+    cdef Transaction _transaction
+    cdef list _ran, _held
+    cdef list _behind
+    cdef TransactionLoop _next
+    cdef Py_ssize_t _ran_max
+    cdef bint _is_renewed, _is_ended
+
+    @cython.locals(pipeline=Pipeline)
+    cpdef start(self)
+    @cython.locals(pipeline=Pipeline, job=Job, jobs=list, size=Py_ssize_t, bytes_max=Py_ssize_t, is_long=bint, is_full=bint)
+    cdef _run_jobs(self, Transaction transaction)
+    @cython.locals(rest=TransactionLoop)
+    cdef _hand_on(self, Py_ssize_t count)
+    @cython.locals(holder=TransactionLoop)
+    cdef bint _wait_for_holder(self) except -1
+    @cython.locals(transaction=Transaction, pipeline=Pipeline, job=Job, has_failures=bint)
+    cpdef _on_told(self, outcome)
+    @cython.locals(mark=Py_ssize_t)
+    cdef _step(self, Transaction transaction, Pipeline pipeline, Job job)
+    cdef _answer(self, Pipeline pipeline, Job job, result)

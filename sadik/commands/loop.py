@@ -1,0 +1,371 @@
+"""The way of every command on keys: run, ask, commit, tell.
+
+1. **Run** the commands in order, on one transaction. The run leaves no trace in the node.
+2. **Ask** replicas for all that the run has read. If they bring news, run again. Nothing is asked twice.
+3. **Commit** if the own replica still has what the run has read. Otherwise run again.
+4. **Tell** the replicas, and answer once enough of them have the writes.
+
+A script's keys may depend on its data, such as the id of a job. So commands that must ask a second time
+*hold* the keys that they write. Later commands that write these keys wait, and then run together.
+
+This module is compiled (``loop.pxd``).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from sadik.commands.call import run_command
+from sadik.commands.command import Interruption, NeedsAnswer, NeedsNode, NeedsTask, Partial
+from sadik.commands.error_replies import failures_in, refusal, refusal_of_parts, reply_of
+from sadik.commands.job import REPLIES_BYTES, Job, Pipeline, Run
+from sadik.commands.services import Services
+from sadik.commands.session import CommandError
+from sadik.commands.values import NOT_RUN, Failure, Reply, size_of
+from sadik.errors import Misrouted, SadikError, Unavailable
+from sadik.node.coordinator.calls import TICK_MS
+from sadik.node.copies import Copies, Unloaded, Unread
+from sadik.node.options import Options
+from sadik.node.replication.interface import Outcome
+from sadik.node.transaction import Transaction
+
+_CHANGES_MAX: Final = 2048
+"""A run takes no further command after so many changes, so that other clients get a turn."""
+_RUN_NS: Final = 10_000_000
+"""A run takes no further command after scripts have taken so long."""
+_LATE: Final = "the time was over before the command had all of its data; nothing was done"
+
+
+class TransactionLoop:
+    """Takes some commands of one bucket through the four steps.
+
+    Args:
+        holders: By the digest of a key, the loop that holds it. All loops of a node share this.
+        resume: Gets each pipeline when the loop has ended. Commands without a reply must be routed again.
+
+    Attributes:
+        runs: The commands.
+    """
+
+    def __init__(
+        self,
+        server: Services,
+        bucket: bytes,
+        options: Options,
+        holders: dict[bytes, TransactionLoop],
+        resume: Callable[[Pipeline], None],
+    ) -> None:
+        self.runs: list[Run] = []
+        self._server = server
+        self._coordinator = coordinator = server.coordinator
+        self._now_ns = coordinator.batches.now_ns
+        self._bucket = bucket
+        self._options = options
+        self._holders = holders
+        self._resume = resume
+        self._replication = coordinator.replication_of(bucket)
+        self._state = self._replication.state(coordinator.vnodes.buckets.get(bucket))
+        self._copies = Copies()
+        self._transaction: Transaction = None  # type: ignore[assignment]
+        self._ran: list[tuple[Pipeline, Job]] = []
+        self._ran_max = 0
+        self._held: list[bytes] = []
+        self._behind: list[TransactionLoop] = []
+        self._next: TransactionLoop | None = None
+        self._deadline_ns = 0
+        self._is_renewed = self._is_ended = False
+
+    def start(self) -> None:
+        deadline_ns = self._coordinator.deadline_ns(self._options)
+        for pipeline, _ in self.runs:
+            pipeline.deadline_ns = pipeline.deadline_ns or deadline_ns
+            self._deadline_ns = max(self._deadline_ns, pipeline.deadline_ns)
+        self._go_on(False)
+
+    def _go_on(self, is_same: bool) -> None:
+        """Take the next steps, as far as they need no other node.
+
+        Args:
+            is_same: The replicas have the data that the latest run has read.
+        """
+        try:
+            if is_same and self._is_valid():
+                self._commit()
+                return
+            while self._is_routed():
+                self._run()
+                if self._wait_for_holder():
+                    return
+                if self._transaction.unasked or self._transaction.uncompared:
+                    self._ask()
+                    return
+                if self._commit_or_note_refusal():
+                    return
+            self._end()
+        except Exception as bug:  # noqa: BLE001  A bug must not leave clients without an answer.
+            self._fail(bug)
+
+    def _fail(self, bug: Exception) -> None:
+        if self._is_ended:
+            raise bug
+        reply = reply_of("a transaction", bug)
+        for _, jobs in self.runs:
+            for job in jobs:
+                if job.reply is NOT_RUN:
+                    job.reply = reply
+        self._end()
+
+    def _is_routed(self) -> bool:
+        """Whether this node is still the right one for the commands."""
+        coordinator = self._coordinator
+        if coordinator.replication_of(self._bucket) is not self._replication:
+            return False
+        state = self._replication.state(coordinator.vnodes.buckets.get(self._bucket))
+        return state is self._state or state == self._state
+
+    # Run.
+
+    def _run(self) -> None:
+        if self._transaction is not None:
+            self._transaction.release()
+        bucket = self._coordinator.vnodes.buckets.get(self._bucket)
+        transaction = self._transaction = self._replication.begin(bucket, self._options, self._copies)
+        self._ran = []
+        try:
+            self._run_jobs(transaction)
+        finally:
+            transaction.close()
+
+    def _run_jobs(self, transaction: Transaction) -> None:
+        bytes_max, size, end_ns = self._server.limits.batch_bytes_max, 0, 0
+        for number, (pipeline, jobs) in enumerate(self.runs):
+            for job in jobs:
+                is_long = job.command.is_script or job.inner is not None
+                if is_long and not end_ns:
+                    end_ns = self._now_ns() + _RUN_NS
+                self._step(transaction, pipeline, job)
+                self._ran.append((pipeline, job))
+                size += 0 if job.is_interrupted else size_of(job.result)
+                is_full = (
+                    size > REPLIES_BYTES
+                    or transaction.size > bytes_max
+                    or len(transaction.log) > _CHANGES_MAX
+                )
+                if is_full or len(self._ran) == self._ran_max or (is_long and self._now_ns() > end_ns):
+                    # A later run takes no more commands, because these would need another question.
+                    self._ran_max = len(self._ran)
+                    self._hand_on(number + 1)
+                    return
+                if (type(job.result) is Partial or job.is_interrupted) or (
+                    job.later is not None and _deletes_later(job)
+                ):
+                    break
+
+    def _hand_on(self, count: int) -> None:
+        """Leave the runs behind the first ones to another loop, which starts after this one's commit."""
+        if count < len(self.runs):
+            rest = TransactionLoop(self._server, self._bucket, self._options, self._holders, self._resume)
+            rest._replication, rest._state, rest._next = self._replication, self._state, self._next
+            self.runs, rest.runs, self._next = self.runs[:count], self.runs[count:], rest
+
+    def _step(self, transaction: Transaction, pipeline: Pipeline, job: Job) -> None:
+        """Run one command of a client. Its result is a reply, or the exception that has interrupted it."""
+        mark = job.log_first = transaction.begin_step()
+        job.used_first = len(transaction.used)
+        job.later, job.is_interrupted = None, False
+        transaction.loaded = job.loaded
+        try:
+            job.result = run_command(self._server, pipeline, pipeline.session, transaction, job, job)
+            if transaction.copies.refused and (failure := transaction.refusal_of(mark)) is not None:
+                raise failure if isinstance(failure, Misrouted) else Unread(failure)
+        except Exception as error:  # noqa: BLE001  One command must not fail the others.
+            transaction.undo(mark)
+            job.later = None
+            if isinstance(error, Unread):
+                job.result = refusal(error.failure)
+            elif isinstance(error, (Interruption, Unloaded, Misrouted)):
+                job.result, job.is_interrupted = error.with_traceback(None), True
+            else:
+                job.result = reply_of(job.command.name, error)
+        job.log_stop, job.used_stop = len(transaction.log), len(transaction.used)
+
+    # Ask.
+
+    def _wait_for_holder(self) -> bool:
+        """If another loop holds a key that the run writes, end this loop when that one ends."""
+        if not self._holders:
+            return False
+        for record in self._transaction.keys_written(0, len(self._transaction.log)):
+            holder = self._holders.get(record.digest, self)
+            if holder is not self:
+                self._release()
+                holder._behind.append(self)
+                return True
+        return False
+
+    def _ask(self) -> None:
+        transaction, copies = self._transaction, self._copies
+        if copies.asks:
+            for record in transaction.keys_written(0, len(transaction.log)):
+                if record.digest not in self._holders:
+                    self._holders[record.digest] = self
+                    self._held.append(record.digest)
+        copies.asks += 1
+        self._replication.ask(transaction, self._options, self._deadline_ns, self._on_answers)
+
+    def _on_answers(self, is_same: bool) -> None:
+        copies = self._copies
+        if self._now_ns() >= self._deadline_ns:
+            if copies.failed and (copies.asked or copies.compared) and not self._is_renewed:
+                # The silent replicas of some keys have taken the time of the other keys.
+                self._is_renewed, self._deadline_ns = True, self._coordinator.deadline_ns(self._options)
+            elif copies.late is None:
+                copies.late = Unavailable(_LATE)
+        if copies.asks > 2:
+            # Answers may come at once, and other clients must get a turn between the runs.
+            asyncio.get_running_loop().call_soon(self._go_on, is_same)
+        else:
+            self._go_on(is_same)
+
+    def _is_valid(self) -> bool:
+        """Whether the latest run counts. A run that has changed nothing counts as of its own time."""
+        transaction = self._transaction
+        if transaction.is_guessed:
+            return False
+        if not (transaction.log or transaction.has_loans):
+            return True
+        for record in transaction.keys_written(0, len(transaction.log)) if self._holders else ():
+            if self._holders.get(record.digest, self) is not self:
+                return False
+        return self._is_routed() and transaction.is_valid()
+
+    # Commit and tell.
+
+    def _commit(self) -> None:
+        if not self._commit_or_note_refusal():
+            self._go_on(False)
+
+    def _commit_or_note_refusal(self) -> bool:
+        """Commit the latest run. After a refusal the next run gives the error to the commands concerned."""
+        transaction = self._transaction
+        refused = self._replication.commit(transaction, self._options, self._deadline_ns, self._on_told)
+        if refused is not None:
+            self._copies.refused.update(refused)
+            return False
+        transaction.on_commit()
+        self._release()
+        return True
+
+    def _on_told(self, outcome: Outcome) -> None:
+        try:
+            transaction, instruments = self._transaction, self._server.instruments
+            transaction.on_commit()
+            instruments.hits.value += transaction.hits
+            instruments.misses.value += transaction.misses
+            has_failures = bool(outcome.of_writes)
+            for pipeline, job in self._ran:
+                failure = self._failure_of(job, outcome) if has_failures else None
+                self._answer(pipeline, job, job.result if failure is None else refusal(failure))
+        except Exception as bug:  # noqa: BLE001  A bug must not leave clients without an answer.
+            self._fail(bug)
+            return
+        self._end()
+
+    def _failure_of(self, job: Job, outcome: Outcome) -> SadikError | None:
+        written = self._transaction.keys_written(job.log_first, job.log_stop)
+        for record in written:
+            if record.digest in outcome.of_writes:
+                return outcome.of_writes[record.digest]
+        for record in self._transaction.used[job.used_first : job.used_stop]:
+            if record.digest in outcome.of_reads:
+                return (outcome.of_writes if written else outcome.of_reads)[record.digest]
+        return None
+
+    def _answer(self, pipeline: Pipeline, job: Job, result: Reply) -> None:
+        if job.is_interrupted and isinstance(result, Exception):
+            self._interrupt(pipeline, job, result)
+            return
+        pipeline.budget.left -= size_of(result)
+        if type(result) is not Failure or not isinstance(result.cause, Unavailable):
+            pipeline.deadline_ns = 0
+        if type(result) is Partial:
+            job.go_on(result, job.log_stop > job.log_first)
+        elif job.later is None or result is not job.result:
+            job.finish(result)
+        elif _deletes_later(job):
+            job.wait = partial(_run_later, self._server, pipeline, job, result)
+        else:
+            executor = self._server.executor
+            for words in job.later:
+                executor.run_keyless(pipeline.session, executor.admit(pipeline.session.for_parts(), words))
+            job.finish(result)
+
+    def _interrupt(self, pipeline: Pipeline, job: Job, cause: Exception) -> None:
+        """Prepare the next run of a command."""
+        if isinstance(cause, Misrouted):
+            retry(pipeline, job, cause, self._now_ns())
+        elif isinstance(cause, Unloaded):
+            job.wait = partial(_load, self._server, pipeline, job, cause)
+        elif isinstance(cause, NeedsAnswer):
+            if self._now_ns() >= pipeline.deadline_ns > 0:
+                job.finish(refusal(CommandError(f"ERR {_LATE}")))
+            else:
+                job.wait = partial(_fetch, job, cause)
+        elif isinstance(cause, NeedsNode):
+            job.keys = job.keys or [cause.key]
+            job.written, job.need = [cause.key], cause.need
+        elif isinstance(cause, NeedsTask):
+            job.is_awaited = True
+
+    # The end.
+
+    def _release(self) -> None:
+        """Give up the held keys. The loops that wait for them end, so their commands run together."""
+        for place in self._held:
+            del self._holders[place]
+        if self._next is not None:
+            following, self._next = self._next, None
+            asyncio.get_running_loop().call_soon(following.start)
+        behind, self._held, self._behind = self._behind, [], []
+        for other in behind:
+            other._end()
+
+    def _end(self) -> None:
+        self._is_ended = True
+        self._release()
+        if self._transaction is not None:
+            self._transaction.release()
+        for pipeline, _ in self.runs:
+            self._resume(pipeline)
+
+
+def retry(pipeline: Pipeline, job: Job, cause: Misrouted, now_ns: int) -> None:
+    """Have a misrouted command routed again after a tick, or fail it if its time is over."""
+    pipeline.is_sent = False
+    if now_ns + TICK_MS * 1_000_000 >= pipeline.deadline_ns > 0:
+        job.finish(refusal(cause))
+    else:
+        job.wait = partial(asyncio.sleep, TICK_MS / 1000)
+
+
+def _deletes_later(job: Job) -> bool:
+    return any(words[0] == b"DEL" for words in job.later or ())
+
+
+async def _load(server: Services, pipeline: Pipeline, job: Job, wanted: Unloaded) -> None:
+    members = await server.coordinator.load_collection(wanted.key, wanted.kind, wanted.floor)
+    job.loaded = {**(job.loaded or {}), wanted.key.digest: members}
+    pipeline.deadline_ns = 0
+
+
+async def _fetch(job: Job, wanted: NeedsAnswer) -> None:
+    job.answers = {**(job.answers or {}), wanted.question: await wanted.fetch()}
+
+
+async def _run_later(server: Services, pipeline: Pipeline, job: Job, reply: Reply) -> None:
+    replies = await server.executor.execute(pipeline.session.for_parts(), job.later or (), is_part=True)
+    failed = failures_in(replies)
+    job.finish(refusal_of_parts(failed, whole=False) if failed else reply)

@@ -1,0 +1,217 @@
+"""A guarded interpreter for the scripts of clients. It runs Lua 5.1, as Redis does, and needs the package
+``lupa`` (``sadik[lua]``).
+
+The Lua files beside this one define the rights of scripts. Python and Lua exchange only text and numbers.
+A Lua table that Python holds would take memory in Lua, and a script could escape through a Python object.
+
+This module is compiled (``interpreter.pxd``).
+"""
+
+from __future__ import annotations
+
+import hashlib
+import logging
+from collections.abc import Sequence
+from importlib import import_module, resources
+from typing import Any, Final, NoReturn, Protocol
+
+from sadik.commands.lua.bytecode import without_tail_calls
+from sadik.commands.replies import encode, from_resp
+from sadik.commands.values import OK, Reply
+from sadik.errors import LimitReached, Unavailable
+
+LOGGER: Final = "sadik.lua"
+"""The logger of the lines that scripts write."""
+
+
+class Host(Protocol):
+    """The node, as one run of a script uses it."""
+
+    def call(self, protocol: int, words: list[bytes]) -> Reply:
+        """The reply of a command in the protocol 2 or 3. An exception ends the script."""
+
+    def may(self, words: Sequence[bytes]) -> bool | None:
+        """Whether the script's user may run a command. None if there is no such command."""
+
+    def seed(self) -> int:
+        """48 bits for the script's random numbers."""
+
+    def log(self, level: int, text: bytes) -> None: ...
+
+    def keep_alive(self) -> None:
+        """Called some ten times a second while the script runs."""
+
+
+LIBRARIES: Final = ("bit", "cjson", "struct", "cmsgpack")
+"""Each library can use the libraries before it."""
+
+_RESERVE_BYTES: Final = 8 << 20
+"""Room for garbage beyond a script's limit, because Lua does not collect garbage at once."""
+_PASSED_MAX: Final = 1000
+"""Keys and arguments that Lua gets on its stack. Further ones come in a table, which takes longer to make."""
+_AS_IS, _OK, _RESP, _ENDED = range(4)
+"""The forms in which Lua gets the reply of a command, and gives that of a script."""
+_LEVELS: Final = (logging.DEBUG, logging.INFO, logging.INFO, logging.WARNING)
+
+
+class Interpreter:
+    """Keeps compiled scripts, and runs one at a time.
+
+    Args:
+        version: The version of Redis that scripts see.
+        time_ms_max: Processor time of one run.
+        bytes_max: Memory of one run.
+
+    Raises:
+        Unavailable: The package is not installed.
+    """
+
+    def __init__(self, version: str, time_ms_max: int, bytes_max: int) -> None:
+        try:
+            lua = import_module("lupa.lua51")
+        except ImportError as error:
+            raise Unavailable("scripts need a package: pip install 'lupa>=2.7'") from error
+        self._bytes_max = bytes_max
+        self._too_long = (
+            f"ERR the script has run for longer than {time_ms_max} ms (--resp-script-max-ms), and was "
+            "stopped; nothing was done"
+        )
+        self._host: Host | None = None
+        self._failure: Exception | None = None
+        self._memory_error: type[Exception] = lua.LuaMemoryError
+        self._lua = lua.LuaRuntime(
+            encoding=None,
+            unpack_returned_tuples=True,
+            register_eval=False,
+            register_builtins=False,
+            attribute_handlers=(_refuse, _refuse),
+            max_memory=1 << 40,
+        )
+        numbers = [int(part) for part in version.split(".")]
+        host = {
+            b"call": self._call,
+            b"may": self._may,
+            b"framed": self._framed,
+            b"log": self._log,
+            b"seed": self._seed,
+            b"keep_alive": self._keep_alive,
+            b"seconds_max": time_ms_max / 1000,
+            b"kib_max": bytes_max // 1024,
+            b"too_long": self._too_long.encode(),
+            b"sha1": self._sha1,
+            b"version": version.encode(),
+            b"version_number": numbers[0] << 16 | numbers[1] << 8 | numbers[2],
+        }
+        libraries = self._lua.table()
+        for name in LIBRARIES:
+            libraries[name.encode()] = self._load(name, libraries)
+        replies = self._load("replies")
+        # This file replaces Lua's pattern functions. The files above keep the originals.
+        self._load("patterns")
+        self._compile, self._forget, self._run, self._is_late = self._load(
+            "sandbox", self._lua.table_from(host), replies, libraries
+        )
+
+    def compile(self, name: bytes, source: bytes) -> str | None:
+        """Keep a script under a name. Returns the compiler's error, or None."""
+        self._make_room(len(source))
+        failure = self._compile(name, source)
+        return None if failure is None else failure.decode("latin-1")
+
+    def forget(self, name: bytes) -> None:
+        self._forget(name)
+
+    def run(
+        self, name: bytes, keys: list[bytes], arguments: list[bytes], host: Host, protocol: int
+    ) -> tuple[Reply, bool]:
+        """Run a script from its beginning to its end.
+
+        Returns:
+            The reply for the protocol 2 or 3, and whether the script has ended with an error.
+
+        Raises:
+            LimitReached: The script took too much memory.
+        """
+        size, words = 0, keys + arguments
+        for word in words:
+            size += len(word) + 64
+        self._make_room(size)
+        self._host, self._failure = host, None
+        try:
+            first = words[:_PASSED_MAX]
+            rest = self._lua.table_from(words[_PASSED_MAX:]) if len(words) > _PASSED_MAX else None
+            form, reply = self._run(name, protocol, len(keys), rest, *first)
+        except self._memory_error as error:
+            raise LimitReached("the script took more memory than allowed; nothing was done") from error
+        finally:
+            self._host = None
+        if self._failure is not None:
+            failure, self._failure = self._failure, None
+            raise failure
+        return (reply, False) if form == _AS_IS else (from_resp(reply), form == _ENDED)
+
+    def overtime(self) -> str | None:
+        """The error of the present run if its time is over."""
+        self._make_room(0)
+        return self._too_long if self._is_late() else None
+
+    def _load(self, name: str, *arguments: Any) -> Any:
+        """Run a file of this folder, and return its result. Errors in the file carry its name."""
+        text = resources.files(__package__).joinpath(f"{name}.lua").read_bytes()
+        return self._lua.eval("assert(loadstring(...))", text, f"={name}".encode())(*arguments)
+
+    def _make_room(self, size: int) -> None:
+        """Allow Lua the memory of one run and ``size`` more bytes, beyond its present use.
+
+        A value that Python hands to Lua must find room. Otherwise the error would end the process.
+        """
+        used = self._lua.get_memory_used(True)
+        self._lua.set_max_memory(used + size + self._bytes_max + _RESERVE_BYTES, True)
+
+    # For Lua. No exception may reach Lua, because a script could catch it and reach Python objects.
+
+    def _call(self, protocol: int, *words: bytes) -> tuple[int, bytes | int | None]:
+        """The form of a command's reply, and its value. The usual replies are not encoded."""
+        try:
+            reply = self._host.call(protocol, list(words))  # type: ignore[union-attr]
+            if isinstance(reply, int):
+                return _AS_IS, int(reply)
+            if reply is OK:
+                return _OK, None
+            if reply is None:
+                return _AS_IS, False if protocol == 2 else None
+            form, text = (_AS_IS, reply) if type(reply) is bytes else (_RESP, encode(reply, protocol))
+        except Exception as failure:  # noqa: BLE001  Raised again once the script has ended.
+            self._failure = failure
+            return _ENDED, None
+        self._make_room(len(text))
+        return form, text
+
+    def _may(self, *words: bytes) -> bool | None:
+        return self._host.may(words)  # type: ignore[union-attr]
+
+    def _seed(self) -> int:
+        return self._host.seed()  # type: ignore[union-attr]
+
+    def _keep_alive(self) -> None:
+        self._host.keep_alive()  # type: ignore[union-attr]
+
+    def _framed(self, compiled: bytes) -> bytes:
+        self._make_room(len(compiled))
+        return without_tail_calls(compiled)
+
+    def _sha1(self, text: bytes) -> bytes:
+        self._make_room(0)
+        return sha1(text)
+
+    def _log(self, level: int, text: bytes) -> None:
+        self._host.log(_LEVELS[int(level)], text)  # type: ignore[union-attr]
+
+
+def sha1(text: bytes) -> bytes:
+    """The name that Redis gives a script."""
+    return hashlib.sha1(text, usedforsecurity=False).hexdigest().encode()
+
+
+def _refuse(*_: object) -> NoReturn:
+    raise AttributeError("not for scripts")

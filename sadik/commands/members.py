@@ -1,0 +1,262 @@
+"""Helpers for commands on a whole collection, which may have a million elements.
+
+A long command runs in parts (``Partial``), and other clients get a turn between them. A part may run several
+times, so its handler must do the same in each run.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from typing import Any, Final, TypeVar
+
+from sadik.commands.arguments import (
+    INT64_MAX,
+    INT64_MIN,
+    SYNTAX_ERROR,
+    default_expiry_ms,
+    option_word,
+    parse_integer,
+)
+from sadik.commands.call import Call
+from sadik.commands.command import Handler, Partial
+from sadik.commands.glob import matcher
+from sadik.commands.keys import SCAN_COUNT_DEFAULT, SCAN_COUNT_MAX, parse_cursor
+from sadik.commands.replies import encode, join
+from sadik.commands.scores import pack
+from sadik.commands.session import CommandError
+from sadik.commands.values import Encoded, Failure, Joined, Pairs, Reply
+from sadik.errors import LimitReached
+from sadik.kernels import members as kernel
+from sadik.kernels import typed
+from sadik.node.records import Record
+
+PART_ELEMENTS: Final = 1024
+"""Elements that change in one commit: some milliseconds of work, in which no other client is served."""
+PART_BYTES: Final = 1 << 20
+"""Of names and values in one commit."""
+STEP: Final = 5000
+"""Elements that are looked at, or shown, in a step of a few milliseconds."""
+REPEATS_MAX: Final = 1 << 20
+"""Elements that a negative count gives at once."""
+
+T = TypeVar("T")
+Steps = Generator[None, None, T]
+"""A long computation on collections. It yields where other clients may have a turn, and change them."""
+
+
+def last_reply(replies: Sequence[Reply]) -> Reply:
+    """``Command.combine`` of a command whose last part gives the reply."""
+    return replies[-1]
+
+
+def sum_of_parts(replies: Sequence[Reply]) -> Reply:
+    """``Command.combine`` of a command whose parts count elements."""
+    return replies[-1] if isinstance(replies[-1], Failure) else sum(replies)  # type: ignore[arg-type]
+
+
+def all_popped(replies: Sequence[Reply]) -> Reply:
+    """``Command.combine`` of a pop. A later error is dropped, because the client must get the elements."""
+    return Joined([replies[0], *(reply for reply in replies[1:] if type(reply) is type(replies[0]))])
+
+
+# Long computations.
+
+
+class Computation:
+    """A handler that takes one step of a computation in each part. The computation gives the next handler."""
+
+    def __init__(self, steps: Steps[Handler]) -> None:
+        self._steps = steps
+        self._rest: Handler | None = None
+
+    def __call__(self, call: Call) -> Reply:
+        if self._rest is None:
+            try:
+                next(self._steps)
+            except StopIteration as end:
+                self._rest = end.value
+            else:
+                return Partial(None, self)
+        return self._rest(call)
+
+
+def giving(reply: Reply) -> Handler:
+    """The handler that ends a computation with a reply."""
+    return lambda call: reply
+
+
+def shown_in_steps(items: Sequence[T], shape: Callable[[Any], Reply], protocol: int) -> Steps[Handler]:
+    """Encode the reply of many items.
+
+    Args:
+        shape: Makes an array, or a set, of some items.
+    """
+    if len(items) <= STEP:
+        return giving(shape(items))
+    parts = []
+    for first in range(0, len(items), STEP):
+        parts.append(encode(shape(items[first : first + STEP]), protocol))
+        yield
+    return giving(Encoded(join(parts)))
+
+
+def names_of(members: kernel.Members) -> Steps[list[bytes]]:
+    """The names of all elements. An element that exists all the time comes exactly once."""
+    found: list[bytes] = []
+    cursor, page = members.page(0, STEP)
+    while cursor:
+        found += [name for name, _ in page]
+        yield
+        cursor, page = members.page(cursor, STEP)
+    return found + [name for name, _ in page]
+
+
+def stored_items(members: kernel.Members) -> Iterator[tuple[bytes, bytes]]:
+    """The names and payloads of a collection, as ``Replacement`` takes them. They are read page by page, and
+    the collection may change meanwhile. An element that exists all the time comes exactly once.
+    """
+    cursor = 0
+    while True:
+        cursor, page = members.page(cursor, PART_ELEMENTS)
+        yield from (
+            ((name, pack(float(text))) for name, text in page) if members.kind == typed.SORTED else page
+        )
+        if not cursor:
+            return
+
+
+# Writes.
+
+
+def take(call: Call, owner: Record, names: Iterable[bytes]) -> None:
+    """Remove elements of a collection. The expiry goes with the last one."""
+    kind, element = owner.kind, call.transaction.element
+    for name in names:
+        element(owner, kind, name).delete()
+    owner.forget_expiry()
+
+
+class Replacement:
+    """A handler that replaces a key by a collection. Without items it deletes the key.
+
+    Args:
+        items: Names and payloads. They are read one part at a time.
+        expires_at_ms: None takes the bucket's time to live.
+        reply: Makes the reply of the number of elements.
+        done: The number of elements that earlier parts have written.
+    """
+
+    def __init__(
+        self,
+        key: bytes,
+        kind: int,
+        items: Iterable[tuple[bytes, bytes]],
+        expires_at_ms: int | None = None,
+        reply: Callable[[int], Reply] = int,
+        done: int = 0,
+    ) -> None:
+        self._key = key
+        self._kind = kind
+        self._items = iter(items)
+        self._expires_at_ms = expires_at_ms
+        self._reply = reply
+        self._done = done
+        self._part: list[tuple[bytes, bytes]] | None = None
+        self._is_last = False
+
+    def __call__(self, call: Call) -> Reply:
+        if self._part is None:
+            self._part = self._next_part()
+        transaction, owner = call.transaction, call.transaction.key(self._key)
+        if not self._done and owner.stored:
+            owner.delete()
+        if self._part:
+            owner.open(
+                self._kind, default_expiry_ms(call) if self._expires_at_ms is None else self._expires_at_ms
+            )
+        for name, payload in self._part:
+            transaction.new_element(owner, self._kind, name).put(payload)
+        done = self._done + len(self._part)
+        if self._is_last:
+            return self._reply(done)
+        rest = Replacement(self._key, self._kind, self._items, self._expires_at_ms, self._reply, done)
+        return Partial(None, rest, f"{done} elements were written")
+
+    def _next_part(self) -> list[tuple[bytes, bytes]]:
+        found: list[tuple[bytes, bytes]] = []
+        size = 0
+        for item in self._items:
+            found.append(item)
+            size += len(item[0]) + len(item[1])
+            if len(found) == PART_ELEMENTS or size >= PART_BYTES:
+                return found
+        self._is_last = True
+        return found
+
+
+# Reads.
+
+
+def scan(call: Call, kind: int, names_only: bytes = b"") -> Reply:
+    """SSCAN, HSCAN and ZSCAN key cursor [MATCH pattern] [COUNT count]: names with their values, if any.
+
+    Args:
+        names_only: An option that leaves out the values.
+    """
+    cursor = parse_cursor(call.arguments[2])
+    members = call.members(kind)
+    if members is None:
+        return [b"0", []]
+    count, matches, with_values = SCAN_COUNT_DEFAULT, matcher(b"*"), kind != typed.SET
+    rest = iter(call.arguments[3:])
+    for option in rest:
+        word = option_word(option)
+        if names_only and word == names_only:
+            with_values = False
+            continue
+        operand = next(rest, None)
+        if operand is None or word not in (b"COUNT", b"MATCH"):
+            raise CommandError(SYNTAX_ERROR)
+        if word == b"MATCH":
+            matches = matcher(operand)
+            continue
+        count = parse_integer(operand)
+        if count < 1:
+            raise CommandError(SYNTAX_ERROR)
+    cursor, items = members.page(cursor, min(count, SCAN_COUNT_MAX))
+    found = [item if with_values else item[:1] for item in items if matches(item[0])]
+    return [b"%d" % cursor, [part for item in found for part in item]]
+
+
+def pick(call: Call, kind: int, with_values: bytes = b"", shown: Callable[[bytes], Reply] = bytes) -> Reply:
+    """SRANDMEMBER, HRANDFIELD and ZRANDMEMBER key [count [WITHVALUES]]: random elements. With a negative
+    count an element may come several times.
+
+    Args:
+        with_values: The option that asks for values.
+        shown: Makes the reply for one value.
+    """
+    options = call.arguments[2:]
+    count = parse_integer(options[0]) if options else 1
+    shows_values = len(options) == 2 and bool(with_values) and option_word(options[1]) == with_values
+    if len(options) > 1 and not shows_values:
+        raise CommandError(SYNTAX_ERROR)
+    if count == INT64_MIN:
+        raise CommandError(f"ERR value is out of range, value must between -{INT64_MAX} and {INT64_MAX}")
+    if shows_values and abs(count) > INT64_MAX // 2:
+        raise CommandError("ERR value is out of range")
+    if count < -REPEATS_MAX:
+        raise LimitReached(f"at most {REPEATS_MAX} elements are picked at once")
+    members = call.members(kind)
+    if members is None:
+        return [] if options else None
+    names = members.random(min(abs(count), max(len(members), -count)), call.random(), count < 0)
+    if not options:
+        return names[0]
+
+    def with_their_values(part: Sequence[bytes]) -> Reply:
+        return Pairs([(one, shown(members.get(one) or b"")) for one in part])
+
+    return Computation(
+        shown_in_steps(names, with_their_values if shows_values else list, call.session.protocol)
+    )(call)

@@ -1,0 +1,366 @@
+"""SADIK.* commands: siblings and contexts, quorums of a request, any bucket, placement of keys.
+
+A context names the versions that a read has seen. A write that brings it back replaces exactly these; other
+versions stay as siblings. The empty context covers nothing. A write answers with the context of the new
+state, or with null if siblings remain. A context must not cover values that its client has never seen,
+because the client's next write would lose them (Dynamo 4.4).
+
+In an exact bucket a write may have a condition. ``ONLY NEW`` asks for a key without a value, ``ONLY KNOWN``
+for a key with a value, and ``ONLY UNCHANGED`` for exactly the state that the context has seen.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+import msgspec
+
+from sadik.client.answers import failure_of
+from sadik.client.replies import ErrorReply
+from sadik.commands.arguments import as_text, check_value_bytes, default_expiry_ms, option_word
+from sadik.commands.call import Call
+from sadik.commands.command import Command
+from sadik.commands.strings import always_blind
+from sadik.commands.values import OK, Failure, Reply
+from sadik.comms.messages import Packed, decoded, encode
+from sadik.errors import InvalidRequest, Misrouted
+from sadik.ids import stamp_ms
+from sadik.kernels import typed, versions
+from sadik.node.coordinator.calls import WriteReply, WriteRequest
+from sadik.node.exact.conditions import ANY, Condition, failed, version_of
+from sadik.node.exact.voting import Ballot
+from sadik.node.options import DEFAULT, Options, parse_options
+from sadik.node.quorums import Quorum
+from sadik.node.records import require_values
+from sadik.node.rights import Right
+from sadik.node.whole_buckets.messages import Explanation, ReplicaView
+
+_QUORUMS: Final = frozenset({"r", "w", "pr", "pw"})
+_READ_OPTIONS: Final = frozenset({"r", "pr", "timeout_ms"})
+_DELETE_OPTIONS: Final = frozenset({"w", "pw", "timeout_ms", "only"})
+_WRITE_OPTIONS: Final = _DELETE_OPTIONS | {"ttl_ms"}
+_CONDITIONS: Final = {b"NEW": Condition(none_of=(ANY,)), b"KNOWN": Condition(one_of=(ANY,))}
+_UNCHANGED: Final = b"UNCHANGED"
+
+
+def _options(first: int, allowed: frozenset[str], arguments: list[bytes]) -> Options:
+    """Quorums, timeout and time to live, given as pairs from argument ``first`` on."""
+    words = [as_text(argument) for argument in arguments[first:]]
+    if not words:
+        return DEFAULT
+    if len(words) % 2:
+        raise InvalidRequest(f"option {words[-1][:40]!r} has no value")
+    pairs = list(zip(words[::2], words[1::2], strict=True))
+    # The handler reads the condition.
+    numbers = [pair for pair in pairs if pair[0][:5].lower() != "only"]
+    options = parse_options(numbers) if numbers else DEFAULT
+    for name, _ in pairs:
+        if name.lower() not in allowed:
+            known = ", ".join(sorted(allowed))
+            raise InvalidRequest(f"option {name.lower()} means nothing here; options are {known}")
+    return options
+
+
+def get(call: Call) -> Reply:
+    """SADIK.GET key [R n] [PR n] [TIMEOUT_MS n]: ``[context, [[value, stamp_ms, expires_at_ms or -1],
+    ...]]``, newest first.
+
+    A key without values still has a context where it was deleted, or its bucket flushed.
+    """
+    record = call.records[0]
+    values: Reply = [
+        [value.payload, stamp_ms(value.stamp), value.expires_at_ms] for value in record.siblings()
+    ]
+    return [call.server.coordinator.encode_context(record), values]
+
+
+def put(call: Call) -> Reply:
+    """SADIK.PUT key context value [W n] [PW n] [TIMEOUT_MS n] [TTL_MS n] [ONLY condition]: the new context,
+    or null where siblings remain.
+    """
+    check_value_bytes(call.server, len(call.arguments[3]))
+    _check_condition(call, call.arguments[4:])
+    return _write(call, call.arguments[3], b"", _covers(call))
+
+
+def delete(call: Call) -> Reply:
+    """SADIK.DEL key context [W n] [PW n] [TIMEOUT_MS n] [ONLY condition]: the new context, or null where
+    siblings remain.
+
+    The context of a collection must be one of SADIK.COPY. If the elements have changed since the copy, the
+    key stays, and the reply is null.
+    """
+    record = call.records[0]
+    if _check_condition(call, call.arguments[3:]) or not record.kind:
+        return _write(call, None, b"", _covers(call))
+    call.transaction.is_blind = False
+    members = call.members_of(record.key, record.kind)
+    if members is not None and list(_covers(call)) != [(record.kind, members.fingerprint)]:
+        return None
+    record.delete()
+    return call.server.coordinator.encode_context(record)
+
+
+def _write(
+    call: Call, payload: bytes | None, metadata: bytes, covers: versions.Entries | None
+) -> bytes | None:
+    """Store a value or a delete. Returns the new context, or None if other live values remain."""
+    record, ttl_ms = call.records[0], call.options.ttl_ms
+    if payload is None:
+        record.delete(covers=covers)
+    else:
+        require_values(record)
+        when = default_expiry_ms(call) if ttl_ms is None else call.now_ms + ttl_ms
+        record.put(payload, when, metadata=metadata, covers=covers)
+    if len(record.siblings()) > (payload is not None):
+        return None
+    return call.server.coordinator.encode_context(record)
+
+
+def write(call: Call) -> Reply:
+    """SADIK.WRITE key request, which only nodes send: HTTP's PUT or DELETE. Answers a ``WriteReply``."""
+    request, record = decoded(call.arguments[2], WriteRequest), call.records[0]
+    has_versions = call.replication.is_linearizable
+    if request.condition is not None:
+        if not has_versions:
+            raise Misrouted("the node does not know of the exact bucket yet; nothing was done")
+        request.condition.check(record)
+    covers: versions.Entries | None = ()
+    if request.context:
+        covers = call.server.coordinator.decode_context(request.context, record)
+    elif record.readable and typed.is_typed(record.stored):
+        # A counter or a collection has no siblings. A later write ends it.
+        covers = None
+    context = _write(call, request.payload, request.metadata, covers)
+    return encode(WriteReply(context, version_of(record) if has_versions and context is not None else b""))
+
+
+def words_of_write(request: WriteRequest) -> list[bytes]:
+    return [b"SADIK.WRITE", request.key, encode(request)]
+
+
+def _options_of_write(arguments: list[bytes]) -> Options:
+    request = decoded(arguments[2], _WriteOptions)
+    options = Options(
+        w=request.w, pw=request.pw, timeout_ms=request.timeout_ms or None, ttl_ms=request.ttl_ms
+    )
+    return DEFAULT if options == DEFAULT else options
+
+
+class _WriteOptions(Packed, array_like=True, frozen=True):
+    """A ``WriteRequest`` whose value is not copied."""
+
+    bucket: msgspec.Raw
+    key: msgspec.Raw
+    payload: msgspec.Raw
+    context: msgspec.Raw
+    metadata: msgspec.Raw
+    w: Quorum | None
+    pw: int | None
+    timeout_ms: int
+    ttl_ms: int | None
+
+
+def raised_or(reply: Reply) -> bytes:
+    """The encoded ``WriteReply`` of SADIK.WRITE. Raises its error."""
+    if isinstance(reply, Failure):
+        raise reply.cause or failure_of(ErrorReply(reply.value))
+    assert isinstance(reply, bytes), "a write answers with a WriteReply"
+    return reply
+
+
+def _check_condition(call: Call, options: list[bytes]) -> bool:
+    """Raise ``ConditionFailed`` unless the option ONLY holds. Return False for a write without ONLY."""
+    if (word := _condition(call, options)) is None:
+        return False
+    record = call.records[0]
+    if word != _UNCHANGED:
+        _CONDITIONS[word].check(record)
+        return True
+    seen = list(_covers(call))
+    # A key without a value may keep the tombstone of a write that came and went.
+    if record.value is None and not seen:
+        return True
+    if seen != record.context():
+        raise failed("the value has changed" if record.exists else "the key has no value")
+    return True
+
+
+def _condition(call: Call, options: list[bytes]) -> bytes | None:
+    """The word behind ONLY. Raises ``InvalidRequest`` for a wrong one, and in a plain bucket."""
+    pairs = zip(options[::2], options[1::2], strict=True)
+    words = [option_word(word) for name, word in pairs if option_word(name) == b"ONLY"]
+    if not words:
+        return None
+    if len(words) > 1 or words[0] not in (*_CONDITIONS, _UNCHANGED):
+        raise InvalidRequest("option only is given once, with new, known or unchanged")
+    if not call.replication.is_linearizable:
+        raise InvalidRequest("a write with a condition needs an exact bucket (the property consistent)")
+    return words[0]
+
+
+def _covers(call: Call) -> versions.Entries:
+    """The versions that the context of a write covers; none for the empty one."""
+    context = call.arguments[2]
+    return call.server.coordinator.decode_context(context, call.records[0]) if context else ()
+
+
+async def explain(call: Call) -> Reply:
+    """SADIK.EXPLAIN key: its replicas, and the version that each of them has."""
+    key = call.arguments[1]
+    explanation = await call.server.coordinator.explain(call.session.bucket, key)
+    return _explanation(explanation)
+
+
+def _explanation(explanation: Explanation) -> Reply:
+    fields: dict[str, Reply] = {
+        "bucket": explanation.bucket,
+        "key": explanation.key,
+        "digest": explanation.digest,
+        # Tokens and actors are uint64, and RESP integers are signed.
+        "token": str(explanation.token),
+        "partition": explanation.partition,
+        "n": explanation.n,
+        "r": explanation.r,
+        "w": explanation.w,
+        "replicas": [_replica(view) for view in explanation.replicas],
+    }
+    if (ownership := explanation.exact) is not None:
+        fields["exact"] = {
+            "owner": ownership.owner or None,
+            "ballot": _ballot(ownership.ballot),
+            "voters": [[voter.node for voter in one] for one in ownership.voters],
+        }
+    return fields
+
+
+def _ballot(ballot: Ballot) -> Reply:
+    return {"number": ballot.number, "node": ballot.node}
+
+
+def _replica(view: ReplicaView) -> Reply:
+    fields: dict[str, Reply] = {
+        "node": view.node,
+        "role": view.role,
+        "up": view.up,
+        "state": view.state,
+        "entries": [[f"{actor:016x}", stamp] for actor, stamp in view.entries],
+        "siblings": view.siblings,
+        "bytes": view.bytes,
+        "holds": view.holds,
+    }
+    if (state := view.exact) is not None:
+        fields["exact"] = {
+            "role": state.role,
+            "promised": _ballot(state.promised),
+            "position": {"ballot": _ballot(state.position.ballot), "stamp": state.position.stamp},
+            "condition": state.condition,
+            "is_voter": state.is_voter,
+        }
+    return fields
+
+
+def use(call: Call) -> Reply:
+    """SADIK.USE bucket: the bucket of this connection's later commands, 1 to 255 bytes."""
+    bucket = call.arguments[1]
+    # Reading the properties checks the name, and creates nothing.
+    call.server.coordinator.properties(bucket)
+    call.session.bucket = bucket
+    return OK
+
+
+def quorum(call: Call) -> Reply:
+    """SADIK.QUORUM [R q] [W q] [PR n] [PW n]: quorums of this connection's later commands that name none.
+
+    Without arguments the buckets' properties count again.
+    """
+    options = _options(1, _QUORUMS, call.arguments)
+    call.session.quorums = None if options is DEFAULT else options
+    return OK
+
+
+def layout(call: Call) -> Reply:
+    """SADIK.LAYOUT: the nodes of each partition as JSON, for clients that send a key's requests there."""
+    return msgspec.json.encode(call.server.coordinator.about.client_layout(call.session.bucket))
+
+
+_READ: Final = ("readonly", "fast")
+_WRITE: Final = ("write", "denyoom", "fast")
+_DELETE: Final = ("write", "fast")
+_GROUP: Final = "sadik"
+
+WRITE: Final = Command(
+    *("sadik.write", 3, _WRITE, 1, 1, 1, _GROUP, "0.3.0", "Writes a value with its metadata.", write),
+    options=_options_of_write,
+    blind=always_blind,
+)
+
+ROWS: Final = (
+    Command(
+        *("sadik.get", -2, _READ, 1, 1, 1, _GROUP, "0.1.0", "Shows all values, and their context.", get),
+        options=partial(_options, 2, _READ_OPTIONS),
+    ),
+    Command(
+        *("sadik.put", -4, _WRITE, 1, 1, 1, _GROUP, "0.1.0", "Replaces what its context has seen.", put),
+        options=partial(_options, 4, _WRITE_OPTIONS),
+        blind=always_blind,
+    ),
+    Command(
+        *(
+            "sadik.del",
+            -3,
+            ("write", "fast"),
+            1,
+            1,
+            1,
+            _GROUP,
+            "0.1.0",
+            "Deletes what its context has seen.",
+            delete,
+        ),
+        options=partial(_options, 3, _DELETE_OPTIONS),
+        blind=always_blind,
+    ),
+    Command(
+        *(
+            "sadik.explain",
+            2,
+            ("readonly",),
+            1,
+            1,
+            1,
+            _GROUP,
+            "0.1.0",
+            "Shows what each replica of a key has.",
+        ),
+        awaited=explain,
+    ),
+    Command(
+        *(
+            "sadik.layout",
+            1,
+            ("loading", "stale"),
+            0,
+            0,
+            0,
+            _GROUP,
+            "0.3.0",
+            "Shows which node holds what.",
+            layout,
+        ),
+        right=Right.ANYONE,
+    ),
+    Command(
+        *("sadik.quorum", -1, ("loading", "stale", "fast"), 0, 0, 0, _GROUP, "0.1.0"),
+        "Chooses quorums for a connection.",
+        quorum,
+        right=Right.ANYONE,
+    ),
+    Command(
+        *("sadik.use", 2, ("loading", "stale", "fast"), 0, 0, 0, _GROUP, "0.1.0"),
+        "Takes a bucket by name.",
+        use,
+        right=Right.ANYONE,
+    ),
+)

@@ -1,0 +1,80 @@
+"""Commands whose keys have several coordinators, or that name very many keys or elements.
+
+MSET, MGET and DEL may name a million keys. Such a command is cut into commands of the same name, and other
+clients have their turn in between. In MULTI and in a script a command is never cut.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Iterator
+from typing import Final
+
+from sadik.commands.admission import job_of
+from sadik.commands.arguments import check_value_bytes
+from sadik.commands.call import ELEMENT_BYTES_MAX, Call, long_element_error
+from sadik.commands.error_replies import failures_in, refusal, refusal_of_parts
+from sadik.commands.job import Job
+from sadik.commands.values import Reply, size_of
+from sadik.errors import LimitReached
+
+_NAMED_MAX: Final = 1024
+"""Keys or elements in one part."""
+
+
+def is_long(job: Job) -> bool:
+    """Whether a command names too many keys or elements for one step."""
+    command = job.command
+    if command.combine is None:
+        return False
+    if command.elements is not None:
+        return len(command.elements(job.arguments)) > _NAMED_MAX
+    return command.cuts_keys and len(job.keys) > _NAMED_MAX
+
+
+async def run_in_parts(call: Call) -> Reply:
+    """The reply of a command that is cut into parts."""
+    job, session = call.job, call.session.for_parts(call.session.protocol)
+    command, left = job.command, call.server.limits.output_bytes_max // 2
+    assert command.combine is not None, f"{command.name} cannot be cut"
+    # A name or a value that is too long is refused before any part has run.
+    if command.pairs:
+        check_value_bytes(call.server, max(map(len, job.arguments[2::2])))
+    if command.elements is not None and any(
+        len(job.arguments[at]) > ELEMENT_BYTES_MAX for at in command.elements(job.arguments)
+    ):
+        raise long_element_error()
+    replies: list[Reply] = []
+    for words in _by_size(job):
+        parts = [job_of(session, command, one) for one in _by_coordinator(call, words)]
+        found = await call.server.executor.run_jobs(session, parts)
+        if (left := left - size_of(found)) < 0:
+            found.append(refusal(LimitReached("what this request answers exceeds the output limit")))
+        if failed := failures_in(found):
+            # Parts before it are done, and those after it do not run.
+            return refusal_of_parts(
+                failed, whole=not job.writes or (not replies and len(failed) == len(found))
+            )
+        replies += found
+    return command.combine(replies)
+
+
+def _by_size(job: Job) -> Iterator[list[bytes]]:
+    command, arguments = job.command, job.arguments
+    places = command.key_positions(arguments) if command.elements is None else command.elements(arguments)
+    # Of the arguments that belong to an element, a score stands before it, and a field's value behind.
+    first = places.start - (places.step - (len(arguments) - places[-1]))
+    for at in range(first, len(arguments), _NAMED_MAX * places.step):
+        yield arguments[:first] + arguments[at : at + _NAMED_MAX * places.step]
+
+
+def _by_coordinator(call: Call, words: list[bytes]) -> list[list[bytes]]:
+    command = call.job.command
+    if command.elements is not None or not command.writes:
+        return [words]
+    bucket, replication = call.server.coordinator.vnodes.buckets.get(call.session.bucket), call.replication
+    parts: dict[Hashable, list[bytes]] = {}
+    for at in command.key_positions(words):
+        parts.setdefault(replication.step_group(bucket, words[at]), words[:1]).extend(
+            words[at : at + command.step]
+        )
+    return list(parts.values())

@@ -1,0 +1,145 @@
+"""Values with their siblings, contexts and metadata, as HTTP reads and writes them.
+
+A write is the command SADIK.WRITE. A read is a handler that stays on this node, so it can return any object.
+Both run on a transaction like all other commands.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple, TypeVar
+
+from sadik.commands import native
+from sadik.commands.admission import job_of
+from sadik.commands.call import Call
+from sadik.commands.command import Command
+from sadik.commands.job import Job
+from sadik.commands.services import Services
+from sadik.commands.session import Session
+from sadik.commands.values import Failure, Reply, Special
+from sadik.comms.messages import decoded
+from sadik.errors import LimitReached
+from sadik.kernels import digest, versions
+from sadik.node.coordinator.calls import WriteReply, WriteRequest
+from sadik.node.exact.conditions import Condition, version_of
+from sadik.node.options import Options
+from sadik.node.replication.interface import THIS_NODE
+
+T = TypeVar("T")
+
+
+class ReadOutcome(NamedTuple):
+    """Live siblings, newest first, and the context a following write hands back.
+
+    ``context`` is text-safe bytes, and is ``b""`` only if nothing is known of the key. A deleted or flushed
+    key has a context, but no siblings. Counters and values of exact buckets have a ``version``.
+    """
+
+    siblings: list[versions.Value]
+    context: bytes
+    version: bytes = b""
+
+
+class _Found(Special[Any]):
+    """The result of a read, in the place of a reply."""
+
+    __slots__ = ()
+
+
+_LOOK = Command(
+    "sadik.look",
+    -1,
+    ("readonly",),
+    1,
+    -1,
+    1,
+    "sadik",
+    "0.3.0",
+    "Reads keys for this node.",
+    lambda call: None,
+)
+
+
+class PlainValues:
+    """Reads and writes values. Errors are raised with all of their fields."""
+
+    def __init__(self, server: Services) -> None:
+        self._server = server
+
+    async def look(
+        self, bucket: bytes, keys: Sequence[bytes], options: Options, handler: Callable[[Call], T]
+    ) -> T:
+        """The result of a function that reads some keys. The function may run several times."""
+        job = Job(_LOOK, [], list(keys))
+        job.options, job.need, job.written = options, THIS_NODE, job.keys[:1]
+        job.handler = lambda call: _Found(handler(call))
+        reply = await self._run(bucket, job)
+        if isinstance(reply, Failure):
+            native.raised_or(reply)
+        assert isinstance(reply, _Found)
+        found: T = reply.value
+        return found
+
+    async def read(self, bucket: bytes, key: bytes, options: Options) -> ReadOutcome:
+        """Live siblings and context of a key.
+
+        Raises:
+            CorruptRecord: The key has a record, but no replica can read it.
+            InvalidRequest: A bad address, or a quorum beyond the effective N.
+            QuorumMissed: Fewer than R replicas answered.
+        """
+
+        def read(call: Call) -> ReadOutcome:
+            record = call.records[0]
+            has_version = call.replication.is_linearizable or record.view.total is not None
+            version = version_of(record) if has_version else b""
+            return ReadOutcome(record.siblings(), call.server.coordinator.encode_context(record), version)
+
+        return await self.look(bucket, [key], options, read)
+
+    async def write(
+        self,
+        bucket: bytes,
+        key: bytes,
+        payload: bytes | None,
+        *,
+        context: bytes | None,
+        metadata: bytes,
+        options: Options,
+        condition: Condition | None = None,
+    ) -> WriteReply:
+        """Store a value that replaces the siblings of ``context``, or is a new sibling without one.
+
+        Raises:
+            ConditionFailed: The condition does not hold. Only an exact bucket takes one.
+            InvalidContext, LimitReached, ClockError, StorageError: ``maybe_applied`` tells whether the write
+                may have happened.
+            Unavailable: Too few replicas have stored the write in time, as durably as their mode promises.
+        """
+        self._server.coordinator.check_options(bucket, options)
+        # This raises the error of a key that is too long.
+        digest.address_name(bucket, key)
+        if payload is not None and len(payload) > (limit := self._server.value_bytes_max):
+            raise LimitReached(f"the value has {len(payload)} bytes; at most {limit} are taken")
+        quorums, times = (options.w, options.pw), (options.timeout_ms or 0, options.ttl_ms)
+        request = WriteRequest(bucket, key, payload, context, metadata, *quorums, *times, 0, condition)
+        job = job_of(Session.of_http(bucket), native.WRITE, native.words_of_write(request))
+        job.context = context
+        return decoded(native.raised_or(await self._run(bucket, job)), WriteReply)
+
+    async def delete(
+        self,
+        bucket: bytes,
+        key: bytes,
+        *,
+        context: bytes | None,
+        options: Options,
+        condition: Condition | None = None,
+    ) -> WriteReply:
+        """Record a delete of what ``context`` has seen. Raises as ``write``."""
+        return await self.write(
+            bucket, key, None, context=context, metadata=b"", options=options, condition=condition
+        )
+
+    async def _run(self, bucket: bytes, job: Job) -> Reply:
+        return (await self._server.executor.run_jobs(Session.of_http(bucket), [job]))[0]

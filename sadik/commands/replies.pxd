@@ -1,0 +1,1 @@
+cpdef encode(reply, protocol)

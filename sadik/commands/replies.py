@@ -1,0 +1,124 @@
+"""Writes replies (``values.py``) as RESP.
+
+RESP2 lacks some types, and gets those that Redis sends instead. A map or a set is a flat array, a verbatim
+string is a bulk string, and null is ``$-1``.
+
+This module is compiled (``replies.pxd``).
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final
+
+from sadik.commands.values import Encoded, Failure, Joined, NoArray, Pairs, Reply, Status, Unordered, Verbatim
+from sadik.kernels import members, resp
+
+array = resp.array
+bulk = resp.bulk
+_SMALL: Final = tuple(b":%d\r\n" % number for number in range(256))
+
+_HEAD: Final = re.compile(
+    rb"([+,-][^\r\n]*|:-?[0-9]{1,19}|_|#[tf]|[$*]-1)\r\n\Z|([$=])([0-9]{1,10})\r\n|[*%~][0-9]{1,10}\r\n"
+)
+
+
+def encode(reply: Reply, protocol: int) -> bytes:
+    """A reply in the protocol 2 or 3."""
+    if isinstance(reply, bytes):
+        return bulk(reply)
+    if isinstance(reply, int):
+        return _SMALL[reply] if 0 <= reply < len(_SMALL) else b":%d\r\n" % reply
+    if type(reply) is Encoded:
+        return reply.value
+    if isinstance(reply, Status):
+        return b"+%b\r\n" % reply.value.encode()
+    if reply is None or isinstance(reply, NoArray):
+        return b"_\r\n" if protocol == 3 else b"$-1\r\n" if reply is None else b"*-1\r\n"
+    if isinstance(reply, (list, tuple)):
+        return array([encode(one, protocol) for one in reply])
+    if isinstance(reply, float):
+        text = members.score_text(reply)
+        return b",%b\r\n" % text if protocol == 3 else bulk(text)
+    if isinstance(reply, str):
+        return bulk(reply.encode())
+    if isinstance(reply, Failure):
+        return error(reply.value)
+    if isinstance(reply, dict):
+        items = [encode(part, protocol) for pair in reply.items() for part in pair]
+        return b"%%%d\r\n%b" % (len(reply), b"".join(items)) if protocol == 3 else array(items)
+    if isinstance(reply, Unordered):
+        return _marked(b"~", encode(reply.value, protocol), protocol)
+    if isinstance(reply, Pairs):
+        return encode(
+            reply.value if protocol == 3 else [one for pair in reply.value for one in pair], protocol
+        )
+    if isinstance(reply, Joined):
+        return join([encode(part, protocol) for part in reply.value])
+    if isinstance(reply, Verbatim):
+        text = reply.value.encode()
+        return b"=%d\r\ntxt:%b\r\n" % (len(text) + 4, text) if protocol == 3 else bulk(text)
+    raise TypeError(f"a {type(reply).__name__} is no reply")
+
+
+def from_resp(data: bytes) -> Reply:
+    """A reply that is encoded already. Only an error is read."""
+    return Failure(data[1:-2].decode("latin-1")) if data.startswith(b"-") else Encoded(data)
+
+
+def join(arrays: Sequence[bytes]) -> bytes:
+    """One array, or set, with the items of one or more encoded ones."""
+    starts = [one.index(b"\n") + 1 for one in arrays]
+    count = sum(int(one[1:start]) for one, start in zip(arrays, starts, strict=True))
+    # The items may take tens of megabytes, and should be copied once.
+    items = [memoryview(one)[start:] for one, start in zip(arrays, starts, strict=True)]
+    return b"".join([b"%b%d\r\n" % (arrays[0][:1], count), *items])
+
+
+def push(items: Sequence[Reply], protocol: int) -> bytes:
+    """A message that answers no request; an array in RESP2."""
+    return _marked(b">", encode(items, protocol), protocol)
+
+
+def _marked(marker: bytes, encoded: bytes, protocol: int) -> bytes:
+    """An array as another aggregate of RESP3."""
+    return marker + encoded[1:] if protocol == 3 else encoded
+
+
+def error(message: str) -> bytes:
+    """An error reply, whose message starts with its code. Line breaks become spaces.
+
+    Text that came from a client is held in latin-1, one character a byte, so that it goes back as it came.
+    """
+    # Not by str.translate: it takes a microsecond a character, and a client's argument may have millions.
+    line = message.replace("\r", " ").replace("\n", " ")
+    return b"-%b\r\n" % line.encode("latin-1", "backslashreplace")
+
+
+def is_reply(data: bytes) -> bool:
+    """True if these bytes begin and end as one encoded reply. The items of an array are not looked at."""
+    head = _HEAD.match(data)
+    if head is None:
+        return False
+    return data.endswith(b"\r\n") and (not head[2] or len(data) == head.end() + int(head[3]) + 2)
+
+
+# An entry of a stream stores its fields as an encoded array, so a read need not encode them.
+
+
+def bulk_array(items: Iterable[bytes]) -> bytes:
+    """An array of bulk strings."""
+    return array([bulk(item) for item in items])
+
+
+def texts_of(encoded: bytes) -> Iterator[bytes]:
+    """The bulk strings of an encoded reply. Raises ``ValueError`` for other bytes."""
+    at = 0
+    while at < len(encoded):
+        stop = encoded.index(b"\r\n", at)
+        kind, length, at = encoded[at : at + 1], encoded[at + 1 : stop], stop + 2
+        if kind == b"$" and length != b"-1":
+            text = encoded[at : at + int(length)]
+            at += len(text) + 2
+            yield text

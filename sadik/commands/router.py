@@ -1,0 +1,174 @@
+"""Finds the node of each command, and the commands of a pipeline that may be under way together.
+
+Commands on different keys may run on different nodes at the same time. All commands on one key go where its
+update goes, because none may overtake another. A command that cannot keep this rule waits for the next stage.
+
+This module is compiled (``router.pxd``).
+"""
+
+from __future__ import annotations
+
+from sadik.commands.job import Job, Pipeline
+from sadik.commands.values import NOT_RUN
+from sadik.errors import SadikError
+from sadik.ids import NodeId
+from sadik.node.buckets import Bucket
+from sadik.node.coordinator.coordinator import Coordinator
+from sadik.node.options import DEFAULT
+from sadik.node.replication.interface import COORDINATOR, REPLICA, Replication
+
+
+class Router:
+    """Routes the pipelines of one turn, during which no bucket changes."""
+
+    def __init__(self, coordinator: Coordinator) -> None:
+        self._coordinator = coordinator
+        self._name: bytes | None = None
+        self._is_local = False
+
+    def next_stage(self, pipeline: Pipeline) -> dict[NodeId | None, list[Job]]:
+        """The next commands of a pipeline, by node. All have the same options.
+
+        The result is empty if the first command turns out to need a task.
+
+        Raises:
+            SadikError: The first command cannot run. After ``Misrouted`` it may run soon.
+        """
+        if pipeline.bucket != self._name:
+            self._open(pipeline.bucket)
+        is_local = self._is_local
+        is_mixed = not is_local and len(pipeline.jobs) - pipeline.at > 1
+        taken: list[Job] = []
+        # The nodes of keys whose commands need that very node, and of keys that any replica may take.
+        bound: dict[bytes, NodeId | None] = {}
+        loose: dict[bytes, NodeId | None] = {}
+        # The bound keys of which their node may be no replica.
+        foreign: set[bytes] = set()
+        for at in range(pipeline.at, len(pipeline.jobs)):
+            job = pipeline.jobs[at]
+            if job.reply is not NOT_RUN:
+                if pipeline.is_held:
+                    break
+                continue
+            if job.is_awaited or job.wait is not None:
+                break
+            try:
+                if job.options is not DEFAULT:
+                    self._coordinator.check_options(pipeline.bucket, job.options)
+                job.node = None if is_local else self._node_of(pipeline, job)
+            except SadikError:
+                if taken:
+                    break
+                raise
+            if job.is_awaited or (taken and not _fits(taken[0], job, is_local)):
+                break
+            if is_mixed and not _bind(pipeline, taken, job, bound, loose, foreign):
+                break
+            taken.append(job)
+        if len(taken) < 2 or not (bound or loose):
+            return {taken[0].node: taken} if taken else {}
+        stage: dict[NodeId | None, list[Job]] = {}
+        for job in taken:
+            if job.keys and not pipeline.is_ordered:
+                key = job.written[0]
+                job.node = bound[key] if key in bound else loose.get(key, job.node)
+            if job.node in stage:
+                stage[job.node].append(job)
+            else:
+                stage[job.node] = [job]
+        return stage
+
+    def _open(self, name: bytes) -> None:
+        self._bucket: Bucket = self._coordinator.vnodes.buckets.get(name)
+        self._replication: Replication = self._coordinator.replication_of(name)
+        self._name, self._is_local = name, self._replication.is_local(self._bucket)
+
+    def _node_of(self, pipeline: Pipeline, job: Job) -> NodeId | None:
+        """The node of one command. A command whose keys need several nodes is marked as awaited."""
+        if not job.keys:
+            # A script without keys finds its node when it runs.
+            return None
+        replication, bucket = self._replication, self._bucket
+        command, key = job.command, job.written[0]
+        is_transaction = job.inner is not None
+        together = job.keys if is_transaction and replication.is_linearizable else job.written
+        if len(together) > 1 and (replication.is_linearizable or not pipeline.is_sent):
+            group = replication.step_group(bucket, key)
+            for other in together:
+                if other != key and replication.step_group(bucket, other) != group:
+                    job.is_awaited = True
+                    return None
+        if job.writes:
+            reads_others = len(job.keys) > len(job.written) and not (is_transaction or command.is_script)
+            if (command.first_key and command.count_at) or command.destination is not None:
+                job.options = replication.options_of_write(bucket, key, None, job.options)
+            elif reads_others or job.options is not DEFAULT:
+                job.options = replication.options_of_write(
+                    bucket, key, job.keys if reads_others else (), job.options
+                )
+        need = job.need
+        if need == REPLICA and len(together) > 1 and not replication.is_one_group(bucket):
+            # Only their common coordinator is sure to hold all of the keys.
+            need = COORDINATOR
+        node = replication.route(bucket, key, need, job.options, pipeline.is_sent)
+        if job.context and not replication.is_linearizable:
+            node = self._coordinator.holder(bucket.name, key, job.context)
+        if is_transaction and node is not None and not self._coordinator.takes_transactions:
+            # An earlier version runs a transaction as one step only in an exact bucket, without scripts.
+            job.is_awaited = not replication.is_linearizable or _has_script(job)
+        return node
+
+
+def _has_script(job: Job) -> bool:
+    return any(one.command is not None and one.command.is_script for one in job.inner or ())
+
+
+def _fits(first: Job, job: Job, is_local: bool) -> bool:
+    """Whether a command may be in the stage of another one."""
+    if job.options is not first.options and job.options != first.options:
+        return False
+    # A script may use keys that it has not named. So it runs beside other commands only on their node.
+    if is_local or not (first.command.is_script or job.command.is_script):
+        return True
+    return first.command.is_script and job.command.is_script and bool(first.keys) and bool(job.keys)
+
+
+def _bind(
+    pipeline: Pipeline,
+    taken: list[Job],
+    job: Job,
+    bound: dict[bytes, NodeId | None],
+    loose: dict[bytes, NodeId | None],
+    foreign: set[bytes],
+) -> bool:
+    """Note the node of a command's keys; False if an earlier command has bound one to another node."""
+    if not job.keys:
+        return True
+    key = job.written[0]
+    is_bound = job.need > REPLICA or len(job.keys) > 1 or key != job.keys[0]
+    if not is_bound and job.need == REPLICA and key in foreign and bound[key] != job.node:
+        return False
+    if pipeline.is_ordered:
+        if not is_bound and key in bound:
+            job.node = bound[key]
+        if taken and job.node != taken[0].node:
+            return False
+    if not is_bound:
+        if job.need == REPLICA or job.node is not None:
+            loose[key] = job.node
+        return True
+    if bound.get(key, job.node) != job.node:
+        return False
+    for other in job.keys:
+        if bound.get(other, job.node) != job.node:
+            return False
+    if job.need < REPLICA or job.keys != job.written:
+        others = set(job.keys).difference(job.written if job.need >= REPLICA else ())
+        for other in others:
+            if loose.get(other, job.node) != job.node and other not in bound:
+                return False
+        foreign.update(others)
+    bound[key] = job.node
+    for other in job.keys:
+        bound[other] = job.node
+    return True

@@ -1,0 +1,46 @@
+"""The first line of a script, ``#!lua flags=no-writes``: its language and its flags."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sadik.commands.session import CommandError
+
+NO_WRITES: Final = b"no-writes"
+FLAGS: Final = frozenset({NO_WRITES, b"allow-oom", b"allow-stale", b"no-cluster", b"allow-cross-slot-keys"})
+"""The flags of Redis 7.2. Those beside ``no-writes`` change nothing here: they lift refusals that no node of
+Sadik has, or keep a script from a Redis cluster.
+"""
+
+_MARK: Final = b"#!"
+
+
+def flags_of(source: bytes) -> frozenset[bytes] | None:
+    """The flags of a script; None where it has no such line, and may do whatever its command allows.
+
+    Raises:
+        CommandError: The line names another language, or what is no flag.
+    """
+    if not source.startswith(_MARK):
+        return None
+    line, end, _ = source.partition(b"\n")
+    if not end:
+        raise CommandError("ERR Invalid script shebang")
+    language, *options = line.split()
+    if language != b"#!lua":
+        raise CommandError(f"ERR Unexpected engine in script shebang: {language.decode('latin-1')}")
+    found: list[bytes] = []
+    for option in options:
+        name, _, flags = option.partition(b"=")
+        if name != b"flags" or b"=" not in option:
+            raise CommandError(f"ERR Unknown lua shebang option: {option.decode('latin-1')}")
+        found += flags.split(b",") if flags else []
+    for flag in found:
+        if flag not in FLAGS:
+            raise CommandError(f"ERR Unexpected flag in script shebang: {flag.decode('latin-1')}")
+    return frozenset(found)
+
+
+def body_of(source: bytes) -> bytes:
+    """The script without that line, whose end stays, so that other lines keep their numbers."""
+    return source[source.index(b"\n") :] if source.startswith(_MARK) else source

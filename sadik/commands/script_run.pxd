@@ -1,0 +1,40 @@
+cimport cython
+
+from sadik.commands.admission cimport Admission
+from sadik.commands.call cimport Call, run_command
+from sadik.commands.command cimport Command
+from sadik.commands.job cimport Job
+from sadik.commands.session cimport Session
+from sadik.node.transaction cimport Transaction
+
+
+@cython.final
+cdef class Confinement:
+    cdef Call _call
+    cdef object _bucket, _home, _outer
+    cdef dict _groups
+    cdef bint _has_home
+    cdef readonly bint is_free
+
+    cpdef begin(self)
+    cpdef end(self)
+
+
+@cython.final
+cdef class ScriptRun:
+    cdef Call _call
+    cdef object _scripts
+    cdef Admission _admission
+    cdef Session _session
+    cdef Confinement _confinement
+    cdef list _keys, _later, _lines
+    cdef Py_ssize_t _used_first, _log_first, _size_max
+    cdef set _listed
+    cdef dict _strays, _last_replies
+    cdef bint _read_only
+
+    @cython.locals(call=Call, job=Job, transaction=Transaction)
+    cpdef reply(self, name, arguments)
+    @cython.locals(call=Call, session=Session, own=Job, command=Command, transaction=Transaction, blanks=Py_ssize_t)
+    cpdef call(self, protocol, list words)
+    cdef _call_keyless(self, Job own)

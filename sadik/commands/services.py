@@ -1,0 +1,63 @@
+"""The parts of a node that handlers use beside their transaction."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Protocol
+
+if TYPE_CHECKING:
+    from sadik.commands.command import Command
+    from sadik.commands.instruments import RespInstruments
+    from sadik.commands.job import Job
+    from sadik.commands.script_store import ScriptStore
+    from sadik.commands.session import Session
+    from sadik.commands.values import Reply
+    from sadik.commands.waiting import Waiting
+    from sadik.config import RespConfig
+    from sadik.node.coordinator.coordinator import Coordinator
+
+
+class Admits(Protocol):
+    """The methods of ``Admission``."""
+
+    def find(self, arguments: Sequence[bytes]) -> Command | None: ...
+
+    def admit(
+        self, session: Session, command: Command | None, arguments: list[bytes], is_new: bool, loading: bool
+    ) -> Job: ...
+
+
+class Commands(Protocol):
+    """The methods of ``Executor`` for commands that consist of other commands."""
+
+    @property
+    def admission(self) -> Admits: ...
+
+    def admit(self, session: Session, arguments: list[bytes]) -> Job: ...
+
+    def is_allowed(self, session: Session, arguments: Sequence[bytes]) -> bool | None: ...
+
+    def run_keyless(self, session: Session, job: Job) -> Reply: ...
+
+    async def execute(
+        self, session: Session, commands: Sequence[list[bytes]], *, is_part: bool = False
+    ) -> list[Reply]: ...
+
+    async def run_jobs(self, session: Session, jobs: Sequence[Job]) -> list[Reply]: ...
+
+
+class Services(Protocol):
+    """The part of a server that commands see; ``RespServer`` explains the members."""
+
+    coordinator: Coordinator
+    limits: RespConfig
+    value_bytes_max: int
+    underway_ms: int
+    instruments: RespInstruments
+    waiting: Waiting
+    scripts: ScriptStore
+
+    @property
+    def executor(self) -> Commands: ...
+
+    def take_together(self, session: Session, commands: Sequence[list[bytes]]) -> None: ...

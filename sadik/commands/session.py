@@ -1,0 +1,128 @@
+"""The session of a client, and the errors that commands answer with.
+
+This module is compiled (``session.pxd``).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Protocol
+
+from sadik.errors import SadikError
+from sadik.node.options import Options
+from sadik.node.rights import OPERATOR, User
+
+if TYPE_CHECKING:
+    from sadik.node.quotas import Allowance
+
+
+class CommandError(SadikError):
+    """An error reply, word and text as Redis gives them, for example ``ERR syntax error``."""
+
+
+class ClusterSide(Protocol):
+    """A connection on the port for clients of Redis Cluster."""
+
+    def redirect(self, key: bytes) -> None:
+        """Raise MOVED if the client should send a key's commands to another node."""
+
+
+class Session:
+    """The state of one connection that commands read and change.
+
+    Attributes:
+        user: Whose rights count, once ``authenticated``.
+        protocol: 2 or 3.
+        home: The bucket that its log-in has named, which is its only database then; else ``b"0"``.
+        bucket: The bucket of its keys: ``home`` at first, another after SELECT or SADIK.USE.
+        quorums: Of commands that name none (SADIK.QUORUM); None: as the bucket says.
+        last_command_ms: When the last input came, 0 for never.
+        unread, unsent: Bytes of input that wait to run, and of replies that the client has not taken, when
+            ``RespServer.sessions`` was last asked.
+        close_after_reply: Set by QUIT and CLIENT KILL of oneself.
+        reply_mode: ``on``, ``off``, ``skip`` (CLIENT REPLY); ``skipping`` while the skipped command runs.
+        queue: Commands since MULTI, None outside of it.
+        queue_bytes: Memory of the queue, about.
+        queue_failed: A command was refused while queueing, so EXEC must abort.
+        watched: The state of each watched key at its WATCH, by bucket and key.
+        channels, patterns: What it has subscribed to, in order.
+        allowance: What its user may do in its bucket; None without limits.
+        has_ended: The client sends no more. is_lost: The client gets no more.
+        is_gone: Tells whether an HTTP client has closed its connection.
+        on_end: Called when the session has ended, while a command waits for an element.
+        from_node: It is for commands that another node has forwarded.
+        cluster: Its connection, if that is on the port for clients of Redis Cluster.
+    """
+
+    def __init__(
+        self,
+        id: int,
+        address: str,
+        local_address: str,
+        created_ms: int,
+        authenticated: bool,
+        user: User = OPERATOR,
+        protocol: int = 2,
+        bucket: bytes = b"0",
+    ) -> None:
+        self.id, self.address, self.local_address, self.created_ms = id, address, local_address, created_ms
+        self.authenticated, self.user, self.protocol = authenticated, user, protocol
+        self.home, self.bucket = b"0", bucket
+        self.quorums: Options | None = None
+        self.name = self.library_name = self.library_version = self.last_command = b""
+        self.last_command_ms = self.unread = self.unsent = self.queue_bytes = 0
+        self.reply_mode = "on"
+        self.queue: list[list[bytes]] | None = None
+        self.watched: dict[tuple[bytes, bytes], str] = {}
+        self.channels: dict[bytes, None] = {}
+        self.patterns: dict[bytes, None] = {}
+        self.allowance: Allowance | None = None
+        self.close_after_reply = self.queue_failed = self.has_ended = self.is_lost = self.from_node = False
+        self.is_gone: Callable[[], bool] | None = None
+        self.on_end: Callable[[], None] | None = None
+        self.cluster: ClusterSide | None = None
+
+    @classmethod
+    def of_node(cls, bucket: bytes, protocol: int, quorums: Options | None = None) -> Session:
+        """The session of commands between nodes."""
+        session = cls(0, "a node", "a node", 0, True, protocol=protocol, bucket=bucket)
+        session.from_node, session.quorums = True, quorums
+        return session
+
+    @classmethod
+    def of_http(cls, bucket: bytes) -> Session:
+        """The session of the commands of an HTTP request, whose rights are checked already."""
+        return cls(0, "an HTTP client", "an HTTP client", 0, True, protocol=3, bucket=bucket)
+
+    def for_parts(self, protocol: int = 3) -> Session:
+        """A session for the parts of a command. The client's later commands may have begun a MULTI."""
+        copy = Session(
+            self.id, self.address, self.local_address, self.created_ms, True, self.user, protocol, self.bucket
+        )
+        copy.home, copy.name, copy.quorums, copy.cluster = self.home, self.name, self.quorums, self.cluster
+        copy.from_node = self.from_node
+        return copy
+
+    def end(self, *, is_lost: bool) -> None:
+        """Note that the client has closed its side, or that the connection is closed."""
+        self.has_ended, self.is_lost = True, is_lost
+        if self.on_end is not None:
+            self.on_end()
+
+    @property
+    def subscriptions(self) -> int:
+        return len(self.channels) + len(self.patterns)
+
+    @property
+    def only_listens(self) -> bool:
+        """True for a subscriber with RESP2, which cannot tell other replies from messages."""
+        return self.protocol == 2 and self.subscriptions > 0
+
+
+class Recipient(Protocol):
+    """A connection, for those that send something to its client."""
+
+    closing: bool
+    session: Session
+
+    def send(self, data: bytes) -> None: ...

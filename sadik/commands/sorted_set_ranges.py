@@ -1,0 +1,363 @@
+"""Commands on the order of a sorted set: by rank, by score, or by name where all scores are equal.
+
+Each range becomes a range of ranks (``Span``). ``Members`` finds the ranks, and encodes their members.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final, NamedTuple
+
+from sadik.commands.arguments import SYNTAX_ERROR, option_word, parse_integer, wrong_arity_error
+from sadik.commands.call import Call
+from sadik.commands.command import Command, Handler, Partial
+from sadik.commands.members import (
+    PART_ELEMENTS,
+    STEP,
+    Computation,
+    Replacement,
+    Steps,
+    all_popped,
+    last_reply,
+    pick,
+    scan,
+    sum_of_parts,
+    take,
+)
+from sadik.commands.scores import pack, parse_bound
+from sadik.commands.session import CommandError
+from sadik.commands.values import NO_ARRAY, Encoded, Pairs, Reply
+from sadik.ids import stamp_at
+from sadik.kernels import members as kernel
+from sadik.kernels import typed
+from sadik.node.records import Record
+from sadik.node.replication.interface import ONE_NODE, REPLICA
+
+_LATEST: Final = (1 << 64) - 1
+"""No stamp is later."""
+
+Span = Callable[[kernel.Members], tuple[int, int]]
+"""The ranks ``first`` <= rank < ``stop`` of a range. The two are equal if the range is empty."""
+Parse = Callable[[bytes, bytes], Span]
+"""Makes a range of its two ends, the lower one first."""
+
+
+def by_score(low: bytes, high: bytes) -> Span:
+    """The range between two scores. ``(`` before a score excludes the score."""
+    (least, is_open), (most, is_open_above) = parse_bound(low), parse_bound(high)
+    return lambda members: members.by_score(least, most, is_open, is_open_above)
+
+
+def _parse_name(text: bytes) -> bytes | None:
+    """One end of a range of names, without its marker. None for the open ends ``-`` and ``+``."""
+    if text in (b"-", b"+"):
+        return None
+    if text[:1] not in (b"[", b"("):
+        raise CommandError("ERR min or max not valid string range item")
+    return text[1:]
+
+
+def by_name(low: bytes, high: bytes, *, reverse: bool = False) -> Span:
+    """The range between two names. ``(`` before a name excludes the name, and ``[`` includes it.
+
+    Args:
+        reverse: Search from the highest rank. This matters only if the scores differ.
+    """
+    least, most = _parse_name(low), _parse_name(high)
+    if low == b"+" or high == b"-":
+        return lambda members: (0, 0)
+    return lambda members: members.by_name(least, most, low[:1] == b"(", high[:1] == b"(", reverse)
+
+
+def by_rank(low: bytes, high: bytes, *, reverse: bool = False) -> Span:
+    """The range between two ranks, both included. Negative ranks count from the end. With ``reverse`` the
+    highest member has rank 0.
+    """
+    start, end = parse_integer(low), parse_integer(high)
+
+    def span(members: kernel.Members) -> tuple[int, int]:
+        count = len(members)
+        first = max(0, start + count if start < 0 else start)
+        stop = min(count, (end + count if end < 0 else end) + 1)
+        if first >= stop:
+            return 0, 0
+        return (count - stop, count - first) if reverse else (first, stop)
+
+    return span
+
+
+class Range(NamedTuple):
+    """Selection of ZRANGE and its kin.
+
+    Attributes:
+        offset, most: The operands of LIMIT. A negative ``most`` is no limit.
+        scores: Whether the reply has the scores.
+    """
+
+    span: Span
+    reverse: bool
+    offset: int
+    most: int
+    scores: bool
+
+    def ranks(self, members: kernel.Members) -> tuple[int, int]:
+        """``Span``, within LIMIT."""
+        first, stop = self.span(members)
+        length = stop - first
+        skipped = length if self.offset < 0 else min(self.offset, length)
+        length -= skipped
+        if self.most >= 0:
+            length = min(length, self.most)
+        first = stop - skipped - length if self.reverse else first + skipped
+        return first, first + length
+
+
+def parse_range(arguments: Sequence[bytes], by: Parse | None, *, reverse: bool | None, stores: bool) -> Range:
+    """Parse the two ends of a range, and the options behind them.
+
+    Args:
+        by, reverse: They follow from the command's name. If they are None, options may set them.
+        stores: The command stores its result, so WITHSCORES is refused.
+    """
+    is_backward, offset, count, scores = bool(reverse), 0, -1, False
+    found = by
+    rest = iter(arguments[2:])
+    left = len(arguments) - 2
+    for option in rest:
+        left -= 1
+        word = option_word(option)
+        if word == b"WITHSCORES" and not stores:
+            scores = True
+        elif word == b"LIMIT" and left >= 2:
+            offset, count = parse_integer(next(rest)), parse_integer(next(rest))
+            left -= 2
+        elif word == b"REV" and reverse is None and not is_backward:
+            is_backward = True
+        elif word in (b"BYSCORE", b"BYLEX") and found is None:
+            found = by_score if word == b"BYSCORE" else by_name
+        else:
+            raise CommandError(SYNTAX_ERROR)
+    if found in (None, by_rank):
+        if count != -1:
+            raise CommandError(
+                "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX"
+            )
+        span = by_rank(*arguments[:2], reverse=is_backward)
+    else:
+        if scores and found is by_name:
+            raise CommandError("ERR syntax error, WITHSCORES not supported in combination with BYLEX")
+        low, high = arguments[1::-1] if is_backward else arguments[:2]
+        span = by_name(low, high, reverse=is_backward) if found is by_name else by_score(low, high)
+    return Range(span, is_backward, offset, count, scores)
+
+
+def zrange(call: Call, by: Parse | None = None, reverse: bool | None = None) -> Reply:
+    """ZRANGE key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES], and its old names."""
+    wanted = parse_range(call.arguments[2:], by, reverse=reverse, stores=False)
+    members = call.members(typed.SORTED)
+    if members is None:
+        return []
+    first, stop = wanted.ranks(members)
+    return Encoded(members.encode_range(first, stop, wanted.reverse, wanted.scores, call.session.protocol))
+
+
+def zrangestore(call: Call) -> Reply:
+    """ZRANGESTORE destination source start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count]: how many."""
+    wanted, key = parse_range(call.arguments[3:], None, reverse=None, stores=True), call.arguments[1]
+    members = call.transaction.members(call.records[1], typed.SORTED)
+
+    def steps() -> Steps[Handler]:
+        found = [] if members is None else (yield from _ranked(members, *wanted.ranks(members)))
+        return Replacement(key, typed.SORTED, ((name, pack(score)) for name, score in found))
+
+    return Computation(steps())(call)
+
+
+def _ranked(members: kernel.Members, first: int, stop: int) -> Steps[list[tuple[bytes, float]]]:
+    """The names and scores of some ranks."""
+    found: list[tuple[bytes, float]] = []
+    while first < stop and (part := members.range(first, min(stop, first + STEP))):
+        found += part
+        if len(part) < STEP:
+            break
+        yield
+        # Ranks move while others add and remove.
+        last = next(
+            (rank for name, _ in reversed(part) if (rank := members.rank(name)) is not None), first - 1
+        )
+        first, stop = last + 1, stop + last + 1 - first - len(part)
+    return found
+
+
+def zcard(call: Call) -> Reply:
+    """ZCARD key."""
+    return len(call.members(typed.SORTED) or ())
+
+
+def zcount(call: Call, by: Parse) -> Reply:
+    """ZCOUNT and ZLEXCOUNT key min max."""
+    span = by(*call.arguments[2:])
+    members = call.members(typed.SORTED)
+    first, stop = (0, 0) if members is None else span(members)
+    return stop - first
+
+
+def zrank(call: Call, *, reverse: bool) -> Reply:
+    """ZRANK and ZREVRANK key member [WITHSCORE]."""
+    name, options = call.arguments[2], call.arguments[3:]
+    if len(options) > 1:
+        raise wrong_arity_error(call.arguments[0].decode("latin-1").lower())
+    if options and option_word(options[0]) != b"WITHSCORE":
+        raise CommandError(SYNTAX_ERROR)
+    members = call.members(typed.SORTED)
+    rank = None if members is None else members.rank(name)
+    if members is None or rank is None:
+        return NO_ARRAY if options else None
+    place = len(members) - 1 - rank if reverse else rank
+    return [place, members.score(name) or 0.0] if options else place
+
+
+def zremrange(by: Parse, call: Call) -> Reply:
+    """ZREMRANGEBYRANK, ZREMRANGEBYSCORE and ZREMRANGEBYLEX key start stop: how many were removed."""
+    return _remove_range(by(*call.arguments[2:]), by is by_rank, 0, call)
+
+
+def _remove_range(span: Span, are_ranks: bool, removed: int, call: Call) -> Reply:
+    """Remove one part of a range. Each part looks the range up again, because others change the set."""
+    members, owner = call.members(typed.SORTED), call.records[0]
+    first, stop = (0, 0) if members is None else span(members)
+    if members is None or first == stop:
+        return 0
+    count = 0 if removed else _end_oldest(call, members, first, stop)
+    if not count:
+        names = [name for name, _ in members.range(first, min(stop, first + PART_ELEMENTS))]
+        take(call, owner, names)
+        count = len(names)
+    if count == stop - first:
+        return count
+    if are_ranks:
+        # The members behind the removed ones have moved up to their ranks.
+        span = partial(_within, first, stop - count)
+    rest = partial(_remove_range, span, are_ranks, removed + count)
+    return Partial(count, rest, f"{removed + count} elements were removed")
+
+
+def _within(first: int, stop: int, members: kernel.Members) -> tuple[int, int]:
+    return min(first, len(members)), min(stop, len(members))
+
+
+def _end_oldest(call: Call, members: kernel.Members, first: int, stop: int) -> int:
+    """Remove the oldest members of a large range by one stamp in the record of their key; returns how many.
+
+    The stamp can only remove members that are older than all members outside of the range. The past of a
+    rate limiter is such a range.
+    """
+    if stop - first <= PART_ELEMENTS:
+        return 0
+    # Other nodes may be writing members that nobody has seen yet. The stamp must not end these members.
+    latest = stamp_at(call.now_ms - call.server.underway_ms) if call.transaction.asks else _LATEST
+    floor, count = members.clearance(first, stop, latest)
+    if count <= PART_ELEMENTS:
+        return 0
+    owner = call.records[0]
+    owner.end_elements(floor)
+    if count == len(members) and owner.expires_at_ms != -1:
+        owner.expire(-1)
+    return count
+
+
+def zpop(reverse: bool, call: Call) -> Reply:
+    """ZPOPMIN and ZPOPMAX key [count]: removes the members with the lowest or highest scores."""
+    options = call.arguments[2:]
+    if len(options) > 1:
+        raise CommandError(SYNTAX_ERROR)
+    refusal = "ERR value is out of range, must be positive"
+    count = parse_integer(options[0], refusal) if options else 1
+    if count < 0:
+        raise CommandError(refusal)
+    taken, left = pop_members(call, call.records[0], count, reverse=reverse)
+    if not options:
+        return list(taken[0]) if taken else []
+    return Partial(Pairs(taken), [*call.arguments[:2], b"%d" % left]) if left else Pairs(taken)
+
+
+def pop_members(
+    call: Call, owner: Record, count: int, *, reverse: bool
+) -> tuple[list[tuple[bytes, float]], int]:
+    """Remove one part of some members at one end. Returns them with scores, and how many are left."""
+    members = call.transaction.members(owner, typed.SORTED)
+    if members is None:
+        return [], 0
+    call.let_waiters_go_first(owner)
+    count = min(count, len(members))
+    part = min(count, PART_ELEMENTS)
+    first = len(members) - part if reverse else 0
+    taken = members.range(first, first + part, reverse)
+    take(call, owner, [name for name, _ in taken])
+    return taken, count - part
+
+
+def zrandmember(call: Call) -> Reply:
+    """ZRANDMEMBER key [count [WITHSCORES]]."""
+    return pick(call, typed.SORTED, b"WITHSCORES", float)
+
+
+def zscan(call: Call) -> Reply:
+    """ZSCAN key cursor [MATCH pattern] [COUNT count]."""
+    return scan(call, typed.SORTED)
+
+
+_READ: Final = ("readonly",)
+_READ_FAST: Final = ("readonly", "fast")
+_WRITE: Final = ("write",)
+_SORTED: Final = "sorted-set"
+
+
+def _row(
+    name: str, arity: int, flags: tuple[str, ...], since: str, summary: str, handler: Handler
+) -> Command:
+    """The row of a command on one whole sorted set."""
+    combine, need = (last_reply, REPLICA) if "readonly" in flags else (sum_of_parts, ONE_NODE)
+    return Command(name, arity, flags, 1, 1, 1, _SORTED, since, summary, handler, combine=combine, need=need)
+
+
+def _range_row(name: str, since: str, summary: str, by: Parse, *, reverse: bool) -> Command:
+    return _row(name, -4, _READ, since, summary, partial(zrange, by=by, reverse=reverse))
+
+
+def _pop_row(name: str, summary: str, *, reverse: bool) -> Command:
+    return Command(
+        *(name, -2, ("write", "fast"), 1, 1, 1, _SORTED, "5.0.0", summary),
+        partial(zpop, reverse),
+        combine=all_popped,
+        need=ONE_NODE,
+    )
+
+
+ROWS: Final = (
+    _row("zcard", 2, _READ_FAST, "1.2.0", "Number of members.", zcard),
+    _row("zcount", 4, _READ_FAST, "2.0.0", "Counts a range of scores.", partial(zcount, by=by_score)),
+    _row("zlexcount", 4, _READ_FAST, "2.8.9", "Counts a range of names.", partial(zcount, by=by_name)),
+    _row("zrank", -3, _READ_FAST, "2.0.0", "Rank of a member.", partial(zrank, reverse=False)),
+    _row("zrevrank", -3, _READ_FAST, "2.0.0", "Rank from the highest on.", partial(zrank, reverse=True)),
+    _row("zrange", -4, _READ, "1.2.0", "Members by rank, score or name.", zrange),
+    _range_row("zrevrange", "1.2.0", "Members by rank, the highest first.", by_rank, reverse=True),
+    _range_row("zrangebyscore", "1.0.5", "Members by score.", by_score, reverse=False),
+    _range_row("zrevrangebyscore", "2.2.0", "Members by score, the highest first.", by_score, reverse=True),
+    _range_row("zrangebylex", "2.8.9", "Members by name.", by_name, reverse=False),
+    _range_row("zrevrangebylex", "2.8.9", "Members by name, the last first.", by_name, reverse=True),
+    Command(
+        *("zrangestore", -5, ("write", "denyoom"), 1, 2, 1, _SORTED, "6.2.0", "Stores a range."),
+        zrangestore,
+        combine=last_reply,
+        target=0,
+    ),
+    _row("zremrangebyrank", 4, _WRITE, "2.0.0", "Removes by rank.", partial(zremrange, by_rank)),
+    _row("zremrangebyscore", 4, _WRITE, "1.2.0", "Removes by score.", partial(zremrange, by_score)),
+    _row("zremrangebylex", 4, _WRITE, "2.8.9", "Removes by name.", partial(zremrange, by_name)),
+    _pop_row("zpopmin", "Takes the lowest.", reverse=False),
+    _pop_row("zpopmax", "Takes the highest.", reverse=True),
+    _row("zrandmember", -2, _READ, "6.2.0", "Some members.", zrandmember),
+    _row("zscan", -3, _READ, "2.8.0", "Walks through the members in steps.", zscan),
+)

@@ -1,0 +1,146 @@
+"""Figures of single commands: how often, how long, and the slowest. INFO, LATENCY and SLOWLOG show them.
+
+The time of a command runs from the turn that has read it to the hand-over of its reply, so waiting for other
+nodes and for disks counts. Commands of one batch take equally long, and cost one addition together.
+
+This module is compiled (``statistics.pxd``).
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from sadik.commands.session import Session
+from sadik.metrics.instruments import CounterChild
+
+_STEPS: Final = 8
+"""Ranges of durations between one power of two and the next: a percentile is at most an eighth too high."""
+
+_ARGUMENTS_MAX: Final = 32
+_ARGUMENT_BYTES_MAX: Final = 128
+"""Arguments, and bytes of each, that SLOWLOG keeps of a command, as in Redis."""
+
+_SECRET: Final = frozenset({b"auth", b"hello"})
+"""Commands with passwords in their arguments."""
+
+
+class CommandFigures:
+    """One command since the start, or since CONFIG RESETSTAT.
+
+    Attributes:
+        calls: How often it ran. failed: With an error.
+        rejected: How often it was refused before it ran; not among its calls.
+        microseconds: Of all calls.
+
+    Args:
+        counter: Counts the calls since the start.
+    """
+
+    def __init__(self, counter: CounterChild) -> None:
+        self._counter = counter
+        self.calls = self.failed = self.rejected = self.microseconds = 0
+        self._durations: dict[int, int] = {}
+
+    def observe(self, microseconds: int, count: int) -> None:
+        """Count ``count`` calls that took equally long."""
+        self._counter.value += count
+        self.calls += count
+        self.microseconds += microseconds * count
+        # Ranges of equal width from one power of two to the next; below two times ``_STEPS`` each has one.
+        shift = 0
+        while microseconds >> shift >= 2 * _STEPS:
+            shift += 1
+        place = shift * _STEPS + (microseconds >> shift)
+        self._durations[place] = self._durations.get(place, 0) + count
+
+    def percentile(self, share: float) -> int:
+        """The longest duration, in microseconds, of the fastest ``share`` of the calls."""
+        left = share * self.calls
+        longest = 0
+        for place in sorted(self._durations):
+            longest = _longest(place)
+            left -= self._durations[place]
+            if left <= 0:
+                break
+        return longest
+
+    def histogram(self) -> list[tuple[int, int]]:
+        """Powers of two of microseconds, each with the number of calls that took less; only those powers that
+        add calls.
+        """
+        found: dict[int, int] = {}
+        total = 0
+        for place in sorted(self._durations):
+            total += self._durations[place]
+            found[1 << _longest(place).bit_length()] = total
+        return list(found.items())
+
+
+def _longest(place: int) -> int:
+    """The longest duration of a range."""
+    shift = max(place // _STEPS - 1, 0)
+    return ((place - shift * _STEPS + 1) << shift) - 1
+
+
+class SlowCommand(NamedTuple):
+    """An entry of the slow log; ``arguments`` are cut as Redis does."""
+
+    id: int
+    at_s: int
+    microseconds: int
+    arguments: list[bytes]
+    address: str
+    name: bytes
+
+
+class SlowLog:
+    """The latest commands that took long.
+
+    Attributes:
+        slower_than_us: Commands that take at least that long are kept: 0 keeps all, a negative one none.
+        entries: The latest first.
+    """
+
+    def __init__(self) -> None:
+        self.slower_than_us = 10_000
+        self.entries: deque[SlowCommand] = deque(maxlen=128)
+        self._next_id = self._begun_ns = 0
+
+    def takes(self, microseconds: int, begun_ns: int) -> bool:
+        """Whether to keep a command. Unless all are wanted, one stands for all that came in its turn."""
+        if not 0 <= self.slower_than_us <= microseconds or (
+            self.slower_than_us and begun_ns == self._begun_ns
+        ):
+            return False
+        self._begun_ns = begun_ns
+        return True
+
+    def resize(self, length: int) -> None:
+        """Keep that many entries from now on."""
+        self.entries = deque(list(self.entries)[:length], maxlen=length)
+
+    def add(
+        self, session: Session, arguments: Sequence[bytes], microseconds: int, now_ms: int, beside: int = 0
+    ) -> None:
+        """Keep a command.
+
+        Args:
+            beside: Operations of other commands in its batch, which took equally long.
+        """
+        if arguments[0].lower() in _SECRET:
+            return
+        kept = [_cut(argument) for argument in arguments[:_ARGUMENTS_MAX]]
+        if len(arguments) > _ARGUMENTS_MAX:
+            kept[-1] = b"... (%d more arguments)" % (len(arguments) - _ARGUMENTS_MAX + 1)
+        if beside:
+            kept.append(b"... (%d more operations in its batch)" % beside)
+        entry = SlowCommand(self._next_id, now_ms // 1000, microseconds, kept, session.address, session.name)
+        self._next_id += 1
+        self.entries.appendleft(entry)
+
+
+def _cut(argument: bytes) -> bytes:
+    more = len(argument) - _ARGUMENT_BYTES_MAX
+    return argument if more <= 0 else argument[:_ARGUMENT_BYTES_MAX] + b"... (%d more bytes)" % more

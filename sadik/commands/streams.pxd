@@ -1,0 +1,29 @@
+cimport cython
+
+from sadik.commands.arguments cimport check_value_bytes, option_word, parse_integer
+from sadik.commands.call cimport Call
+from sadik.commands.list_positions cimport mark_of
+from sadik.commands.ordered cimport Ordered
+
+
+@cython.final
+@cython.no_gc
+cdef class Trim:
+    cdef bytes by
+    cdef object threshold, limit
+    cdef bint creates
+    cdef list rest
+
+
+cdef _text_of(number)
+cdef Py_ssize_t _first_rank(Ordered stream) except -1
+cdef _last_id(Ordered stream)
+cdef _new_id(bytes wanted, last, now_ms)
+@cython.locals(trim=Trim, at=Py_ssize_t, word=bytes, has_more=bint, is_rough=bint, has_limit=bint)
+cdef Trim _parse_trim(list words, bint adds)
+cdef _not_negative(bytes word, bytes text)
+cdef _remove(Ordered stream, entries)
+@cython.locals(stream=Ordered)
+cdef tuple _trim(Call call, Trim trim)
+@cython.locals(stream=Ordered, trim=Trim, words=list)
+cpdef add(Call call)

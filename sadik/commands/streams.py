@@ -1,0 +1,437 @@
+"""Streams: entries in the order of their ids. Consumer groups are not built yet.
+
+An entry is a record of its own. Its name is the id, as two numbers of 8 bytes, and a mark of the write. So
+two sides of a split may give one id to two entries, and both entries stay. The value is the encoded array of
+the fields.
+
+A stream whose newest entry is deleted gets a record with an empty name, which holds that entry's id. So the
+stream still exists, and its ids go on rising.
+
+This module is compiled (``streams.pxd``).
+"""
+
+from __future__ import annotations
+
+import re
+import struct
+from collections.abc import Sequence
+from functools import partial
+from typing import Final, NamedTuple
+
+from sadik.commands.arguments import (
+    SYNTAX_ERROR,
+    check_value_bytes,
+    option_word,
+    parse_integer,
+    wrong_arity_error,
+)
+from sadik.commands.call import Call
+from sadik.commands.command import Command, Handler, Partial
+from sadik.commands.copying import reply_to, run
+from sadik.commands.list_positions import mark_of
+from sadik.commands.list_writes import place
+from sadik.commands.members import PART_ELEMENTS, last_reply, sum_of_parts
+from sadik.commands.ordered import Entry, Ordered
+from sadik.commands.replies import array, bulk, bulk_array, texts_of
+from sadik.commands.session import CommandError
+from sadik.commands.values import NO_ARRAY, Encoded, Reply
+from sadik.kernels import members as kernel
+from sadik.kernels import typed
+from sadik.node.elements.watches import Watched
+from sadik.node.replication.interface import REPLICA
+
+_PART_MAX: Final = (1 << 64) - 1
+_ID_MAX: Final = (1 << 128) - 1
+_ID_BYTES: Final = 16
+_from_bytes: Final = int.from_bytes
+_STREAM: Final = typed.STREAM
+_ID_PARTS: Final = struct.Struct(">QQ")
+_NAME_BYTES: Final = 20
+_LAST_ID: Final = b""
+"""The name of the record that holds the id of a deleted newest entry."""
+_ID: Final = re.compile(rb"([0-9]{1,20})(?:-([0-9]{1,20}))?")
+_NO_ENTRIES: Final[tuple[Reply, ...]] = ([], Encoded(bulk_array([])))
+_BAD_ID: Final = "ERR Invalid stream ID specified as stream command argument"
+
+
+# Ids. An id is one number here: its milliseconds times 2**64, plus its sequence number.
+
+
+def _parse_id(text: bytes, sequence: int = 0) -> int:
+    """An id. ``sequence`` stands for a sequence number that is left out."""
+    found = _ID.fullmatch(text)
+    if found is None or max(int(found[1]), int(found[2] or 0)) > _PART_MAX:
+        raise CommandError(_BAD_ID)
+    return int(found[1]) << 64 | (sequence if found[2] is None else int(found[2]))
+
+
+def _text_of(number: int) -> bytes:
+    return b"%d-%d" % (number >> 64, number & _PART_MAX)
+
+
+def _above(number: int) -> bytes:
+    """Bytes above the names of all entries with this id, and below those of later entries."""
+    return number.to_bytes(_ID_BYTES, "big") + b"\xff" * (_NAME_BYTES - _ID_BYTES + 1)
+
+
+def _ranks(members: kernel.Members | None, low: int = 0, high: int = _ID_MAX) -> tuple[int, int]:
+    """The ranks of the entries from one id to another, both included."""
+    return (0, 0) if members is None else members.by_name(low.to_bytes(_ID_BYTES, "big"), _above(high))
+
+
+def _first_rank(stream: Ordered) -> int:
+    """The rank of the oldest entry. Only the record of a deleted newest entry may stand before it."""
+    return int(stream.members is not None and _LAST_ID in stream.members)
+
+
+def _last_id(stream: Ordered) -> int:
+    """The greatest id that the stream has had; 0 for a new stream."""
+    last = _from_bytes(stream.end(False)[:_ID_BYTES], "big")
+    for text in texts_of(stream.entries(0, 1)[0][1]) if _first_rank(stream) else ():
+        last = max(last, _parse_id(text))
+    return last
+
+
+def _new_id(wanted: bytes, last: int, now_ms: int) -> int:
+    if last == _ID_MAX:
+        raise CommandError("ERR The stream has exhausted the last possible ID, unable to add more items")
+    if wanted == b"*":
+        return max(now_ms << 64, last + 1)
+    number = _parse_id(wanted.removesuffix(b"-*"))
+    if wanted.endswith(b"-*") and number >> 64 == (last + 1) >> 64:
+        number = last + 1
+    if number <= last:
+        raise CommandError("ERR The ID specified in XADD is equal or smaller than the target stream top item")
+    return number
+
+
+# Writes.
+
+
+class Trim:
+    """The options of XADD and XTRIM. Trimming is exact, also with ``~``.
+
+    Attributes:
+        by: ``MAXLEN``, ``MINID``, or empty for no trimming.
+        limit: The most entries to remove; 0 for all.
+        rest: The words behind the options.
+    """
+
+    def __init__(self) -> None:
+        self.by = b""
+        self.threshold = self.limit = 0
+        self.creates = True
+        self.rest: list[bytes] = []
+
+
+def _parse_trim(words: list[bytes], adds: bool) -> Trim:
+    """The options behind the key of a command."""
+    trim, is_rough, has_limit, at = Trim(), False, False, 2
+    while at < len(words) and not (adds and words[at] == b"*"):
+        word, has_more = option_word(words[at]), at + 1 < len(words)
+        if word in (b"MAXLEN", b"MINID") and has_more:
+            if trim.by:
+                raise CommandError(
+                    f"{SYNTAX_ERROR}, MAXLEN and MINID options at the same time are not compatible"
+                )
+            is_rough = words[at + 1] == b"~"
+            at += 1 + (words[at + 1] in (b"~", b"=") and at + 2 < len(words))
+            trim.by = word
+            trim.threshold = _not_negative(word, words[at]) if word == b"MAXLEN" else _parse_id(words[at])
+        elif word == b"LIMIT" and has_more:
+            at, has_limit = at + 1, True
+            trim.limit = _not_negative(word, words[at])
+        elif word == b"NOMKSTREAM" and adds:
+            trim.creates = False
+        elif adds:
+            break
+        else:
+            raise CommandError(SYNTAX_ERROR)
+        at += 1
+    if trim.limit and not trim.by:
+        raise CommandError(f"{SYNTAX_ERROR}, LIMIT cannot be used without specifying a trimming strategy")
+    if not (adds or trim.by):
+        raise CommandError(f"{SYNTAX_ERROR}, XTRIM must be called with a trimming strategy")
+    if has_limit and not is_rough:
+        raise CommandError(f"{SYNTAX_ERROR}, LIMIT cannot be used without the special ~ option")
+    trim.rest = words[at:]
+    return trim
+
+
+def _not_negative(word: bytes, text: bytes) -> int:
+    number = parse_integer(text)
+    if number < 0:
+        raise CommandError(f"ERR The {word.decode()} argument must be >= 0.")
+    return number
+
+
+def _remove(stream: Ordered, entries: Sequence[Entry]) -> None:
+    newest = stream.end(False) if entries else None
+    for entry in entries:
+        if entry[0] == newest:
+            stream.write([(_LAST_ID, bulk_array([_text_of(_last_id(stream))]))])
+    stream.remove(entries, True)
+
+
+def _trim(call: Call, trim: Trim) -> tuple[int, list[bytes] | None]:
+    """Remove one part of the oldest entries. Returns their number, and the XTRIM that does the rest."""
+    stream = Ordered(call, call.records[0], _STREAM)
+    first = _first_rank(stream)
+    if trim.by == b"MAXLEN":
+        count = stream.length - first - trim.threshold
+    else:
+        count = _ranks(stream.members, trim.threshold)[0] - first
+    count = max(0, min(count, trim.limit or count))
+    part = min(count, PART_ELEMENTS)
+    _remove(stream, stream.entries(first, first + part))
+    if part == count:
+        return part, None
+    threshold = b"%d" % trim.threshold if trim.by == b"MAXLEN" else _text_of(trim.threshold)
+    return part, [b"XTRIM", call.arguments[1], trim.by, b"~", threshold, b"LIMIT", b"%d" % (count - part)]
+
+
+def trim_entries(call: Call) -> Reply:
+    """XTRIM key {MAXLEN | MINID} [= | ~] threshold [LIMIT count]: how many entries were removed."""
+    trim = _parse_trim(call.arguments, False)
+    removed, rest = _trim(call, trim)
+    return removed if rest is None else Partial(removed, rest)
+
+
+def add(call: Call) -> Reply:
+    """XADD key [NOMKSTREAM] [options of XTRIM] {* | id} field value [field value ...]: the id."""
+    if call.arguments[0] == b"XTRIM":
+        # This is the rest of a long trim.
+        return trim_entries(call)
+    trim = _parse_trim(call.arguments, True)
+    words, wanted = trim.rest, 0
+    if words and words[0] != b"*":
+        is_open = words[0].endswith(b"-*") and words[0].count(b"-") == 1
+        wanted = _parse_id(words[0][:-2] if is_open else words[0], sequence=is_open)
+    if len(words) < 3 or not len(words) % 2:
+        raise wrong_arity_error("xadd")
+    if words[0] != b"*" and not wanted:
+        raise CommandError("ERR The ID specified in XADD must be greater than 0-0")
+    value = bulk_array(words[1:])
+    check_value_bytes(call.server, len(value))
+    stream = Ordered(call, call.records[0], _STREAM)
+    if not (trim.creates or stream.length):
+        return None
+    number, mint = _new_id(words[0], _last_id(stream), call.now_ms), call.records[0].mint
+    stream.open([value])
+    stream.add(number.to_bytes(_ID_BYTES, "big") + mark_of(mint.actor, mint.stamp_above(0)), value)
+    is_short = trim.by == b"MAXLEN" and stream.length < trim.threshold
+    rest = _trim(call, trim)[1] if trim.by and not is_short else None
+    return _text_of(number) if rest is None else Partial(_text_of(number), rest)
+
+
+def delete(call: Call) -> Reply:
+    """XDEL key id [id ...]: how many entries were removed."""
+    name, key, *texts = call.arguments
+    stream = Ordered(call, call.records[0], _STREAM)
+    if not stream.length:
+        return 0
+    numbers = dict.fromkeys([_parse_id(text) for text in texts][:PART_ELEMENTS])
+    spans = [_ranks(stream.members, number, number) for number in numbers]
+    entries = [entry for first, stop in spans for entry in stream.entries(first, stop)]
+    _remove(stream, entries)
+    reply, rest = len(entries), texts[PART_ELEMENTS:]
+    return Partial(reply, [name, key, *rest]) if rest else reply
+
+
+def _is_entry(name: bytes, value: bytes) -> bool:
+    """True if an imported record is valid in a stream. Replies carry its value unchecked."""
+    try:
+        texts = list(texts_of(value))
+    except ValueError:
+        return False
+    if name == _LAST_ID:
+        return len(texts) == 1 and bulk_array(texts) == value and _parse_id(texts[0]) >= 0
+    return len(name) == _NAME_BYTES and len(texts) % 2 == 0 and bulk_array(texts) == value
+
+
+# Reads.
+
+
+def length(call: Call) -> Reply:
+    """XLEN key."""
+    first, stop = _ranks(call.members(typed.STREAM))
+    return stop - first
+
+
+def _bound(text: bytes, *, is_end: bool) -> int:
+    """One end of a range, included. ``(`` before an id excludes the id."""
+    if text in (b"-", b"+"):
+        return _ID_MAX * (text == b"+")
+    number = _parse_id(text.removeprefix(b"("), _PART_MAX * is_end)
+    number += text.startswith(b"(") * (-1 if is_end else 1)
+    if not 0 <= number <= _ID_MAX:
+        raise CommandError(f"ERR invalid {'end' if is_end else 'start'} ID for the interval")
+    return number
+
+
+def entries(reverse: bool, call: Call) -> Reply:
+    """XRANGE key start end [COUNT count], and XREVRANGE with the end first."""
+    low, high = call.arguments[3:1:-1] if reverse else call.arguments[2:4]
+    ends, count = (_bound(low, is_end=False), _bound(high, is_end=True)), None
+    rest = iter(call.arguments[4:])
+    for option in rest:
+        if option_word(option) != b"COUNT" or (operand := next(rest, None)) is None:
+            raise CommandError(SYNTAX_ERROR)
+        count = max(0, parse_integer(operand))
+    members = call.members(typed.STREAM)
+    if members is None:
+        return []
+    return NO_ARRAY if count == 0 else _range(members, *ends, count, reverse=reverse)
+
+
+def _range(
+    members: kernel.Members, low: int, high: int, count: int | None, *, reverse: bool = False
+) -> Reply:
+    """The entries from one id to another, each as its id and its fields."""
+    first, stop = _ranks(members, low, high)
+    if count is not None:
+        first, stop = (max(first, stop - count), stop) if reverse else (first, min(stop, first + count))
+    found = members.entries(first, stop)[:: -1 if reverse else 1]
+    if not found:
+        return []
+    return Encoded(
+        array(
+            [b"*2\r\n%b%b" % (bulk(b"%d-%d" % _ID_PARTS.unpack_from(name)), value) for name, value in found]
+        )
+    )
+
+
+class _Read(NamedTuple):
+    """The arguments of XREAD. Each key has the text of the id behind which its entries begin."""
+
+    after: list[tuple[bytes, bytes]]
+    count_max: int | None
+    block_ms: int | None
+
+
+def _parse_read(arguments: Sequence[bytes]) -> _Read:
+    words, count, block_ms = arguments[1:], None, None
+    while len(words) > 1 and (word := option_word(words[0])) in (b"COUNT", b"BLOCK"):
+        if word == b"COUNT":
+            count = max(parse_integer(words[1]), 0) or None
+        elif (block_ms := parse_integer(words[1], "ERR timeout is not an integer or out of range")) < 0:
+            raise CommandError("ERR timeout is negative")
+        words = words[2:]
+    if len(words) < 2 or option_word(words[0]) != b"STREAMS":
+        raise CommandError(SYNTAX_ERROR)
+    half, is_odd = divmod(len(words) - 1, 2)
+    if is_odd:
+        text = "for each stream key an ID or '$' must be specified."
+        raise CommandError(f"ERR Unbalanced 'xread' list of streams: {text}")
+    return _Read(list(zip(words[1:], words[1 + half :], strict=False)), count, block_ms)
+
+
+def _read_positions(arguments: Sequence[bytes]) -> range:
+    """The positions of the keys of XREAD."""
+    at = 1
+    while at < len(arguments) and option_word(arguments[at]) in (b"COUNT", b"BLOCK"):
+        at += 2
+    return range(at + 1, at + 1 + (len(arguments) - at - 1) // 2)
+
+
+def _may_block(arguments: Sequence[bytes]) -> bool:
+    return any(option_word(word) == b"BLOCK" for word in arguments[1 : _read_positions(arguments).start : 2])
+
+
+def read(call: Call) -> Reply:
+    """XREAD [COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]: newer entries by key."""
+    wanted, found = _parse_read(call.arguments), []
+    if wanted.block_ms is not None and call.transaction.on_progress is not None:
+        raise CommandError(
+            f"ERR {call.arguments[0].decode('latin-1')} command is not allowed with BLOCK option from scripts"
+        )
+    for key, text in wanted.after:
+        members, seen = call.members_of(key, typed.STREAM), _ID_MAX if text == b"$" else _parse_id(text)
+        if (
+            members is not None
+            and seen < _ID_MAX
+            and (newer := _range(members, seen + 1, _ID_MAX, wanted.count_max))
+        ):
+            found.append((key, newer))
+    return _by_key(call, found)
+
+
+def _by_key(call: Call, found: Sequence[tuple[bytes, Reply]]) -> Reply:
+    if not found:
+        return NO_ARRAY
+    return dict(found) if call.session.protocol == 3 else found
+
+
+async def wait_for_entries(call: Call) -> Reply:
+    """XREAD with BLOCK."""
+    wanted = _parse_read(call.arguments)
+    counted = [] if wanted.count_max is None else [b"COUNT", b"%d" % wanted.count_max]
+    seen = {key: await _seen(call, key, text) for key, text in wanted.after}
+
+    async def newer(*keys: bytes) -> list[tuple[bytes, Reply]]:
+        ranges = [(key, b"(" + _text_of(seen[key]), b"+", *counted) for key in keys if seen[key] < _ID_MAX]
+        found = [(words[0], await reply_to(call, b"XRANGE", *words)) for words in ranges]
+        return [pair for pair in found if pair[1] not in _NO_ENTRIES]
+
+    found: Sequence[tuple[bytes, Reply]] = await newer(*seen)
+    if not found and wanted.block_ms is not None:
+        call.server.coordinator.check_lists()
+        places = [Watched(call.session.bucket, key, typed.STREAM, _above(last)) for key, last in seen.items()]
+        _, found = await call.server.waiting.first(call.session, places, wanted.block_ms / 1000, newer) or (
+            b"",
+            [],
+        )
+    return _by_key(call, found)
+
+
+async def _seen(call: Call, key: bytes, text: bytes) -> int:
+    """The id behind which XREAD begins. ``$`` is the id of the newest entry."""
+    if text != b"$":
+        return _parse_id(text)
+    newest = await run(call, b"XREVRANGE", key, b"+", b"-", b"COUNT", b"1")
+    return _parse_id(newest[0][0]) if newest else 0
+
+
+def _first_reply(replies: Sequence[Reply]) -> Reply:
+    """The id of an entry. The entry is added even if a later part of the trim has failed."""
+    return replies[0]
+
+
+def _write_row(name: str, arity: int, flags: str, summary: str, handler: Handler) -> Command:
+    is_own = name.startswith("sadik.")
+    return Command(
+        *(name, arity, ("write", *flags.split()), 1, 1, 1),
+        *("sadik" if is_own else "stream", "0.3.0" if is_own else "5.0.0", summary, handler),
+        combine=last_reply if is_own else _first_reply if handler is add else sum_of_parts,
+    )
+
+
+def _read_row(name: str, arity: int, flags: str, summary: str, handler: Handler) -> Command:
+    return Command(
+        *(name, arity, ("readonly", *flags.split()), 1, 1, 1, "stream", "5.0.0", summary),
+        handler,
+        need=REPLICA,
+    )
+
+
+ROWS: Final = (
+    _write_row("xadd", -5, "denyoom fast", "Adds an entry.", add),
+    _write_row("xtrim", -4, "", "Removes the oldest entries.", trim_entries),
+    _write_row("xdel", -3, "fast", "Removes entries by their ids.", delete),
+    _write_row(
+        *("sadik.xplace", -4, "denyoom", "Writes entries under their stored names."),
+        partial(place, kind=typed.STREAM, is_element=_is_entry),
+    ),
+    _read_row("xlen", 2, "fast", "Number of entries.", length),
+    _read_row("xrange", -4, "", "Entries by their ids.", partial(entries, False)),
+    _read_row("xrevrange", -4, "", "Entries by their ids, the newest first.", partial(entries, True)),
+    Command(
+        *("xread", -4, ("readonly", "blocking", "movablekeys"), 0, 0, 0, "stream", "5.0.0"),
+        "Newer entries of several streams; may wait for them.",
+        read,
+        awaited=wait_for_entries,
+        waits=_may_block,
+        positions=_read_positions,
+        need=REPLICA,
+    ),
+)

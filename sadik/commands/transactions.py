@@ -1,0 +1,240 @@
+"""MULTI, EXEC and DISCARD.
+
+The queued commands are one step of a transaction if the keys that they write have one coordinator. Then no
+update comes between them, and nobody sees half of them. In an exact bucket all keys must be in one partition.
+Commands without keys, such as PUBLISH, run after that step, at the client's node.
+
+Any other EXEC runs its commands one after the other, and other clients may come between them. So does an EXEC
+in a plain bucket that reads and writes too many bytes for one commit, or has a command with quorums or a time
+limit of its own.
+
+An error of one command does not stop the commands after it. An error while queueing, such as an unknown
+command, makes EXEC refuse all commands, as in Redis. Only WATCH makes EXEC answer null (``watching.py``).
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from functools import partial
+from typing import Final
+
+from sadik.commands import watching
+from sadik.commands.call import Call, run_command
+from sadik.commands.command import Command, NeedsTask
+from sadik.commands.error_replies import refusal
+from sadik.commands.job import Job, Pipeline
+from sadik.commands.script_run import CROSSES, Confinement
+from sadik.commands.services import Services
+from sadik.commands.session import CommandError, Session
+from sadik.commands.values import NO_ARRAY, NOT_RUN, OK, Failure, Reply, size_of
+from sadik.comms.messages import Packed, decoded, encode
+from sadik.errors import LimitReached, SadikError
+from sadik.node.options import DEFAULT
+from sadik.node.replication.interface import COORDINATOR, LENDER
+from sadik.node.rights import Right
+
+_AFTERWARDS: Final = frozenset({"echo", "ping", "publish", "time", "unwatch"})
+"""Commands without keys that may run after the other commands of their transaction."""
+_ALIVE_EVERY: Final = 1024
+
+
+class Atomic(Packed, array_like=True, frozen=True):
+    """The argument of SADIK.EXEC: each watched key with its mark, and the commands."""
+
+    states: list[tuple[bytes, str]]
+    commands: list[list[bytes]]
+
+
+def multi(call: Call) -> Reply:
+    """MULTI."""
+    if call.session.queue is not None:
+        raise CommandError("ERR MULTI calls can not be nested")
+    call.session.queue = []
+    call.session.queue_bytes = 0
+    call.session.queue_failed = False
+    return OK
+
+
+def discard(call: Call) -> Reply:
+    """DISCARD."""
+    if call.session.queue is None:
+        raise CommandError("ERR DISCARD without MULTI")
+    leave(call.session)
+    return OK
+
+
+def leave(session: Session) -> None:
+    """End MULTI, and drop the queue and the watched keys."""
+    session.watched = {}
+    session.queue = None
+    session.queue_bytes = 0
+    session.queue_failed = False
+
+
+def prepare(server: Services, pipeline: Pipeline, job: Job) -> None:
+    """Give an EXEC or a SADIK.EXEC its commands and its keys, or its error."""
+    session = pipeline.session
+    try:
+        if job.keys:
+            atomic = decoded(job.arguments[2], Atomic)
+            commands, watched = atomic.commands, {(session.bucket, key): mark for key, mark in atomic.states}
+        else:
+            commands, watched = _take_queue(server, session)
+            job.then = partial(_with_other_replies, server, session)
+    except SadikError as failure:
+        job.reply = refusal(failure)
+        return
+    job.watched = watched
+    job.inner = [server.executor.admit(session, words) for words in commands]
+    session.last_command = job.command.word
+    keys = {key: None for _, key in watched}
+    written, is_blind = dict(keys), not keys
+    for one in on_data(job):
+        keys.update(dict.fromkeys(one.keys))
+        is_blind &= one.is_blind
+        if one.options is not DEFAULT and replace(one.options, ttl_ms=None) != job.options:
+            # One step has one set of quorums. An exact bucket has its majority in any case.
+            job.is_awaited = not server.coordinator.replication_of(session.bucket).is_linearizable
+        if one.writes:
+            written.update(dict.fromkeys(one.written))
+    job.keys = list(keys | written)
+    job.writes, job.is_blind = any(one.writes for one in job.inner), is_blind
+    job.written, job.need = list(written) or job.keys[:1], COORDINATOR if written else LENDER
+    if not job.keys or _obstacle(job) is not None or any(bucket != session.bucket for bucket, _ in watched):
+        # The commands may change the session, so no later command is admitted before they have run.
+        job.is_awaited = pipeline.is_closed = True
+
+
+def _take_queue(
+    server: Services, session: Session
+) -> tuple[list[list[bytes]], dict[tuple[bytes, bytes], str]]:
+    commands, failed, watched = session.queue, session.queue_failed, session.watched
+    if commands is None:
+        raise CommandError("ERR EXEC without MULTI")
+    leave(session)
+    if failed:
+        raise CommandError("EXECABORT Transaction discarded because of previous errors.")
+    server.take_together(session, commands)
+    return commands, watched
+
+
+def on_data(job: Job) -> list[Job]:
+    """The commands of an EXEC that run on its transaction."""
+    return [one for one in job.inner or () if one.command is not None and one.command.uses_data]
+
+
+def _obstacle(job: Job) -> Command | None:
+    """The first command that cannot be a part of one step."""
+    for one in job.inner or ():
+        command = one.command
+        if command is None or command.name in _AFTERWARDS:
+            continue
+        if (
+            not command.uses_data
+            or command.handler is run_as_one_step
+            or (command.is_script and not one.keys)
+        ):
+            return command
+    return None
+
+
+def words_of(job: Job, commands: list[list[bytes]]) -> list[bytes]:
+    """An EXEC for the coordinator of its keys."""
+    marks = [(key, mark) for (_, key), mark in (job.watched or {}).items()]
+    return [b"SADIK.EXEC", job.written[0], encode(Atomic(marks, commands))]
+
+
+def run_as_one_step(call: Call) -> Reply:
+    """EXEC and SADIK.EXEC key transaction: the replies of the commands on keys."""
+    job, transaction, server = call.job, call.transaction, call.server
+    if job.watched and not watching.are_unchanged(call, job.watched):
+        return NO_ARRAY
+    replies: list[Reply] = []
+    left = server.limits.output_bytes_max
+    # All of a step is in memory at once, and must fit into the queue to a replica.
+    size_max = transaction.size + 2 * transaction.vnodes.read_bytes_max
+    confinement = Confinement(call, job.written[0])
+    confinement.begin()
+    try:
+        for one in on_data(job):
+            if transaction.size > size_max and not call.replication.is_linearizable:
+                raise NeedsTask
+            reply = run_command(server, call.pipeline, call.session, transaction, job, one)
+            if isinstance(reply, Failure) and reply.code == CROSSES and call.replication.is_linearizable:
+                raise CommandError(reply.value)
+            if (left := left - size_of(reply)) < 0:
+                raise LimitReached(
+                    "the replies of this transaction exceed the output limit; nothing was done"
+                )
+            replies.append(reply)
+            if not len(replies) % _ALIVE_EVERY:
+                server.coordinator.keep_links_alive()
+    finally:
+        confinement.end()
+    return replies
+
+
+def _with_other_replies(server: Services, session: Session, job: Job, reply: Reply) -> Reply:
+    """Add the replies of the commands without keys, which run now."""
+    if isinstance(reply, Failure) and reply.code == CROSSES:
+        return NOT_RUN
+    if not isinstance(reply, list) or job.inner is None:
+        return reply
+    given = iter(reply)
+    for one in job.inner:
+        if one.command is None:
+            assert isinstance(one.reply, Failure), "no command is queued inside of EXEC"
+            server.instruments.error(one.reply)
+        elif one.command.uses_data:
+            one.reply = next(given)
+        else:
+            one.reply = server.executor.run_keyless(session.for_parts(session.protocol), one)
+    return [one.reply for one in job.inner]
+
+
+async def run_in_order(call: Call) -> Reply:
+    """An EXEC that cannot be one step."""
+    job, session = call.job, call.session
+    commands, watched = [one.arguments for one in job.inner or ()], job.watched
+    obstacle = _obstacle(job)
+    if job.command.first_key and call.replication.is_linearizable:
+        raise CommandError(watching.SCATTERED)
+    if obstacle is None:
+        session = session.for_parts(session.protocol)
+    if not watched:
+        return await call.server.executor.execute(session, commands)
+    if call.replication.is_linearizable:
+        if obstacle is not None:
+            raise CommandError(
+                f"EXECABORT in an exact bucket, {obstacle.name} cannot be in a transaction with WATCH"
+            )
+        raise CommandError(watching.SCATTERED)
+    async with watching.unchanged(call, watched) as may_run:
+        return await call.server.executor.execute(session, commands) if may_run else NO_ARRAY
+
+
+_STEERING: Final = ("noscript", "loading", "stale", "fast")
+_GROUP: Final = "transactions"
+
+ROWS: Final = (
+    Command(
+        "multi", 1, _STEERING, 0, 0, 0, _GROUP, "1.2.0", "Begins a transaction.", multi, right=Right.ANYONE
+    ),
+    Command(
+        *("exec", 1, ("noscript", "loading", "stale"), 0, 0, 0, _GROUP, "1.2.0", "Runs a transaction."),
+        run_as_one_step,
+        awaited=run_in_order,
+        right=Right.ANYONE,
+    ),
+    Command(
+        *("discard", 1, _STEERING, 0, 0, 0, _GROUP, "2.0.0", "Forgets a transaction.", discard),
+        right=Right.ANYONE,
+    ),
+    Command(
+        *("sadik.exec", 3, ("write", "noscript"), 1, 1, 1, "sadik", "0.3.0"),
+        "Runs a transaction at the coordinator of its keys.",
+        run_as_one_step,
+        awaited=run_in_order,
+        right=Right.OPERATE,
+    ),
+)

@@ -1,0 +1,216 @@
+"""Replies as values. A handler returns one, and ``replies.py`` encodes it for the client's protocol.
+
+| value | reply |
+|---|---|
+| ``None`` | null |
+| ``int`` | an integer |
+| ``float`` | a score: a double in RESP3, and its text in RESP2 |
+| ``bytes``, ``str`` | a bulk string |
+| ``list``, ``tuple`` | an array |
+| ``dict`` | a map; a flat array in RESP2 |
+
+The classes here are the replies that Python has no type for. Nodes send each other values as MessagePack.
+
+This module is compiled (``values.pxd``).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Final, Generic, TypeAlias, TypeVar
+
+import msgspec
+
+from sadik.client.replies import ErrorReply, Parser
+from sadik.decoding import DECODE_ERRORS
+from sadik.errors import ProtocolError, SadikError
+
+T = TypeVar("T")
+
+Reply: TypeAlias = "int | float | bytes | str | Sequence[Reply] | Mapping[Any, Reply] | Special[Any] | None"
+
+_ITEM_BYTES: Final = 8
+"""The bytes that RESP puts around a value, about."""
+
+
+class Special(Generic[T]):
+    """A reply of a kind of its own."""
+
+    __slots__ = ("value",)
+
+    def __init__(self, value: T) -> None:
+        self.value = value
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Special) and type(other) is type(self) and other.value == self.value
+
+    def __hash__(self) -> int:
+        return hash(self.value)
+
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}({self.value!r})"
+
+
+class Status(Special[str]):
+    """A simple string, such as OK."""
+
+    __slots__ = ()
+
+
+class Failure(Special[str]):
+    """An error. Its text begins with its code, and has one character for each byte (latin-1).
+
+    Attributes:
+        cause: The exception behind the text, if this node knows it.
+    """
+
+    __slots__ = ("cause",)
+
+    def __init__(self, value: str, cause: SadikError | None = None) -> None:
+        super().__init__(value.encode("latin-1", "backslashreplace").decode("latin-1"))
+        self.cause = cause
+
+    @property
+    def code(self) -> str:
+        return self.value.partition(" ")[0]
+
+
+class Raised(Special[bytes]):
+    """An exception on its way to another node (``comms.failure``). HTTP shows more of it than its text."""
+
+    __slots__ = ()
+
+
+class Verbatim(Special[str]):
+    """Text for people to read."""
+
+    __slots__ = ()
+
+
+class Unordered(Special[Sequence[Reply]]):
+    """A set; an array in RESP2."""
+
+    __slots__ = ()
+
+
+class Pairs(Special[Sequence[Sequence[Reply]]]):
+    """An array of pairs; a flat array in RESP2."""
+
+    __slots__ = ()
+
+
+class Joined(Special[Sequence[Reply]]):
+    """One array with the items of several arrays."""
+
+    __slots__ = ()
+
+
+class NoArray(Special[None]):
+    """Null in the place of an array."""
+
+    __slots__ = ()
+
+
+class NotRun(Special[None]):
+    """No reply yet. The command runs again once the replies before it have been sent."""
+
+    __slots__ = ()
+
+
+class Encoded(Special[bytes]):
+    """A reply that is RESP already, so that its items need no Python objects.
+
+    Kernels, Lua and nodes of earlier versions give such replies. The reply may also be the last part of a
+    long one, whose other parts are sent.
+    """
+
+    __slots__ = ()
+
+
+OK: Final = Status("OK")
+NO_ARRAY: Final = NoArray(None)
+NOT_RUN: Final = NotRun(None)
+NOTHING: Final = Encoded(b"")
+"""No reply at all, as after CLIENT REPLY OFF."""
+
+
+def plain(reply: Reply) -> Any:
+    """A reply as the Python client has it from RESP3. Text is bytes, and an error is an ``ErrorReply``."""
+    match reply:
+        case list() | tuple():
+            return [one if type(one) is bytes else plain(one) for one in reply]
+        case str():
+            return reply.encode()
+        case dict():
+            return {plain(name): plain(value) for name, value in reply.items()}
+        case Encoded():
+            return Parser(1 << 62).feed(reply.value)[0]
+        case Failure():
+            return ErrorReply(reply.value)
+        case Joined():
+            return [one for part in reply.value for one in plain(part)]
+        case Special():
+            return plain(reply.value)
+    return reply
+
+
+def size_of(reply: Reply) -> int:
+    """The bytes that a reply takes on its way to the client, about."""
+    if reply is None or isinstance(reply, (int, float)):
+        return _ITEM_BYTES
+    if isinstance(reply, (bytes, str)):
+        return len(reply) + _ITEM_BYTES
+    if isinstance(reply, Special):
+        return size_of(reply.value)
+    size = _ITEM_BYTES
+    if isinstance(reply, (list, tuple, dict)):
+        for one in reply.items() if isinstance(reply, dict) else reply:
+            size += size_of(one)
+    return size
+
+
+_SPECIALS: Final[tuple[tuple[type[Special[Any]], type], ...]] = (
+    (Status, str),
+    (Failure, str),
+    (Verbatim, str),
+    (Unordered, list),
+    (Pairs, list),
+    (Joined, list),
+    (NoArray, type(None)),
+    (Encoded, bytes),
+    (NotRun, type(None)),
+    (Raised, bytes),
+)
+"""Each class with the type of its value. The position is its extension type in MessagePack."""
+_CODES: Final = {kind: code for code, (kind, _) in enumerate(_SPECIALS)}
+
+
+def pack(replies: Sequence[Reply]) -> bytes:
+    """Replies for another node."""
+    return _ENCODER.encode(replies)
+
+
+def unpack(payload: bytes) -> list[Reply]:
+    """The replies of another node. Raises ``ProtocolError`` if the payload is no list of replies."""
+    try:
+        replies = _DECODER.decode(payload)
+    except DECODE_ERRORS as error:
+        raise ProtocolError(f"replies cannot be read: {error}") from None
+    if not isinstance(replies, list):
+        raise ProtocolError("replies cannot be read: they are no array")
+    return replies
+
+
+def _pack_special(reply: Special[Any]) -> msgspec.msgpack.Ext:
+    return msgspec.msgpack.Ext(_CODES[type(reply)], _ENCODER.encode(reply.value))
+
+
+def _unpack_special(code: int, data: memoryview) -> Special[Any]:
+    value = _DECODER.decode(data)
+    if not 0 <= code < len(_SPECIALS) or not isinstance(value, _SPECIALS[code][1]):
+        raise ProtocolError(f"replies cannot be read: a value does not fit the extension type {code}")
+    return _SPECIALS[code][0](value)
+
+
+_ENCODER: Final = msgspec.msgpack.Encoder(enc_hook=_pack_special)
+_DECODER: Final = msgspec.msgpack.Decoder(ext_hook=_unpack_special)

@@ -1,0 +1,170 @@
+"""Clients that wait for an element of a list, a sorted set or a stream.
+
+A client waits at the node that it talks to, in a line for each of its keys. The node asks the key's
+coordinator once to tell it of elements (``node/elements/watches.py``). The first clients of the line then
+try their pops. So a waiting client costs only memory, and no other node holds anything for it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from itertools import islice
+from typing import Final, TypeVar
+from weakref import WeakValueDictionary
+
+from sadik.commands.session import Session
+from sadik.env.clock import Clock
+from sadik.node.coordinator.coordinator import Coordinator
+from sadik.node.elements.watches import Watched
+
+T = TypeVar("T")
+
+_CALLED_MAX: Final = 128
+"""Clients of one line that try their pops at the same time."""
+_MISSES_FREE: Final = 4
+_PAUSE_S: Final = 0.05
+"""A client pauses after more pops in a row that found nothing, because the coordinator may be mistaken."""
+
+
+class _Waiter:
+    """One waiting client.
+
+    Attributes:
+        since_ms: The wall clock at its arrival.
+        call: Gets the line whose key has an element, or None at the end of the wait.
+    """
+
+    def __init__(self, since_ms: int) -> None:
+        self.since_ms = since_ms
+        self.is_over = False
+        self.call: asyncio.Future[_Line | None] = asyncio.get_running_loop().create_future()
+
+    def end(self) -> None:
+        self.is_over = True
+        if not self.call.done():
+            self.call.set_result(None)
+
+
+class _Line:
+    """The clients that wait for one key, the oldest first.
+
+    Attributes:
+        watched_ms: The arrival that the coordinator knows of; None if the coordinator has not been asked.
+        called: The number of clients that are trying their pops.
+    """
+
+    def __init__(self, place: Watched) -> None:
+        self.place = place
+        self.waiters: OrderedDict[_Waiter, None] = OrderedDict()
+        self.watched_ms: int | None = None
+        self.called = 0
+
+
+class Waiting:
+    """The waiting clients of one server.
+
+    Attributes:
+        count: Their number.
+    """
+
+    def __init__(self, coordinator: Coordinator, clock: Clock) -> None:
+        self.count = 0
+        self._coordinator = coordinator
+        self._clock = clock
+        self._lines: dict[Watched, _Line] = {}
+        self._turns: WeakValueDictionary[tuple[bytes, ...], asyncio.Lock] = WeakValueDictionary()
+
+    def turn_of(self, *names: bytes) -> asyncio.Lock:
+        """The lock by which commands of this node take turns that have several steps on one element."""
+        return self._turns.setdefault(names, asyncio.Lock())
+
+    async def first(
+        self,
+        session: Session,
+        places: Sequence[Watched],
+        timeout_s: float,
+        attempt: Callable[[bytes], Awaitable[Sequence[T]]],
+    ) -> tuple[bytes, Sequence[T]] | None:
+        """Wait until ``attempt`` finds something for a key, and return the key with the result.
+
+        Returns None when the time is over, or the client has closed its connection.
+
+        Args:
+            places: No two are equal.
+            timeout_s: 0 waits for ever.
+        """
+        waiter = _Waiter(self._clock.wall_ms())
+        timer = asyncio.get_running_loop().call_later(timeout_s, waiter.end) if timeout_s else None
+        try:
+            for place in places:
+                # A key for which others wait has no element, or the element is theirs.
+                is_empty = place in self._lines and self._lines[place].watched_ms is not None
+                if not is_empty and (found := await attempt(place.key)):
+                    return place.key, found
+            return None if session.has_ended else await self._wait(session, waiter, places, attempt)
+        finally:
+            if timer is not None:
+                timer.cancel()
+
+    async def _wait(
+        self,
+        session: Session,
+        waiter: _Waiter,
+        places: Sequence[Watched],
+        attempt: Callable[[bytes], Awaitable[Sequence[T]]],
+    ) -> tuple[bytes, Sequence[T]] | None:
+        lines = [self._lines.setdefault(place, _Line(place)) for place in places]
+        for line in lines:
+            line.waiters[waiter] = None
+        session.on_end = waiter.end
+        self.count += 1
+        misses = 0
+        try:
+            while not waiter.is_over:
+                for line in lines:
+                    self._watch(line)
+                if (called := await waiter.call) is None:
+                    break
+                try:
+                    if session.is_gone is not None and session.is_gone():
+                        session.end(is_lost=True)
+                    # The same transaction may have filled an earlier key, whose call is on its way.
+                    for line in lines[: lines.index(called) + 1]:
+                        if not session.has_ended and (found := await attempt(line.place.key)):
+                            return line.place.key, found
+                finally:
+                    called.called -= 1
+                misses += 1
+                if misses > _MISSES_FREE:
+                    await asyncio.sleep(_PAUSE_S)
+                waiter.call = asyncio.get_running_loop().create_future()
+            return None
+        finally:
+            self.count -= 1
+            session.on_end = None
+            for line in lines:
+                del line.waiters[waiter]
+                self._watch(line)
+
+    def _watch(self, line: _Line) -> None:
+        """Tell the coordinator of the oldest client that is free for an element, or that nobody waits."""
+        watches = self._coordinator.watches
+        if not line.waiters:
+            del self._lines[line.place]
+            watches.end(line.place)
+            return
+        first = next((one for one in line.waiters if not one.call.done()), None)
+        if first is not None and not line.called and line.watched_ms != first.since_ms:
+            line.watched_ms = first.since_ms
+            watches.begin(line.place, first.since_ms, partial(self._call, line))
+
+    def _call(self, line: _Line, elements: int) -> None:
+        """Let the first free clients try their pops."""
+        line.watched_ms = None
+        free = (one for one in line.waiters if not one.call.done())
+        for waiter in list(islice(free, min(elements, _CALLED_MAX))):
+            line.called += 1
+            waiter.call.set_result(line)

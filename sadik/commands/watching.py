@@ -1,0 +1,187 @@
+"""WATCH: EXEC runs only if some keys are as they were.
+
+WATCH gets a *mark* of each key from the key's coordinator, and the mark lasts until the key changes
+(``node/elements/marks.py``). An EXEC that is one step compares the marks in that step.
+
+Any other EXEC takes a *guard* of each watched key at the key's coordinator, compares the marks, runs its
+commands, and gives the guards back. A transaction that meets another one's guard fails. So of two
+transactions that have watched the same state of a key, only one changes it. A write without WATCH takes no
+guard, and may come between the comparison and the commands.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager, suppress
+from typing import Final
+
+from sadik.commands.admission import job_of
+from sadik.commands.arguments import SYNTAX_ERROR, option_word
+from sadik.commands.call import Call
+from sadik.commands.command import Command, Interruption
+from sadik.commands.error_replies import raised
+from sadik.commands.session import CommandError, Session
+from sadik.commands.values import OK, Failure, Reply, plain
+from sadik.errors import LimitReached
+from sadik.kernels import typed
+from sadik.node.records import Record
+from sadik.node.replication.interface import COORDINATOR, ONE_NODE, THIS_NODE
+from sadik.node.rights import Right
+
+Address = tuple[bytes, bytes]
+"""Bucket and key."""
+
+SCATTERED: Final = (
+    "CROSSSLOT in an exact bucket, the watched keys and those of the transaction must be in one partition: "
+    "give them the same {tag}; nothing was done"
+)
+KEYS_MAX: Final = 1024
+"""Keys that one connection may watch."""
+_GUARD: Final = b"guard"
+"""The name of a guard among the loans of its key. No element of a list has this position."""
+
+
+def _mark_of(call: Call, record: Record) -> str:
+    transaction = call.transaction
+    if record in transaction.keys_written(0, len(transaction.log)):
+        # Only the commit of an earlier command takes the mark away.
+        raise Interruption
+    transaction.is_fragile = True
+    if record.kind and (transaction.asks or record.kind in (typed.SET, typed.SORTED)):
+        # The comparison brings the elements that other nodes have written. And only a collection in memory
+        # shows that a write has left a member as it was.
+        with suppress(LimitReached):
+            transaction.members(record, record.kind)
+    return call.replication.mark(record, call.server.coordinator.takes_transactions)
+
+
+def mark(call: Call) -> Reply:
+    """SADIK.MARK key, which only nodes send."""
+    return _mark_of(call, call.records[0])
+
+
+async def _fetch_mark(call: Call, address: Address) -> str:
+    """The mark of a key at its coordinator. While versions are mixed, it is made of the key's state."""
+    coordinator, session = call.server.coordinator, _session_for(call, address)
+    bucket = coordinator.vnodes.buckets.get(address[0])
+    found = await coordinator.replication_of(address[0]).remote_mark(bucket, address[1], call.options)
+    if found is not None:
+        return found
+    job = job_of(session, MARK, [b"SADIK.MARK", address[1]])
+    if not coordinator.takes_transactions:
+        job.need = THIS_NODE
+    return str(raised((await call.server.executor.run_jobs(session, [job]))[0]))
+
+
+def _session_for(call: Call, address: Address) -> Session:
+    session = call.session.for_parts()
+    session.bucket = address[0]
+    return session
+
+
+def are_unchanged(call: Call, watched: Mapping[Address, str]) -> bool:
+    """Whether watched keys are as they were, and no other transaction holds one of their guards."""
+    records = [(call.transaction.key(key), known) for (_, key), known in watched.items()]
+    # All keys are looked at, so that one question to the replicas is enough.
+    lent = call.transaction.lent
+    are_same = [_mark_of(call, record) == known and _GUARD not in lent(record) for record, known in records]
+    return all(are_same)
+
+
+async def watch(call: Call) -> Reply:
+    """WATCH key [key ...]."""
+    session = call.session
+    if session.queue is not None:
+        raise CommandError("ERR WATCH inside MULTI is not allowed")
+    new = [
+        address
+        for key in set(call.arguments[1:])
+        if (address := (session.bucket, key)) not in session.watched
+    ]
+    if len(session.watched) + len(new) > KEYS_MAX:
+        raise LimitReached(f"a connection may watch {KEYS_MAX} keys")
+    states = await asyncio.gather(*(_fetch_mark(call, address) for address in sorted(new)))
+    session.watched |= zip(sorted(new), states, strict=True)
+    return OK
+
+
+def unwatch(call: Call) -> Reply:
+    """UNWATCH."""
+    call.session.watched = {}
+    return OK
+
+
+@asynccontextmanager
+async def unchanged(call: Call, watched: Mapping[Address, str]) -> AsyncIterator[bool]:
+    """Tell whether watched keys are as they were, and hold their guards meanwhile.
+
+    Raises:
+        SadikError: A key cannot be compared.
+    """
+
+    async def ask(address: Address, word: bytes) -> Reply:
+        words = [b"SADIK.GUARD", address[1], word]
+        return (await call.server.executor.execute(_session_for(call, address), [words], is_part=True))[0]
+
+    # A user who may only read a key changes nothing there, and needs no guard.
+    guarded = [address for address in watched if call.session.user.may(Right.WRITE, address[0])]
+    taken: list[Address] = []
+    try:
+        # In one order for all clients, so that one of two transactions gets all of its guards.
+        for address in sorted(guarded):
+            if isinstance(reply := await ask(address, b"TAKE"), Failure):
+                raise CommandError(f"EXECABORT Transaction discarded: {reply.code} of a watched key")
+            if not plain(reply):
+                break
+            taken.append(address)
+        yield len(taken) == len(guarded) and list(watched.values()) == await asyncio.gather(
+            *(_fetch_mark(call, address) for address in watched)
+        )
+    except asyncio.CancelledError:
+        # The node stops, and the guards end by themselves.
+        taken.clear()
+        raise
+    finally:
+        await asyncio.gather(*(ask(address, b"RETURN") for address in taken))
+
+
+def guard(call: Call) -> Reply:
+    """SADIK.GUARD key {TAKE | RETURN}: 0 if another transaction has the guard. A guard ends like a loan."""
+    transaction, record, word = call.transaction, call.records[0], option_word(call.arguments[2])
+    if word == b"RETURN":
+        transaction.end_loans(record, [_GUARD])
+    elif word != b"TAKE":
+        raise CommandError(SYNTAX_ERROR)
+    elif _GUARD in transaction.lent(record):
+        return 0
+    else:
+        transaction.lend(record, [_GUARD])
+    return 1
+
+
+_FLAGS: Final = ("noscript", "loading", "stale", "fast")
+
+ROWS: Final = (
+    Command(
+        *("watch", -2, ("noscript", "stale", "fast"), 1, -1, 1, "transactions", "2.2.0"),
+        "Lets EXEC fail if a key changes.",
+        awaited=watch,
+        right=Right.READ,
+    ),
+    Command(
+        *("unwatch", 1, _FLAGS, 0, 0, 0, "transactions", "2.2.0", "Forgets the watched keys.", unwatch),
+        right=Right.ANYONE,
+    ),
+    Command(
+        *("sadik.guard", 3, ("write", "noscript"), 1, 1, 1, "sadik", "0.3.0"),
+        "Keeps other transactions that watch a key from running.",
+        guard,
+        need=ONE_NODE,
+    ),
+)
+MARK: Final = Command(
+    *("sadik.mark", 2, ("noscript",), 1, 1, 1, "sadik", "0.3.0", "Gives the mark that WATCH compares.", mark),
+    need=COORDINATOR,
+    right=Right.READ,
+)

@@ -1,0 +1,9 @@
+cimport cython
+
+
+@cython.final
+cdef class Copies:
+    cdef public Py_ssize_t asks
+    cdef public set asked, compared
+    cdef public dict sets, collections, facts, failed, refused
+    cdef public object late

@@ -1,0 +1,31 @@
+cimport cython
+
+from sadik.node.elements.index cimport Kept, MemberIndex
+from sadik.node.records cimport Record
+
+
+@cython.final
+cdef class Comparison:
+    cdef object whole, fingerprint, record, done, fail
+    cdef bytes digest
+    cdef Kept kept
+    cdef Py_ssize_t need, open
+    cdef bint is_same, is_ended
+
+
+cdef class MemberComparison:
+    cdef object _vnodes, _peers, _view
+    cdef MemberIndex _index
+    cdef dict _asked, _known
+
+    @cython.locals(owner=Record, kept=Kept, covered=set, by_node=dict, replicas=dict, others=list, need=Py_ssize_t, shift=int)
+    cpdef set compare(self, view, bucket, dict wanted, needs, done, fail)
+    @cython.locals(one=Comparison, questions=list)
+    cpdef ask(self, node, list asked)
+    cdef _count(self, Comparison one, bint is_known)
+    cdef _give_up(self, list asked)
+    @cython.locals(asked=list, known=list, answers=tuple)
+    cpdef _on_answers(self, replies)
+    cdef bint _take(self, node, Comparison asked, answer) except -1
+    @cython.locals(kept=Kept, is_same=bint)
+    cdef _answer(self, question)

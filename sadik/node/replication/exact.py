@@ -1,0 +1,312 @@
+"""Exact buckets: the owner of a partition runs a transaction on its own records, like a node without others.
+
+The owner commits at once. The replies wait until a majority has confirmed all that the run has seen and
+written. Records of other partitions are copies, which the majority of their owner has confirmed already.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Hashable, Sequence
+from dataclasses import asdict, dataclass, replace
+from functools import partial
+from typing import Final
+
+from sadik.config import LimitsConfig
+from sadik.errors import CorruptRecord, LimitReached, Misrouted, SadikError, StorageError, Unavailable
+from sadik.ids import NodeId
+from sadik.kernels import members as kernel
+from sadik.node import amounts
+from sadik.node.buckets import Bucket
+from sadik.node.copies import Copies, Whole
+from sadik.node.elements.loans import Loans
+from sadik.node.exact import upkeep
+from sadik.node.exact.batches import no_owner
+from sadik.node.exact.bucket import ExactBucket
+from sadik.node.exact.records import COPIED, ExactRecords, Mark, ReadCollection, ReadSets
+from sadik.node.exact.service import Exact
+from sadik.node.exact.term import Term, outcome_of
+from sadik.node.exact.voting import SOUND
+from sadik.node.instruments import CoordinatorInstruments
+from sadik.node.items import digest_in_bucket
+from sadik.node.options import Options
+from sadik.node.records import Record
+from sadik.node.replication.interface import LENDER, THIS_NODE, Failures, Outcome, by_key
+from sadik.node.transaction import Transaction
+from sadik.node.vnode import Vnodes
+
+_AT_ONCE: Final = 32
+"""The most questions that are under way to owners."""
+
+
+@dataclass(frozen=True, slots=True)
+class AtHome(Options):
+    """The options of a command that writes in one partition, and may read others.
+
+    The command gets confirmed copies of all other partitions. So it stores nothing that may yet be lost.
+    """
+
+    partition: int = -1
+
+
+class ExactReplication:
+    """The ``Replication`` of exact buckets."""
+
+    is_linearizable = True
+
+    def __init__(
+        self,
+        exact: Exact,
+        owners: ExactRecords,
+        vnodes: Vnodes,
+        loans: Loans,
+        limits: LimitsConfig,
+        instruments: CoordinatorInstruments,
+    ) -> None:
+        self._buckets = exact.buckets
+        self._owners = owners
+        self._vnodes = vnodes
+        self._loans = loans
+        self._limits = limits
+        self._instruments = instruments
+        self._now_ns = vnodes.clock.monotonic_ns
+        self._room = asyncio.Semaphore(_AT_ONCE)
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    def stop(self) -> None:
+        for task in self._tasks:
+            task.cancel()
+
+    # Routes.
+
+    def state(self, bucket: Bucket) -> object:
+        return self._buckets[bucket.name].places()
+
+    def is_local(self, bucket: Bucket) -> bool:
+        return False
+
+    def route(self, bucket: Bucket, key: bytes, need: int, options: Options, is_sent: bool) -> NodeId | None:
+        exact, partition = self._buckets[bucket.name], self._partition_of(bucket, key)
+        if need == THIS_NODE or (need <= LENDER and _may_be_old(exact, partition, options)):
+            return None
+        # The sender may not have known the owner.
+        place = exact.places(is_passed=is_sent)[partition]
+        if place is None:
+            raise no_owner(exact, partition)
+        return None if isinstance(place, Term) else place
+
+    def _partition_of(self, bucket: Bucket, key: bytes) -> int:
+        return self._buckets[bucket.name].ledger.partition_of(digest_in_bucket(bucket, key))
+
+    def step_group(self, bucket: Bucket, key: bytes) -> Hashable:
+        return self._partition_of(bucket, key)
+
+    def is_one_group(self, bucket: Bucket) -> bool:
+        return False
+
+    def commit_group(self, bucket: Bucket, key: bytes) -> Hashable:
+        return self._partition_of(bucket, key)
+
+    def options_of_write(
+        self, bucket: Bucket, key: bytes, others: Sequence[bytes] | None, options: Options
+    ) -> Options:
+        if options.r == 1:
+            # A write must not decide by an old copy, even if its connection asks for fast reads.
+            options = replace(options, r=None)
+        partition = self._partition_of(bucket, key)
+        if others is not None and all(self._partition_of(bucket, one) == partition for one in others):
+            return options
+        return AtHome(**{**asdict(options), "partition": partition})
+
+    def pass_over(self, node: NodeId) -> bool:
+        return False
+
+    # Runs.
+
+    def begin(self, bucket: Bucket, options: Options, copies: Copies) -> Transaction:
+        prepare, limits = partial(self._prepare, self._buckets[bucket.name], options), self._limits
+        return Transaction(
+            self._vnodes,
+            self._loans,
+            bucket,
+            copies,
+            False,
+            prepare,
+            limits.set_bytes_max,
+            limits.siblings_max,
+        )
+
+    def _prepare(
+        self, exact: ExactBucket, options: Options, transaction: Transaction, record: Record
+    ) -> None:
+        """Give a record the term of its partition, or make it a copy. Raises ``Misrouted``."""
+        if record.owner is not None:
+            record.mint, record.is_foreign = record.owner.mint, record.owner.is_foreign
+        else:
+            partition = exact.ledger.partition_of(record.digest)
+            place = exact.places()[partition]
+            is_away = isinstance(options, AtHome) and options.partition != partition
+            is_copied = record.digest in transaction.copies.asked
+            record.mint = place if isinstance(place, Term) and not (is_away or is_copied) else COPIED
+            record.is_foreign = record.mint is COPIED and (
+                is_copied or not _may_be_old(exact, partition, options)
+            )
+        if record.is_foreign:
+            _make_copy(transaction, record)
+            return
+        term = record.mint if isinstance(record.mint, Term) else None
+        if not record.readable:
+            self._owners.doubt(term, record.bucket, record.digest)
+        elif term and record.owner is None and upkeep.has_expired(record.stored, record.now_ms):
+            upkeep.delete(term, [(record.digest, record.name, record.stored)])
+            record.base = record.first = self._vnodes.engine.get(record.digest) or b""
+            record.restore((record.base, False, True))
+
+    def mark(self, record: Record, is_marked: bool) -> str:
+        return repr(self._vnodes.marks.of(record.digest, record.mint) if isinstance(record.mint, Term) else 0)
+
+    async def remote_mark(self, bucket: Bucket, key: bytes, options: Options) -> str | None:
+        request = Mark(bucket.name, self._partition_of(bucket, key), 0, key)
+        return repr((await self._owners.ask(request, self._owners.deadline_ns(options))).number)
+
+    # Copies.
+
+    def ask(
+        self, transaction: Transaction, options: Options, deadline_ns: int, done: Callable[[bool], None]
+    ) -> None:
+        ledger = self._buckets[transaction.bucket.name].ledger
+        by_partition: dict[int, dict[Record, None]] = {}
+        for record in transaction.unasked:
+            # An element comes with its key, so that the two are one state.
+            wanted = by_partition.setdefault(ledger.partition_of(record.digest), {})
+            wanted[record.owner or record] = wanted[record] = None
+        copies = transaction.copies
+
+        async def ask_all() -> None:
+            try:
+                await asyncio.gather(
+                    *(self._copy(copies, *part, deadline_ns) for part in by_partition.items()),
+                    *(
+                        self._copy_whole(copies, *part, deadline_ns)
+                        for part in transaction.uncompared.items()
+                    ),
+                )
+            except Exception as error:  # noqa: BLE001  The commands get the error.
+                copies.late = Unavailable(
+                    f"the copy of an exact partition is not usable: {error!r}; nothing was read"
+                )
+            done(False)
+
+        task = asyncio.get_running_loop().create_task(ask_all())
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    async def _copy(
+        self, copies: Copies, partition: int, records: dict[Record, None], deadline_ns: int
+    ) -> None:
+        places: list[tuple[bytes, ...]] = [
+            (one.key, one.element) if one.element else (one.key,) for one in records
+        ]
+        try:
+            async with self._room:
+                reply = await self._owners.ask(
+                    ReadSets(next(iter(records)).bucket, partition, 0, places), deadline_ns
+                )
+        except SadikError as failure:
+            copies.failed.update({record.digest: failure for record in records})
+            return
+        for record, (_, _, stored), exists in zip(records, reply.items, reply.exist, strict=True):
+            copies.asked.add(record.digest)
+            copies.sets[record.digest] = stored
+            copies.facts[record.digest] = reply.number, exists
+
+    async def _copy_whole(self, copies: Copies, whole: Whole, owner: Record, deadline_ns: int) -> None:
+        exact = self._buckets[owner.bucket]
+        try:
+            if not owner.is_foreign:
+                self._owners.doubt(
+                    owner.mint if isinstance(owner.mint, Term) else None, owner.bucket, owner.digest
+                )
+                raise CorruptRecord("a record of this collection cannot be read")
+            request = ReadCollection(
+                owner.bucket, exact.ledger.partition_of(owner.digest), 0, owner.key, whole[1]
+            )
+            async with self._room:
+                reply = await self._owners.ask(request, deadline_ns)
+        except SadikError as failure:
+            copies.failed[whole] = failure
+            return
+        members = copies.collections[owner.digest] = kernel.Members(
+            owner.name, whole[1], reply.number, amounts.add_up
+        )
+        members.is_whole = True
+        copies.compared.add(whole)
+        for place, name, stored in reply.items:
+            members.put(place, name, stored)
+            copies.asked.add(place)
+            copies.sets[place] = stored
+
+    # Commits.
+
+    def commit(
+        self, transaction: Transaction, options: Options, deadline_ns: int, done: Callable[[Outcome], None]
+    ) -> Failures | None:
+        changes: dict[Term, list[Record]] = {}
+        for record in transaction.changes():
+            if not isinstance(record.mint, Term) or not record.mint.is_open:
+                return by_key(
+                    [record], Misrouted("this node does not own the exact partition; nothing was done")
+                )
+            changes.setdefault(record.mint, []).append(record)
+        outcome = Outcome({}, {})
+        for number, (term, records) in enumerate(changes.items()):
+            try:
+                if not term.is_open:
+                    raise Misrouted("the owner of the exact partition has just changed; nothing was done")
+                upkeep.write_records(term, records)
+            except (LimitReached, Misrouted, StorageError) as error:
+                if not number:
+                    return by_key(records, error)
+                failure = StorageError(str(error).removesuffix("; nothing was done"), maybe_applied=True)
+                outcome.of_writes.update(by_key(records, failure))
+                outcome.of_reads.update(by_key(records, StorageError(f"{failure}; nothing was read")))
+        seen: dict[Term, list[Record]] = {}
+        for record in transaction.used if changes or options.r != 1 else ():
+            if isinstance(record.mint, Term):
+                seen.setdefault(record.mint, []).append(record)
+        left, began_ns = len(seen) + 1, self._now_ns()
+
+        def count(records: list[Record], writes: int, error: Unavailable | None) -> None:
+            nonlocal left
+            if records:
+                took_ns = self._now_ns() - began_ns
+                self._instruments.count_confirmed(error is None, took_ns, len(records) - writes, writes)
+            if error is not None:
+                outcome.of_writes.update(by_key(records, outcome_of(error, wrote=True)))
+                outcome.of_reads.update(by_key(records, outcome_of(error, wrote=False)))
+            left -= 1
+            if not left:
+                done(outcome)
+
+        for term, records in seen.items():
+            term.confirm(partial(count, records, min(len(changes.get(term, ())), len(records))), deadline_ns)
+        count([], 0, None)
+        return None
+
+
+def _may_be_old(exact: ExactBucket, partition: int, options: Options) -> bool:
+    """Whether a request takes this replica's copy without asking anybody."""
+    return (
+        options.r == 1 and exact.me in exact.wanted[partition] and exact.ledger.conditions[partition] == SOUND
+    )
+
+
+def _make_copy(transaction: Transaction, record: Record) -> None:
+    """Give a record the set of its owner, or no set until the owner was asked."""
+    copies = transaction.copies
+    record.is_current = record.digest in copies.asked
+    record.first = copies.sets.get(record.digest, b"")
+    record.restore((record.first, False, True))
+    if record.owner is None and isinstance(facts := copies.facts.get(record.digest), tuple):
+        record.now_ms, exists = facts
+        transaction.trust(record, exists)

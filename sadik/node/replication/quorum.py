@@ -1,0 +1,309 @@
+"""Plain buckets: a transaction asks R replicas for what it has read, and W replicas acknowledge its writes.
+
+The questions on records and those on whole collections leave together, so they take one round trip.
+
+This module is compiled (``quorum.pxd``).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Sequence
+from functools import partial
+from typing import Final
+
+from sadik.comms.peers import Peers
+from sadik.config import LimitsConfig
+from sadik.errors import SadikError, Unavailable
+from sadik.ids import NodeId
+from sadik.kernels import batch as columns
+from sadik.kernels import digest, versions
+from sadik.node.buckets import Bucket
+from sadik.node.coordinator.batches import Batches
+from sadik.node.coordinator.flight import Flight
+from sadik.node.coordinator.read_repair import repair_own
+from sadik.node.coordinator.routing import Routing
+from sadik.node.coordinator.standing_in import StandIn
+from sadik.node.coordinator.updates import News
+from sadik.node.copies import Copies, Whole
+from sadik.node.elements.loans import Loans
+from sadik.node.elements.reading import Held, MemberRequests
+from sadik.node.items import digest_in_bucket
+from sadik.node.needs import needs_of
+from sadik.node.options import DEFAULT, Options
+from sadik.node.records import Record
+from sadik.node.replication.interface import (
+    ANY_NODE,
+    COORDINATOR,
+    LENDER,
+    ONE_NODE,
+    REPLICA,
+    SUCCESS,
+    Failures,
+    Outcome,
+)
+from sadik.node.transaction import Transaction
+from sadik.node.vnode import Vnodes
+
+_BUCKETS_MAX: Final = 256
+"""The routes of so many buckets are remembered."""
+
+
+class QuorumReplication:
+    """The ``Replication`` of plain buckets."""
+
+    is_linearizable = False
+
+    def __init__(
+        self,
+        batches: Batches,
+        routing: Routing,
+        collections: MemberRequests,
+        stand_in: StandIn,
+        vnodes: Vnodes,
+        peers: Peers,
+        loans: Loans,
+        limits: LimitsConfig,
+    ) -> None:
+        self._batches = batches
+        self._fitness = batches.fitness
+        self._routing = routing
+        self._collections = collections
+        self._stand_in = stand_in
+        self._vnodes = vnodes
+        self._peers = peers
+        self._loans = loans
+        self._limits = limits
+        # By bucket: the view, the unfit nodes and the properties, and the routes that follow from them.
+        self._routes: dict[bytes, tuple[object, object, object, dict[int, NodeId | None]]] = {}
+
+    # Routes.
+
+    def state(self, bucket: Bucket) -> object:
+        return self._batches.view, self._fitness.unfit, bucket.properties, bucket.rule
+
+    def is_local(self, bucket: Bucket) -> bool:
+        return self._batches.view.alone
+
+    def route(self, bucket: Bucket, key: bytes, need: int, options: Options, is_sent: bool) -> NodeId | None:
+        view = self._batches.view
+        # A node runs what it was sent, even if the two nodes disagree about who is up.
+        if is_sent or need <= ANY_NODE or view.alone:
+            return None
+        if need == LENDER and (len(view.site_names) > 1 or (options.r or bucket.properties.r) == 1):
+            # These readers want no hop to another node, which may be far away.
+            need = REPLICA
+        known = self._routes.get(bucket.name)
+        unfit = self._fitness.unfit
+        if (
+            known is None
+            or known[0] is not view
+            or known[1] is not unfit
+            or known[2] is not bucket.properties
+        ):
+            if len(self._routes) >= _BUCKETS_MAX:
+                self._routes.clear()
+            known = self._routes[bucket.name] = view, unfit, bucket.properties, {}
+        place = digest.name_digest(digest.address_name(bucket.name, key), bucket.rule)
+        number = (place[0] << 8 | place[1]) >> (16 - view.partition_bits) << 3 | need
+        nodes = known[3]
+        if number not in nodes:
+            if need == REPLICA:
+                nodes[number] = self._routing.holder(bucket.name, key)
+            else:
+                nodes[number] = self._routing.route(bucket.name, key, single=need == ONE_NODE)
+        return nodes[number]
+
+    def step_group(self, bucket: Bucket, key: bytes) -> Hashable:
+        return self.route(bucket, key, COORDINATOR, DEFAULT, False)
+
+    def commit_group(self, bucket: Bucket, key: bytes) -> Hashable:
+        return (
+            -1
+            if self.is_one_group(bucket)
+            else self._batches.view.partition_of(digest_in_bucket(bucket, key))
+        )
+
+    def is_one_group(self, bucket: Bucket) -> bool:
+        view = self._batches.view
+        return view.alone or view.targets(bucket.properties.n, bucket.name).everywhere
+
+    def options_of_write(
+        self, bucket: Bucket, key: bytes, others: Sequence[bytes] | None, options: Options
+    ) -> Options:
+        return options
+
+    def pass_over(self, node: NodeId) -> bool:
+        self._fitness.note_refusal(node)
+        return True
+
+    # Runs.
+
+    def begin(self, bucket: Bucket, options: Options, copies: Copies) -> Transaction:
+        view, limits = self._batches.view, self._limits
+        holds_all = view.alone or (view.me >= 0 and view.targets(bucket.properties.n, bucket.name).everywhere)
+        prepare = None if holds_all else self._prepare
+        transaction = Transaction(
+            self._vnodes,
+            self._loans,
+            bucket,
+            copies,
+            not view.alone,
+            prepare,
+            limits.set_bytes_max,
+            limits.siblings_max,
+        )
+        transaction.is_one_group = self.is_one_group(bucket)
+        return transaction
+
+    def _prepare(self, transaction: Transaction, record: Record) -> None:
+        """Leave a record of which this node is no replica to its stand-in."""
+        if record.owner is not None:
+            record.is_foreign = record.owner.is_foreign
+        else:
+            view, bucket = self._batches.view, transaction.bucket
+            primaries = view.targets(bucket.properties.n, bucket.name).primaries
+            record.is_foreign = view.me not in primaries[view.partition_of(record.digest)].tolist()
+        if record.is_foreign:
+            self._stand_in.adopt(record)
+            fastest = transaction.copies.facts.get(record.digest)
+            record.fastest = NodeId(fastest) if isinstance(fastest, str) else None
+
+    def mark(self, record: Record, is_marked: bool) -> str:
+        if is_marked and not record.is_foreign:
+            return f"{self._vnodes.marks.of(record.digest, self._batches.view.layout)} {record.exists}"
+        if not record.exists:
+            return ""
+        values = [] if record.kind else [(one.actor, one.stamp) for one in record.siblings()]
+        members = record.collection.members if record.kind else None
+        return repr(
+            (record.kind, record.expires_at_ms, record.view.total, values, members and members.fingerprint)
+        )
+
+    async def remote_mark(self, bucket: Bucket, key: bytes, options: Options) -> str | None:
+        return None
+
+    # Questions.
+
+    def ask(
+        self, transaction: Transaction, options: Options, deadline_ns: int, done: Callable[[bool], None]
+    ) -> None:
+        asking, given = Asking(transaction, done), None if options is DEFAULT else options
+        self._peers.hold()
+        try:
+            if transaction.uncompared:
+                asking.open += len(transaction.uncompared)
+                bucket = transaction.bucket
+                n = self._batches.view.targets(bucket.properties.n, bucket.name).n
+                needs = needs_of(bucket.properties, options, n)
+                covered = self._collections.compare(
+                    bucket, transaction.uncompared, needs, deadline_ns, asking.take_whole
+                )
+                # A comparison that fails may have met another record, so later questions ask for the records.
+                if transaction.copies.asks == 1:
+                    asking.records = [record for record in asking.records if record.digest not in covered]
+            if asking.records:
+                asking.open += 1
+                then = partial(self._take_records, asking, deadline_ns)
+                self._batches.updates.read(asking.records, given, deadline_ns, then, asking.refuse)
+        finally:
+            self._peers.flush()
+        asking.count()
+
+    def _take_records(self, asking: Asking, deadline_ns: int, flight: Flight, news: News) -> None:
+        batch, records, copies = flight.batch, asking.records, asking.transaction.copies
+        if not news and not batch.errors and columns.END not in batch.places:
+            _note_asked(copies, records)
+            asking.count()
+            return
+        asking.is_same = False
+        # A replica stops its answer at the read limit. A second question on fewer records may succeed.
+        asks_again = bool(flight.theirs) and len(batch.errors) < batch.count
+        asks_again &= self._batches.now_ns() < deadline_ns
+        fastest = {i: node for node, index in flight.answered[:1] for i in memoryview(index).cast("i")}
+        own = []
+        for i, record in enumerate(records):
+            if i in batch.errors and not asks_again:
+                copies.failed[record.digest] = batch.errors[i]
+            if i in batch.errors or batch.places[i] == columns.END:
+                continue
+            copies.asked.add(record.digest)
+            if i in fastest and batch.places[i] != columns.HERE:
+                copies.facts[record.digest] = fastest[i]
+            if i in news:
+                copies.sets[record.digest] = merged = versions.merge(
+                    copies.sets.get(record.digest, b""), news[i]
+                )
+                if merged and merged != record.base and record.readable and not record.is_foreign:
+                    own.append((record.digest, record.name, merged))
+        if own:
+            # Collections in memory, marks and waiting clients hear of the news in this way.
+            repair_own(self._vnodes, own)
+        asking.count()
+
+    # Commits.
+
+    def commit(
+        self, transaction: Transaction, options: Options, deadline_ns: int, done: Callable[[Outcome], None]
+    ) -> Failures | None:
+        records = transaction.changes()
+        if not records:
+            done(SUCCESS)
+            return None
+        given = None if options is DEFAULT else options
+        return self._batches.updates.commit(records, given, deadline_ns, partial(_tell, done))
+
+
+def _note_asked(copies: Copies, records: list[Record]) -> None:
+    for record in records:
+        copies.asked.add(record.digest)
+
+
+def _tell(done: Callable[[Outcome], None], failures: Failures) -> None:
+    done(Outcome(failures, {}) if failures else SUCCESS)
+
+
+class Asking:
+    """Counts the answers to the questions of one run.
+
+    Attributes:
+        records: The records that are asked for. The comparison of a collection covers the record of its key.
+        open: The questions without an answer, and one more until all are sent.
+    """
+
+    def __init__(self, transaction: Transaction, done: Callable[[bool], None]) -> None:
+        self.transaction = transaction
+        self.records = transaction.unasked
+        self.open = 1
+        self.is_same = True
+        self._done = done
+
+    def refuse(self, failure: SadikError) -> None:
+        """Fail all records, because none was asked for."""
+        self.transaction.copies.failed.update({record.digest: failure for record in self.records})
+        self.is_same = False
+        self.count()
+
+    def take_whole(self, whole: Whole, found: bool | Held | SadikError | None) -> None:
+        """Take the result of a comparison (``MemberRequests.compare``)."""
+        copies = self.transaction.copies
+        if found is not True:
+            self.is_same = False
+        if isinstance(found, SadikError):
+            copies.failed[whole] = found
+            if isinstance(found, Unavailable) and whole[0] not in copies.asked:
+                copies.failed[whole[0]] = found
+        elif found is None:
+            copies.asked.discard(whole[0])
+        else:
+            copies.compared.add(whole)
+            if found is True or found is False:
+                copies.asked.add(whole[0])
+            elif isinstance(found, Held):
+                copies.collections[whole[0]] = found.shown
+                copies.sets.update({place: one for place, (_, one) in found.apart.items()})
+        self.count()
+
+    def count(self) -> None:
+        self.open -= 1
+        if not self.open:
+            self._done(self.is_same)

@@ -1,0 +1,81 @@
+"""A whole node whose batches and commits are answered when a test says so.
+
+The node does its work at once. Only the answers wait, so the node looks like one whose replicas are slow, and
+overtake each other.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+from sadik.config import NodeConfig, StorageConfig
+from sadik.kernels import batch as columns
+from tests.api.resp_node import World, configuration, running
+
+Done = Callable[[columns.Batch, Sequence[int]], None]
+
+
+class HeldWorld(World):
+    """A node and its clients.
+
+    Attributes:
+        holds: Whether answers wait for ``release``.
+        by_run: Whether each run of a batch is answered by itself.
+        held: The answers that wait, the oldest first.
+        submitted: The number of operations in each batch.
+        commits: The number of transactions that were committed, with or without changes.
+    """
+
+    def __init__(self, world: World) -> None:
+        super().__init__(world.node, world.server, world.address, world.clock, world.worker)
+        self.holds = self.by_run = False
+        self.held: list[Callable[[], None]] = []
+        self.submitted: list[int] = []
+        self.commits = 0
+        self.coordinator: Any = world.node.coordinator
+        replication = self.coordinator.replication_of(b"0")
+        self.coordinator.submit = partial(self._submit, self.coordinator.submit)
+        replication.commit = partial(self._commit, replication.commit)
+
+    def release(self, number: int = 0) -> None:
+        """Hand over one answer that is held."""
+        self.held.pop(number)()
+
+    def release_all(self) -> None:
+        while self.held:
+            self.release()
+
+    def _submit(self, submit: Any, batch: columns.Batch, stops: list[int], done: Done) -> Any:
+        def answer(batch: columns.Batch, runs: Sequence[int]) -> None:
+            for part in [[run] for run in runs] if self.by_run else [runs]:
+                self._hand_over(done, batch, part)
+
+        self.submitted.append(batch.count)
+        return submit(batch, stops, answer)
+
+    def _commit(self, commit: Any, transaction: Any, options: Any, deadline_ns: int, done: Any) -> Any:
+        self.commits += 1
+        return commit(transaction, options, deadline_ns, partial(self._hand_over, done))
+
+    def _hand_over(self, done: Callable[..., None], *outcome: Any) -> None:
+        if self.holds:
+            self.held.append(partial(done, *outcome))
+        else:
+            done(*outcome)
+
+
+@asynccontextmanager
+async def running_held(config: NodeConfig | None = None, *, seed: int = 1) -> AsyncIterator[HeldWorld]:
+    """A node with its data in memory. The answers that are left are released at the end."""
+    config = replace(config or configuration(), storage=StorageConfig(engine="memory"))
+    async with running(config, seed=seed) as plain:
+        world = HeldWorld(plain)
+        try:
+            yield world
+        finally:
+            world.holds = False
+            world.release_all()

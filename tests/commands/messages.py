@@ -1,0 +1,121 @@
+"""Counts the messages between the nodes of a cluster, and lets forwarded commands and commits fail."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from functools import partial
+from typing import Any, NamedTuple
+
+from sadik.commands.values import Reply, pack
+from sadik.errors import CorruptRecord, StorageFull
+from sadik.ids import NodeId
+from sadik.node.coordinator.calls import CallsOfClient
+from sadik.node.node import Node
+from tests.node.cluster import Cluster, NodeClient
+
+
+def counted(one: Cluster) -> Counter[int]:
+    """Messages that all nodes send from now on, by kind."""
+    found: Counter[int] = Counter()
+    for name in one.names:
+        peers = one.node(name).peers
+        send = peers.send
+
+        def note(node: NodeId, kind: int, *rest: object, send: object = send) -> bool:
+            found[kind] += 1
+            return send(node, kind, *rest)  # type: ignore[operator, no-any-return]
+
+        peers.send = note  # type: ignore[method-assign]
+    return found
+
+
+async def ready(one: Cluster) -> None:
+    """All nodes have heard of each other's feature level."""
+    await one.wait_until(lambda: all(one.node(name).coordinator.takes_transactions for name in one.names))
+
+
+async def served(one: Cluster) -> dict[str, NodeClient]:
+    """A client of each node, once all nodes serve commands."""
+    clients = {name: one.connect(name) for name in one.names}
+    await ready(one)
+    return clients
+
+
+def full_disk(*arguments: object) -> int:
+    """Takes the place of an engine's ``write_batch``."""
+    raise StorageFull("the disk is full")
+
+
+def fill_disk_after_one_commit(node: Node) -> None:
+    """A node stores one more transaction, and refuses the later ones."""
+    vnodes: Any = node.vnodes
+    store = vnodes.store
+
+    def store_once(*arguments: Any) -> int:
+        vnodes.store = full_disk
+        return store(*arguments)
+
+    vnodes.store = store_once
+
+
+def spoil(one: Cluster, name: str, digest: bytes) -> None:
+    """Neither batches nor transactions can read a record of a node, until it is written again."""
+    engine: Any = one.engines[name]
+    get = engine.get
+
+    def checked(wanted: bytes) -> Any:
+        if wanted in engine.unreadable:
+            raise CorruptRecord("the record is damaged")
+        return get(wanted)
+
+    engine.spoil(digest)
+    engine.get = checked
+
+
+def stay_with_the_coordinator(one: Cluster) -> None:
+    """After a refusal n1 tries no other node, so that its client gets the refusal."""
+    replication: Any = one.node("n1").coordinator.replication_of(b"0")
+    replication.pass_over = lambda node: False
+
+
+class Sent(NamedTuple):
+    """A command that has left for another node."""
+
+    node: str
+    bucket: bytes
+    protocol: int
+    words: list[bytes]
+    timeout_ms: int
+
+
+class Forwarded:
+    """Watches the commands that a node forwards.
+
+    Attributes:
+        sent: The commands, in their order.
+        instead: By node, the reply to each command or the failure of each message. That node gets nothing.
+        gate: While set, messages wait for it before they leave.
+    """
+
+    def __init__(self, one: Cluster, name: str) -> None:
+        self.sent: list[Sent] = []
+        self.instead: dict[str, Reply | Exception] = {}
+        self.gate: asyncio.Event | None = None
+        coordinator: Any = one.node(name).coordinator
+        coordinator.forward_calls = partial(self._forward, coordinator.forward_calls)
+
+    async def _forward(self, send: Any, node: NodeId, clients: list[CallsOfClient], timeout_ms: int) -> bytes:
+        sent = [
+            Sent(node, client.bucket, client.protocol, words, timeout_ms)
+            for client in clients
+            for words in client.commands
+        ]
+        self.sent += sent
+        if self.gate is not None:
+            await self.gate.wait()
+        if node not in self.instead:
+            return await send(node, clients, timeout_ms)
+        if isinstance(outcome := self.instead[node], Exception):
+            raise outcome
+        return pack([outcome] * len(sent))

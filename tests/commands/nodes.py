@@ -1,0 +1,264 @@
+"""Whole nodes in virtual time as clients meet them: default settings, database 0, and nothing but bytes."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, replace
+from typing import Any
+
+from sadik.config import ClusterConfig, LimitsConfig, NodeConfig, RespConfig
+from sadik.node import birth as births
+from sadik.sim.outside import NodeClock, SeededEntropy
+from tests.api.resp_node import command
+from tests.node.cluster import Cluster
+from tests.node.exact.stories import at_rest
+
+BUCKETS = ("plain", "exact")
+WAYS = ("alone", "pipeline", "multi", "eval")
+"""How some commands of one client reach their node."""
+
+SCRIPT = """
+local replies, at = {}, 1
+while at <= #ARGV do
+  local count = tonumber(ARGV[at])
+  replies[#replies + 1] = redis.pcall(unpack(ARGV, at + 1, at + count))
+  at = at + count + 1
+end
+return replies
+"""
+"""Calls the commands in ARGV, each of which begins with the number of its words."""
+
+_STEP_S = 0.0002
+_PIECE_BYTES = 64 * 1024
+_TAKEOVER_S = 1.5
+
+Words = Sequence[bytes | str | int]
+
+
+@dataclass(frozen=True)
+class Status:
+    """A simple string, such as OK."""
+
+    text: str
+
+    def __repr__(self) -> str:
+        return self.text
+
+
+@dataclass(frozen=True)
+class Error:
+    text: str
+
+    def __repr__(self) -> str:
+        return f"error({self.text!r})"
+
+
+OK, QUEUED = Status("OK"), Status("QUEUED")
+
+
+def parse(data: bytes | bytearray, at: int = 0) -> tuple[Any, int]:
+    """The reply of RESP2 at a place, with texts as ``str`` and both kinds of null as None; and its end.
+
+    Raises:
+        EOFError: The reply is not whole yet.
+    """
+    end = data.find(b"\r\n", at)
+    if end < 0:
+        raise EOFError
+    kind, text, at = chr(data[at]), data[at + 1 : end].decode("latin-1"), end + 2
+    if kind in "+-":
+        return Status(text) if kind == "+" else Error(text), at
+    number = int(text)
+    if kind == ":":
+        return number, at
+    if number < 0:
+        return None, at
+    if kind == "$":
+        if len(data) < at + number + 2:
+            raise EOFError
+        return data[at : at + number].decode("latin-1"), at + number + 2
+    assert kind == "*", kind
+    items = []
+    for _ in range(number):
+        item, at = parse(data, at)
+        items.append(item)
+    return items, at
+
+
+def encoded(words: Words) -> list[bytes]:
+    return [word if isinstance(word, bytes) else str(word).encode("latin-1") for word in words]
+
+
+def wrapped(way: str, commands: Sequence[Words], keys: Sequence[str]) -> list[Words]:
+    """The requests that carry some commands in one of the ``WAYS``."""
+    if way == "multi":
+        return [["MULTI"], *commands, ["EXEC"]]
+    if way == "eval":
+        counted = [word for words in commands for word in (len(words), *words)]
+        return [["EVAL", SCRIPT, len(keys), *keys, *counted]]
+    return list(commands)
+
+
+def unwrapped(way: str, replies: list[Any], count: int) -> list[Any]:
+    """A reply for each of ``count`` commands. If they were refused as a whole, each gets all that came."""
+    if way not in ("multi", "eval"):
+        return replies
+    *before, last = replies
+    is_queued = way == "eval" or before == [OK, *[QUEUED] * count]
+    if is_queued and isinstance(last, list) and len(last) == count:
+        return last
+    return [Error(f"as a whole: {[one for one in replies if one not in (OK, QUEUED)]}")] * count
+
+
+def check_done_or_refused(replies: list[Any], total: str | None, count: int) -> None:
+    """Check the replies to MULTI, ``count`` increments and EXEC against the counter."""
+    if isinstance(replies[-1], Error):
+        assert "may have been applied" not in replies[-1].text, replies[-1]
+        assert total is None, f"refused, but the counter is {total}"
+    else:
+        assert replies[-1] == list(range(1, count + 1)), "the replies do not count up"
+        assert total == str(count), total
+
+
+class Caller:
+    """One connection, which gives its replies as values."""
+
+    def __init__(self, nodes: Nodes, name: str) -> None:
+        self._client = nodes.connect(name)
+        self._nodes = nodes
+        self._replies: list[Any] = []
+
+    async def send(self, *requests: Words) -> None:
+        """Write requests as a socket does: in pieces, and only while the node reads."""
+        data = b"".join(command(*encoded(words)) for words in requests)
+        for at in range(0, len(data), _PIECE_BYTES):
+            await self._nodes.wait_until(lambda: self._client.transport.reading, "the node reads")
+            self._client.send(data[at : at + _PIECE_BYTES])
+
+    def arrived(self) -> list[Any]:
+        """The replies that have come and were not taken yet."""
+        received, at = self._client.transport.received, 0
+        try:
+            while True:
+                reply, at = parse(received, at)
+                self._replies.append(reply)
+        except EOFError:
+            del received[:at]
+        return self._replies
+
+    async def take(self, count: int = 1, within_s: float = 20) -> list[Any]:
+        """The next replies. An error stands for each that does not come in time."""
+        loop = self._nodes.loop
+        begun = loop.time()
+        while len(self.arrived()) < count:
+            if (waited_s := loop.time() - begun) >= within_s:
+                break
+            await asyncio.sleep(max(_STEP_S, waited_s / 50))
+        taken, self._replies = self._replies[:count], self._replies[count:]
+        return taken + [Error(f"no reply within {within_s} s")] * (count - len(taken))
+
+    async def pipeline(self, requests: Sequence[Words]) -> list[Any]:
+        await self.send(*requests)
+        return await self.take(len(requests))
+
+    async def __call__(self, *words: bytes | str | int) -> Any:
+        return (await self.pipeline([words]))[0]
+
+    async def run(self, way: str, commands: Sequence[Words], keys: Sequence[str] = ()) -> list[Any]:
+        """Send commands in one of the ``WAYS``; the reply to each. A script declares ``keys``."""
+        if way == "alone":
+            return [await self(*words) for words in commands]
+        return unwrapped(way, await self.pipeline(wrapped(way, commands, keys)), len(commands))
+
+    def close(self) -> None:
+        self._client.transport.abort()
+
+
+class Nodes(Cluster):
+    """A cluster as ``sadik-node`` founds it. Only the comparison of replicas is off, so that a node which is
+    behind stays so until a command repairs it.
+    """
+
+    def __init__(self, count: int, bucket: str, seed: int = 1) -> None:
+        super().__init__(count, engine="log", seed=seed)
+        self.is_exact = bucket == "exact"
+        peers = ClusterConfig(exchange_interval_ms=0)
+        self.configs = {
+            name: replace(config, resp=RespConfig(), limits=LimitsConfig(), peers=peers)
+            for name, config in self.configs.items()
+        }
+
+    def _birth(self, config: NodeConfig, clock: NodeClock, entropy: SeededEntropy) -> Any:
+        if self._founder is not None:
+            return super()._birth(config, clock, entropy)
+        return births.found(
+            cluster=config.cluster,
+            node_id=config.member,
+            partitions=config.partitions,
+            engine=config.storage.engine,
+            clock=clock,
+            entropy=entropy,
+            slots=True,
+        )
+
+    def caller(self, name: str) -> Caller:
+        return Caller(self, name)
+
+    def jitter(self, seed: int) -> None:
+        """From now on each step of the network takes up to half a millisecond."""
+        rng = random.Random(seed)
+        self.delay = lambda: rng.uniform(0.00005, 0.0005)
+
+    async def cut_off(self, name: str) -> None:
+        """Cut a node off, and wait until the others serve without it."""
+        await self.isolate(name)
+        await self._take_over()
+
+    async def kill(self, name: str) -> None:
+        """Kill a node, and wait until the others serve without it."""
+        self.crash(name)
+        await self.wait_until(self.is_agreed, f"{name} is missed")
+        await self._take_over()
+
+    async def _take_over(self) -> None:
+        if self.is_exact:
+            await self.pass_s(_TAKEOVER_S)
+
+    async def heal_behind(self, name: str) -> None:
+        """Let a node that was cut off come back without the writes that it has missed.
+
+        In a plain bucket its hints are lost. An exact bucket has none, and the node is still catching up.
+        """
+        if self.is_exact:
+            await self.heal()
+            return
+        listen = self.deafen(name)
+        await self.heal()
+        await self.wait_until(self.no_hints, "all hints are gone", within_s=60)
+        listen()
+
+    async def rest(self) -> None:
+        """Wait until all nodes are up and have their usual work."""
+        for name in self.names:
+            if name not in self.lives:
+                await self.restart(name, agreed=False)
+        await self.heal()
+        await self.wait_until(self.no_hints, "all hints are delivered", within_s=60)
+        if self.is_exact:
+            await at_rest(self)
+
+
+@asynccontextmanager
+async def serving(count: int, bucket: str, seed: int = 1) -> AsyncIterator[Nodes]:
+    """Nodes whose database 0 is one of the ``BUCKETS``."""
+    nodes = Nodes(count, bucket, seed)
+    await nodes.start()
+    if nodes.is_exact:
+        reply = await nodes.caller("n1")("SADIK.BUCKET", "SET", '{"consistent": true}')
+        assert not isinstance(reply, Error), reply
+    await nodes.rest()
+    yield nodes
+    await nodes.close()

@@ -1,0 +1,355 @@
+"""Scripts on whole collections: they see their own changes, and nobody else does before their end."""
+
+from __future__ import annotations
+
+import itertools
+import random
+import sys
+from collections import Counter
+from dataclasses import replace
+
+import pytest
+
+from sadik.commands import sorted_set_ranges
+from sadik.config import RespConfig
+from tests.api.resp_harness import decode
+from tests.api.resp_node import World, command
+from tests.commands.test_script_run import counts as counts
+from tests.commands.test_script_run import flat, limit_time, sender
+from tests.commands.test_scripts import Send, on_node
+from tests.node.cluster import cluster, run
+
+pytest.importorskip("lupa.lua51")
+
+NOW = 1_000_000
+LIMITER = """
+    local now = tonumber(ARGV[1])
+    local removed = redis.call('zremrangebyscore', KEYS[1], 0, now - 1000)
+    if redis.call('zcard', KEYS[1]) >= tonumber(ARGV[2]) then return {0, removed} end
+    redis.call('zadd', KEYS[1], now, now)
+    redis.call('pexpire', KEYS[1], 600000)
+    return {1, removed}"""
+REMOVE = "redis.call('zremrangebyscore', KEYS[1], 0, 500000)"
+
+
+def test_script_sees_a_collection_with_its_own_changes() -> None:
+    async def story(send: Send, world: World) -> None:
+        await send("SADD", "s", "a", "b", "c")
+        script = """
+            redis.call('sadd', KEYS[1], 'd')
+            redis.call('srem', KEYS[1], 'a')
+            local members = redis.call('smembers', KEYS[1])
+            table.sort(members)
+            return members"""
+        assert await send("EVAL", script, 1, "s") == [b"b", b"c", b"d"]
+        assert sorted(await send("SMEMBERS", "s")) == [b"b", b"c", b"d"]
+        script = """
+            redis.call('del', KEYS[1])
+            redis.call('sadd', KEYS[1], 'new')
+            return redis.call('smembers', KEYS[1])"""
+        assert await send("EVAL", script, 1, "s") == [b"new"]
+        assert await send("SMEMBERS", "s") == [b"new"]
+
+    on_node(story)
+
+
+def test_failed_script_leaves_a_collection_as_it_was() -> None:
+    """Though it was shown with its changes."""
+
+    async def story(send: Send, world: World) -> None:
+        await send("HSET", "h", "a", 1, "b", 2)
+        change = "redis.call('hset', KEYS[1], 'a', 5, 'c', 6) redis.call('hdel', KEYS[1], 'b')"
+        script = f"{change} error(table.concat(redis.call('hvals', KEYS[1]), '+'))"
+        assert "5+6" in str(await send("EVAL", script, 1, "h")) or "6+5" in str(
+            await send("EVAL", script, 1, "h")
+        )
+        found = await send("HGETALL", "h")
+        assert dict(zip(found[::2], found[1::2], strict=True)) == {b"a": b"1", b"b": b"2"}
+        assert await send("HLEN", "h") == 2
+
+    on_node(story)
+
+
+def test_scripts_take_what_they_have_chosen() -> None:
+    """SPOP draws the same members in each run, until one run has all that it needs."""
+
+    async def story(send: Send, world: World) -> None:
+        await send("SADD", "s", *range(20))
+        script = """
+            local taken = redis.call('spop', KEYS[1], 5)
+            return {#taken, redis.call('scard', KEYS[1]), redis.call('sismember', KEYS[1], taken[1])}"""
+        for left in (15, 10, 5, 0):
+            assert await send("EVAL", script, 1, "s") == [5, left, 0]
+        assert await send("EXISTS", "s") == 0
+
+    on_node(story)
+
+
+def test_limit_holds_for_clients_that_come_together() -> None:
+    """Also for the first ones, which find no collection yet."""
+
+    async def story(send: Send, world: World) -> None:
+        script = b"""
+            if redis.call('scard', KEYS[1]) < 5 then return redis.call('sadd', KEYS[1], ARGV[1]) end
+            return 0"""
+        for _ in range(3):
+            clients = [world.connect() for _ in range(20)]
+            for number, client in enumerate(clients):
+                client.send(command(b"EVAL", script, b"1", b"s", b"%d" % number))
+            replies = [(await client.wait(1))[0] for client in clients]
+            assert replies.count(b":1\r\n") == 5
+            assert await send("SCARD", "s") == 5
+            await send("DEL", "s")
+
+    on_node(story)
+
+
+def test_sliding_log_of_requests() -> None:
+    """What rate limiters do with a sorted set."""
+
+    async def story(send: Send, world: World) -> None:
+        script = """
+            local now = tonumber(ARGV[1])
+            redis.call('zremrangebyscore', KEYS[1], 0, now - 100)
+            if redis.call('zcard', KEYS[1]) >= 3 then return 0 end
+            redis.call('zadd', KEYS[1], now, now)
+            redis.call('pexpire', KEYS[1], 1000)
+            return 1"""
+        taken = [await send("EVAL", script, 1, "z", now) for now in (1, 2, 3, 4, 102, 103, 104, 500)]
+        assert taken == [1, 1, 1, 0, 1, 1, 1, 1]
+        assert await send("ZRANGE", "z", 0, -1) == [b"500"]
+
+    on_node(story)
+
+
+def test_script_renames_and_copies_a_collection() -> None:
+    async def story(send: Send, world: World) -> None:
+        await send("HSET", "h", "a", 1, "b", 2)
+        script = """
+            redis.call('rename', KEYS[1], KEYS[2])
+            redis.call('hset', KEYS[2], 'c', 3)
+            local length, value = redis.call('hlen', KEYS[2]), redis.call('hget', KEYS[2], 'a')
+            return {redis.call('exists', KEYS[1]), length, value}"""
+        assert await send("EVAL", script, 2, "h", "new") == [0, 3, b"1"]
+        assert sorted(await send("HKEYS", "new")) == [b"a", b"b", b"c"]
+        assert await send("EXISTS", "h") == 0
+
+    on_node(story)
+
+
+def random_command(draw: random.Random) -> list[str]:
+    """A command on a sorted set or a hash, whose reply does not depend on time or chance."""
+    key, other = draw.sample(("k", "l"), 2)
+    one, two = sorted((draw.randrange(8), draw.randrange(8)))
+    often = (
+        f"zadd {key} {one} m{one} {two} m{two} {one + two} m{one + two}",
+        f"zincrby {key} 1 m{one}",
+        f"zrem {key} m{one} m{two}",
+        f"zrange {key} 0 -1 withscores",
+        f"zscore {key} m{one}",
+        f"zpopmin {key} {one % 3}",
+        f"zremrangebyscore {key} {one - 2} {two + 2}",
+        f"exists {key}",
+        f"expire {key} 1000 nx",
+    )
+    seldom = (
+        f"del {key}",
+        f"hset {key} f{one} 1",
+        f"hdel {key} f{one} f{two}",
+        f"hlen {key}",
+        f"persist {key}",
+        f"zunionstore {key} 2 {key} {other}",
+        f"zrangestore {key} {other} 1 -1",
+        f"copy {key} {other} replace",
+    )
+    return draw.choice(often * 3 + seldom).split()
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+@pytest.mark.parametrize("seed", range(3))
+def test_long_scripts_do_what_their_commands_do(
+    nodes: int, seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """One bucket gets commands, and another one gets the same commands in scripts. Some scripts fail."""
+    monkeypatch.setattr(sorted_set_ranges, "PART_ELEMENTS", 2)
+    draw = random.Random(seed)
+
+    async def story() -> None:
+        async with cluster(nodes) as one:
+            plain, scripted = sender(one, "n1"), sender(one, "n1")
+            await scripted("SELECT", 1)
+            for _ in range(25):
+                commands = [random_command(draw) for _ in range(draw.randrange(1, 30))]
+                calls = ", ".join(f"redis.pcall({str(words)[1:-1]})" for words in commands)
+                if draw.randrange(4) == 0:
+                    assert "ERR" in str(await scripted("EVAL", f"error(#{{{calls}}})", 0))
+                    continue
+                found = await scripted("EVAL", f"return {{{calls}}}", *draw.choice(([0], [1, "k"])))
+                expected = [await plain(*words) for words in commands]
+                assert list(map(str, found)) == list(map(str, expected)), commands
+
+    run(story())
+
+
+def test_failed_command_gives_a_collection_back_to_its_script() -> None:
+    """The command has emptied its destination before one of its records turns out to be too large."""
+
+    async def story() -> None:
+        async with cluster(1) as one:
+            send = sender(one, "n1")
+            await send("SADD", "s", "a", "b")
+            await send("HSET", "source", "c", 1, "large", bytes(300_000))
+            replication = one.node("n1").coordinator.replication_of(b"0")
+            replication._limits = replace(replication._limits, value_bytes_max=500, set_bytes_max=1 << 18)
+            script = """
+                redis.call('sadd', 's', 'd')
+                redis.call('srem', 's', 'a')
+                local before = redis.call('scard', 's')
+                local refusal = redis.pcall('copy', 'source', 's', 'replace').err
+                local members = redis.call('smembers', 's')
+                table.sort(members)
+                return {before, refusal, members}"""
+            before, refusal, members = await send("EVAL", script, 0)
+            assert (before, b"more than 262144 bytes" in refusal, members) == (2, True, [b"b", b"d"])
+            assert sorted(await send("SMEMBERS", "s")) == [b"b", b"d"]
+
+    run(story())
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        "redis.call('zrem', KEYS[1], i)",
+        "redis.call('zpopmin', KEYS[1])",
+        "redis.call('zadd', KEYS[1], i, -i) redis.call('zcard', KEYS[1])",
+        "redis.call('zadd', KEYS[1], i, -i) redis.call('zrem', KEYS[1], 1 - i)",
+    ],
+)
+def test_command_costs_the_same_at_the_end_of_a_long_script(body: str) -> None:
+    """The cost is the number of Python's calls. The key has an expiry, so each removal looks for members."""
+
+    async def story(count: int) -> int:
+        async with cluster(1) as one:
+            send = sender(one, "n1")
+            await send("ZADD", "z", *flat((i, i) for i in range(1, count + 2)))
+            await send("EXPIRE", "z", 100)
+            await send("ZCARD", "z")
+            await send("EVAL", "return 1", 0)
+            calls = itertools.count()
+            sys.setprofile(lambda *_: next(calls))
+            try:
+                assert await send("EVAL", f"for i = 1, {count} do {body} end return 1", 1, "z") == 1
+            finally:
+                sys.setprofile(None)
+            return next(calls)
+
+    assert run(story(400)) < 4.4 * run(story(100))
+
+
+def test_no_key_expires_in_the_middle_of_a_run(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story(send: Send, world: World) -> None:
+        await send("SET", "a", 1, "PX", 100)
+        await send("SET", "b", 2, "PX", 100)
+
+        def pass_time(*_: object) -> bytes:
+            world.clock.now_ms += 1000
+            return b"12345678"
+
+        # A script's first random number takes its seed from here.
+        monkeypatch.setattr(world.node.coordinator.entropy, "random_bytes", pass_time)
+        script = "local a = redis.call('get', 'a') math.random() return {a, redis.call('get', 'b')}"
+        assert await send("EVAL", script, 0) == [b"1", b"2"]
+        assert await send("GET", "b") is None
+
+    on_node(story)
+
+
+# Large ranges, as rate limiters remove them.
+
+
+async def fill(send: Send, past: int, *, mixed: bool) -> None:
+    """Make a sorted set with members of the past. ``mixed`` writes a member of the present before them."""
+    if mixed:
+        await send("ZADD", "z", NOW, "present")
+    for first in range(0, past, 5000):
+        await send("ZADD", "z", *flat((i, f"m{i}") for i in range(first, min(past, first + 5000))))
+
+
+@pytest.mark.parametrize("nodes", [1, 3, 5])
+@pytest.mark.parametrize("mixed", [False, True])
+def test_limiter_with_a_large_past_recovers(nodes: int, mixed: bool, counts: Counter[str]) -> None:
+    async def story() -> None:
+        async with cluster(nodes, limits={"clock_offset_max_ms": 200}) as one:
+            send = sender(one, "n1")
+            await fill(send, 3000, mixed=mixed)
+            await one.pass_s(2)
+            assert await send("EVAL", LIMITER, 1, "z", NOW, 5) == [1, 3000]
+            assert counts["runs"] <= 5
+            assert await send("ZCARD", "z") == 1 + mixed
+            assert await send("EVAL", LIMITER, 1, "z", NOW + 1, 5) == [1, 0]
+
+    run(story())
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("mixed", [False, True])
+def test_hundred_thousand_members_go(mixed: bool, counts: Counter[str]) -> None:
+    """With the default limit of time."""
+
+    async def story() -> None:
+        async with cluster(1, engine="log") as one:
+            limit_time(one, RespConfig().script_max_ms)
+            send = sender(one, "n1")
+            await fill(send, 100_000, mixed=mixed)
+            assert await send("EVAL", LIMITER, 1, "z", NOW, 5) == [1, 100_000]
+            assert counts["runs"] <= 5
+            assert await send("ZCARD", "z") == 1 + mixed
+
+    run(story())
+
+
+def test_limit_holds_for_clients_that_meet_a_large_past_together() -> None:
+    async def story() -> None:
+        async with cluster(3) as one:
+            await fill(sender(one, "n1"), 3000, mixed=True)
+            clients = [one.connect(one.names[number % 3]) for number in range(20)]
+            for number, client in enumerate(clients):
+                client.send(command(b"EVAL", LIMITER.encode(), b"1", b"z", b"%d" % (NOW + number), b"5"))
+            replies = [decode((await client.wait(1))[0]) for client in clients]
+            assert [sum(column) for column in zip(*replies, strict=True)] == [4, 3000]
+
+    run(story())
+
+
+@pytest.mark.parametrize("mixed", [False, True])
+def test_failed_script_has_removed_nothing(mixed: bool) -> None:
+    async def story() -> None:
+        async with cluster(1, limits={"clock_offset_max_ms": 200}) as one:
+            send = sender(one, "n1")
+            await fill(send, 3000, mixed=mixed)
+            await one.pass_s(2)
+            reply = await send("EVAL", f"{REMOVE} redis.call('set', 'k', 1) error('no')", 1, "z")
+            assert isinstance(reply, Exception)
+            assert "removed" not in str(reply)
+            assert (await send("ZCARD", "z"), await send("GET", "k")) == (3000 + mixed, None)
+
+    run(story())
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        f"local jobs = redis.call('zrangebyscore', KEYS[1], 0, 500000) {REMOVE} return #jobs",
+        "return redis.call('zremrangebyrank', KEYS[1], 0, 1499)",
+    ],
+)
+def test_range_is_removed_once_and_in_its_place(script: str) -> None:
+    async def story() -> None:
+        async with cluster(1) as one:
+            send = sender(one, "n1")
+            await fill(send, 3000, mixed=True)
+            removed = await send("EVAL", script, 1, "z")
+            assert removed == (1500 if "rank" in script else 3000)
+            assert await send("ZCARD", "z") == 3001 - removed
+
+    run(story())

@@ -1,0 +1,49 @@
+"""Locks without scripts: SET NX takes one, DELEX IFEQ gives it back if it is still one's own."""
+
+from __future__ import annotations
+
+from tests.api.resp_harness import Harness
+
+
+def test_lock_is_released_by_its_holder_alone(sadik: Harness) -> None:
+    assert sadik("SET", "job", "mine", "NX", "PX", 10_000) == b"+OK\r\n"
+    assert sadik("SET", "job", "theirs", "NX") == b"$-1\r\n"
+    assert sadik("DELEX", "job", "IFEQ", "theirs") == b":0\r\n"
+    assert sadik("DELEX", "job", "ifeq", "mine") == b":1\r\n"
+    assert sadik("DELEX", "job", "IFEQ", "mine") == b":0\r\n"
+    assert sadik("SET", "job", "theirs", "NX") == b"+OK\r\n"
+
+
+def test_expired_lock_belongs_to_nobody(sadik: Harness) -> None:
+    """Not even to who wrote it, when somebody else has it since."""
+    sadik("SET", "job", "mine", "NX", "PX", 10)
+    sadik.clock.now_ms += 20
+    assert sadik("DELEX", "job", "IFEQ", "mine") == b":0\r\n"
+    assert sadik("DELEX", "job", "IFNE", "mine") == b":0\r\n"
+
+
+def test_other_conditions(sadik: Harness) -> None:
+    """As Redis 8.4 has them, but for digests."""
+    for condition, deleted in ((("IFNE", "v"), 0), (("IFNE", "w"), 1), ((), 1)):
+        sadik("SET", "k", "v")
+        assert sadik("DELEX", "k", *condition) == b":%d\r\n" % deleted
+    for condition in (("IFEQ",), ("IFXX", "v"), ("IFEQ", "v", "w")):
+        assert sadik("DELEX", "k", *condition) == b"-ERR syntax error\r\n"
+    assert b"compares values" in sadik("DELEX", "k", "IFDEQ", "0" * 16)
+
+
+def test_set_compares_the_old_value(sadik: Harness) -> None:
+    assert sadik("SET", "k", "1", "IFEQ", "") == b"$-1\r\n"
+    assert sadik("SET", "k", "1", "IFNE", "") == b"+OK\r\n"
+    assert sadik("SET", "k", "2", "IFNE", "1") == b"$-1\r\n"
+    assert sadik("SET", "k", "2", "IFEQ", "0", "GET") == b"$1\r\n1\r\n"
+    assert sadik("SET", "k", "2", "EX", 100, "ifeq", "1") == b"+OK\r\n"
+    assert sadik("SET", "k", "3", "KEEPTTL", "GET", "IFEQ", "2") == b"$1\r\n2\r\n"
+    assert (sadik("GET", "k"), sadik("TTL", "k")) == (b"$1\r\n3\r\n", b":100\r\n")
+
+
+def test_set_takes_one_condition(sadik: Harness) -> None:
+    for options in ("IFEQ", "IFEQ v NX", "XX IFNE v", "IFEQ v IFNE w", "IFEQ v KEEPTTL EX 1"):
+        assert sadik("SET", "k", "v", *options.split()) == b"-ERR syntax error\r\n"
+    assert b"compares values" in sadik("SET", "k", "v", "IFDEQ", "0" * 16)
+    assert sadik("EXISTS", "k") == b":0\r\n"

@@ -1,0 +1,65 @@
+"""Times to live: of a value's own, of its bucket, and what changes them."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.api.resp_harness import Harness, values_of
+from tests.api.resp_node import NIL
+
+
+def test_expired_values_are_gone_without_a_write(sadik: Harness) -> None:
+    """Expiry is part of the version: the same on every replica, with no message."""
+    sadik("SET", "k", "v", "PX", 100)
+    stored = sadik.stored()
+    sadik.clock.now_ms += 100
+    assert sadik("GET", "k") == NIL
+    assert sadik("TTL", "k") == b":-2\r\n"
+    assert sadik.stored() == stored
+
+
+def test_changing_the_expiry_keeps_metadata_and_set_drops_it(sadik: Harness) -> None:
+    """The content type given over HTTP belongs to the value, not to the time it has left."""
+    record = sadik.record(b"k")
+    record.put(b"v", metadata=b"type")
+    sadik.store(record)
+    for command in (("EXPIRE", "k", 100), ("PERSIST", "k"), ("APPEND", "k", "w"), ("GETEX", "k", "EX", 9)):
+        sadik(*command)
+        assert values_of(sadik, b"k")[0].metadata == b"type"
+    sadik("SET", "k", "v")
+    assert values_of(sadik, b"k")[0].metadata == b""
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        ("SET", "k", "v"),
+        ("SET", "k", "v", "KEEPTTL"),
+        ("SETNX", "k", "v"),
+        ("GETSET", "k", "v"),
+        ("MSET", "k", "v"),
+        ("APPEND", "k", "v"),
+        ("SETRANGE", "k", 0, "v"),
+        ("SADIK.PUT", "k", "", "v"),
+    ],
+)
+def test_values_without_a_time_to_live_get_that_of_the_bucket(
+    sadik: Harness, command: tuple[str | int, ...]
+) -> None:
+    """Whichever command first writes the value."""
+    sadik.set_properties(ttl_ms=5000)
+    sadik(*command)
+    assert sadik("PTTL", "k") == b":5000\r\n"
+
+
+def test_a_time_of_its_own_or_persist_wins_over_that_of_the_bucket(sadik: Harness) -> None:
+    """The bucket's is a default, not a limit."""
+    sadik.set_properties(ttl_ms=5000)
+    sadik("SET", "k", "v", "PX", 9000)
+    sadik.clock.now_ms += 1
+    sadik("SET", "k", "w", "KEEPTTL")
+    assert sadik("PTTL", "k") == b":8999\r\n"
+    sadik("PERSIST", "k")
+    assert sadik("PTTL", "k") == b":-1\r\n"
+    sadik("APPEND", "k", "x")
+    assert sadik("PTTL", "k") == b":-1\r\n"

@@ -1,0 +1,107 @@
+"""Ranges of sorted sets that are removed: all of them, and nothing else, whichever way they go."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import time
+
+import pytest
+
+from sadik.commands import members, sorted_set_ranges
+from sadik.ids import stamp_at
+from sadik.kernels import typed
+from tests.api.resp_harness import decode
+from tests.api.resp_node import running
+from tests.node.cluster import cluster, run
+
+
+@pytest.fixture
+def small_parts(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Three members are many."""
+    monkeypatch.setattr(sorted_set_ranges, "PART_ELEMENTS", 2)
+    monkeypatch.setattr(members, "PART_ELEMENTS", 2)
+
+
+@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.usefixtures("small_parts")
+def test_what_is_left_is_what_was_not_removed(seed: int) -> None:
+    draw = random.Random(seed)
+
+    async def story() -> None:
+        async with running() as world:
+            client, model = world.connect(), dict[bytes, int]()
+            for _ in range(300):
+                step = draw.randrange(8)
+                if step < 5:
+                    name, score = b"%d" % draw.randrange(20), draw.randrange(20)
+                    by_how_much = step == 4
+                    words = (b"ZINCRBY", b"z", b"%d" % score, name)
+                    await client.call(*(words if by_how_much else (b"ZADD", *words[1:])))
+                    model[name] = score + model.get(name, 0) * by_how_much
+                    continue
+                ranked = sorted(model, key=lambda name: (model[name], name))
+                low, high = sorted((draw.randrange(20), draw.randrange(20)))
+                if step == 5:
+                    gone = ranked[low : high + 1]
+                    words = (b"ZREMRANGEBYRANK", b"z", b"%d" % low, b"%d" % high)
+                else:
+                    gone = [name for name in ranked if low <= model[name] <= high]
+                    words = (b"ZREMRANGEBYSCORE", b"z", b"%d" % low, b"%d" % high)
+                assert await client.call(*words) == b":%d\r\n" % len(gone)
+                for name in gone:
+                    del model[name]
+                found = decode(await client.call(b"ZRANGE", b"z", b"0", b"-1", b"WITHSCORES"))
+                assert dict(zip(found[::2], map(int, found[1::2]), strict=True)) == model
+                assert await client.call(b"EXISTS", b"z") == b":%d\r\n" % bool(model)
+
+    asyncio.run(story())
+
+
+def add_words(count: int, first: int = 0) -> list[bytes]:
+    return [b"ZADD", b"z", *(part for i in range(first, first + count) for part in (b"%d" % i, b"m%d" % i))]
+
+
+def test_many_members_go_at_once() -> None:
+    """The key keeps its expiry as long as a member is left, and another one begins without."""
+
+    async def story() -> None:
+        async with running() as world:
+            client = world.connect()
+            for first in range(0, 20_000, 5000):
+                await client.call(*add_words(5000, first))
+            await client.call(b"PEXPIRE", b"z", b"90000")
+            before = time.process_time()
+            assert await client.call(b"ZREMRANGEBYSCORE", b"z", b"-inf", b"(19999") == b":19999\r\n"
+            assert time.process_time() - before < 0.2
+            assert await client.call(b"PTTL", b"z") == b":90000\r\n"
+            assert decode(await client.call(b"ZRANGE", b"z", b"0", b"-1")) == [b"m19999"]
+            await client.call(*add_words(1000))
+            assert await client.call(b"ZREMRANGEBYRANK", b"z", b"0", b"-1") == b":1001\r\n"
+            assert await client.call(b"EXISTS", b"z") == b":0\r\n"
+            await client.call(*add_words(1))
+            assert await client.call(b"PTTL", b"z") == b":-1\r\n"
+            assert await client.call(b"ZCARD", b"z") == b":1\r\n"
+
+    asyncio.run(story())
+
+
+@pytest.mark.usefixtures("small_parts")
+def test_stamp_that_ends_members_is_older_than_writes_under_way() -> None:
+    """Another node may be writing a member that nobody else has seen: it must not end."""
+
+    async def story() -> None:
+        async with cluster(3, limits={"request_timeout_ms": 500, "clock_offset_max_ms": 200}) as one:
+            client, clock = one.connect("n1"), one.lives["n1"].clock
+            await client.call(*add_words(9))
+            first_ms = clock.wall_ms()
+            await one.pass_s(2)
+            await client.call(*add_words(9, 9))
+            assert await client.call(b"ZREMRANGEBYSCORE", b"z", b"-inf", b"+inf") == b":18\r\n"
+            bottom = typed.look(one.holds("n1", b"z"), 0, clock.wall_ms()).bottom
+            assert 0 < bottom <= stamp_at(first_ms + 1)
+            await one.settle()
+            for name in one.names:
+                assert await one.connect(name).call(b"EXISTS", b"z") == b":0\r\n"
+
+    run(story())

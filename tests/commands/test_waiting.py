@@ -1,0 +1,106 @@
+"""Clients that wait for an element are served in their order, and cost nothing meanwhile."""
+
+from __future__ import annotations
+
+import pytest
+
+from sadik.comms.messages import Kind
+from tests.api.resp_harness import decode
+from tests.api.resp_node import command
+from tests.api.typed_replies import words
+from tests.commands.messages import counted, served
+from tests.node.cluster import cluster, run
+
+
+async def waiting(one, name, line):
+    client = one.connect(name)
+    client.send(command(*words(line)))
+    await one.pass_s(0.02)
+    assert client.replies() == []
+    return client
+
+
+@pytest.mark.parametrize("nodes", [1, 3, 5])
+def test_clients_of_all_nodes_are_served_in_the_order_of_their_arrival(nodes):
+    async def story():
+        async with cluster(nodes) as one:
+            pusher = (await served(one))["n1"]
+            clients = [
+                await waiting(one, one.names[number * 2 % nodes], "brpop other q 0") for number in range(8)
+            ]
+            for number, client in enumerate(clients):
+                await pusher.call(b"LPUSH", b"q", b"%d" % number)
+                assert decode((await client.wait(1))[0]) == [b"q", b"%d" % number]
+                await one.pass_s(0.02)
+            assert await pusher.call(b"EXISTS", b"q") == b":0\r\n"
+            assert not any(len(one.node(name).coordinator.watches) for name in one.names)
+
+    run(story())
+
+
+def test_many_clients_wait_without_a_message_and_one_push_serves_them():
+    async def story():
+        async with cluster(3) as one:
+            pusher = (await served(one))["n1"]
+            clients = [one.connect(one.names[number % 3]) for number in range(600)]
+            for client in clients:
+                client.send(command(b"BLPOP", b"q", b"0"))
+            await one.pass_s(0.1)
+            assert b"blocked_clients:200" in await pusher.call(b"INFO", b"clients")
+            found = counted(one)
+            await one.pass_s(3)
+            assert not any(found[kind] for kind in (Kind.WATCH, Kind.WAKE, Kind.CALLS, Kind.READS, Kind.NEWS))
+            values = [b"%d" % number for number in range(600)]
+            await pusher.call(b"RPUSH", b"q", *values)
+            assert sorted([decode((await client.wait(1))[0])[1] for client in clients]) == sorted(values)
+
+    run(story())
+
+
+@pytest.mark.parametrize(
+    ("line", "writes", "reply"),
+    [
+        ("blpop q 0", ["rpush p a", "rename p q"], [b"q", b"a"]),
+        ("blpop q 0", ["rpush p a", "lmove p q left left"], [b"q", b"a"]),
+        ("blpop q 0", ["set q text", "del q", "rpush q a"], [b"q", b"a"]),
+        ("blpop q 0", ["flushdb", "eval \"redis.call('rpush', 'q', 'a')\" 1 p"], [b"q", b"a"]),
+        ("blmove q p left left 0", ["rpush q a"], b"a"),
+        ("blmpop 0 2 p q left count 5", ["rpush q a b"], [b"q", [b"a", b"b"]]),
+        ("bzpopmax q 0", ["zadd q 1 a 2 b"], [b"q", b"b", b"2"]),
+        ("blpop q 1", [], None),
+    ],
+)
+def test_every_write_of_an_element_ends_the_wait(line, writes, reply):
+    async def story():
+        async with cluster(3) as one:
+            other = (await served(one))["n2"]
+            client = await waiting(one, "n3", line)
+            for write in writes:
+                await other.call(*words(write))
+            assert decode((await client.wait(1))[0]) == reply
+
+    run(story())
+
+
+def test_a_client_that_has_gone_takes_no_element():
+    async def story():
+        async with cluster(3) as one:
+            other = (await served(one))["n2"]
+            gone, second = await waiting(one, "n1", "blpop q 0"), await waiting(one, "n3", "blpop q 0")
+            gone.shut_writing()
+            await one.pass_s(0.02)
+            await other.call(b"RPUSH", b"q", b"a")
+            await one.pass_s(0.02)
+            assert [decode(reply) for reply in second.replies()] == [[b"q", b"a"]]
+
+    run(story())
+
+
+def test_a_wait_is_in_no_slow_log():
+    async def story():
+        async with cluster(1) as one:
+            client = one.connect("n1")
+            await client.call(b"BLPOP", b"q", b"3")
+            assert await client.call(b"SLOWLOG", b"LEN") == b":0\r\n"
+
+    run(story())

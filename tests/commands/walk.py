@@ -1,0 +1,220 @@
+"""Random commands of all types whose replies Redis and Sadik must agree on.
+
+No reply depends on chance or on the clock: random picks take all elements, streams get their ids, and no
+expiry is near. A command that may wait follows a push.
+"""
+
+from __future__ import annotations
+
+import random
+import re
+from collections.abc import Callable
+from typing import Any
+
+FAR_S = 9_000_000_000
+"""A time of the 23rd century."""
+
+FORMS = {
+    "string": """
+        GET K | GET K | SET K V | SET K V | SET K V (NX|XX) (GET|) | SET K V (KEEPTTL|EX 90000|EXAT AT)
+        SETNX K V | SETEX K 90000 V | PSETEX K 90000000 V | GETSET K V | GETDEL K | GETEX K (PERSIST|EXAT AT|)
+        MGET K ANY | MSET K V K V | MSETNX K V K V | STRLEN K | APPEND K V | SETRANGE K N V
+        (GETRANGE|SUBSTR) K N I | SETBIT K N (0|1) | GETBIT K N | BITCOUNT K | BITPOS K (0|1)
+        BITOP (AND|OR|XOR) K K K | BITFIELD K INCRBY u4 N I GET i8 0 | BITFIELD_RO K GET u8 N
+    """,
+    "counter": """
+        INCR K | INCR K | DECR K | INCRBY K I | DECRBY K I | INCRBYFLOAT K F | GET K | SET K I
+    """,
+    "hash": """
+        HSET K M V | HSET K M I M V | HMSET K M V | HSETNX K M V | HINCRBY K M I | HINCRBYFLOAT K M F
+        HGET K M | HMGET K M M | HEXISTS K M | HSTRLEN K M | HDEL K M | HDEL K (M M|a b c d) | HGETALL K
+        HKEYS K | HVALS K | HLEN K | HRANDFIELD K 99
+    """,
+    "set": """
+        SADD K M | SADD K M M M | SADD K M M | SREM K M | SREM K (M M|a b c d) | SISMEMBER K M
+        SMISMEMBER K M M | SMEMBERS K | SCARD K | SRANDMEMBER K 99 | SPOP K 99 | SMOVE K K M
+        (SINTER|SUNION|SDIFF) K K
+        (SINTERSTORE|SUNIONSTORE|SDIFFSTORE) K K K | SINTERCARD 2 K K | SORT_RO K ALPHA
+    """,
+    "zset": """
+        ZADD K F M | ZADD K F M F M F M | ZADD K F M F M | ZADD K (NX|XX|GT|LT) (CH|) F M F M
+        ZADD K (NX|XX|GT|) INCR F M | ZINCRBY K F M | ZREM K M | ZREM K (M M|a b c d) | ZSCORE K M
+        ZMSCORE K M M
+        ZCARD K | ZCOUNT K LOW HIGH | (ZRANK|ZREVRANK) K M | (ZRANGE|ZREVRANGE) K I I (WITHSCORES|)
+        ZRANGEBYSCORE K LOW HIGH (LIMIT N N|WITHSCORES) | ZREVRANGEBYSCORE K HIGH LOW | ZRANGESTORE K K I I
+        (ZLEXCOUNT|ZRANGEBYLEX|ZREMRANGEBYLEX) K - + | ZREVRANGEBYLEX K + - | ZREMRANGEBYRANK K I I
+        ZREMRANGEBYSCORE K LOW HIGH | (ZPOPMIN|ZPOPMAX) K (2|) | ZMPOP 2 K K (MIN|MAX) (COUNT 2|)
+        ZRANDMEMBER K 99 | (ZUNION|ZINTER|ZDIFF) 2 K K WITHSCORES | ZINTERCARD 2 K K | ZDIFFSTORE K 2 K K
+        (ZUNIONSTORE|ZINTERSTORE) K 2 K K (WEIGHTS 2 3|AGGREGATE MAX|)
+        ZADD K F M ; (BZPOPMIN|BZPOPMAX) SAME 1 | ZADD K F M ; BZMPOP 1 1 SAME (MIN|MAX)
+    """,
+    "list": """
+        (LPUSH|RPUSH) K M | (LPUSH|RPUSH) K M M M | RPUSH K M M | (LPUSHX|RPUSHX) K M | (LPOP|RPOP) K
+        (LPOP|RPOP) K N | LLEN K | LRANGE K I I | LINDEX K I | LPOS K M (RANK -1|COUNT 0|) | LSET K I M
+        LINSERT K (BEFORE|AFTER) M M | LREM K I M | LTRIM K I I | LMOVE K K (LEFT|RIGHT) (LEFT|RIGHT)
+        RPOPLPUSH K K | LMPOP 2 K K (LEFT|RIGHT) (COUNT 2|) | SORT K ALPHA (DESC|) (STORE K|)
+        RPUSH K M ; (BLPOP|BRPOP) SAME 1 | RPUSH K M ; BLMPOP 1 1 SAME (LEFT|RIGHT) (COUNT 2|)
+        RPUSH K M ; BLMOVE SAME K LEFT RIGHT 1 | RPUSH K M ; BRPOPLPUSH SAME K 1
+    """,
+    "stream": """
+        XADD K NEW M V | XADD K NEW M V M V | XADD K (NOMKSTREAM|MAXLEN N|MINID ID) NEW M V | XADD K ID M V
+        XLEN K | XRANGE K (-|ID) (+|ID) (COUNT 2|) | XREVRANGE K (+|ID) - (COUNT 2|) | XDEL K ID ID
+        XTRIM K (MAXLEN N|MINID ID) | XREAD (COUNT 2|) STREAMS K OTHER (0|ID) ID
+    """,
+    "sketch": "PFADD K M | PFADD K M M M | PFCOUNT K | PFCOUNT K K | PFMERGE K K",
+}
+"""Forms of commands by the type of their keys. One of the choices in brackets is taken, and ``;`` parts two
+commands. ``Walk._word`` fills in the words that stand for something.
+"""
+
+FOR_ALL_TYPES = """
+    DEL K | (DEL|UNLINK) K ANY | EXISTS K | (EXISTS|TOUCH) K ANY | TYPE K | (RENAME|RENAMENX) K K
+    COPY K K (REPLACE|) | EXPIREAT K AT (NX|XX|GT|LT|) | (EXPIRE K 90000|PEXPIRE K 90000000) (NX|XX|)
+    (EXPIRE|PEXPIREAT) K -1 | PERSIST K | (TTL|PTTL|EXPIRETIME|PEXPIRETIME) K
+"""
+
+FIRST_AND_LAST = {
+    "string": ("SET K V", "GETDEL K"),
+    "counter": ("INCR K", "GETDEL K"),
+    "hash": ("HSET K M V", "HDEL K a b c d"),
+    "set": ("SADD K M M", "SREM K a b c d"),
+    "zset": ("ZADD K F M F M", "ZREM K a b c d"),
+    "list": ("RPUSH K M M", "LPOP K 99"),
+    "stream": ("XADD K NEW M V", "XTRIM K MAXLEN 0"),
+    "sketch": ("PFADD K M", "PEXPIRE K -1"),
+}
+"""By type, a form that makes a key and one that empties it."""
+
+CONTENTS = {
+    "string": "GET K",
+    "counter": "GET K",
+    "hash": "HGETALL K",
+    "set": "SMEMBERS K",
+    "zset": "ZRANGE K 0 -1 WITHSCORES",
+    "list": "LRANGE K 0 -1",
+    "stream": "XRANGE K - +",
+    "sketch": "PFCOUNT K",
+}
+
+_UNORDERED = {"HKEYS", "HVALS", "HRANDFIELD", "ZRANDMEMBER"}
+_UNORDERED |= {"SMEMBERS", "SRANDMEMBER", "SPOP", "SINTER", "SUNION", "SDIFF"}
+
+MAY_WAIT = {"BLPOP", "BRPOP", "BLMPOP", "BLMOVE", "BRPOPLPUSH", "BZPOPMIN", "BZPOPMAX", "BZMPOP"}
+
+Command = list[str]
+
+
+def forms_in(text: str) -> list[str]:
+    return re.split(r" \| |\s*\n\s*", text.strip())
+
+
+class Walk:
+    """Commands on two keys for each of some types. Now and then a command takes a key of another type.
+
+    Attributes:
+        keys: All keys. They begin with ``prefix``.
+    """
+
+    def __init__(self, rng: random.Random, types: list[str], prefix: str) -> None:
+        self._rng = rng
+        self._keys = {kind: [f"{prefix}{kind}{number}" for number in (1, 2)] for kind in types}
+        self.keys = [key for keys in self._keys.values() for key in keys]
+        # The bytes of a HyperLogLog may differ from those in Redis, so no other command reads them.
+        self._mixable = [key for kind in types if kind != "sketch" for key in self._keys[kind]]
+        self._last_key = self._next_key = ""
+        self._last_ms = 1
+
+    def block(self) -> list[Command]:
+        """A few commands, most of them of one type."""
+        rng, commands = self._rng, []
+        kind = rng.choice(list(self._keys))
+        for _ in range(rng.randint(1, 6)):
+            if rng.random() < 0.2:
+                kind = rng.choice(list(self._keys))
+            commands += self._drawn(FOR_ALL_TYPES if rng.random() < 0.2 else FORMS[kind], kind)
+        return commands
+
+    def fill(self) -> list[Command]:
+        """Commands after which most keys exist."""
+        return self._for_each_key(lambda kind: FIRST_AND_LAST[kind][0])
+
+    def empty(self) -> list[Command]:
+        """Commands that take all elements from about half of the keys, without a DEL."""
+        return self._for_each_key(lambda kind: FIRST_AND_LAST[kind][1] + " | TYPE K")
+
+    def touch(self) -> list[Command]:
+        """One command for each key. Only the first one meets a copy that is not repaired yet."""
+        return self._for_each_key(lambda kind: self._rng.choice([FOR_ALL_TYPES, FORMS[kind]]))
+
+    def _for_each_key(self, forms_of: Callable[[str], str]) -> list[Command]:
+        return [
+            words
+            for kind, keys in self._keys.items()
+            for key in keys
+            for words in self._drawn(forms_of(kind), kind, key)
+        ]
+
+    def _drawn(self, forms: str, kind: str, first_key: str = "") -> list[Command]:
+        """The commands of one of some forms."""
+        form = self._rng.choice(forms_in(forms))
+        form = re.sub(r"\((.*?)\)", lambda found: self._rng.choice(found[1].split("|")), form)
+        self._next_key = first_key
+        return [[self._word(word, kind) for word in part.split()] for part in form.split(";")]
+
+    def contents(self) -> list[Command]:
+        """Commands that read all that the keys have."""
+        return [
+            [key if word == "K" else word for word in form.split()]
+            for kind, keys in self._keys.items()
+            for key in keys
+            for form in (CONTENTS[kind], "TYPE K", "EXPIRETIME K")
+        ]
+
+    def _word(self, word: str, kind: str) -> str:
+        rng = self._rng
+        match word:
+            case "K" | "ANY":
+                is_any = kind != "sketch" and (word == "ANY" or rng.random() < 0.04)
+                self._last_key = self._next_key or rng.choice(self._mixable if is_any else self._keys[kind])
+                self._next_key = ""
+                return self._last_key
+            case "SAME":
+                return self._last_key
+            case "OTHER":
+                return rng.choice([key for key in self._keys[kind] if key != self._last_key])
+            case "M":
+                return rng.choice("abcd")
+            case "V":
+                return rng.choice(["", "x", "text", "7", "-12", "\x00\xff\r\n"])
+            case "N":
+                return str(rng.randint(0, 3))
+            case "I":
+                return str(rng.randint(-4, 4))
+            case "F":
+                return f"{rng.randint(-6, 6) / 2:g}"
+            case "LOW":
+                return rng.choice(["-inf", "-1", "(0", "1.5"])
+            case "HIGH":
+                return rng.choice(["+inf", "2", "(1", "-0.5"])
+            case "AT":
+                return str(FAR_S + rng.randint(0, 9))
+            case "NEW":
+                self._last_ms += rng.randint(0, 1)
+                return f"{self._last_ms}-*"
+            case "ID":
+                return f"{max(1, self._last_ms - rng.randint(0, 4))}-{rng.randint(0, 1)}"
+        return word
+
+
+def comparable(command: Command, reply: Any) -> Any:
+    """A reply without what may differ: the order in sets and hashes, and the clock."""
+    name = command[0]
+    if isinstance(reply, list) and name in _UNORDERED:
+        return sorted(reply)
+    if isinstance(reply, list) and name == "HGETALL":
+        return sorted(zip(reply[::2], reply[1::2], strict=True))
+    if isinstance(reply, int) and reply > 0:
+        first_far = {"EXPIRETIME": FAR_S, "PEXPIRETIME": 1000 * FAR_S}.get(name, 0)
+        if name in ("TTL", "PTTL") or reply < first_far:
+            return "some time"
+    return reply

@@ -1,0 +1,92 @@
+"""Bugs of the loop that runs commands on a transaction. Each one drops one of its rules."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from sadik.commands.call import Call
+from sadik.commands.command import Handler
+from sadik.node.elements.loans import Loans
+from sadik.node.replication.quorum import QuorumReplication
+from sadik.node.transaction import Transaction
+from tests.mutants.mutant import mutant, replaced, wrapped_handlers
+
+_BEHIND = "test_an_update_through_a_node_that_is_behind_is_made_of_the_newest_value"
+
+
+@mutant("Q1", "D2", caught_by=("Q1", "D2"), profiles=("updates",), claims=(_BEHIND,))
+def a_transaction_asks_nobody() -> Iterator[None]:
+    """A transaction takes its own replica for R replicas. It reads old values, and writes on them."""
+    with _asking_until(0):
+        yield
+
+
+@mutant("Q1", claims=("test_a_script_asks_for_a_key_that_it_finds_in_its_second_run",))
+def a_transaction_asks_only_once() -> Iterator[None]:
+    """The answers make a script use another key. Nobody is asked for that key."""
+    with _asking_until(1):
+        yield
+
+
+def _asking_until(asks_max: int) -> Any:
+    begin = QuorumReplication.begin
+
+    def content(self: QuorumReplication, *arguments: Any) -> Transaction:
+        transaction = begin(self, *arguments)
+        transaction.asks &= transaction.copies.asks < asks_max
+        return transaction
+
+    return replaced(QuorumReplication, "begin", content)
+
+
+@mutant("Q1", "D2", caught_by=("Q1", "D2"), profiles=("updates",), claims=(_BEHIND,))
+def a_transaction_asks_and_does_not_listen() -> Iterator[None]:
+    """A transaction waits for R replicas, and does not merge their answers. Its first run counts."""
+    take = QuorumReplication._take_records
+
+    def deaf(self: QuorumReplication, asking: Any, deadline_ns: int, flight: Any, news: Any) -> None:
+        take(self, asking, deadline_ns, flight, {})
+
+    with replaced(QuorumReplication, "_take_records", deaf):
+        yield
+
+
+@mutant("D2", claims=("test_an_update_that_comes_while_another_one_asks_follows_it",))
+def a_transaction_is_not_validated() -> Iterator[None]:
+    """A key is written while a transaction asks for it. The transaction commits what it has made of the older
+    value, so one of two updates is lost."""
+    ask = QuorumReplication.ask
+
+    def trusting(
+        self: QuorumReplication,
+        transaction: Transaction,
+        options: Any,
+        deadline_ns: int,
+        done: Callable[[bool], None],
+    ) -> None:
+        def answered(is_same: bool) -> None:
+            for record in transaction.unasked:
+                record.base = transaction.vnodes.sets([record.digest])[0] or b""
+            done(is_same)
+
+        ask(self, transaction, options, deadline_ns, answered)
+
+    with replaced(QuorumReplication, "ask", trusting):
+        yield
+
+
+@mutant("E7", claims=("test_no_command_meets_a_lent_element",))
+def only_pops_pass_over_a_lent_job() -> Iterator[None]:
+    """A job is on its way to a waiting client. Other commands on its list still show it, count it and
+    change it."""
+
+    def unhidden(handler: Handler, call: Call) -> Any:
+        with replaced(Loans, "of", lambda self, digest: ()):
+            return handler(call)
+
+    with wrapped_handlers("lindex linsert llen lrange lrem lset ltrim", unhidden):
+        yield
+
+
+MUTANTS = [value for value in globals().values() if type(value).__name__ == "Mutant"]
