@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import shutil
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from importlib.util import find_spec
@@ -12,6 +13,7 @@ import pytest
 import redis
 
 from tests.api.resp_harness import REDIS_SERVER, running_redis
+from tests.system.apps.programs import PROGRAMS, fetch
 from tests.system.cluster_harness import Cluster
 from tests.system.harness import NodeProcess
 
@@ -92,3 +94,11 @@ def configured_django() -> None:
 
     settings.configure(USE_TZ=True, SECRET_KEY="tests")
     django.setup()
+
+
+@pytest.fixture(scope="session")
+def bullmq(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A copy of the programs, with BullMQ installed beside them."""
+    directory = shutil.copytree(PROGRAMS, tmp_path_factory.mktemp("bullmq") / "programs")
+    fetch("npm", "install", "--no-audit", cwd=directory)
+    return directory

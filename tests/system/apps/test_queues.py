@@ -3,32 +3,26 @@
 from __future__ import annotations
 
 import asyncio
-import json
-import os
 import queue
 import re
-import shutil
-import subprocess
 import sys
 import threading
 import time
 from collections.abc import Callable
-from contextlib import ExitStack, contextmanager, suppress
-from pathlib import Path
+from contextlib import ExitStack, suppress
 from typing import NamedTuple
 
 import pytest
 import redis
 
 from tests.system.apps.conftest import HOST, needs_package, one_node, real_redis
+from tests.system.apps.programs import PATIENCE_S, PROGRAMS, fetch_package, running
 from tests.system.cluster_harness import Cluster, wait_until
 from tests.system.conftest import needs
 
 pytestmark = pytest.mark.filterwarnings("ignore")
 
 HALF = 10
-PATIENCE_S = 60
-PROGRAMS = Path(__file__).with_name("queue_programs")
 
 
 class Server(NamedTuple):
@@ -254,52 +248,10 @@ on_cluster_and_redis = pytest.mark.parametrize(
 )
 
 
-def fetch(*command, cwd):
-    """Install a library for one run of the tests. Skips the test if the registry cannot be reached."""
-    result = subprocess.run(command, cwd=cwd, capture_output=True, text=True, timeout=300, check=False)
-    if result.returncode:
-        pytest.skip(f"{' '.join(command)} failed: {result.stderr[-200:]}")
-
-
-class Program:
-    """A process that takes the numbers of jobs, or gives them, one on each line."""
-
-    def __init__(self, process):
-        self._process, self._lines = process, queue.Queue()
-        threading.Thread(target=lambda: [*map(self._lines.put, process.stdout)], daemon=True).start()
-
-    def send(self, number):
-        print(number, file=self._process.stdin, flush=True)
-
-    def receive(self):
-        return json.loads(self._lines.get(timeout=PATIENCE_S))
-
-    def last_line(self):
-        """End the input, and return the program's summary."""
-        self._process.stdin.close()
-        return self.receive()
-
-
-@contextmanager
-def running(*command, **environment):
-    pipe, environment = subprocess.PIPE, os.environ | environment
-    with subprocess.Popen(
-        list(map(str, command)), stdin=pipe, stdout=pipe, env=environment, text=True
-    ) as process:
-        try:
-            yield Program(process)
-        finally:
-            process.kill()
-
-
 @pytest.fixture(scope="module")
 def arq(tmp_path_factory):
     """arq has a directory of its own, because it wants an older redis-py than the other applications."""
-    directory = tmp_path_factory.mktemp("arq")
-    fetch(
-        sys.executable, "-m", "pip", "install", "--no-compile", "--target", ".", "arq==0.28.0", cwd=directory
-    )
-    return str(directory)
+    return fetch_package("arq==0.28.0", tmp_path_factory.mktemp("arq"))
 
 
 @on_cluster_and_redis
@@ -310,18 +262,11 @@ def test_arq(serve, arq):
         assert program.last_line() == {"queued": 0}
 
 
-@pytest.fixture(scope="module")
-def bullmq(tmp_path_factory):
-    directory = shutil.copytree(PROGRAMS, tmp_path_factory.mktemp("bullmq") / "programs")
-    fetch("npm", "install", "--no-audit", cwd=directory)
-    return directory / "bullmq_jobs.js"
-
-
 @on_cluster_and_redis
 @needs("npm")
 def test_bullmq(serve, bullmq):
     server = serve("{bull}:shop:wait")
-    with running("node", bullmq, server.port) as program:
+    with running("node", bullmq / "bullmq_jobs.js", server.port) as program:
         server.both_halves(program.send, program.receive)
         assert program.last_line() == {"completed": 2 * HALF, "failed": 0, "waiting": 0, "active": 0}
 
