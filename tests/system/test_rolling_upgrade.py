@@ -2,13 +2,7 @@
 
 from __future__ import annotations
 
-import io
-import shutil
-import subprocess
-import sys
-import tarfile
 import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count
 from pathlib import Path
@@ -21,54 +15,17 @@ from sadik.errors import Unavailable
 from tests.system.cluster_harness import Cluster, ClusterNode, HttpProblem, free_ports, wait_until
 from tests.system.cluster_load import LOST, Load, missing, sample
 from tests.system.slot_harness import masters_at, port_of
+from tests.system.versions import built, replace_version
 
 pytestmark = pytest.mark.deep
 
-ROOT = Path(__file__).parents[2]
 EARLIER = "6a0322e"
 """Commit before the last change of what nodes say to each other."""
 
 
-def git(*arguments: str) -> subprocess.CompletedProcess[bytes]:
-    return subprocess.run(["git", "-C", str(ROOT), *arguments], capture_output=True, check=False)
-
-
 @pytest.fixture(scope="module")
 def earlier(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Sources and kernels of the earlier version."""
-    archive = git("archive", EARLIER, "sadik", "csrc", "setup.py", "pyproject.toml", "README.md")
-    if archive.returncode:
-        pytest.skip(f"commit {EARLIER} is not in this copy of the repository")
-    tree = tmp_path_factory.mktemp("earlier")
-    with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
-        files.extractall(tree, filter="data")
-    native = Path("sadik/kernels/native")
-    if git("diff", "--quiet", EARLIER, "--", "csrc", "setup.py", str(native)).returncode:
-        build = [sys.executable, "setup.py", "--quiet", "build_ext", "--inplace"]
-        subprocess.run(build, cwd=tree, check=True, capture_output=True)
-    else:
-        for library in (ROOT / native).glob("*.so"):
-            shutil.copy(library, tree / native)
-    return tree
-
-
-def replace_version(cluster: Cluster, node: ClusterNode, tree: Path | None) -> tuple[str, float, float]:
-    """Stop a node when it may stop, and start it with other sources; returns its name and when it stopped."""
-
-    def may_stop() -> bool:
-        try:
-            return bool(node.document("GET", f"/v1/can-stop?node={node.name}")["can_stop"])
-        except HttpProblem:
-            return False
-
-    wait_until(may_stop, 60, f"{node.name} may stop")
-    began_s = time.monotonic()
-    assert node.stop() == 0
-    ended_s = time.monotonic()
-    node.tree = tree
-    node.start()
-    cluster.wait_ready()
-    return node.name, began_s, ended_s
+    return built(EARLIER, tmp_path_factory.mktemp("earlier"))
 
 
 def try_a_limit(node: ClusterNode, *, later: list[str]) -> None:
