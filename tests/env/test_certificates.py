@@ -236,8 +236,8 @@ def test_new_certificate_is_taken_when_its_time_comes(
     files = authority.issue()
     certificates = load(files, authority)
     before = certificates.contexts
-    begins = time.time() + 1
-    replace(files, authority.issue("new", days=(1 / 86_400, 5)))
+    begins = time.time() + 2
+    replace(files, authority.issue("new", days=(2 / 86_400, 5)))
     while certificates.contexts is before:
         assert time.time() < begins + 10
         certificates.refresh()
