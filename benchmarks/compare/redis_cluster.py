@@ -30,7 +30,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
@@ -88,6 +88,10 @@ class Comparison:
         return self.ratio <= self.bar if self.most else self.ratio >= self.bar
 
 
+class LoadFailed(Exception):
+    """A server has not served all requests of a run."""
+
+
 class Loads:
     """Runs the load generator."""
 
@@ -111,6 +115,26 @@ class Loads:
         figures: Figures = json.loads(result.stdout)
         return figures
 
+    def send(self, port: int, requests: Iterable[bytes], depth: int, replies: int = 1) -> Figures:
+        """One run that sends each of some encoded requests once. Each request gets ``replies`` replies.
+
+        Raises:
+            LoadFailed: A reply was an error, or did not come in time.
+        """
+        parts = [len(request).to_bytes(4, "little") + request for request in requests]
+        file = Path(f"{self._program}.requests")
+        file.write_bytes(b"".join(parts))
+        command = [self._program, *map(str, (port, self._connections, self._seconds, depth, 0, 1, replies))]
+        result = subprocess.run(
+            command, capture_output=True, text=True, env={"REQUESTS": str(file)}, check=False
+        )
+        if result.returncode != 0:
+            raise LoadFailed(result.stderr.strip().partition("\n")[0])
+        figures: Figures = json.loads(result.stdout)
+        if figures["ops"] != len(parts):
+            raise LoadFailed(f"only {figures['ops']} of {len(parts)} requests were answered in time")
+        return figures
+
 
 def wait_for(what: str, condition: object) -> None:
     """Poll until it is true, or give up."""
@@ -124,28 +148,28 @@ def wait_for(what: str, condition: object) -> None:
 
 
 @contextlib.contextmanager
-def redis(directory: str) -> Iterator[list[int]]:
-    """A redis-server and two replicas that follow it; gives the ports to load."""
+def redis(directory: str, copies: int = NODES, *, base_port: int = REDIS_PORT) -> Iterator[list[int]]:
+    """A redis-server and the replicas that follow it, on the next ports; gives the ports to load."""
     servers = []
     try:
-        for number in range(NODES):
+        for number in range(copies):
             data = Path(directory, f"redis{number}")
             data.mkdir()
-            command = f"redis-server --port {REDIS_PORT + number} --daemonize no --appendonly yes".split()
+            command = f"redis-server --port {base_port + number} --daemonize no --appendonly yes".split()
             command += ["--appendfsync", "everysec", "--save", "", "--dir", str(data)]
             command += ["--repl-diskless-sync-delay", "0"]
             # Rewriting would go on while the next one is under load.
             command += ["--auto-aof-rewrite-percentage", "0"]
             if number:
-                command += ["--replicaof", "127.0.0.1", str(REDIS_PORT)]
+                command += ["--replicaof", "127.0.0.1", str(base_port)]
             with open(data / "log", "wb") as log:
                 servers.append(subprocess.Popen(command, stdout=log, stderr=log))
-            wait_for("redis-server answers", lambda port=REDIS_PORT + number: _info(port))
+            wait_for("redis-server answers", lambda port=base_port + number: _info(port))
         wait_for(
-            "both replicas follow",
-            lambda: sum(b"state=online" in line for line in _info(REDIS_PORT).split(b"\n")) == NODES - 1,
+            "all replicas follow",
+            lambda: sum(b"state=online" in line for line in _info(base_port).split(b"\n")) == copies - 1,
         )
-        yield [REDIS_PORT]
+        yield [base_port]
     finally:
         for server in servers:
             server.terminate()
@@ -153,9 +177,9 @@ def redis(directory: str) -> Iterator[list[int]]:
             server.wait(30)
 
 
-def _info(port: int) -> bytes:
+def _info(port: int, section: bytes = b"replication") -> bytes:
     with socket.create_connection(("127.0.0.1", port), timeout=5) as client:
-        client.sendall(b"INFO replication\r\nPING\r\n")
+        client.sendall(b"INFO %b\r\nPING\r\n" % section)
         text = b""
         while b"+PONG" not in text:
             if not (piece := client.recv(65536)):
@@ -193,6 +217,21 @@ def resident_bytes(pid: int) -> int:
     """Memory of a process (VmRSS)."""
     text = Path(f"/proc/{pid}/status").read_text()
     return next(int(line.split()[1]) for line in text.splitlines() if line.startswith("VmRSS:")) * 1024
+
+
+def processor_s(processes: Iterable[int]) -> float:
+    """The processor time that these processes have used, with all their threads."""
+    total = 0
+    for pid in processes:
+        # Linux numbers the processor clock of a process in this way; see clock_getcpuclockid(3).
+        total += time.clock_gettime_ns(~pid << 3 | 2)
+    return total / 1e9
+
+
+def redis_processes(copies: int = NODES, *, base_port: int = REDIS_PORT) -> list[int]:
+    """The processes of the servers that ``redis`` has started."""
+    texts = (_info(base_port + number, b"server") for number in range(copies))
+    return [int(text.partition(b"process_id:")[2].split()[0]) for text in texts]
 
 
 def measure(rounds: int, seconds: float, progress: Progress) -> tuple[list[Comparison], int]:
