@@ -204,6 +204,7 @@ def an_update_is_made_from_a_stale_value() -> Iterator[None]:
         if record.readable and before and not record.changed and record.exists:
             own = versions.newest(before, record.floor, record.now_ms)
             record._view = record.view._replace(value=own or record.view.value)
+            record._value = record._view.value
         try:
             return handler(call)
         finally:
