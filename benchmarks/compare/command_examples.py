@@ -188,7 +188,7 @@ COMMON = [
     *plain("XADD new:@ MAXLEN 100 * f VALUE", "PFADD new:@ e#", "PUBLISH news VALUE"),
     *plain(f'EVAL "{COUNT_SCRIPT}" 1 new:@', f'EVAL "{WINDOW_SCRIPT}" 1 new:@ m#'),
 ]
-"""What applications send most. As there, some requests change nothing: most find the lock taken."""
+"""The requests that applications send most. Some change nothing, such as a SET NX of a lock that is taken."""
 
 
 def ask(port: int, requests: Sequence[bytes], replies: int = 1) -> list[object]:

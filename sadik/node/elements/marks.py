@@ -18,7 +18,7 @@ from sadik.node.elements.index import MemberIndex
 from sadik.node.elements.loans import token_of, tokens_of
 
 MARKS_MAX: Final = 65_536
-"""A node forgets the oldest marks beyond so many. Their transactions fail, as if the keys had changed."""
+"""The most marks that a node keeps. It forgets the oldest one first, and that mark's EXEC then fails."""
 
 
 class Marks:
