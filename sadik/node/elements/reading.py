@@ -238,16 +238,22 @@ class MemberRequests:
                 asyncio.ensure_future(self._compare(node, named, held, timeout_ms, node in primaries)): node
                 for node in (view.nodes[number] for number in live if number != view.me)
             }
-            if not await self._answered(asked, need, got):
+            if not await self._answered(asked, primaries, need, got):
                 return None
         return held
 
-    async def _answered(self, asked: dict[asyncio.Task[bool], NodeId], need: int, got: int) -> bool:
-        """Wait until enough replicas are compared; False if one of them knows a later floor."""
+    async def _answered(
+        self, asked: dict[asyncio.Task[bool], NodeId], primaries: set[NodeId], need: int, got: int
+    ) -> bool:
+        """Wait until enough replicas are compared; False if one of them knows a later floor.
+
+        A fallback counts after all primaries that are up, because it has no elements from before the outage.
+        """
         reasons: list[tuple[str, str]] = []
         try:
             while asked and got < need:
-                answered, _ = await asyncio.wait(asked, return_when=asyncio.FIRST_COMPLETED)
+                awaited = [one for one, node in asked.items() if node in primaries] or list(asked)
+                answered, _ = await asyncio.wait(awaited, return_when=asyncio.FIRST_COMPLETED)
                 for one in answered:
                     node = asked.pop(one)
                     error = one.exception()

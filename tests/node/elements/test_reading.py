@@ -337,3 +337,27 @@ def test_a_collection_without_elements_exists_nowhere(emptying):
             assert await client.call(b"TTL", b"s") == b":-1\r\n"
 
     run(story())
+
+
+def test_a_fallback_does_not_outrun_a_primary_that_is_up():
+    async def story() -> None:
+        async with cluster(5) as one:
+            behind, knowing, away = one.preference(b"h")[:3]
+            await command(one, behind, b"HSET", b"h", b"old", b"1")
+            await one.settle()
+            roll_back = one.snapshot(behind)
+            await command(one, knowing, b"HSET", b"h", b"new", b"2")
+            await one.settle()
+            await one.isolate(away)
+            roll_back()
+            requests = one.node(knowing).coordinator._collections
+            here = requests._here
+
+            async def slowly(*arguments: Any) -> Any:
+                await asyncio.sleep(0.01)
+                return await here(*arguments)
+
+            requests._here = slowly
+            assert await members(one, behind, b"h") == {b"old": b"1", b"new": b"2"}
+
+    run(story())
