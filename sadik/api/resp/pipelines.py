@@ -186,8 +186,14 @@ class Pipelines:
         return b"".join(parts)
 
     def _is_long(self, pipeline: Pipeline, data: bytes) -> bool:
-        """Whether replies must leave in parts. A message to a subscriber could come between the parts."""
-        return len(data) > self._reply_bytes_max and not pipeline.session.subscriptions
+        """Whether replies must leave in parts.
+
+        A message to a subscriber could come between the parts. The reply of an EXEC is many replies, so the
+        output limit holds for it.
+        """
+        if len(data) <= self._reply_bytes_max or pipeline.session.subscriptions:
+            return False
+        return pipeline.jobs[pipeline.at - 1].inner is None
 
     def _hold_back(self, pipeline: Pipeline) -> None:
         """Send the replies so far, and go on with the other commands once the client has taken them."""
