@@ -71,8 +71,8 @@ MARKS = [Path("build/debug", path.with_suffix(".c")) for path in chosen]
 
 def extension_of(path):
     if path.suffix == ".py":
-        # Calls of the interpreter hold these up, so a higher level would only take longer to compile.
-        level = [] if DEBUG else ["-O1"]
+        # -O2 keeps the code for errors apart, so a turn loads less code. -O3 only takes longer to compile.
+        level = [] if DEBUG else ["-O2"]
         name = ".".join(path.with_suffix("").parts)
         return Extension(name, [str(path)], extra_compile_args=COMPILE + level)
     return Extension(

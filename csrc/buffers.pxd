@@ -11,9 +11,24 @@ from cpython.buffer cimport (
 )
 
 
+cdef extern from *:
+    """
+    /* Most buffers are bytes, which need no call. Only buf, len and obj are filled. */
+    static inline int take_buffer(PyObject* source, Py_buffer* view) {
+        if (!PyBytes_CheckExact(source)) return PyObject_GetBuffer(source, view, PyBUF_SIMPLE);
+        Py_INCREF(source);
+        view->obj = source;
+        view->buf = PyBytes_AS_STRING(source);
+        view->len = PyBytes_GET_SIZE(source);
+        return 0;
+    }
+    """
+    int take_buffer(object source, Py_buffer* view) except -1
+
+
 cdef inline int acquire(object source, Py_buffer* view, Py_ssize_t need, str name) except -1:
     """Read-only view of at least `need` bytes; ValueError names the argument when it is shorter."""
-    PyObject_GetBuffer(source, view, PyBUF_SIMPLE)
+    take_buffer(source, view)
     if view.len < need:
         PyBuffer_Release(view)
         raise ValueError(f"{name} has {view.len} bytes, {need} are needed")

@@ -199,7 +199,7 @@ cdef struct Rules:
     int bits
 
 
-def name_digest(name, bytes buckets not None=b"", /):
+cpdef bytes name_digest(name, bytes buckets=b""):
     cdef Py_buffer view
     cdef uint8_t key[16]
     cdef Py_ssize_t own
@@ -314,7 +314,7 @@ cdef bytes digest_of_name(const void* bucket, Py_ssize_t bucket_length, const vo
         free(heap)
 
 
-def address_name(bucket, key, /):
+cpdef bytes address_name(bucket, key):
     cdef Py_buffer bucket_view, key_view
     if type(bucket) is bytes and type(key) is bytes:
         return name_of(
@@ -352,6 +352,15 @@ def element_name(bucket, key, int kind, element, /):
     if not 1 <= kind <= 255:
         raise InvalidRequest(f"a kind of elements is 1 to 255, not {kind}")
     return address_name(bucket, key) + bytes((kind,)) + bytes(element)
+
+
+cpdef bytes element_digest(bytes name, bytes key_digest):
+    if name is None or len(key_digest) != B3_DIGEST:
+        raise ValueError("a name and a digest of 16 bytes are needed")
+    cdef bytes out = digest_of(<const uint8_t*>PyBytes_AS_STRING(name), PyBytes_GET_SIZE(name))
+    memcpy(PyBytes_AS_STRING(out) + 8, PyBytes_AS_STRING(out), 8)
+    memcpy(PyBytes_AS_STRING(out), PyBytes_AS_STRING(key_digest), 8)
+    return out
 
 
 cdef int find_tag(const uint8_t* name, Py_ssize_t length, uint8_t* tagged, Py_ssize_t* size) noexcept nogil:

@@ -3,7 +3,7 @@
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
 
 from ranking cimport Element, name_of, value_of
-from resp_run cimport number_reply, put_bulk
+from resp_run cimport bulk_reply, number_reply, put_bulk
 from resp_text cimport Text
 from scores cimport SCORE_MAX, put_score
 
@@ -29,17 +29,21 @@ cdef inline unsigned char* put_element(unsigned char* out, const Element* one, i
 
 cdef inline bytes reply_of(Element** elements, Py_ssize_t count, int part, unsigned char marker):
     """An array, set or map of names, values or both."""
-    cdef Py_ssize_t i, size = FRAME
+    cdef Py_ssize_t i, items = count << (part == WITH_NAMES | WITH_VALUES and marker != c'%')
+    cdef Py_ssize_t size = number_reply(marker, items, NULL)
     cdef bytes made
     cdef unsigned char* out
     for i in range(count):
-        size += 2 * FRAME + elements[i].name_length + elements[i].value_length
+        if part & WITH_NAMES:
+            size += bulk_reply(NULL, elements[i].name_length, NULL)
+        if part & WITH_VALUES:
+            size += bulk_reply(NULL, elements[i].value_length, NULL)
     made = PyBytes_FromStringAndSize(NULL, size)
     out = <unsigned char*>PyBytes_AS_STRING(made)
-    out += number_reply(marker, count << (part == WITH_NAMES | WITH_VALUES and marker != c'%'), out)
+    out += number_reply(marker, items, out)
     for i in range(count):
         out = put_element(out, elements[i], part)
-    return made[: out - <unsigned char*>PyBytes_AS_STRING(made)]
+    return made
 
 
 cdef inline bytes ranking_reply(Element** elements, Py_ssize_t count, bint reverse, bint scores, int protocol):

@@ -7,18 +7,22 @@
 # Above 600 lines because the index of a node's collections writes to their inner parts.
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from cpython.ref cimport Py_INCREF, Py_XDECREF, PyObject
 from libc.math cimport isnan
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport calloc, free, malloc, realloc
 from libc.string cimport memcmp, memcpy
 
+cimport cython
+
 from buffers cimport PyBuffer_Release, acquire
 from element_view cimport Shown, look_at, print_of, step
 from member_replies cimport ranking_reply, reply_of, text_of_score
 from ranking cimport (
-    Block, Element, Order, clear_order, compare_names, copy_ranks, insert_ordered, name_of, place_of, rank_at, rank_of_score,
+    Element, Item, Order, clear_order, compare_names, copy_ranks, insert_ordered, name_of, place_of, rank_at, rank_of_score,
     remove_ordered, value_of,
 )
+from slots cimport slot_factor, slot_of
 from version_set cimport FAULT_NONE, Set, load64, metadata_bytes, open_checked, open_trusted, payload_bytes
 from version_walk cimport mix
 
@@ -39,9 +43,9 @@ cdef extern from *:
 
 cdef enum:
     BITS_MIN = 2
+    SLOT_BITS_MIN = 4
     POSITION = 52
     PARTS_MAX = 16
-    MARKS = 4096            # a power of two
     STACK_NAME = 512
     SPLITS = 4              # buckets that an insertion splits at most
     SPARSE_BITS = 5         # a table with 32 times as many buckets as elements is made anew
@@ -59,39 +63,13 @@ def score_text(double score):
     return text_of_score(score)
 
 
-cdef struct Limit:
-    const char* name
-    Py_ssize_t length
-    int side                # 1: names are to be above it, -1: below
-    bint is_open
-    bint is_beyond          # no name is outside
-
-
 cdef inline bint is_within(const Element* one, const Limit* bound) noexcept nogil:
     cdef int order = compare_names(name_of(one), one.name_length, bound.name, bound.length) * bound.side
     return bound.is_beyond or order > 0 or (order == 0 and not bound.is_open)
 
 
+@cython.final
 cdef class Members:
-    cdef readonly bytes key
-    cdef readonly int kind
-    cdef readonly uint64_t floor
-    cdef readonly uint64_t fingerprint
-    cdef Py_ssize_t size        # memory of all but the order
-    cdef readonly uint64_t record_print
-    cdef object record_, add_up
-    cdef public bint is_whole
-    cdef Element** buckets
-    cdef int bits               # 2**bits buckets
-    cdef Element** halves       # while they are split: twice as many, for those below `split`
-    cdef Py_ssize_t split
-    cdef Element** all
-    cdef Py_ssize_t count, room
-    cdef Order order
-    cdef bint has_order, has_scores
-    cdef uint64_t* notes        # `low` of the latest changes, in a ring; NULL: nobody has asked
-    cdef uint64_t changes, noted_from
-
     def __cinit__(self, bytes key not None, int kind, uint64_t floor, add_up):
         if not SET <= kind <= STREAM:
             raise ValueError(f"{kind} is no kind of collection")
@@ -122,7 +100,7 @@ cdef class Members:
 
     @property
     def bytes_used(self):
-        return self.size + self.order.count * <Py_ssize_t>sizeof(Block)
+        return self.size + self.order.count * self.order.block_room * <Py_ssize_t>sizeof(Item)
 
     @property
     def record(self):
@@ -268,7 +246,12 @@ cdef class Members:
         cdef object whole
         if one != NULL and one.low != low:
             one = NULL
-        if self.notes != NULL:
+        if self.is_marked:
+            if self.notes == NULL:
+                self.notes = <uint64_t*>malloc(NOTES * sizeof(uint64_t))
+                if self.notes == NULL:
+                    raise MemoryError
+                self.size += NOTES * <Py_ssize_t>sizeof(uint64_t)
             self.notes[self.changes % NOTES] = low
         self.changes += 1
         if not look_at(source, low, self.floor, &shown):
@@ -334,7 +317,7 @@ cdef class Members:
         if self.has_order and old != NULL:
             # Only the value is another one.
             place_of(&self.order, score, name, name_length, &block, &index)
-            self.order.blocks[block].items[index] = one
+            self.order.blocks[block][index].one = one
         elif self.has_order:
             try:
                 insert_ordered(&self.order, one)
@@ -376,7 +359,7 @@ cdef class Members:
                 self.add_again(self.all[i])
         return 0
 
-    def put(self, digest, name, stored):
+    cpdef put(self, digest, name, stored):
         cdef Py_buffer digest_view, name_view, stored_view
         cdef Py_ssize_t own = PyBytes_GET_SIZE(self.key) + 1
         cdef Set source
@@ -439,19 +422,16 @@ cdef class Members:
                 taken -= 1
                 PyBuffer_Release(&views[taken])
 
-    def mark(self):
-        if self.notes == NULL:
-            self.notes = <uint64_t*>malloc(NOTES * sizeof(uint64_t))
-            if self.notes == NULL:
-                raise MemoryError
-            self.size += NOTES * <Py_ssize_t>sizeof(uint64_t)
+    cpdef uint64_t mark(self) except? 0:
+        if not self.is_marked:
+            self.is_marked = True
             self.noted_from = self.changes
         return self.changes
 
     def since(self, uint64_t mark):
         cdef uint64_t low
         cdef set found = set()
-        if self.notes == NULL or not max(self.noted_from, self.changes - min(<uint64_t>NOTES, self.changes)) <= mark <= self.changes:
+        if not self.is_marked or not max(self.noted_from, self.changes - min(<uint64_t>NOTES, self.changes)) <= mark <= self.changes:
             return None
         while mark < self.changes:
             low = swap_bytes64(self.notes[mark % NOTES])
@@ -459,7 +439,7 @@ cdef class Members:
             mark += 1
         return sorted(found)
 
-    def remove(self, digest):
+    cpdef remove(self, digest):
         cdef Py_buffer view
         cdef Element** place
         cdef uint64_t low
@@ -472,7 +452,7 @@ cdef class Members:
         self.drop(place)
         return True
 
-    def raise_floor(self, uint64_t floor):
+    cpdef raise_floor(self, uint64_t floor):
         cdef Py_ssize_t i, count = self.count, gone = 0
         cdef Element* one
         for i in range(count):
@@ -651,7 +631,7 @@ cdef class Members:
             found.append(name_of(self.all[chosen])[:self.all[chosen].name_length])
         return found
 
-    def encode(self, int part, int protocol):
+    cpdef bytes encode(self, int part, int protocol):
         cdef unsigned char marker = c'*'
         cdef Py_ssize_t i, count = 0
         cdef Element** found
@@ -716,10 +696,10 @@ cdef class Members:
         if self.count == 0:
             return 0
         acquire(name, &view, 0, "name")
-        place_of(&self.order, self.order.blocks[0].items[0].score, <const char*>view.buf, view.len, &block, &index)
+        place_of(&self.order, self.order.blocks[0].score, <const char*>view.buf, view.len, &block, &index)
         rank = rank_at(&self.order, block, index)
         if behind and index < self.order.counts[block]:
-            one = self.order.blocks[block].items[index]
+            one = self.order.blocks[block][index].one
             rank += compare_names(name_of(one), one.name_length, <const char*>view.buf, view.len) == 0
         PyBuffer_Release(&view)
         return rank
@@ -754,7 +734,7 @@ cdef class Members:
         cdef Limit least, most
         cdef bytes low_name, high_name
         self.check_sorted()
-        if self.count and self.order.blocks[0].scores[0] != self.order.tops[self.order.count - 1]:
+        if self.count and self.order.blocks[0].score != self.order.tops[self.order.count - 1]:
             low_name, high_name = bytes(low or b""), bytes(high or b"")
             least = Limit(PyBytes_AS_STRING(low_name), PyBytes_GET_SIZE(low_name), 1, low_open, low is None)
             most = Limit(PyBytes_AS_STRING(high_name), PyBytes_GET_SIZE(high_name), -1, high_open, high is None)
@@ -789,13 +769,21 @@ cdef class Members:
             items.reverse()
         return items
 
-    def entries(self, Py_ssize_t first, Py_ssize_t stop):
+    cpdef list entries(self, Py_ssize_t first, Py_ssize_t stop):
         cdef Element** found = self.ranked(&first, &stop)
         cdef Py_ssize_t i
         try:
             return [(name_of(found[i])[:found[i].name_length], self.value(found[i])) for i in range(stop - first)]
         finally:
             free(found)
+
+    cpdef bytes name_at(self, Py_ssize_t rank):
+        cdef Element* one
+        self.check_sorted()
+        if not 0 <= rank < self.count:
+            raise IndexError(f"there is no rank {rank}")
+        copy_ranks(&self.order, rank, 1, &one)
+        return name_of(one)[:one.name_length]
 
     def ranks_of(self, bytes value not None, Py_ssize_t most, Py_ssize_t looked_max, bint reverse=False):
         cdef Py_ssize_t i, block, index, count = min(looked_max, self.count)
@@ -815,12 +803,12 @@ cdef class Members:
             elif index == self.order.counts[block]:
                 block += 1
                 index = 0
-            one = self.order.blocks[block].items[index]
+            one = self.order.blocks[block][index].one
             if compare_names(value_of(one), one.value_length, PyBytes_AS_STRING(value), PyBytes_GET_SIZE(value)) == 0:
                 found.append(self.count - 1 - i if reverse else i)
         return found
 
-    def encode_range(self, Py_ssize_t first, Py_ssize_t stop, bint reverse, bint scores, int protocol):
+    cpdef bytes encode_range(self, Py_ssize_t first, Py_ssize_t stop, bint reverse, bint scores, int protocol):
         cdef Element** found
         if not 2 <= protocol <= 3:
             raise ValueError(f"there is no protocol {protocol}")
@@ -837,15 +825,39 @@ cdef class Members:
 
 # ---- The collections of a node -------------------------------------------------------------------------------------
 
+@cython.final
 cdef class Index:
-    cdef dict members           # by the first half of a digest, as a number
-    cdef uint32_t marks[MARKS]  # how many have a number that ends so: most operations need no look into the dict
-
     def __cinit__(self):
-        self.members = {}
+        self.resize(SLOT_BITS_MIN)
+
+    def __dealloc__(self):
+        cdef Py_ssize_t i
+        for i in range(<Py_ssize_t>1 << self.bits if self.slots != NULL else 0):
+            Py_XDECREF(self.slots[i].members)
+        free(self.slots)
 
     def __len__(self):
-        return len(self.members)
+        return self.count
+
+    cdef Slot* find(self, uint64_t number) noexcept:
+        """The slot of a collection, or the free one that it would get."""
+        cdef Py_ssize_t place = slot_of(number, self.factor, 64 - self.bits)
+        while self.slots[place].members != NULL and self.slots[place].number != number:
+            place = (place + 1) & ((<Py_ssize_t>1 << self.bits) - 1)
+        return self.slots + place
+
+    cdef int resize(self, int bits) except -1:
+        cdef Slot* old = self.slots
+        cdef Slot* made = <Slot*>calloc(<size_t>1 << bits, sizeof(Slot))
+        cdef Py_ssize_t i, size = <Py_ssize_t>1 << self.bits if old != NULL else 0
+        if made == NULL:
+            raise MemoryError
+        self.slots, self.bits, self.factor = made, bits, slot_factor(made, &size)
+        for i in range(size):
+            if old[i].members != NULL:
+                self.find(old[i].number)[0] = old[i]
+        free(old)
+        return 0
 
     cdef uint64_t number(self, digest) except? 0:
         cdef Py_buffer view
@@ -857,19 +869,36 @@ cdef class Index:
 
     def add(self, digest, Members members not None):
         cdef uint64_t number = self.number(digest)
-        if number not in self.members:
-            self.marks[number % MARKS] += 1
-        self.members[number] = members
+        self.forget(number)
+        if 2 * self.count >= <Py_ssize_t>1 << self.bits:
+            self.resize(self.bits + 1)
+        Py_INCREF(members)
+        self.find(number)[0] = Slot(number, <PyObject*>members)
+        self.count += 1
 
-    def get(self, digest):
-        return self.members.get(self.number(digest))
+    cpdef Members get(self, digest):
+        cdef PyObject* found = self.find(self.number(digest)).members
+        return None if found == NULL else <Members>found
 
     def discard(self, digest):
         self.forget(self.number(digest))
 
     cdef int forget(self, uint64_t number) except -1:
-        if self.members.pop(number, None) is not None:
-            self.marks[number % MARKS] -= 1
+        cdef Slot* slot = self.find(number)
+        cdef PyObject* gone = slot.members
+        cdef Py_ssize_t place = slot - self.slots, mask = (<Py_ssize_t>1 << self.bits) - 1
+        cdef Slot moved
+        if gone == NULL:
+            return 0
+        slot.members = NULL
+        self.count -= 1
+        # The search for one of the following slots may pass the free one, so these are placed anew.
+        while self.slots[(place + 1) & mask].members != NULL:
+            place = (place + 1) & mask
+            moved = self.slots[place]
+            self.slots[place].members = NULL
+            self.find(moved.number)[0] = moved
+        Py_XDECREF(gone)
         return 0
 
     def update(self, Batch batch not None):
@@ -880,15 +909,17 @@ cdef class Index:
         cdef const uint8_t* sets = <const uint8_t*><char*>batch.sets
         cdef const uint8_t* text
         cdef Py_ssize_t i, own
+        cdef PyObject* found
         cdef Members members
         cdef Set source
-        if not self.members:
+        if not self.count:
             return
         text = batch.text()
         for i in range(batch.count):
-            if self.marks[load64(digest) % MARKS] and offsets[i + 1] > offsets[i]:
-                members = self.members.get(load64(digest))
-                if members is not None:
+            if offsets[i + 1] > offsets[i]:
+                found = self.find(load64(digest)).members
+                if found != NULL:
+                    members = <Members>found
                     own = PyBytes_GET_SIZE(members.key)
                     if members.is_mine(text + starts[i], lengths[i]):
                         open_trusted(sets + offsets[i], offsets[i + 1] - offsets[i], &source)

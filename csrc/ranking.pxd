@@ -5,9 +5,10 @@
 
 from libc.stdint cimport int32_t, uint32_t, uint64_t
 from libc.stdlib cimport free, malloc, realloc
-from libc.string cimport memcmp, memcpy, memmove
+from libc.string cimport memcmp, memmove
 
 cdef enum:
+    BLOCK_MIN = 16
     BLOCK_MAX = 256
     BLOCK_SPARSE = 64       # a block with fewer is joined with its neighbour, where both are two thirds of one
 
@@ -22,12 +23,13 @@ cdef struct Element:
     uint32_t name_length
     uint32_t value_length   # the name follows the struct, and then the value
 
-cdef struct Block:
-    double scores[BLOCK_MAX]    # of the items: a search looks at elements only where scores are equal
-    Element* items[BLOCK_MAX]
+cdef struct Item:
+    double score            # a search looks at elements only where scores are equal
+    Element* one
 
 cdef struct Order:
-    Block** blocks
+    Item** blocks
+    Py_ssize_t block_room   # BLOCK_MAX, or less while there is one block: most collections are small
     double* tops            # the last score of each block
     int32_t* counts
     Py_ssize_t count, room  # of blocks
@@ -58,12 +60,12 @@ cdef inline void place_of(
 ) noexcept nogil:
     """The first place whose element is not before (score, name); behind the last one of the last block for none."""
     cdef Py_ssize_t low = 0, high = order.count, middle
-    cdef const Block* one
+    cdef const Item* items
     # The first block whose last element is not before it.
     while low < high:
         middle = (low + high) >> 1
         if order.tops[middle] < score or (order.tops[middle] == score and is_before(
-            score, order.blocks[middle].items[order.counts[middle] - 1], score, name, length
+            score, order.blocks[middle][order.counts[middle] - 1].one, score, name, length
         )):
             low = middle + 1
         else:
@@ -73,12 +75,12 @@ cdef inline void place_of(
         index[0] = order.counts[order.count - 1] if order.count else 0
         return
     block[0] = low
-    one = order.blocks[low]
+    items = order.blocks[low]
     high = order.counts[low]
     low = 0
     while low < high:
         middle = (low + high) >> 1
-        if is_before(one.scores[middle], one.items[middle], score, name, length):
+        if is_before(items[middle].score, items[middle].one, score, name, length):
             low = middle + 1
         else:
             high = middle
@@ -93,12 +95,14 @@ cdef inline Py_ssize_t rank_at(const Order* order, Py_ssize_t block, Py_ssize_t 
     return total + index
 
 
-cdef inline Py_ssize_t scores_below(const double* scores, Py_ssize_t count, double score, bint behind) noexcept nogil:
-    """How many of some ascending scores are below, or with `behind` not above, one."""
+cdef inline Py_ssize_t scores_below(
+    const double* scores, Py_ssize_t step, Py_ssize_t count, double score, bint behind
+) noexcept nogil:
+    """How many of some ascending scores are below, or with `behind` not above, one. They lie `step` doubles apart."""
     cdef Py_ssize_t low = 0, high = count, middle
     while low < high:
         middle = (low + high) >> 1
-        if scores[middle] < score or (behind and scores[middle] == score):
+        if scores[step * middle] < score or (behind and scores[step * middle] == score):
             low = middle + 1
         else:
             high = middle
@@ -107,21 +111,24 @@ cdef inline Py_ssize_t scores_below(const double* scores, Py_ssize_t count, doub
 
 cdef inline Py_ssize_t rank_of_score(const Order* order, double score, bint behind) noexcept nogil:
     """How many scores of all are below, or with `behind` not above, one."""
-    cdef Py_ssize_t block = scores_below(order.tops, order.count, score, behind)
+    cdef Py_ssize_t block = scores_below(order.tops, 1, order.count, score, behind)
     if block == order.count:
         return rank_at(order, block, 0)
-    return rank_at(order, block, scores_below(order.blocks[block].scores, order.counts[block], score, behind))
+    return rank_at(
+        order, block, scores_below(&order.blocks[block].score, sizeof(Item) // sizeof(double), order.counts[block], score, behind)
+    )
 
 
 cdef inline void copy_ranks(const Order* order, Py_ssize_t first, Py_ssize_t count, Element** out) noexcept nogil:
     """The elements of `count` ranks from `first` on, which all exist."""
-    cdef Py_ssize_t block = 0, taken
+    cdef Py_ssize_t block = 0, taken, i
     while first >= order.counts[block]:
         first -= order.counts[block]
         block += 1
     while count:
         taken = min(<Py_ssize_t>order.counts[block] - first, count)
-        memcpy(out, order.blocks[block].items + first, taken * sizeof(Element*))
+        for i in range(taken):
+            out[i] = order.blocks[block][first + i].one
         out += taken
         count -= taken
         block += 1
@@ -130,7 +137,7 @@ cdef inline void copy_ranks(const Order* order, Py_ssize_t first, Py_ssize_t cou
 
 cdef inline int grow(Order* order) except -1:
     cdef Py_ssize_t room = 2 * order.room + 4
-    cdef Block** blocks = <Block**>realloc(order.blocks, room * sizeof(Block*))
+    cdef Item** blocks = <Item**>realloc(order.blocks, room * sizeof(Item*))
     if blocks != NULL:
         order.blocks = blocks
     cdef double* tops = <double*>realloc(order.tops, room * sizeof(double))
@@ -146,13 +153,15 @@ cdef inline int grow(Order* order) except -1:
 
 
 cdef inline int insert_block(Order* order, Py_ssize_t at) except -1:
-    cdef Block* made
+    cdef Item* made
     if order.count == order.room:
         grow(order)
-    made = <Block*>malloc(sizeof(Block))
+    if order.count == 0:
+        order.block_room = BLOCK_MIN
+    made = <Item*>malloc(order.block_room * sizeof(Item))
     if made == NULL:
         raise MemoryError
-    memmove(order.blocks + at + 1, order.blocks + at, (order.count - at) * sizeof(Block*))
+    memmove(order.blocks + at + 1, order.blocks + at, (order.count - at) * sizeof(Item*))
     memmove(order.tops + at + 1, order.tops + at, (order.count - at) * sizeof(double))
     memmove(order.counts + at + 1, order.counts + at, (order.count - at) * sizeof(int32_t))
     order.blocks[at] = made
@@ -164,26 +173,31 @@ cdef inline int insert_block(Order* order, Py_ssize_t at) except -1:
 cdef inline void remove_block(Order* order, Py_ssize_t at) noexcept nogil:
     free(order.blocks[at])
     order.count -= 1
-    memmove(order.blocks + at, order.blocks + at + 1, (order.count - at) * sizeof(Block*))
+    memmove(order.blocks + at, order.blocks + at + 1, (order.count - at) * sizeof(Item*))
     memmove(order.tops + at, order.tops + at + 1, (order.count - at) * sizeof(double))
     memmove(order.counts + at, order.counts + at + 1, (order.count - at) * sizeof(int32_t))
 
 
-cdef inline void move_items(Block* target, Py_ssize_t to, const Block* source, Py_ssize_t first, Py_ssize_t count) noexcept nogil:
-    memmove(target.items + to, source.items + first, count * sizeof(Element*))
-    memmove(target.scores + to, source.scores + first, count * sizeof(double))
+cdef inline void move_items(Item* target, Py_ssize_t to, const Item* source, Py_ssize_t first, Py_ssize_t count) noexcept nogil:
+    memmove(target + to, source + first, count * sizeof(Item))
 
 
 cdef inline void set_top(Order* order, Py_ssize_t at) noexcept nogil:
-    order.tops[at] = order.blocks[at].scores[order.counts[at] - 1]
+    order.tops[at] = order.blocks[at][order.counts[at] - 1].score
 
 
 cdef inline int insert_ordered(Order* order, Element* one) except -1:
     cdef Py_ssize_t block, index, half
-    cdef Block* taker
+    cdef Item* taker
     place_of(order, one.score, name_of(one), one.name_length, &block, &index)
     if order.count == 0:
         insert_block(order, 0)
+    elif order.counts[block] == order.block_room < BLOCK_MAX:
+        taker = <Item*>realloc(order.blocks[0], 2 * order.block_room * sizeof(Item))
+        if taker == NULL:
+            raise MemoryError
+        order.blocks[0] = taker
+        order.block_room *= 2
     elif order.counts[block] == BLOCK_MAX:
         insert_block(order, block + 1)
         # At the very end the new block stays nearly empty: scores that rise, as times do, fill every block.
@@ -199,8 +213,7 @@ cdef inline int insert_ordered(Order* order, Element* one) except -1:
             set_top(order, block + 1)
     taker = order.blocks[block]
     move_items(taker, index + 1, taker, index, order.counts[block] - index)
-    taker.items[index] = one
-    taker.scores[index] = one.score
+    taker[index] = Item(one.score, one)
     order.counts[block] += 1
     set_top(order, block)
     return 0
@@ -218,7 +231,7 @@ cdef inline void join_blocks(Order* order, Py_ssize_t at) noexcept nogil:
 
 cdef inline void remove_ordered(Order* order, const Element* one) noexcept nogil:
     cdef Py_ssize_t block, index
-    cdef Block* giver
+    cdef Item* giver
     place_of(order, one.score, name_of(one), one.name_length, &block, &index)
     giver = order.blocks[block]
     order.counts[block] -= 1

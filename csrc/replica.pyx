@@ -43,6 +43,8 @@ from version_walk cimport (
 
 from collections import namedtuple
 
+from sadik.errors import CorruptRecord
+
 SAME, DIFFERENT, UNREADABLE = range(3)
 MERGED, KNOWN, INVALID, LIMIT, CLOCK = range(5)
 
@@ -424,3 +426,28 @@ def merge(Batch batch not None, stored, stamp_limit, int64_t now_ms=0):
     finally:
         PyMem_Free(arena.data)
         PyMem_Free(origins)
+
+
+def describe(Batch batch not None, list met not None, int64_t now_ms):
+    cdef Py_ssize_t i
+    cdef bytes one
+    cdef Set base, made
+    batch.check()
+    if len(met) != batch.count:
+        raise ValueError(f"{len(met)} sets for {batch.count} operations")
+    cdef const uint8_t* digests = <const uint8_t*>PyByteArray_AS_STRING(batch.digests)
+    cdef const uint8_t* sets = <const uint8_t*>PyByteArray_AS_STRING(batch.sets)
+    cdef const int64_t* at = <const int64_t*>PyByteArray_AS_STRING(batch.set_offsets)
+    for i in range(batch.count):
+        one = met[i]
+        if not 0 <= at[i] <= at[i + 1] <= len(batch.sets):
+            raise ValueError("a set lies outside of sets")
+        if (
+            open_checked(sets + at[i], at[i + 1] - at[i], &made) != FAULT_NONE
+            or open_checked(<const uint8_t*><const char*>one, len(one), &base) != FAULT_NONE
+        ):
+            raise CorruptRecord("not a version set")
+        (<uint64_t*>PyByteArray_AS_STRING(batch.before))[i] = fingerprint_of(digests + 16 * i, &base)
+        (<uint64_t*>PyByteArray_AS_STRING(batch.after))[i] = fingerprint_of(digests + 16 * i, &made)
+        (<int64_t*>PyByteArray_AS_STRING(batch.due))[i] = due_after(first_expiry(&made, -1), &base, now_ms)
+        PyByteArray_AS_STRING(batch.flags)[i] = FLAG_DEAD_ if is_dead(&made) else 0

@@ -501,9 +501,9 @@ cdef class Parser:
                 self.position = span(self.window, text)
                 if result == APPENDED:
                     return result
-        arguments = []
+        arguments = [None] * done
         for i in range(done):
-            arguments.append(PyBytes_FromStringAndSize(<char*>item[i], length[i]))
+            arguments[i] = PyBytes_FromStringAndSize(<char*>item[i], length[i])
         if done == count:
             return self.hand_out(arguments)
         self.partial = arguments
@@ -917,6 +917,9 @@ cdef class Lane(Parser):
         self.waiting = True
         self.needs_attention = not self.plain
         self.plain = False
+
+    def send(self, bytes data not None):
+        return self.push(<Text>PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data))
 
     cdef Py_ssize_t push(self, Text data, Py_ssize_t length) except -1:
         """Send straight to the socket where nothing waits before; gives what it took."""

@@ -8,9 +8,9 @@ from libc.string cimport memcpy
 
 from buffers cimport PyBuffer_Release, acquire
 from type_view cimport (
-    KIND_EXPIRED, FOLD as FOLD_ACTOR, View as SetView, increment_room, int128, is_total, put_increment, series_name, since_of, view_set,
+    KIND_EXPIRED, FOLD as FOLD_ACTOR, View as SetView, increment_room, int128, is_head, is_total, put_increment, series_name, since_of, view_set,
 )
-from version_set cimport ENTRY_BYTES, FAULT_NONE, HEAD_BYTES, KIND_HEAD, KIND_TOTAL, Set, actor_of, body_bytes, ephemeral_of, open_checked, stamp_of
+from version_set cimport ENTRY_BYTES, FAULT_NONE, HEAD_BYTES, KIND_HEAD, KIND_TOTAL, Set, actor_of, body_bytes, ephemeral_of, load64, metadata_bytes, open_checked, stamp_of
 from version_value cimport make_value, new_named, put_field
 from version_walk cimport greatest_stamp, has_types, seen_by
 
@@ -19,7 +19,6 @@ from collections import namedtuple
 from sadik.errors import CorruptRecord, InvalidRequest
 
 EXPIRED, TOTAL, HEAD, FOLD = KIND_EXPIRED, KIND_TOTAL, KIND_HEAD, FOLD_ACTOR
-SET, HASH, SORTED, LIST, STREAM = 1, 2, 3, 4, 5
 
 Value = namedtuple("Value", "actor stamp flags kind expires_at_ms metadata payload", module=__name__)
 View = namedtuple("View", "kind expires_at_ms bottom value total", module=__name__)
@@ -69,7 +68,40 @@ def look(data, uint64_t floor, int64_t now_ms, bint element=False):
         PyBuffer_Release(&view)
 
 
-def increment(data, uint64_t bottom, uint64_t actor, uint64_t stamp, delta):
+cpdef (int, int64_t, uint64_t, Py_ssize_t, Py_ssize_t, Py_ssize_t, bint) glance(
+    bytes data, uint64_t floor, int64_t now_ms, bint element
+) except *:
+    cdef Py_buffer view
+    cdef Set source
+    cdef SetView found
+    cdef Py_ssize_t start = 0, middle = 0, stop = 0
+    view.len, view.buf = len(data), PyBytes_AS_STRING(data)
+    open_set(&view, &source)
+    view_set(&source, floor, now_ms, element, &found)
+    if found.value != NULL:
+        start = source.bodies - source.base + found.body_start
+        middle, stop = start + metadata_bytes(found.value), start + body_bytes(found.value)
+    return found.kind, found.expires, found.bottom, start, middle, stop, found.counts
+
+
+cpdef uint64_t created(bytes data, int kind) except? 0:
+    cdef Py_buffer view
+    cdef Set source
+    cdef Py_ssize_t i
+    cdef uint64_t latest = 0
+    view.len, view.buf = len(data), PyBytes_AS_STRING(data)
+    open_set(&view, &source)
+    cdef const uint8_t* head = source.heads
+    cdef const uint8_t* body = source.bodies
+    for i in range(source.value_count):
+        if is_head(head) and body[metadata_bytes(head) + 16] == kind:
+            latest = max(latest, load64(body + metadata_bytes(head) + 8))
+        body += body_bytes(head)
+        head += HEAD_BYTES
+    return latest
+
+
+cpdef bytes increment(data, uint64_t bottom, uint64_t actor, uint64_t stamp, delta):
     cdef Py_buffer view
     cdef Set source
     cdef int128 units

@@ -3,7 +3,7 @@
 # Every operation counts first and writes once: results are made at their exact size, and an operation that changes
 # nothing gives back the bytes it got.
 #
-# Over 600 lines: sixteen functions of one contract, each with its own door (buffers, checks, errors). What lies behind
+# Over 600 lines: many functions of one contract, each with its own door (buffers, checks, errors). What lies behind
 # the doors is in version_set.pxd (bytes) and version_walk.pxd (walks).
 
 from cpython.bytearray cimport PyByteArray_AS_STRING, PyByteArray_FromStringAndSize
@@ -94,7 +94,7 @@ cdef inline int open_set(const Py_buffer* view, Set* out) except -1:
 
 cdef uint64_t as_uint64(object number, str name) except? 0:
     try:
-        return <uint64_t>PyNumber_Index(number)
+        return <uint64_t>(number if type(number) is int else PyNumber_Index(number))
     except OverflowError:
         raise InvalidRequest(f"{name} must be 0 to 2**64 - 1") from None
 
@@ -125,6 +125,9 @@ cdef object same_bytes(object data, const Py_buffer* view):
 
 
 # ---- building ------------------------------------------------------------------------------------------------------
+
+cdef enum:
+    STACK_BYTES = 512
 
 cdef struct NewValue:
     uint64_t actor
@@ -323,7 +326,7 @@ def context(data):
         PyBuffer_Release(&view)
 
 
-def stamp_max(data):
+cpdef uint64_t stamp_max(data) except? 0:
     cdef Py_buffer view
     cdef Set source
     acquire(data, &view, 0, "data")
@@ -378,11 +381,11 @@ def newest(data, floor, now_ms):
         PyBuffer_Release(&view)
 
 
-def ephemeral(actor):
+cpdef ephemeral(actor):
     return ephemeral_of(as_uint64(actor, "actor"))
 
 
-def all_gone_at(data):
+cpdef int64_t all_gone_at(data) except? -2:
     cdef Py_buffer view
     cdef Set source
     acquire(data, &view, 0, "data")
@@ -393,7 +396,7 @@ def all_gone_at(data):
         PyBuffer_Release(&view)
 
 
-def next_expiry(data, int64_t after_ms):
+cpdef int64_t next_expiry(data, int64_t after_ms) except? -2:
     cdef Py_buffer view
     cdef Set source
     acquire(data, &view, 0, "data")
@@ -520,9 +523,6 @@ def event(
         held = 2
         acquire(payload, &new.payload, 0, "payload")
         held = 3
-        check_sizes(new.metadata.len, new.payload.len)
-        if new.flags and new.payload.len:
-            raise InvalidRequest("a tombstone has no payload")
         return event_on(&view, covers, &new)
     finally:
         if held > 2:
@@ -531,6 +531,21 @@ def event(
             PyBuffer_Release(&new.metadata)
         if held > 0:
             PyBuffer_Release(&view)
+
+
+cpdef bytes replace(
+    bytes current, uint64_t actor, uint64_t stamp, int flags, int kind, expires_at_ms, metadata, payload
+):
+    cdef NewValue new
+    cdef Py_buffer view
+    if not (type(metadata) is bytes and type(payload) is bytes and 0 <= flags <= FLAG_TOMBSTONE and 0 <= kind <= 255):
+        return event(current, None, actor, stamp, flags, kind, expires_at_ms, metadata, payload)
+    new.actor, new.stamp, new.flags, new.kind = actor, stamp, flags, kind
+    new.expires_at_ms = as_time(expires_at_ms, "expires_at_ms")
+    view.len, view.buf = len(current), PyBytes_AS_STRING(current)
+    new.metadata.len, new.metadata.buf = len(<bytes>metadata), PyBytes_AS_STRING(metadata)
+    new.payload.len, new.payload.buf = len(<bytes>payload), PyBytes_AS_STRING(payload)
+    return event_on(&view, None, &new)
 
 
 cdef Py_ssize_t drop_oldest(uint8_t* entries, Py_ssize_t count, Set* source, uint64_t writer) except -1:
@@ -579,29 +594,36 @@ cdef Py_ssize_t drop_oldest(uint8_t* entries, Py_ssize_t count, Set* source, uin
 
 cdef bytes event_on(const Py_buffer* view, object covers, NewValue* new):
     cdef Set source
-    cdef Py_ssize_t cover_count = 0, entry_count, kept = 0
+    cdef Py_ssize_t cover_count = 0, entry_count, kept = 0, room
+    cdef uint8_t on_stack[STACK_BYTES]
     cdef uint8_t* packed = NULL
-    cdef uint8_t* united = NULL
-    cdef uint8_t* entries = NULL
-    cdef uint8_t* keep = NULL
+    cdef uint8_t* united = on_stack
+    cdef uint8_t* entries
+    cdef uint8_t* keep
     cdef uint8_t dot[ENTRY_BYTES]
+    check_sizes(new.metadata.len, new.payload.len)
+    if new.flags and new.payload.len:
+        raise InvalidRequest("a tombstone has no payload")
     open_set(view, &source)
     try:
-        keep = marks_for(&source)
-        packed = entries_from(() if covers is None else covers, &cover_count)
+        if covers is not None:
+            packed = entries_from(covers, &cover_count)
         if (
             new.stamp <= greatest_stamp(source.entries, source.entry_count)
             or new.stamp <= greatest_stamp(packed, cover_count)
         ):
             raise InvalidRequest("the stamp of an event must be greater than every stamp it knows")
+        room = (source.entry_count + cover_count + 1) * ENTRY_BYTES
+        if 2 * room + source.value_count > STACK_BYTES:
+            united = <uint8_t*>PyMem_Malloc(2 * room + source.value_count)
+            if united == NULL:
+                raise MemoryError
+        entries, keep = united + room, united + 2 * room
+        memset(keep, 0, source.value_count)
         if covers is not None:
             kept = mark_uncovered(&source, packed, cover_count, keep)
         store64(dot, new.actor)
         store64(dot + 8, new.stamp)
-        united = <uint8_t*>PyMem_Malloc((source.entry_count + cover_count + 1) * ENTRY_BYTES)
-        entries = <uint8_t*>PyMem_Malloc((source.entry_count + cover_count + 1) * ENTRY_BYTES)
-        if united == NULL or entries == NULL:
-            raise MemoryError
         entry_count = unite(source.entries, source.entry_count, packed, cover_count, united)
         entry_count = unite(united, entry_count, dot, 1, entries)
         if kept + 1 > LIMIT_SIBLINGS:
@@ -611,9 +633,8 @@ cdef bytes event_on(const Py_buffer* view, object covers, NewValue* new):
         return assemble(entries, entry_count, &source, keep, new)
     finally:
         PyMem_Free(packed)
-        PyMem_Free(united)
-        PyMem_Free(entries)
-        PyMem_Free(keep)
+        if united != on_stack:
+            PyMem_Free(united)
 
 
 def discard(data, covers):
@@ -677,6 +698,8 @@ cdef bytes pruned(object data, object horizon, bint keep_tombstones):
         open_set(&view, &source)
         # An entry's own age does not say since when it has no value: that may be the newest write's doing.
         is_past = greatest_stamp(source.entries, source.entry_count) < oldest
+        if keep_tombstones and not is_past:
+            return same_bytes(data, &view)
         keep = marks_for(&source)
         entries = <uint8_t*>PyMem_Malloc((source.entry_count + 1) * ENTRY_BYTES)
         if entries == NULL:
@@ -711,7 +734,7 @@ def prune(data, horizon):
     return pruned(data, horizon, False)
 
 
-def forget(data, horizon):
+cpdef bytes forget(data, horizon):
     return pruned(data, horizon, True)
 
 

@@ -10,6 +10,7 @@ cdef class Admission:
     cdef public object commands, _queue_bytes_max
     cdef dict _by_word
 
+    @cython.locals(command=Command)
     cpdef Command find(self, arguments)
     cpdef Job admit(self, Session session, Command command, arguments, bint is_new, bint loading)
     @cython.locals(arity=Py_ssize_t)
@@ -18,5 +19,5 @@ cdef class Admission:
 
 @cython.locals(job=Job)
 cpdef Job answered(arguments, reply)
-@cython.locals(job=Job, keys=list)
+@cython.locals(job=Job, keys=list, key=bytes)
 cpdef Job job_of(Session session, Command command, arguments)

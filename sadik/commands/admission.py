@@ -60,7 +60,8 @@ class Admission:
         """The row of a command; None if there is none."""
         if not arguments:
             return None
-        return self._by_word.get(arguments[0]) or find(self.commands, arguments)
+        command = self._by_word.get(arguments[0])
+        return find(self.commands, arguments) if command is None else command
 
     def admit(
         self, session: Session, command: Command | None, arguments: list[bytes], is_new: bool, loading: bool
@@ -146,8 +147,7 @@ def job_of(session: Session, command: Command, arguments: list[bytes]) -> Job:
     if command.has_one_key:
         keys = [arguments[command.first_key]]
     elif command.first_key or command.uses_data:
-        places = command.key_positions(arguments)
-        keys = arguments[places.start : places.stop : places.step]
+        keys = command.keys_in(arguments)
     else:
         keys = []
     for key in keys:

@@ -1,6 +1,13 @@
+cimport cython
+
 from sadik.commands.call cimport Call
+from sadik.commands.command cimport number_of
 
 
+cdef int _ZERO
+
+
+@cython.locals(number=Py_ssize_t)
 cpdef parse_integer(bytes argument, refusal=*)
 cpdef bint is_integer(bytes argument) except -1
 cpdef bytes option_word(bytes argument)

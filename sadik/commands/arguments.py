@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from sadik.commands.call import Call
+from sadik.commands.command import number_of
 from sadik.commands.session import CommandError
 from sadik.errors import LimitReached
 
@@ -35,6 +36,9 @@ def parse_integer(argument: bytes, refusal: str = NOT_AN_INTEGER) -> int:
     Raises:
         CommandError: ``refusal``.
     """
+    number = number_of(argument)
+    if number >= 0 and (argument[0] != _ZERO or len(argument) == 1):
+        return number
     if is_integer(argument):
         return int(argument)
     raise CommandError(refusal)
@@ -42,8 +46,6 @@ def parse_integer(argument: bytes, refusal: str = NOT_AN_INTEGER) -> int:
 
 def is_integer(argument: bytes) -> bool:
     """Whether ``parse_integer`` accepts a text."""
-    if 0 < len(argument) < 19 and argument.isdigit():
-        return len(argument) == 1 or argument[0] != _ZERO
     return _INTEGER.fullmatch(argument) is not None and INT64_MIN <= int(argument) <= INT64_MAX
 
 

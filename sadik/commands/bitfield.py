@@ -20,17 +20,18 @@ _ARGUMENTS: Final = {b"GET": 2, b"SET": 3, b"INCRBY": 3, b"OVERFLOW": 1}
 """Arguments of each operation."""
 
 
-class _Field(NamedTuple):
-    """An integer of ``width`` bits, from bit ``offset`` of a string on."""
+class _Field:
+    """An integer of ``width`` bits, from bit ``offset`` of a string on.
 
-    signed: bool
-    width: int
-    offset: int
+    Attributes:
+        stop: The least length in bytes of a string that holds the whole field.
+    """
 
-    @property
-    def stop(self) -> int:
-        """The least length in bytes of a string that holds the whole field."""
-        return (self.offset + self.width + 7) >> 3
+    def __init__(self, signed: bool, width: int, offset: int) -> None:
+        self.signed, self.width, self.offset = signed, width, offset
+        self.stop = (offset + width + 7) >> 3
+        # The number of bits behind the field in its last byte.
+        self._below = self.stop * 8 - offset - width
 
     def read(self, data: bytes | bytearray) -> int:
         number = self._around(data) >> self._below & (1 << self.width) - 1
@@ -52,11 +53,6 @@ class _Field(NamedTuple):
         if overflow == b"FAIL":
             return None
         return min(max(number, least), most) if overflow == b"SAT" else self._wrap(number)
-
-    @property
-    def _below(self) -> int:
-        """The number of bits behind the field in its last byte."""
-        return self.stop * 8 - self.offset - self.width
 
     def _around(self, data: bytes | bytearray) -> int:
         """All bits of the bytes that the field touches. Bits past the string's end are 0."""
@@ -115,7 +111,7 @@ def bitfield(call: Call, *, read_only: bool = False) -> Reply:
     length = max((one.field.stop for one in operations if one.word != b"GET"), default=0)
     if length and read_only:
         raise CommandError("ERR BITFIELD_RO only supports the GET subcommand")
-    payload = call.records[0].payload
+    payload = call.record.payload
     if not length:
         return [one.field.read(payload) for one in operations]
     # Checked before a value of that length is built.

@@ -31,6 +31,8 @@ from sadik.commands.values import Reply
 
 _BAD_OFFSET: Final = "ERR bit offset is not an integer or out of range"
 _BAD_BIT: Final = "ERR bit is not an integer or out of range"
+_SHORT_BYTES: Final = 2048
+"""Python counts the bits of so many bytes before numpy has begun."""
 
 _Bytes = NDArray[np.uint8]
 
@@ -53,7 +55,7 @@ def parse_bit_offset(argument: bytes, width: int = 1) -> int:
 def getbit(call: Call) -> Reply:
     """GETBIT key offset."""
     place, bit = divmod(parse_bit_offset(call.arguments[2]), 8)
-    payload = call.records[0].payload
+    payload = call.record.payload
     return 1 if place < len(payload) and payload[place] & 0x80 >> bit else 0
 
 
@@ -65,7 +67,7 @@ def setbit(call: Call) -> Reply:
         raise CommandError(_BAD_BIT)
     # Checked before a value of that length is built.
     check_string_bytes(call, place + 1)
-    changed = bytearray(call.records[0].payload.ljust(place + 1, b"\0"))
+    changed = bytearray(call.record.payload.ljust(place + 1, b"\0"))
     mask = 0x80 >> bit
     old = changed[place] & mask
     changed[place] = changed[place] & ~mask | mask * wanted
@@ -98,24 +100,27 @@ def _bit_range(call: Call, first: int, length: int, *, keeps_order: bool) -> tup
     return start * width, min(end + 1, total) * width
 
 
-def _bits(payload: bytes, start: int, stop: int, outside: int) -> _Bytes:
+def _bits(payload: bytes, start: int, stop: int, outside: int) -> bytearray:
     """The bytes that hold the bits from ``start`` to ``stop``. Their other bits become ``outside``."""
     part = bytearray(payload[start >> 3 : (stop + 7) >> 3])
     head, tail = 0xFF00 >> (start & 7) & 0xFF, 0xFF >> ((stop - 1 & 7) + 1)
     for place, mask in ((0, head), (-1, tail)):
         part[place] = part[place] | mask if outside else part[place] & ~mask
-    return np.frombuffer(part, np.uint8)
+    return part
 
 
 def bitcount(call: Call) -> Reply:
     """BITCOUNT key [start end [BYTE | BIT]]."""
-    payload = call.records[0].payload
+    payload = call.record.payload
     if len(call.arguments) == 3:
         raise CommandError(SYNTAX_ERROR)
     start, stop = _bit_range(call, 2, len(payload), keeps_order=True)
     if start >= stop:
         return 0
-    return int(np.bitwise_count(_bits(payload, start, stop, 0)).sum())
+    part = _bits(payload, start, stop, 0)
+    if len(part) <= _SHORT_BYTES:
+        return int.from_bytes(part).bit_count()
+    return int(np.bitwise_count(np.frombuffer(part, np.uint8)).sum())
 
 
 def bitpos(call: Call) -> Reply:
@@ -126,7 +131,7 @@ def bitpos(call: Call) -> Reply:
     wanted = parse_integer(call.arguments[2])
     if wanted not in (0, 1):
         raise CommandError("ERR The bit argument must be 1 or 0.")
-    record = call.records[0]
+    record = call.record
     payload = record.payload
     start, stop = _bit_range(call, 3, len(payload), keeps_order=False)
     if not record.exists:
@@ -135,8 +140,8 @@ def bitpos(call: Call) -> Reply:
         return -1
     part = _bits(payload, start, stop, 1 - wanted)
     skipped = 0 if wanted else 0xFF
-    place = int((part != skipped).argmax())
-    if found := int(part[place]) ^ skipped:
+    place = int((np.frombuffer(part, np.uint8) != skipped).argmax())
+    if found := part[place] ^ skipped:
         return ((start >> 3) + place) * 8 + 8 - found.bit_length()
     return -1 if wanted or len(call.arguments) > 4 else len(payload) * 8
 

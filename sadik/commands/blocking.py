@@ -4,7 +4,7 @@ A client that waits for a list gets its element before the element is removed. S
 loses no element, and another client gets the element again. In MULTI and in scripts no command waits.
 
 Each command has a handler that pops without waiting. Its coroutine tries key after key by other commands.
-That runs if the command may wait, and if its keys have several coordinators.
+That runs if the command has to wait, if it lends its element, and if its keys have several coordinators.
 """
 
 from __future__ import annotations
@@ -82,7 +82,7 @@ async def _first(
     if timeout_s is not None and call.pipeline.may_wait:
         call.server.coordinator.check_lists()
         places = [Watched(call.session.bucket, key, kind) for key in dict.fromkeys(keys)]
-        return await call.server.waiting.first(call.session, places, timeout_s, attempt)
+        return await call.server.waiting.first(call.session, places, timeout_s, attempt, call.job.has_tried)
     for key in keys:
         if found := await attempt(key):
             return key, found
@@ -259,12 +259,15 @@ def _waiting_row(name: str, since: str, summary: str, end: bytes) -> Command:
     return Command(
         *(name, -3, flags, 1, -2, 1, _group(name), since, summary, partial(pop_one_now, end)),
         awaited=partial(pop_member if "z" in name else pop_one, end=end),
+        tries_first="z" in name,
+        need=ONE_NODE if "z" in name else -1,
     )
 
 
 def _move_row(name: str, arity: int, since: str, summary: str) -> Command:
     flags = ("write", "denyoom", "blocking")
-    return Command(name, arity, flags, 1, 2, 1, "list", since, summary, move_now, awaited=move, target=0)
+    row = name, arity, flags, 1, 2, 1, "list", since, summary
+    return Command(*row, move_now, awaited=move, tries_first=True, target=0)
 
 
 def _counted_row(name: str, summary: str) -> Command:
@@ -286,6 +289,7 @@ def _counted_row(name: str, summary: str) -> Command:
             partial(pop_several_now, ends, waits),
         ),
         awaited=partial(pop_members if "z" in name else pop_several, waits=waits),
+        tries_first=waits and "z" in name,
         combine=_all_of_one_key,
         count_at=1 + waits,
         need=ONE_NODE if "z" in name else -1,

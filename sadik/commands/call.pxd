@@ -3,9 +3,15 @@ cimport cython
 from sadik.commands.command cimport Command
 from sadik.commands.session cimport Session
 from sadik.commands.job cimport Job, Pipeline
+from sadik.kernels.native cimport typed
+from sadik.kernels.native.members cimport Members
 from sadik.node.records cimport Record
 from sadik.node.copies cimport Copies
 from sadik.node.transaction cimport Transaction
+
+
+cdef list _NO_RECORDS
+cdef int _ANY_NODE
 
 
 @cython.final
@@ -13,21 +19,25 @@ from sadik.node.transaction cimport Transaction
 @cython.freelist(8)
 cdef class Call:
     cdef public Session session
-    cdef public object server, arguments, options, now_ms
+    cdef public object server, options, now_ms
     cdef public Pipeline pipeline
     cdef public Transaction transaction
     cdef public Job job
+    cdef public Record record
     cdef public bint is_nested
-    cdef public list records, elements
+    cdef public list arguments, records, elements
 
-    cpdef members(self, kind)
+    cdef _take(self, Job own)
+    cpdef Members members(self, int kind)
     cpdef let_waiters_go_first(self, Record owner)
 
 
 @cython.locals(mark=Py_ssize_t)
 cpdef run_command(server, Pipeline pipeline, Session session, Transaction transaction, Job job, Job own)
-@cython.locals(command=Command, transaction=Transaction, record=Record, size=Py_ssize_t)
+@cython.locals(command=Command, transaction=Transaction, record=Record)
 cdef _run_part(Call call, Job own)
-@cython.locals(owner=Record, record=Record, size=Py_ssize_t)
+@cython.locals(size=Py_ssize_t, at=Py_ssize_t)
+cdef _open_other_keys(Call call, Job own)
+@cython.locals(owner=Record, record=Record, size=Py_ssize_t, kind=int, name=bytes)
 cdef _open_elements(Call call, Job own)
 cdef _check_node(Call call, Record record)

@@ -31,6 +31,10 @@ ELEMENT_BYTES_MAX: Final = 65535
 _SPREAD: Final = 0x9E3779B97F4A7C15
 """A factor that makes very different seeds of numbers that are almost the same."""
 
+_NO_RECORDS: Final[list[Record]] = []
+# The compiled module keeps this number where no lookup is needed.
+_ANY_NODE: Final = ANY_NODE
+
 T = TypeVar("T")
 
 
@@ -43,6 +47,7 @@ class Call:
 
     Attributes:
         records: The record of each key, in the order of the keys.
+        record: The first of these.
         elements: The record of each element that the command names (``Command.elements``).
         is_nested: The command is a part of an EXEC or of a script.
     """
@@ -61,12 +66,16 @@ class Call:
         self.session = session
         self.transaction: Transaction = transaction  # type: ignore[assignment]
         self.job = job
-        self.arguments = own.arguments
-        self.options = own.options
-        self.is_nested = own is not job
-        self.now_ms = server.coordinator.vnodes.clock.wall_ms() if transaction is None else transaction.now_ms
-        self.records: list[Record] = []
-        self.elements: list[Record] = []
+        self._take(own)
+        self.record: Record = None  # type: ignore[assignment]
+        self.records = self.elements = _NO_RECORDS
+
+    def _take(self, own: Job) -> None:
+        self.arguments, self.options, self.is_nested = own.arguments, own.options, own is not self.job
+        if self.transaction is None:
+            self.now_ms: int = self.server.coordinator.vnodes.clock.wall_ms()
+        else:
+            self.now_ms = self.transaction.now_ms
 
     @property
     def replication(self) -> Replication:
@@ -74,11 +83,18 @@ class Call:
 
     def members(self, kind: int) -> kernel.Members | None:
         """The collection of the command's first key (``Transaction.members``)."""
-        return self.transaction.members(self.records[0], kind)
+        return self.transaction.members(self.record, kind)
 
     def members_of(self, key: bytes, kind: int) -> kernel.Members | None:
         """The collection of any key."""
         return self.transaction.members(self.transaction.key(key), kind)
+
+    def is_one_commit(self) -> bool:
+        """Whether all keys of the command can change in one commit."""
+        if self.transaction.is_one_group:
+            return True
+        bucket, group = self.transaction.bucket, self.replication.commit_group
+        return len({group(bucket, record.key) for record in self.records}) == 1
 
     def fetched(self, question: Hashable, fetch: Callable[[], Awaitable[T]]) -> T:
         """The result of some work that takes time. The first call ends the run, and has the work done."""
@@ -129,19 +145,14 @@ def _run_part(call: Call, own: Job) -> Reply:
     command, transaction = own.command, call.transaction
     transaction.is_blind = own.is_blind
     if command.first_key and own.inner is None:
-        size = 0
-        for key in own.keys:
-            record = transaction.key(key)
-            call.records.append(record)
-            size += len(record.stored)
-            # One MGET can name the same megabyte a thousand times.
-            if len(call.records) > 1 and size > transaction.vnodes.read_bytes_max and not own.is_blind:
-                raise transaction.vnodes.too_much()
-        has_one_key = len(call.records) <= 1
-        if has_one_key and command.elements is not None:
+        call.record = transaction.key(own.keys[0])
+        call.records = [call.record]
+        if len(own.keys) > 1:
+            _open_other_keys(call, own)
+        elif command.elements is not None:
             _open_elements(call, own)
-        elif has_one_key and own.need == ANY_NODE and not call.is_nested and transaction.asks:
-            _check_node(call, record)
+        elif own.need == _ANY_NODE and not call.is_nested and transaction.asks:
+            _check_node(call, call.record)
     if own.handler is not None:
         return own.handler(call)
     reply: Reply = command.handler(call)  # type: ignore[misc]
@@ -154,8 +165,20 @@ def _run_part(call: Call, own: Job) -> Reply:
     return reply
 
 
+def _open_other_keys(call: Call, own: Job) -> None:
+    transaction, size = call.transaction, len(call.record.stored)
+    for at in range(1, len(own.keys)):
+        record = transaction.key(own.keys[at])
+        call.records.append(record)
+        size += len(record.stored)
+        # One MGET can name the same megabyte a thousand times.
+        if size > transaction.read_bytes_max and not own.is_blind:
+            raise transaction.vnodes.too_much()
+
+
 def _open_elements(call: Call, own: Job) -> None:
-    owner, kind, size = call.records[0], own.command.kind, 0
+    owner, kind, size = call.record, own.command.kind, 0
+    call.elements = []
     for at in own.command.elements(call.arguments):  # type: ignore[misc]
         name = call.arguments[at]
         if len(name) > ELEMENT_BYTES_MAX:
@@ -163,7 +186,7 @@ def _open_elements(call: Call, own: Job) -> None:
         record = call.transaction.element(owner, kind, name)
         call.elements.append(record)
         size += len(record.stored)
-        if len(call.elements) > 1 and size > call.transaction.vnodes.read_bytes_max:
+        if len(call.elements) > 1 and size > call.transaction.read_bytes_max:
             raise call.transaction.vnodes.too_much()
 
 
@@ -173,8 +196,9 @@ def long_element_error() -> CommandError:
 
 def _check_node(call: Call, record: Record) -> None:
     """Leave the question whether a collection exists to a node that knows its elements and its loans."""
-    if record.readable and (record.kind == typed.LIST or (record.kind and record.is_foreign)):
-        need = LENDER if record.kind == typed.LIST else REPLICA
+    kind = record.kind if record.readable else 0
+    if kind and (kind == typed.LIST or record.is_foreign):
+        need = LENDER if kind == typed.LIST else REPLICA
         if call.replication.route(
             call.transaction.bucket, record.key, need, call.options, call.pipeline.is_sent
         ):

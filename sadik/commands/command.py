@@ -27,7 +27,7 @@ Handler = Callable[["Call"], Reply]
 AwaitedHandler = Callable[["Call"], Awaitable[Reply]]
 
 
-class Partial(Special[Reply]):
+class Partial(Special):
     """The reply of a handler that has done one part of a long command.
 
     The node commits the part, and lets other clients in. In MULTI and in a script the parts follow each other
@@ -94,6 +94,7 @@ class Command:
         awaited: A coroutine function for a command that waits, or whose keys have several coordinators. It
             has no transaction, and does its work by other commands.
         waits: Tells from the arguments whether a command with the flag ``blocking`` may wait. None: always.
+        tries_first: The handler of a command that may wait runs first, and a null reply starts ``awaited``.
         options: Reads quorums, timeout and time to live from the arguments. Raises InvalidRequest.
         blind: Tells from the arguments whether the command writes without looking at the old value. Such a
             command asks no other replica first.
@@ -133,6 +134,7 @@ class Command:
         *,
         awaited: AwaitedHandler | None = None,
         waits: Callable[[Sequence[bytes]], bool] | None = None,
+        tries_first: bool = False,
         options: Callable[[list[bytes]], Options] | None = None,
         blind: Callable[[list[bytes]], bool] | None = None,
         combine: Callable[[Sequence[Reply]], Reply] | None = None,
@@ -152,6 +154,7 @@ class Command:
         self.handler, self.awaited, self.waits, self.combine = handler, awaited, waits, combine
         self.options, self.blind, self.pairs, self.target = options, blind, pairs, target
         self.destination, self.positions, self.kind, self.elements = destination, positions, kind, elements
+        self.tries_first = tries_first
         by_flags = [_RIGHTS[flag] for flag in flags if flag in _RIGHTS]
         assert right or by_flags, f"{name} does not say who may run it"
         self.right = right or by_flags[0]
@@ -190,13 +193,23 @@ class Command:
         """
         if self.positions is not None:
             return self.positions(arguments)
-        if not self.first_key:
-            count = arguments[self.count_at] if self.count_at else b"0"
-            if not count.isdigit() or len(count) > 18:
-                return range(0)
-            return range(self.count_at + 1, min(self.count_at + 1 + int(count), len(arguments)))
-        stop = self.last_key + 1 if self.last_key >= 0 else len(arguments) + self.last_key + 1
-        return range(self.first_key, min(stop, len(arguments)), self.step)
+        return range(self._first_key_at(), self._keys_stop(arguments), self.step or 1)
+
+    def keys_in(self, arguments: list[bytes]) -> list[bytes]:
+        """The keys at ``key_positions``."""
+        if self.positions is None and self.step <= 1:
+            return arguments[self._first_key_at() : self._keys_stop(arguments)]
+        places = self.key_positions(arguments)
+        return arguments[places.start : places.stop : places.step]
+
+    def _first_key_at(self) -> int:
+        return self.first_key or self.count_at + 1
+
+    def _keys_stop(self, arguments: Sequence[bytes]) -> int:
+        if self.first_key:
+            return min(self.last_key + 1 + (len(arguments) if self.last_key < 0 else 0), len(arguments))
+        count = number_of(arguments[self.count_at]) if self.count_at else 0
+        return min(self.count_at + 1 + max(count, 0), len(arguments))
 
     def requests(self, arguments: Sequence[bytes]) -> int:
         """Number of requests that limits count for the command: one for each key or element that it names."""
@@ -207,3 +220,15 @@ class Command:
     def grows(self) -> bool:
         """Whether the command may add to what is stored. A script that may write counts as one that adds."""
         return "denyoom" in self.flags or (self.is_script and self.writes)
+
+
+def number_of(text: bytes) -> int:
+    """The value of up to 18 decimal digits; -1 for any other text."""
+    if not 0 < len(text) <= 18:
+        return -1
+    number = 0
+    for digit in text:
+        if not 48 <= digit <= 57:
+            return -1
+        number = 10 * number + digit - 48
+    return number

@@ -23,7 +23,7 @@ def delete_if(call: Call) -> Reply:
         raise CommandError("ERR DELEX compares values (IFEQ, IFNE), no digests of them")
     if options and (len(options) != 2 or word not in (b"IFEQ", b"IFNE")):
         raise CommandError(SYNTAX_ERROR)
-    record = call.records[0]
+    record = call.record
     value = record.value
     if value is None or (options and (value.payload == options[1]) != (word == b"IFEQ")):
         return 0

@@ -1,5 +1,7 @@
 """Counters: INCR and its kin. Each node keeps the sum of its own increments, and the sums add up: concurrent
 increments are all counted, on both sides of a split too. SET and DEL begin anew.
+
+This module is compiled (``counters.pxd``).
 """
 
 from __future__ import annotations
@@ -77,14 +79,14 @@ def add_amount(record: Record, units: int, refusal: str = "ERR value is not a va
 def _expire_new(call: Call) -> None:
     when = default_expiry_ms(call)
     if when != -1:
-        call.records[0].expire(when)
+        call.record.expire(when)
 
 
 def _increase(sign: int, call: Call) -> Reply:
     amount = parse_integer(call.arguments[2]) if len(call.arguments) > 2 else 1
     if sign < 0 and amount == INT64_MIN:
         raise CommandError("ERR decrement would overflow")
-    record = call.records[0]
+    record = call.record
     existed = record.exists
     found = add_whole(record, sign * amount)
     if not existed:
@@ -94,8 +96,8 @@ def _increase(sign: int, call: Call) -> Reply:
 
 def increase_by_float(call: Call) -> Reply:
     """INCRBYFLOAT key increment."""
-    existed = call.records[0].exists
-    found = add_amount(call.records[0], parse_amount(call.arguments[2]))
+    existed = call.record.exists
+    found = add_amount(call.record, parse_amount(call.arguments[2]))
     if not existed:
         _expire_new(call)
     return found

@@ -1,4 +1,5 @@
 cimport cython
+from libc.stdint cimport int64_t
 
 from sadik.commands.admission cimport Admission
 from sadik.commands.call cimport Call
@@ -8,14 +9,16 @@ from sadik.commands.job cimport Job, Pipeline
 from sadik.commands.loop cimport TransactionLoop
 from sadik.commands.router cimport Router
 from sadik.commands.statistics cimport CommandFigures, SlowLog
+from sadik.metrics.children cimport CounterChild
 
 
 @cython.final
 cdef class Executor:
     cdef public Admission admission
     cdef public object forwarding, on_finished
-    cdef object _server, _coordinator, _instruments, _figures, _ok_replies, _clock, _now_ns, _loop
+    cdef object _server, _coordinator, _instruments, _figures, _clock, _now_ns, _loop
     cdef SlowLog _slow_log
+    cdef CounterChild _ok_replies
     cdef list _queue
     cdef bint _is_due
     cdef dict _holders
@@ -35,11 +38,12 @@ cdef class Executor:
     cdef dict _stage(self, Router router, Pipeline pipeline)
     @cython.locals(job=Job, writes=bint, is_blind=bint, loop=TransactionLoop)
     cdef TransactionLoop _loop_of(self, Pipeline pipeline, list jobs, dict loops)
+    @cython.locals(now_ns=int64_t)
     cdef _finish(self, Pipeline pipeline)
     @cython.locals(job=Job, count=Py_ssize_t, good=Py_ssize_t, command=Command, last=Command)
-    cdef _count(self, Pipeline pipeline, list jobs, took_us)
+    cdef _count(self, Pipeline pipeline, list jobs, long long took_us)
     @cython.locals(figures=CommandFigures)
-    cdef _count_runs(self, Command command, Py_ssize_t count, took_us)
+    cdef _count_runs(self, Command command, Py_ssize_t count, long long took_us)
 
 
 cdef bint _runs_alone(Command command, arguments) except -1

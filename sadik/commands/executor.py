@@ -29,7 +29,7 @@ from sadik.commands.parts import is_long, run_in_parts
 from sadik.commands.router import Router
 from sadik.commands.services import Services
 from sadik.commands.session import Session
-from sadik.commands.values import NOT_RUN, Failure, Reply, size_of
+from sadik.commands.values import NOT_RUN, Failure, NoArray, Reply, size_of
 from sadik.config import NodeConfig
 from sadik.env.clock import Clock
 from sadik.errors import LimitReached, Misrouted
@@ -111,6 +111,8 @@ class Executor:
             return
         elif command.blocks:
             job.is_awaited = pipeline.may_wait and runs_alone
+            if job.is_awaited and command.tries_first and self._coordinator.takes_transactions:
+                job.is_awaited, job.then = False, _wait_if_null
         elif not command.is_for_scripts and command.handler is transactions.run_as_one_step:
             transactions.prepare(self._server, pipeline, job)
         elif len(job.arguments) > JOBS_MAX:
@@ -170,6 +172,9 @@ class Executor:
                     elsewhere[node] = [(pipeline, jobs)]
         for node, runs in elsewhere.items():
             self.forwarding.send(node, runs)
+        if elsewhere:
+            # Tasks send the commands in the next turn, and the questions of the loops can share their frames.
+            self._coordinator.postpone_messages()
         for loop in loops.values():
             loop.start()
 
@@ -217,7 +222,8 @@ class Executor:
 
     def _finish(self, pipeline: Pipeline) -> None:
         if not (pipeline.is_part or pipeline.session.from_node):
-            self._count(pipeline, pipeline.jobs, (self._now_ns() - pipeline.begun_ns) // 1000)
+            now_ns = self._now_ns()
+            self._count(pipeline, pipeline.jobs, (now_ns - pipeline.begun_ns) // 1000)
             if self.on_finished is not None:
                 self.on_finished(pipeline)
         pipeline.done(pipeline)
@@ -316,6 +322,12 @@ class Executor:
 
 def _runs_alone(command: Command, arguments: list[bytes]) -> bool:
     return command.runs_alone or (command.waits is not None and command.waits(arguments))
+
+
+def _wait_if_null(job: Job, reply: Reply) -> Reply:
+    """The reply of a pop, unless the pop has found nothing. Its task then waits for an element."""
+    job.has_tried = reply is None or isinstance(reply, NoArray)
+    return NOT_RUN if job.has_tried else reply
 
 
 def _ignore(pipeline: Pipeline) -> None:

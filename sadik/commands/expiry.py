@@ -2,6 +2,8 @@
 
 Every value carries its expiry as an absolute time, the same on every replica. A new expiry is a new write of
 the value, under a new dot; a time that has passed writes a tombstone. So no node deletes by itself.
+
+This module is compiled (``expiry.pxd``).
 """
 
 from __future__ import annotations
@@ -79,7 +81,7 @@ def expire(command: str, unit_ms: int, relative: bool, call: Call) -> Reply:
     when += call.now_ms if relative else 0
     if when > INT64_MAX:
         raise invalid_expire_time(command)
-    record = call.records[0]
+    record = call.record
     if not record.exists or (conditions and not _allowed(conditions, record.expires_at_ms, when)):
         return 0
     if when <= call.now_ms:
@@ -120,7 +122,7 @@ def remaining(unit_ms: int, absolute: bool, call: Call) -> Reply:
     """TTL, PTTL, EXPIRETIME and PEXPIRETIME key; -2 for no key, -1 for no expiry. Seconds are rounded to
     the nearest.
     """
-    record = call.records[0]
+    record = call.record
     if not record.exists:
         return -2
     when = record.expires_at_ms
@@ -132,7 +134,7 @@ def remaining(unit_ms: int, absolute: bool, call: Call) -> Reply:
 
 def persist(call: Call) -> Reply:
     """PERSIST key: 1 if an expiry was taken away."""
-    record = call.records[0]
+    record = call.record
     if record.expires_at_ms == -1:
         return 0
     change_expiry(record, call.now_ms, -1)

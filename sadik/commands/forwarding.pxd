@@ -2,8 +2,9 @@ cimport cython
 
 from sadik.commands.command cimport Command
 from sadik.commands.job cimport Budget, Job, Pipeline
+from sadik.commands.replies cimport is_reply
 from sadik.commands.session cimport Session
-from sadik.commands.values cimport size_of
+from sadik.commands.values cimport Encoded, size_of
 
 
 @cython.final

@@ -260,6 +260,8 @@ class Forwarding:
         message.left += len(pipelines)
         for pipeline in pipelines:
             self._executor.submit(pipeline)
+        # The commands run in the next turn, and their questions can share a frame with this turn's answers.
+        self._coordinator.postpone_messages()
         message.count(None)
         return message.answered
 
@@ -286,6 +288,8 @@ def _packed(jobs: list[Job]) -> bytes:
 def _taken(node: NodeId, reply: Reply) -> Reply:
     """A reply of another node as this node uses it."""
     if type(reply) is int or type(reply) is bytes:
+        return reply
+    if type(reply) is Encoded and is_reply(reply.value):
         return reply
     if type(reply) is Raised:
         return refusal(decode_failure(reply.value, node))

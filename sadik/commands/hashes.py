@@ -1,4 +1,7 @@
-"""Hashes: each field is a record of its own, so its newest value wins, whatever happens to others."""
+"""Hashes: each field is a record of its own, so its newest value wins, whatever happens to others.
+
+This module is compiled (``hashes.pxd``).
+"""
 
 from __future__ import annotations
 
@@ -37,18 +40,19 @@ def check_kind(record: Record, kind: int) -> None:
 
 def _open(call: Call) -> None:
     """Make the key a hash, unless it is one."""
-    call.records[0].open(typed.HASH, default_expiry_ms(call))
+    call.record.open(typed.HASH, default_expiry_ms(call))
 
 
 def hset(call: Call) -> Reply:
     """HSET key field value [field value ...]: the number of new fields."""
     values = call.arguments[3::2]
-    check_value_bytes(call.server, max(map(len, values)))
+    for value in values:
+        check_value_bytes(call.server, len(value))
     _open(call)
     added = 0
-    for field, value in zip(call.elements, values, strict=True):
+    for at, field in enumerate(call.elements):
         added += not field.exists
-        field.put(value)
+        field.put(values[at])
     return added
 
 
@@ -60,13 +64,13 @@ def hmset(call: Call) -> Reply:
 
 def hsetnx(call: Call) -> Reply:
     """HSETNX key field value: 1 if there was no such field (advisory)."""
-    check_kind(call.records[0], typed.HASH)
+    check_kind(call.record, typed.HASH)
     return 0 if call.elements[0].exists else hset(call)
 
 
 def _values(call: Call) -> list[bytes | None]:
     """The value of each field."""
-    check_kind(call.records[0], typed.HASH)
+    check_kind(call.record, typed.HASH)
     return [field.shown for field in call.elements]
 
 
@@ -82,13 +86,13 @@ def hmget(call: Call) -> Reply:
 
 def hexists(call: Call) -> Reply:
     """HEXISTS key field."""
-    check_kind(call.records[0], typed.HASH)
+    check_kind(call.record, typed.HASH)
     return call.elements[0].exists
 
 
 def hstrlen(call: Call) -> Reply:
     """HSTRLEN key field: length of its value in bytes."""
-    check_kind(call.records[0], typed.HASH)
+    check_kind(call.record, typed.HASH)
     return len(call.elements[0].payload)
 
 
@@ -99,14 +103,14 @@ def hdel(call: Call) -> Reply:
 
 def remove(call: Call, kind: int) -> Reply:
     """Remove the elements that a command names, and answer how many were there."""
-    check_kind(call.records[0], kind)
+    check_kind(call.record, kind)
     removed = 0
     for element in call.elements:
         if element.exists:
             element.delete()
             removed += 1
     if removed:
-        call.records[0].forget_expiry()
+        call.record.forget_expiry()
     return removed
 
 

@@ -2,6 +2,8 @@
 
 Concurrent writes leave siblings, as with every string. PFADD, PFCOUNT and PFMERGE take the union of them, so
 no element is lost; GET shows the newest one.
+
+This module is compiled (``hyperloglog.pxd``).
 """
 
 from __future__ import annotations
@@ -41,7 +43,7 @@ def _union(payloads: list[bytes], elements: Sequence[bytes] = ()) -> tuple[bytes
 
 def _write(call: Call, payload: bytes) -> None:
     check_value_bytes(call.server, len(payload))
-    record = call.records[0]
+    record = call.record
     value = record.value
     if value is None:
         record.put(payload, default_expiry_ms(call))
@@ -51,7 +53,7 @@ def _write(call: Call, payload: bytes) -> None:
 
 def add(call: Call) -> Reply:
     """PFADD key [element ...]: 1 if the count may have changed, or the key is new."""
-    payloads = _payloads(call.records[0])
+    payloads = _payloads(call.record)
     payload, grew = _union(payloads, call.arguments[2:])
     if payloads and not grew:
         return 0

@@ -1,4 +1,5 @@
 cimport cython
+from libc.stdint cimport int64_t
 
 from sadik.commands.command cimport Command
 from sadik.commands.session cimport Session
@@ -7,6 +8,7 @@ from sadik.commands.session cimport Session
 # A job is in no cycle once it has ended, so the collector need not look at it.
 @cython.final
 @cython.no_gc
+@cython.freelist(256)
 cdef class Job:
     cdef public Command command
     cdef public object options, context, reply, node, wait, handler, done, then, begun_ms, seed, result
@@ -14,7 +16,7 @@ cdef class Job:
     cdef public list keys, written, earlier, inner, later
     cdef public dict watched, answers, loaded
     cdef public int need
-    cdef public bint writes, is_blind, is_awaited, is_interrupted
+    cdef public bint writes, is_blind, is_awaited, is_interrupted, has_tried
     cdef public Py_ssize_t log_first, log_stop, used_first, used_stop
 
     cpdef finish(self, reply)
@@ -22,15 +24,18 @@ cdef class Job:
 
 @cython.final
 @cython.no_gc
+@cython.freelist(64)
 cdef class Budget:
     cdef public Py_ssize_t left
     cdef public object on_spent
 
 
 @cython.final
+@cython.freelist(64)
 cdef class Pipeline:
     cdef public Session session
-    cdef public object bucket, done, begun_ns, deadline_ns, send, owner, refusers
+    cdef public object bucket, done, send, owner, refusers
+    cdef public int64_t begun_ns, deadline_ns
     cdef public Budget budget
     cdef public list jobs
     cdef public Py_ssize_t at, open

@@ -34,6 +34,7 @@ class Job:
         reply: ``NOT_RUN`` until the command has ended.
         node: The node that the router has chosen; None for this node.
         is_awaited: The command runs in a task (``Command.awaited``).
+        has_tried: The handler of a pop has found no element.
         wait: Work that must end before the command runs again.
         handler: The handler of the next part of a long command.
         earlier, done: The replies of the parts that are done, and a text on their writes.
@@ -56,7 +57,7 @@ class Job:
         self.options = DEFAULT
         self.need = 0
         self.context: bytes | None = None
-        self.writes = self.is_blind = self.is_awaited = self.is_interrupted = False
+        self.writes = self.is_blind = self.is_awaited = self.is_interrupted = self.has_tried = False
         self.reply: Reply = NOT_RUN
         self.node: NodeId | None = None
         self.wait: Callable[[], Awaitable[None]] | None = None
@@ -140,7 +141,7 @@ class Pipeline:
         self, session: Session, budget: Budget, done: Callable[[Pipeline], None], begun_ns: int
     ) -> None:
         self.session = session
-        self.bucket = session.bucket
+        self.bucket = self.session.bucket
         self.budget = budget
         self.done = done
         self.begun_ns = begun_ns

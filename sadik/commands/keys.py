@@ -53,13 +53,13 @@ def exists(call: Call) -> Reply:
 
 def type_(call: Call) -> Reply:
     """TYPE key."""
-    record = call.records[0]
+    record = call.record
     return Status(TYPE_NAMES[record.kind] if record.exists else "none")
 
 
 def object_encoding(call: Call) -> Reply:
     """OBJECT ENCODING key: the encoding that Redis would use. Sadik stores all values as bytes."""
-    record = call.records[0]
+    record = call.record
     if not record.exists:
         return None
     if record.kind:
@@ -71,12 +71,12 @@ def object_encoding(call: Call) -> Reply:
 
 def object_refcount(call: Call) -> Reply:
     """OBJECT REFCOUNT key: always 1, for no values are shared."""
-    return 1 if call.records[0].exists else None
+    return 1 if call.record.exists else None
 
 
 def object_idletime(call: Call) -> Reply:
     """OBJECT IDLETIME key: seconds since the last write; reads leave no trace."""
-    record = call.records[0]
+    record = call.record
     if not record.exists:
         return None
     # Elements are records of their own. So a collection counts from its making, or from its latest expiry.
@@ -85,7 +85,7 @@ def object_idletime(call: Call) -> Reply:
 
 def object_frequency(call: Call) -> Reply:
     """OBJECT FREQ key: Redis' error, because nothing is evicted by use."""
-    if not call.records[0].exists:
+    if not call.record.exists:
         return None
     raise CommandError(
         "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note that when "

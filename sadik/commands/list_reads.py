@@ -1,4 +1,7 @@
-"""Commands that read lists. They run at the list's coordinator, which knows the lent elements."""
+"""Commands that read lists. They run at the list's coordinator, which knows the lent elements.
+
+This module is compiled (``list_reads.pxd``).
+"""
 
 from __future__ import annotations
 
@@ -8,7 +11,7 @@ from sadik.commands.arguments import INT64_MAX, INT64_MIN, SYNTAX_ERROR, option_
 from sadik.commands.call import Call
 from sadik.commands.command import Command, Handler
 from sadik.commands.session import CommandError
-from sadik.commands.sorted_set_ranges import by_rank
+from sadik.commands.sorted_set_ranges import ByRank
 from sadik.commands.values import Encoded, Reply
 from sadik.kernels import typed
 from sadik.node.replication.interface import LENDER
@@ -26,11 +29,12 @@ def length(call: Call) -> Reply:
 
 def elements(call: Call) -> Reply:
     """LRANGE key start stop."""
-    span = by_rank(*call.arguments[2:])
+    span = ByRank(call.arguments[2], call.arguments[3])
     members = call.members(typed.LIST)
     if members is None:
         return []
-    return Encoded(members.encode_range(*span(members), False, False, call.session.protocol))
+    first, stop = span.ranks(members)
+    return Encoded(members.encode_range(first, stop, False, False, call.session.protocol))
 
 
 def element(call: Call) -> Reply:

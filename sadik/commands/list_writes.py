@@ -26,7 +26,7 @@ from sadik.commands.list_positions import POSITION_BYTES_MAX, is_position
 from sadik.commands.members import PART_BYTES, PART_ELEMENTS, all_popped, last_reply, sum_of_parts
 from sadik.commands.ordered import Ordered, part_of
 from sadik.commands.session import CommandError
-from sadik.commands.sorted_set_ranges import by_rank
+from sadik.commands.sorted_set_ranges import ByRank
 from sadik.commands.values import NO_ARRAY, OK, Reply
 from sadik.kernels import typed
 
@@ -58,7 +58,7 @@ def push(left: bool, creates: bool, call: Call) -> Reply:
     values = words[2:]
     for value in values:
         check_value_bytes(call.server, len(value))
-    found = Ordered(call, call.records[0])
+    found = Ordered(call, call.record)
     if not (creates or found.length):
         return 0
     count = part_of(values)
@@ -76,7 +76,7 @@ def pop(left: bool, call: Call) -> Reply:
     count = parse_integer(options[0], refusal) if options else 1
     if count < 0:
         raise CommandError(refusal)
-    found = Ordered(call, call.records[0])
+    found = Ordered(call, call.record)
     if not found.length:
         return NO_ARRAY if options else None
     reply = found.pop(count, left)
@@ -96,8 +96,8 @@ def move(call: Call) -> Reply:
 
 def move_between(call: Call, from_left: bool, to_left: bool) -> bytes | None:
     """Move an element from the first key of a command to its second key."""
-    (source, destination), bucket, replication = call.records, call.transaction.bucket, call.replication
-    if replication.commit_group(bucket, source.key) != replication.commit_group(bucket, destination.key):
+    source, destination = call.records
+    if not call.is_one_commit():
         raise CommandError(SCATTERED)
     taken = Ordered(call, source).at_end(1, from_left)
     if not taken:
@@ -120,21 +120,21 @@ def end_and_count(arguments: Sequence[bytes]) -> tuple[bool, int]:
 def pop_part(call: Call) -> Reply:
     """SADIK.POP key {LEFT | RIGHT} count: the elements of one commit. Earlier versions send it."""
     left, count = end_and_count(call.arguments)
-    return part_reply(Ordered(call, call.records[0]).pop(count, left), count)
+    return part_reply(Ordered(call, call.record).pop(count, left), count)
 
 
 def lend(call: Call) -> Reply:
     """SADIK.LEND key {LEFT | RIGHT} count: position and value of elements that are hidden for a while."""
     left, count = end_and_count(call.arguments)
-    entries = Ordered(call, call.records[0]).at_end(count, left)
-    call.transaction.lend(call.records[0], [position for position, _ in entries])
+    entries = Ordered(call, call.record).at_end(count, left)
+    call.transaction.lend(call.record, [position for position, _ in entries])
     return [part for entry in entries for part in entry]
 
 
 def take(call: Call) -> Reply:
     """SADIK.TAKE key position [position ...]: removes elements, and answers how many there were."""
     name, key, *positions = call.arguments
-    transaction, owner, part = call.transaction, call.records[0], positions[:PART_ELEMENTS]
+    transaction, owner, part = call.transaction, call.record, positions[:PART_ELEMENTS]
     check_kind(owner, typed.LIST)
     reply = 0
     for position in part if owner.kind == typed.LIST else ():
@@ -160,7 +160,7 @@ def insert(call: Call) -> Reply:
     if option_word(where) not in (b"BEFORE", b"AFTER"):
         raise CommandError(SYNTAX_ERROR)
     check_value_bytes(call.server, len(value))
-    found = Ordered(call, call.records[0])
+    found = Ordered(call, call.record)
     if found.members is None:
         return 0
     ranks = found.members.ranks_of(pivot, 1, found.length)
@@ -174,7 +174,7 @@ def replace(call: Call) -> Reply:
     """LSET key index element."""
     _, _, index, value = call.arguments
     check_value_bytes(call.server, len(value))
-    found = Ordered(call, call.records[0])
+    found = Ordered(call, call.record)
     if not found.length:
         raise CommandError("ERR no such key")
     rank = parse_integer(index)
@@ -203,7 +203,7 @@ def place(
     if not all(map(is_element, positions, values)):
         raise CommandError("ERR a position or a value is none that an export has")
     check_value_bytes(call.server, max(map(len, values)))
-    found, count = Ordered(call, call.records[0], kind), part_of(values)
+    found, count = Ordered(call, call.record, kind), part_of(values)
     found.open(values[:count])
     found.write(list(zip(positions[:count], values, strict=False)))
     return OK if count == len(values) else Partial(OK, [name, key, *pairs[2 * count :]])
@@ -212,7 +212,7 @@ def place(
 def remove(call: Call) -> Reply:
     """LREM key count element: how many were removed. A negative count searches from the right."""
     name, key, number, value = call.arguments
-    count, found = parse_integer(number), Ordered(call, call.records[0])
+    count, found = parse_integer(number), Ordered(call, call.record)
     if found.members is None:
         return 0
     most = min(abs(count) or PART_ELEMENTS, PART_ELEMENTS)
@@ -228,10 +228,10 @@ def remove(call: Call) -> Reply:
 def trim(call: Call) -> Reply:
     """LTRIM key start stop: removes the elements outside of a range."""
     name, key, low, high = call.arguments
-    span, found = by_rank(low, high), Ordered(call, call.records[0])
+    span, found = ByRank(low, high), Ordered(call, call.record)
     if found.members is None:
         return OK
-    first, stop = span(found.members)
+    first, stop = span.ranks(found.members)
     if first == stop:
         # The elements go one by one, because DEL would also end pushes that this node has not seen.
         low, high, first, stop = b"1", b"0", 0, 0

@@ -1,4 +1,5 @@
 cimport cython
+from libc.stdint cimport int64_t
 
 from sadik.commands.call cimport run_command
 from sadik.commands.command cimport Command
@@ -10,10 +11,14 @@ from sadik.node.copies cimport Copies
 from sadik.node.transaction cimport Transaction
 
 
+cdef Py_ssize_t _CHANGES_MAX
+
+
 @cython.final
 cdef class TransactionLoop:
     cdef public list runs
-    cdef object _server, _coordinator, _now_ns, _bucket, _options, _resume, _replication, _state, _deadline_ns
+    cdef object _server, _coordinator, _now_ns, _bucket, _options, _resume, _replication, _state
+    cdef int64_t _deadline_ns
     cdef dict _holders
     cdef Copies _copies
     cdef Transaction _transaction
@@ -23,9 +28,9 @@ cdef class TransactionLoop:
     cdef Py_ssize_t _ran_max
     cdef bint _is_renewed, _is_ended
 
-    @cython.locals(pipeline=Pipeline)
+    @cython.locals(pipeline=Pipeline, deadline_ns=int64_t)
     cpdef start(self)
-    @cython.locals(pipeline=Pipeline, job=Job, jobs=list, size=Py_ssize_t, bytes_max=Py_ssize_t, is_long=bint, is_full=bint)
+    @cython.locals(pipeline=Pipeline, job=Job, jobs=list, size=Py_ssize_t, bytes_max=Py_ssize_t, replies_max=Py_ssize_t, is_long=bint, is_full=bint, number=Py_ssize_t, end_ns=int64_t)
     cdef _run_jobs(self, Transaction transaction)
     @cython.locals(rest=TransactionLoop)
     cdef _hand_on(self, Py_ssize_t count)

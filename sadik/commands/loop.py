@@ -140,7 +140,7 @@ class TransactionLoop:
             transaction.close()
 
     def _run_jobs(self, transaction: Transaction) -> None:
-        bytes_max, size, end_ns = self._server.limits.batch_bytes_max, 0, 0
+        bytes_max, replies_max, size, end_ns = self._server.limits.batch_bytes_max, REPLIES_BYTES, 0, 0
         for number, (pipeline, jobs) in enumerate(self.runs):
             for job in jobs:
                 is_long = job.command.is_script or job.inner is not None
@@ -150,9 +150,7 @@ class TransactionLoop:
                 self._ran.append((pipeline, job))
                 size += 0 if job.is_interrupted else size_of(job.result)
                 is_full = (
-                    size > REPLIES_BYTES
-                    or transaction.size > bytes_max
-                    or len(transaction.log) > _CHANGES_MAX
+                    size > replies_max or transaction.size > bytes_max or len(transaction.log) > _CHANGES_MAX
                 )
                 if is_full or len(self._ran) == self._ran_max or (is_long and self._now_ns() > end_ns):
                     # A later run takes no more commands, because these would need another question.

@@ -2,11 +2,14 @@
 
 A long command runs in parts (``Partial``), and other clients get a turn between them. A part may run several
 times, so its handler must do the same in each run.
+
+This module is compiled (``members.pxd``).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from functools import partial
 from typing import Any, Final, TypeVar
 
 from sadik.commands.arguments import (
@@ -130,9 +133,9 @@ def stored_items(members: kernel.Members) -> Iterator[tuple[bytes, bytes]]:
 
 def take(call: Call, owner: Record, names: Iterable[bytes]) -> None:
     """Remove elements of a collection. The expiry goes with the last one."""
-    kind, element = owner.kind, call.transaction.element
+    kind = owner.kind
     for name in names:
-        element(owner, kind, name).delete()
+        call.transaction.element(owner, kind, name).delete()
     owner.forget_expiry()
 
 
@@ -165,6 +168,9 @@ class Replacement:
         self._is_last = False
 
     def __call__(self, call: Call) -> Reply:
+        return self._write_part(call)
+
+    def _write_part(self, call: Call) -> Reply:
         if self._part is None:
             self._part = self._next_part()
         transaction, owner = call.transaction, call.transaction.key(self._key)
@@ -207,7 +213,7 @@ def scan(call: Call, kind: int, names_only: bytes = b"") -> Reply:
     members = call.members(kind)
     if members is None:
         return [b"0", []]
-    count, matches, with_values = SCAN_COUNT_DEFAULT, matcher(b"*"), kind != typed.SET
+    count, matches, with_values = SCAN_COUNT_DEFAULT, None, kind != typed.SET
     rest = iter(call.arguments[3:])
     for option in rest:
         word = option_word(option)
@@ -224,8 +230,11 @@ def scan(call: Call, kind: int, names_only: bytes = b"") -> Reply:
         if count < 1:
             raise CommandError(SYNTAX_ERROR)
     cursor, items = members.page(cursor, min(count, SCAN_COUNT_MAX))
-    found = [item if with_values else item[:1] for item in items if matches(item[0])]
-    return [b"%d" % cursor, [part for item in found for part in item]]
+    found: list[bytes] = []
+    for name, value in items:
+        if matches is None or matches(name):
+            found += (name, value) if with_values else (name,)
+    return [b"%d" % cursor, found]
 
 
 def pick(call: Call, kind: int, with_values: bytes = b"", shown: Callable[[bytes], Reply] = bytes) -> Reply:
@@ -253,10 +262,9 @@ def pick(call: Call, kind: int, with_values: bytes = b"", shown: Callable[[bytes
     names = members.random(min(abs(count), max(len(members), -count)), call.random(), count < 0)
     if not options:
         return names[0]
+    shape = partial(_with_values, members, shown) if shows_values else list
+    return Computation(shown_in_steps(names, shape, call.session.protocol))(call)
 
-    def with_their_values(part: Sequence[bytes]) -> Reply:
-        return Pairs([(one, shown(members.get(one) or b"")) for one in part])
 
-    return Computation(
-        shown_in_steps(names, with_their_values if shows_values else list, call.session.protocol)
-    )(call)
+def _with_values(members: kernel.Members, shown: Callable[[bytes], Reply], names: Sequence[bytes]) -> Reply:
+    return Pairs([(one, shown(members.get(one) or b"")) for one in names])

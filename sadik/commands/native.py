@@ -68,7 +68,7 @@ def get(call: Call) -> Reply:
 
     A key without values still has a context where it was deleted, or its bucket flushed.
     """
-    record = call.records[0]
+    record = call.record
     values: Reply = [
         [value.payload, stamp_ms(value.stamp), value.expires_at_ms] for value in record.siblings()
     ]
@@ -91,7 +91,7 @@ def delete(call: Call) -> Reply:
     The context of a collection must be one of SADIK.COPY. If the elements have changed since the copy, the
     key stays, and the reply is null.
     """
-    record = call.records[0]
+    record = call.record
     if _check_condition(call, call.arguments[3:]) or not record.kind:
         return _write(call, None, b"", _covers(call))
     call.transaction.is_blind = False
@@ -106,7 +106,7 @@ def _write(
     call: Call, payload: bytes | None, metadata: bytes, covers: versions.Entries | None
 ) -> bytes | None:
     """Store a value or a delete. Returns the new context, or None if other live values remain."""
-    record, ttl_ms = call.records[0], call.options.ttl_ms
+    record, ttl_ms = call.record, call.options.ttl_ms
     if payload is None:
         record.delete(covers=covers)
     else:
@@ -120,7 +120,7 @@ def _write(
 
 def write(call: Call) -> Reply:
     """SADIK.WRITE key request, which only nodes send: HTTP's PUT or DELETE. Answers a ``WriteReply``."""
-    request, record = decoded(call.arguments[2], WriteRequest), call.records[0]
+    request, record = decoded(call.arguments[2], WriteRequest), call.record
     has_versions = call.replication.is_linearizable
     if request.condition is not None:
         if not has_versions:
@@ -174,7 +174,7 @@ def _check_condition(call: Call, options: list[bytes]) -> bool:
     """Raise ``ConditionFailed`` unless the option ONLY holds. Return False for a write without ONLY."""
     if (word := _condition(call, options)) is None:
         return False
-    record = call.records[0]
+    record = call.record
     if word != _UNCHANGED:
         _CONDITIONS[word].check(record)
         return True
@@ -203,7 +203,7 @@ def _condition(call: Call, options: list[bytes]) -> bytes | None:
 def _covers(call: Call) -> versions.Entries:
     """The versions that the context of a write covers; none for the empty one."""
     context = call.arguments[2]
-    return call.server.coordinator.decode_context(context, call.records[0]) if context else ()
+    return call.server.coordinator.decode_context(context, call.record) if context else ()
 
 
 async def explain(call: Call) -> Reply:

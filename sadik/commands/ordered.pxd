@@ -1,6 +1,7 @@
 cimport cython
 
 from sadik.commands.call cimport Call
+from sadik.kernels.native.members cimport Members
 from sadik.node.records cimport Record
 
 
@@ -11,11 +12,10 @@ cdef class Ordered:
     cdef Call _call
     cdef Record _owner
     cdef Py_ssize_t _kind
-    cdef public object members
+    cdef public Members members
     cdef public Py_ssize_t length
 
-    cpdef list entries(self, first, stop)
-    @cython.locals(rank=Py_ssize_t)
+    cpdef list entries(self, Py_ssize_t first, Py_ssize_t stop)
     cpdef bytes end(self, bint left)
     @cython.locals(found=list)
     cpdef list at_end(self, count, bint left)

@@ -29,7 +29,7 @@ class Ordered:
         self._call = call
         self._owner = owner
         self._kind = kind
-        self.members = call.transaction.members(owner, kind)
+        self.members = self._call.transaction.members(self._owner, self._kind)
         self.length = 0 if self.members is None else len(self.members)
 
     def entries(self, first: int, stop: int) -> list[Entry]:
@@ -39,8 +39,7 @@ class Ordered:
         """The position at one end; ``b""`` if there is no element."""
         if self.members is None:
             return b""
-        rank = 0 if left else self.length - 1
-        return self.entries(rank, rank + 1)[0][0]
+        return self.members.name_at(0 if left else self.length - 1)
 
     def at_end(self, count: int, left: bool) -> list[Entry]:
         """As many elements at one end as one commit takes, from the outside in."""

@@ -7,7 +7,7 @@ Both run on a transaction like all other commands.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple, TypeVar
+from typing import NamedTuple, TypeVar
 
 from sadik.commands import native
 from sadik.commands.admission import job_of
@@ -40,7 +40,7 @@ class ReadOutcome(NamedTuple):
     version: bytes = b""
 
 
-class _Found(Special[Any]):
+class _Found(Special):
     """The result of a read, in the place of a reply."""
 
     __slots__ = ()
@@ -90,7 +90,7 @@ class PlainValues:
         """
 
         def read(call: Call) -> ReadOutcome:
-            record = call.records[0]
+            record = call.record
             has_version = call.replication.is_linearizable or record.view.total is not None
             version = version_of(record) if has_version else b""
             return ReadOutcome(record.siblings(), call.server.coordinator.encode_context(record), version)

@@ -18,6 +18,7 @@ from sadik.kernels import members, resp
 array = resp.array
 bulk = resp.bulk
 _SMALL: Final = tuple(b":%d\r\n" % number for number in range(256))
+_HEADS: Final = tuple(b"*%d\r\n" % number for number in range(256))
 
 _HEAD: Final = re.compile(
     rb"([+,-][^\r\n]*|:-?[0-9]{1,19}|_|#[tf]|[$*]-1)\r\n\Z|([$=])([0-9]{1,10})\r\n|[*%~][0-9]{1,10}\r\n"
@@ -31,13 +32,14 @@ def encode(reply: Reply, protocol: int) -> bytes:
     if isinstance(reply, int):
         return _SMALL[reply] if 0 <= reply < len(_SMALL) else b":%d\r\n" % reply
     if type(reply) is Encoded:
-        return reply.value
+        encoded: bytes = reply.value
+        return encoded
     if isinstance(reply, Status):
         return b"+%b\r\n" % reply.value.encode()
     if reply is None or isinstance(reply, NoArray):
         return b"_\r\n" if protocol == 3 else b"$-1\r\n" if reply is None else b"*-1\r\n"
     if isinstance(reply, (list, tuple)):
-        return array([encode(one, protocol) for one in reply])
+        return _array([encode(one, protocol) for one in reply])
     if isinstance(reply, float):
         text = members.score_text(reply)
         return b",%b\r\n" % text if protocol == 3 else bulk(text)
@@ -60,6 +62,11 @@ def encode(reply: Reply, protocol: int) -> bytes:
         text = reply.value.encode()
         return b"=%d\r\ntxt:%b\r\n" % (len(text) + 4, text) if protocol == 3 else bulk(text)
     raise TypeError(f"a {type(reply).__name__} is no reply")
+
+
+def _array(items: list[bytes]) -> bytes:
+    items.insert(0, _HEADS[len(items)] if len(items) < len(_HEADS) else b"*%d\r\n" % len(items))
+    return b"".join(items)
 
 
 def from_resp(data: bytes) -> Reply:
@@ -98,10 +105,20 @@ def error(message: str) -> bytes:
 
 def is_reply(data: bytes) -> bool:
     """True if these bytes begin and end as one encoded reply. The items of an array are not looked at."""
+    if _is_array(data):
+        return data.endswith(b"\r\n")
     head = _HEAD.match(data)
     if head is None:
         return False
     return data.endswith(b"\r\n") and (not head[2] or len(data) == head.end() + int(head[3]) + 2)
+
+
+def _is_array(data: bytes) -> bool:
+    """Whether bytes begin with the head of an array. It is the usual reply, and a pattern takes longer."""
+    at = 1
+    while at < len(data) and at <= 10 and 48 <= data[at] <= 57:
+        at += 1
+    return 1 < at < len(data) - 1 and data[0] == 42 and data[at] == 13 and data[at + 1] == 10
 
 
 # An entry of a stream stores its fields as an encoded array, so a read need not encode them.
@@ -109,7 +126,7 @@ def is_reply(data: bytes) -> bool:
 
 def bulk_array(items: Iterable[bytes]) -> bytes:
     """An array of bulk strings."""
-    return array([bulk(item) for item in items])
+    return _array([bulk(item) for item in items])
 
 
 def texts_of(encoded: bytes) -> Iterator[bytes]:

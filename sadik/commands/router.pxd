@@ -4,17 +4,26 @@ from sadik.commands.command cimport Command
 from sadik.commands.job cimport Job, Pipeline
 
 
+cdef int _REPLICA, _COORDINATOR
+
+
+@cython.final
+cdef class Places:
+    cdef dict bound, loose
+    cdef set foreign
+
+
 @cython.final
 cdef class Router:
-    cdef object _coordinator, _name, _bucket, _replication
+    cdef object _coordinator, _name, _bucket, _replication, _route
     cdef bint _is_local
 
-    @cython.locals(job=Job, at=Py_ssize_t, is_local=bint, is_mixed=bint, taken=list, bound=dict, loose=dict, foreign=set, stage=dict)
+    @cython.locals(job=Job, at=Py_ssize_t, is_local=bint, taken=list, places=Places, stage=dict)
     cpdef dict next_stage(self, Pipeline pipeline)
     cdef _open(self, name)
-    @cython.locals(together=list, command=Command)
+    @cython.locals(together=list, need=int, is_transaction=bint, command=Command)
     cdef _node_of(self, Pipeline pipeline, Job job)
 
 
 cdef bint _fits(Job first, Job job, bint is_local) except -1
-cdef bint _bind(Pipeline pipeline, list taken, Job job, dict bound, dict loose, set foreign) except -1
+cdef bint _bind(Pipeline pipeline, list taken, Job job, Places places) except -1

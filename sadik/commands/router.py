@@ -8,6 +8,8 @@ This module is compiled (``router.pxd``).
 
 from __future__ import annotations
 
+from typing import Final
+
 from sadik.commands.job import Job, Pipeline
 from sadik.commands.values import NOT_RUN
 from sadik.errors import SadikError
@@ -15,7 +17,27 @@ from sadik.ids import NodeId
 from sadik.node.buckets import Bucket
 from sadik.node.coordinator.coordinator import Coordinator
 from sadik.node.options import DEFAULT
-from sadik.node.replication.interface import COORDINATOR, REPLICA, Replication
+from sadik.node.replication import interface
+from sadik.node.replication.interface import Replication
+
+# The compiled module keeps these numbers where no lookup is needed.
+_REPLICA: Final = interface.REPLICA
+_COORDINATOR: Final = interface.COORDINATOR
+
+
+class Places:
+    """The nodes of the keys of one stage.
+
+    Attributes:
+        bound: For keys whose commands need that very node.
+        loose: For keys that any replica may take.
+        foreign: The bound keys of which their node may be no replica.
+    """
+
+    def __init__(self) -> None:
+        self.bound: dict[bytes, NodeId | None] = {}
+        self.loose: dict[bytes, NodeId | None] = {}
+        self.foreign: set[bytes] = set()
 
 
 class Router:
@@ -37,13 +59,8 @@ class Router:
         if pipeline.bucket != self._name:
             self._open(pipeline.bucket)
         is_local = self._is_local
-        is_mixed = not is_local and len(pipeline.jobs) - pipeline.at > 1
         taken: list[Job] = []
-        # The nodes of keys whose commands need that very node, and of keys that any replica may take.
-        bound: dict[bytes, NodeId | None] = {}
-        loose: dict[bytes, NodeId | None] = {}
-        # The bound keys of which their node may be no replica.
-        foreign: set[bytes] = set()
+        places = None if is_local or len(pipeline.jobs) - pipeline.at == 1 else Places()
         for at in range(pipeline.at, len(pipeline.jobs)):
             job = pipeline.jobs[at]
             if job.reply is not NOT_RUN:
@@ -62,16 +79,16 @@ class Router:
                 raise
             if job.is_awaited or (taken and not _fits(taken[0], job, is_local)):
                 break
-            if is_mixed and not _bind(pipeline, taken, job, bound, loose, foreign):
+            if places is not None and not _bind(pipeline, taken, job, places):
                 break
             taken.append(job)
-        if len(taken) < 2 or not (bound or loose):
+        if len(taken) < 2 or places is None or not (places.bound or places.loose):
             return {taken[0].node: taken} if taken else {}
         stage: dict[NodeId | None, list[Job]] = {}
         for job in taken:
             if job.keys and not pipeline.is_ordered:
                 key = job.written[0]
-                job.node = bound[key] if key in bound else loose.get(key, job.node)
+                job.node = places.bound[key] if key in places.bound else places.loose.get(key, job.node)
             if job.node in stage:
                 stage[job.node].append(job)
             else:
@@ -82,6 +99,7 @@ class Router:
         self._bucket: Bucket = self._coordinator.vnodes.buckets.get(name)
         self._replication: Replication = self._coordinator.replication_of(name)
         self._name, self._is_local = name, self._replication.is_local(self._bucket)
+        self._route = self._replication.route
 
     def _node_of(self, pipeline: Pipeline, job: Job) -> NodeId | None:
         """The node of one command. A command whose keys need several nodes is marked as awaited."""
@@ -107,10 +125,10 @@ class Router:
                     bucket, key, job.keys if reads_others else (), job.options
                 )
         need = job.need
-        if need == REPLICA and len(together) > 1 and not replication.is_one_group(bucket):
+        if need == _REPLICA and len(together) > 1 and not replication.is_one_group(bucket):
             # Only their common coordinator is sure to hold all of the keys.
-            need = COORDINATOR
-        node = replication.route(bucket, key, need, job.options, pipeline.is_sent)
+            need = _COORDINATOR
+        node = self._route(bucket, key, need, job.options, pipeline.is_sent)
         if job.context and not replication.is_linearizable:
             node = self._coordinator.holder(bucket.name, key, job.context)
         if is_transaction and node is not None and not self._coordinator.takes_transactions:
@@ -133,20 +151,13 @@ def _fits(first: Job, job: Job, is_local: bool) -> bool:
     return first.command.is_script and job.command.is_script and bool(first.keys) and bool(job.keys)
 
 
-def _bind(
-    pipeline: Pipeline,
-    taken: list[Job],
-    job: Job,
-    bound: dict[bytes, NodeId | None],
-    loose: dict[bytes, NodeId | None],
-    foreign: set[bytes],
-) -> bool:
+def _bind(pipeline: Pipeline, taken: list[Job], job: Job, places: Places) -> bool:
     """Note the node of a command's keys; False if an earlier command has bound one to another node."""
     if not job.keys:
         return True
-    key = job.written[0]
-    is_bound = job.need > REPLICA or len(job.keys) > 1 or key != job.keys[0]
-    if not is_bound and job.need == REPLICA and key in foreign and bound[key] != job.node:
+    key, bound, loose, foreign = job.written[0], places.bound, places.loose, places.foreign
+    is_bound = job.need > _REPLICA or len(job.keys) > 1 or key != job.keys[0]
+    if not is_bound and job.need == _REPLICA and key in foreign and bound[key] != job.node:
         return False
     if pipeline.is_ordered:
         if not is_bound and key in bound:
@@ -154,7 +165,7 @@ def _bind(
         if taken and job.node != taken[0].node:
             return False
     if not is_bound:
-        if job.need == REPLICA or job.node is not None:
+        if job.need == _REPLICA or job.node is not None:
             loose[key] = job.node
         return True
     if bound.get(key, job.node) != job.node:
@@ -162,8 +173,8 @@ def _bind(
     for other in job.keys:
         if bound.get(other, job.node) != job.node:
             return False
-    if job.need < REPLICA or job.keys != job.written:
-        others = set(job.keys).difference(job.written if job.need >= REPLICA else ())
+    if job.need < _REPLICA or job.keys != job.written:
+        others = set(job.keys).difference(job.written if job.need >= _REPLICA else ())
         for other in others:
             if loose.get(other, job.node) != job.node and other not in bound:
                 return False

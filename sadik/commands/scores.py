@@ -1,4 +1,7 @@
-"""Scores of sorted sets: how commands give them, and how records keep them."""
+"""Scores of sorted sets: how commands give them, and how records keep them.
+
+This module is compiled (``scores.pxd``).
+"""
 
 from __future__ import annotations
 

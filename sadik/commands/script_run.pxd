@@ -4,11 +4,18 @@ from sadik.commands.admission cimport Admission
 from sadik.commands.call cimport Call, run_command
 from sadik.commands.command cimport Command
 from sadik.commands.job cimport Job
+from sadik.commands.lua.interpreter cimport Interpreter
+from sadik.commands.script_store cimport ScriptStore
 from sadik.commands.session cimport Session
 from sadik.node.transaction cimport Transaction
 
 
+cdef Py_ssize_t _PLAIN_ASKS
+
+
 @cython.final
+@cython.no_gc
+@cython.freelist(4)
 cdef class Confinement:
     cdef Call _call
     cdef object _bucket, _home, _outer
@@ -18,12 +25,15 @@ cdef class Confinement:
 
     cpdef begin(self)
     cpdef end(self)
+    cdef bint takes_all(self) except -1
 
 
 @cython.final
+@cython.no_gc
+@cython.freelist(4)
 cdef class ScriptRun:
     cdef Call _call
-    cdef object _scripts
+    cdef ScriptStore _scripts
     cdef Admission _admission
     cdef Session _session
     cdef Confinement _confinement
@@ -33,7 +43,7 @@ cdef class ScriptRun:
     cdef dict _strays, _last_replies
     cdef bint _read_only
 
-    @cython.locals(call=Call, job=Job, transaction=Transaction)
+    @cython.locals(call=Call, job=Job, transaction=Transaction, interpreter=Interpreter, mark=Py_ssize_t)
     cpdef reply(self, name, arguments)
     @cython.locals(call=Call, session=Session, own=Job, command=Command, transaction=Transaction, blanks=Py_ssize_t)
     cpdef call(self, protocol, list words)

@@ -18,6 +18,7 @@ from sadik.commands.command import NeedsNode
 from sadik.commands.error_replies import refusal
 from sadik.commands.job import Job
 from sadik.commands.lua.interpreter import LOGGER
+from sadik.commands.script_store import ScriptStore
 from sadik.commands.session import CommandError
 from sadik.commands.values import Failure, Reply, plain
 from sadik.errors import Misrouted, SadikError
@@ -62,9 +63,8 @@ class Confinement:
 
     def __init__(self, call: Call, home: bytes | None) -> None:
         self._call = call
-        self._bucket = call.transaction.bucket
+        self._bucket, self.is_free = self._call.transaction.bucket, self._call.transaction.is_one_group
         self._groups: dict[bytes, Hashable] = {}
-        self.is_free = call.transaction.is_one_group
         self._home = None if home is None or self.is_free else self._group(home)
         self._has_home = home is not None
         self._outer: Callable[[bytes], None] | None = None
@@ -99,6 +99,10 @@ class Confinement:
         if not self.is_home(key):
             raise CommandError(SCATTERED)
 
+    def takes_all(self) -> bool:
+        """Whether ``claim`` would accept every key."""
+        return self.is_free and self._has_home
+
     def is_home(self, key: bytes) -> bool:
         return self.is_free or (self._has_home and self._group(key) == self._home)
 
@@ -115,15 +119,15 @@ class ScriptRun:
         read_only: The script may not write.
     """
 
-    def __init__(self, call: Call, keys: list[bytes], read_only: bool) -> None:
+    def __init__(self, call: Call, scripts: ScriptStore, keys: list[bytes], read_only: bool) -> None:
         self._call = call
         self._keys = keys
         self._read_only = read_only
-        self._scripts = call.server.scripts
-        self._admission = call.server.executor.admission
+        self._scripts = scripts
+        self._admission = self._call.server.executor.admission
         # The script's commands must change nothing in the client's session.
-        self._session = session = self._scripts.session
-        session.user, session.bucket = call.session.user, call.session.bucket
+        self._session = self._scripts.session
+        self._session.user, self._session.bucket = self._call.session.user, self._call.session.bucket
         self._confinement = Confinement(call, keys[0] if keys else None)
         self._later: list[list[bytes]] = []
         # Keys that KEYS or SCAN has named. They exist, so a delete need not read them.
@@ -131,8 +135,9 @@ class ScriptRun:
         self._strays: dict[Record, None] = {}
         self._last_replies: dict[tuple[str, int], Reply] = {}
         self._lines: list[tuple[int, bytes]] = []
-        self._used_first, self._log_first = len(call.transaction.used), len(call.transaction.log)
-        self._size_max = call.transaction.size + call.transaction.vnodes.read_bytes_max
+        transaction = self._call.transaction
+        self._used_first, self._log_first = len(transaction.used), len(transaction.log)
+        self._size_max = transaction.size + transaction.read_bytes_max
 
     def reply(self, name: bytes, arguments: list[bytes]) -> Reply:
         """The script's reply. Raises ``CommandError`` if the script has failed."""
@@ -172,7 +177,7 @@ class ScriptRun:
         for owner in set(transaction.used[self._used_first :]):
             elements = () if owner.collection is None else owner.collection.records.values()
             size += len(owner.first) + sum(len(one.first) for one in elements if not one.changed)
-        bytes_max = transaction.vnodes.read_bytes_max
+        bytes_max = transaction.read_bytes_max
         if size > bytes_max:
             raise Unread(transaction.vnodes.too_much())
         # The size of the transaction counts writes, too. So it only says when to look again.
@@ -199,7 +204,7 @@ class ScriptRun:
         if not command.uses_data:
             return self._call_keyless(own)
         transaction = call.transaction
-        if own.writes and not (self._keys and self._confinement.is_free):
+        if own.writes and not self._confinement.takes_all():
             if command.name in _DELETES and not all(map(self._confinement.is_home, own.keys)):
                 return self._delete(own.keys)
             try:

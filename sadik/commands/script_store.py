@@ -1,4 +1,7 @@
-"""The scripts that a node knows, by their names. The name of a script is the SHA-1 of its text."""
+"""The scripts that a node knows, by their names. The name of a script is the SHA-1 of its text.
+
+This module is compiled (``script_store.pxd``).
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The commands EVAL and SCRIPT, and their variants. ``script_run.py`` runs a script."""
+"""The commands EVAL and SCRIPT, and their variants. ``script_run.py`` runs a script.
+
+This module is compiled (``scripts.pxd``).
+"""
 
 from __future__ import annotations
 
@@ -33,11 +36,11 @@ def evaluate(by_name: bool, read_only: bool, call: Call) -> Reply:
     if source is None:
         raise CommandError(_NO_SCRIPT)
     name = scripts.load(source)
-    if source[:1] == b"#" and (flags := flags_of(source)) is not None:
+    if source.startswith(b"#") and (flags := flags_of(source)) is not None:
         if read_only and NO_WRITES not in flags:
             raise CommandError("ERR Can not execute a script with write flag using *_ro command.")
         read_only = NO_WRITES in flags
-    return ScriptRun(call, words[3 : 3 + count], read_only).reply(name, words[3 + count :])
+    return ScriptRun(call, scripts, words[3 : 3 + count], read_only).reply(name, words[3 + count :])
 
 
 def load(call: Call) -> Reply:

@@ -1,4 +1,7 @@
-"""Sets: each member is a record of its own. An add survives a remove that has not seen it."""
+"""Sets: each member is a record of its own. An add survives a remove that has not seen it.
+
+This module is compiled (``sets.pxd``).
+"""
 
 from __future__ import annotations
 
@@ -50,7 +53,7 @@ def sadd(call: Call) -> Reply:
 
     An existing member is written again, so that it survives a concurrent remove at another node.
     """
-    call.records[0].open(typed.SET, default_expiry_ms(call))
+    call.record.open(typed.SET, default_expiry_ms(call))
     added = 0
     for member in call.elements:
         added += not member.exists
@@ -65,13 +68,13 @@ def srem(call: Call) -> Reply:
 
 def sismember(call: Call) -> Reply:
     """SISMEMBER key member."""
-    check_kind(call.records[0], typed.SET)
+    check_kind(call.record, typed.SET)
     return call.elements[0].exists
 
 
 def smismember(call: Call) -> Reply:
     """SMISMEMBER key member [member ...]: 1 or 0 for each."""
-    check_kind(call.records[0], typed.SET)
+    check_kind(call.record, typed.SET)
     return [member.exists for member in call.elements]
 
 
@@ -109,7 +112,7 @@ def spop(call: Call) -> Reply:
         return Unordered([]) if options else None
     count = min(count, len(members))
     taken = members.random(min(count, PART_ELEMENTS), call.random())
-    take(call, call.records[0], taken)
+    take(call, call.record, taken)
     if not options:
         return taken[0]
     if len(taken) == count:
@@ -129,8 +132,7 @@ def smove(call: Call) -> Reply:
     member = call.transaction.element(source, typed.SET, name)
     if not member.exists or source is destination:
         return member.exists
-    bucket, replication = call.transaction.bucket, call.replication
-    if not call.is_nested and len({replication.commit_group(bucket, one.key) for one in call.records}) > 1:
+    if not (call.is_nested or call.is_one_commit()):
         raise NeedsTask
     take(call, source, [name])
     destination.open(typed.SET, default_expiry_ms(call))

@@ -1,13 +1,15 @@
 """Commands on the order of a sorted set: by rank, by score, or by name where all scores are equal.
 
 Each range becomes a range of ranks (``Span``). ``Members`` finds the ranks, and encodes their members.
+
+This module is compiled (``sorted_set_ranges.pxd``).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final
 
 from sadik.commands.arguments import SYNTAX_ERROR, option_word, parse_integer, wrong_arity_error
 from sadik.commands.call import Call
@@ -37,16 +39,39 @@ from sadik.node.replication.interface import ONE_NODE, REPLICA
 _LATEST: Final = (1 << 64) - 1
 """No stamp is later."""
 
-Span = Callable[[kernel.Members], tuple[int, int]]
-"""The ranks ``first`` <= rank < ``stop`` of a range. The two are equal if the range is empty."""
-Parse = Callable[[bytes, bytes], Span]
-"""Makes a range of its two ends, the lower one first."""
+
+class Span:
+    """A range of a collection. This class is the empty range."""
+
+    def ranks(self, members: kernel.Members) -> tuple[int, int]:
+        """The ranks ``first`` <= rank < ``stop`` of the range. The two are equal if it is empty."""
+        return 0, 0
 
 
-def by_score(low: bytes, high: bytes) -> Span:
+class ByScore(Span):
     """The range between two scores. ``(`` before a score excludes the score."""
-    (least, is_open), (most, is_open_above) = parse_bound(low), parse_bound(high)
-    return lambda members: members.by_score(least, most, is_open, is_open_above)
+
+    def __init__(self, low: bytes, high: bytes) -> None:
+        self._least, self._is_open = parse_bound(low)
+        self._most, self._is_open_above = parse_bound(high)
+
+    def ranks(self, members: kernel.Members) -> tuple[int, int]:
+        return members.by_score(self._least, self._most, self._is_open, self._is_open_above)
+
+
+class ByName(Span):
+    """The range between two names. ``(`` before a name excludes the name, and ``[`` includes it.
+
+    Args:
+        reverse: Search from the highest rank. This matters only if the scores differ.
+    """
+
+    def __init__(self, low: bytes, high: bytes, reverse: bool = False) -> None:
+        self._bounds = _parse_name(low), _parse_name(high), low[:1] == b"(", high[:1] == b"(", reverse
+        self._is_empty = low == b"+" or high == b"-"
+
+    def ranks(self, members: kernel.Members) -> tuple[int, int]:
+        return (0, 0) if self._is_empty else members.by_name(*self._bounds)
 
 
 def _parse_name(text: bytes) -> bytes | None:
@@ -58,52 +83,43 @@ def _parse_name(text: bytes) -> bytes | None:
     return text[1:]
 
 
-def by_name(low: bytes, high: bytes, *, reverse: bool = False) -> Span:
-    """The range between two names. ``(`` before a name excludes the name, and ``[`` includes it.
+class ByRank(Span):
+    """The range between two ranks, both included. Negative ranks count from the end.
 
     Args:
-        reverse: Search from the highest rank. This matters only if the scores differ.
+        reverse: The highest member has rank 0.
     """
-    least, most = _parse_name(low), _parse_name(high)
-    if low == b"+" or high == b"-":
-        return lambda members: (0, 0)
-    return lambda members: members.by_name(least, most, low[:1] == b"(", high[:1] == b"(", reverse)
 
+    def __init__(self, low: bytes, high: bytes, reverse: bool = False) -> None:
+        self._start, self._end, self._reverse = parse_integer(low), parse_integer(high), reverse
 
-def by_rank(low: bytes, high: bytes, *, reverse: bool = False) -> Span:
-    """The range between two ranks, both included. Negative ranks count from the end. With ``reverse`` the
-    highest member has rank 0.
-    """
-    start, end = parse_integer(low), parse_integer(high)
-
-    def span(members: kernel.Members) -> tuple[int, int]:
+    def ranks(self, members: kernel.Members) -> tuple[int, int]:
         count = len(members)
-        first = max(0, start + count if start < 0 else start)
-        stop = min(count, (end + count if end < 0 else end) + 1)
+        first = max(0, self._start + count if self._start < 0 else self._start)
+        stop = min(count - 1, self._end + count if self._end < 0 else self._end) + 1
         if first >= stop:
             return 0, 0
-        return (count - stop, count - first) if reverse else (first, stop)
-
-    return span
+        return (count - stop, count - first) if self._reverse else (first, stop)
 
 
-class Range(NamedTuple):
-    """Selection of ZRANGE and its kin.
+Parse = Callable[[bytes, bytes], Span]
+"""Makes a range of its two ends, the lower one first."""
+
+
+class Range:
+    """The selection of ZRANGE and its kin.
 
     Attributes:
         offset, most: The operands of LIMIT. A negative ``most`` is no limit.
         scores: Whether the reply has the scores.
     """
 
-    span: Span
-    reverse: bool
-    offset: int
-    most: int
-    scores: bool
+    def __init__(self, span: Span, reverse: bool, offset: int, most: int, scores: bool) -> None:
+        self.span, self.reverse, self.offset, self.most, self.scores = span, reverse, offset, most, scores
 
     def ranks(self, members: kernel.Members) -> tuple[int, int]:
-        """``Span``, within LIMIT."""
-        first, stop = self.span(members)
+        """``Span.ranks``, within LIMIT."""
+        first, stop = self.span.ranks(members)
         length = stop - first
         skipped = length if self.offset < 0 else min(self.offset, length)
         length -= skipped
@@ -113,7 +129,7 @@ class Range(NamedTuple):
         return first, first + length
 
 
-def parse_range(arguments: Sequence[bytes], by: Parse | None, *, reverse: bool | None, stores: bool) -> Range:
+def parse_range(arguments: list[bytes], by: Parse | None, reverse: bool | None, stores: bool) -> Range:
     """Parse the two ends of a range, and the options behind them.
 
     Args:
@@ -135,26 +151,26 @@ def parse_range(arguments: Sequence[bytes], by: Parse | None, *, reverse: bool |
         elif word == b"REV" and reverse is None and not is_backward:
             is_backward = True
         elif word in (b"BYSCORE", b"BYLEX") and found is None:
-            found = by_score if word == b"BYSCORE" else by_name
+            found = ByScore if word == b"BYSCORE" else ByName
         else:
             raise CommandError(SYNTAX_ERROR)
-    if found in (None, by_rank):
+    if found is None or found is ByRank:
         if count != -1:
             raise CommandError(
                 "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX"
             )
-        span = by_rank(*arguments[:2], reverse=is_backward)
+        span: Span = ByRank(arguments[0], arguments[1], is_backward)
     else:
-        if scores and found is by_name:
+        if scores and found is ByName:
             raise CommandError("ERR syntax error, WITHSCORES not supported in combination with BYLEX")
         low, high = arguments[1::-1] if is_backward else arguments[:2]
-        span = by_name(low, high, reverse=is_backward) if found is by_name else by_score(low, high)
+        span = ByName(low, high, is_backward) if found is ByName else ByScore(low, high)
     return Range(span, is_backward, offset, count, scores)
 
 
-def zrange(call: Call, by: Parse | None = None, reverse: bool | None = None) -> Reply:
+def zrange(by: Parse | None, reverse: bool | None, call: Call) -> Reply:
     """ZRANGE key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES], and its old names."""
-    wanted = parse_range(call.arguments[2:], by, reverse=reverse, stores=False)
+    wanted = parse_range(call.arguments[2:], by, reverse, False)
     members = call.members(typed.SORTED)
     if members is None:
         return []
@@ -164,7 +180,7 @@ def zrange(call: Call, by: Parse | None = None, reverse: bool | None = None) -> 
 
 def zrangestore(call: Call) -> Reply:
     """ZRANGESTORE destination source start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count]: how many."""
-    wanted, key = parse_range(call.arguments[3:], None, reverse=None, stores=True), call.arguments[1]
+    wanted, key = parse_range(call.arguments[3:], None, None, True), call.arguments[1]
     members = call.transaction.members(call.records[1], typed.SORTED)
 
     def steps() -> Steps[Handler]:
@@ -195,15 +211,17 @@ def zcard(call: Call) -> Reply:
     return len(call.members(typed.SORTED) or ())
 
 
-def zcount(call: Call, by: Parse) -> Reply:
+def zcount(by: Parse, call: Call) -> Reply:
     """ZCOUNT and ZLEXCOUNT key min max."""
-    span = by(*call.arguments[2:])
+    span: Span = by(call.arguments[2], call.arguments[3])
     members = call.members(typed.SORTED)
-    first, stop = (0, 0) if members is None else span(members)
+    if members is None:
+        return 0
+    first, stop = span.ranks(members)
     return stop - first
 
 
-def zrank(call: Call, *, reverse: bool) -> Reply:
+def zrank(reverse: bool, call: Call) -> Reply:
     """ZRANK and ZREVRANK key member [WITHSCORE]."""
     name, options = call.arguments[2], call.arguments[3:]
     if len(options) > 1:
@@ -220,14 +238,16 @@ def zrank(call: Call, *, reverse: bool) -> Reply:
 
 def zremrange(by: Parse, call: Call) -> Reply:
     """ZREMRANGEBYRANK, ZREMRANGEBYSCORE and ZREMRANGEBYLEX key start stop: how many were removed."""
-    return _remove_range(by(*call.arguments[2:]), by is by_rank, 0, call)
+    return _remove_range(by(call.arguments[2], call.arguments[3]), 0, call)
 
 
-def _remove_range(span: Span, are_ranks: bool, removed: int, call: Call) -> Reply:
+def _remove_range(span: Span, removed: int, call: Call) -> Reply:
     """Remove one part of a range. Each part looks the range up again, because others change the set."""
-    members, owner = call.members(typed.SORTED), call.records[0]
-    first, stop = (0, 0) if members is None else span(members)
-    if members is None or first == stop:
+    members, owner = call.members(typed.SORTED), call.record
+    if members is None:
+        return 0
+    first, stop = span.ranks(members)
+    if first == stop:
         return 0
     count = 0 if removed else _end_oldest(call, members, first, stop)
     if not count:
@@ -236,15 +256,11 @@ def _remove_range(span: Span, are_ranks: bool, removed: int, call: Call) -> Repl
         count = len(names)
     if count == stop - first:
         return count
-    if are_ranks:
+    if isinstance(span, ByRank):
         # The members behind the removed ones have moved up to their ranks.
-        span = partial(_within, first, stop - count)
-    rest = partial(_remove_range, span, are_ranks, removed + count)
+        span = ByRank(b"%d" % first, b"%d" % (stop - count - 1))
+    rest = partial(_remove_range, span, removed + count)
     return Partial(count, rest, f"{removed + count} elements were removed")
-
-
-def _within(first: int, stop: int, members: kernel.Members) -> tuple[int, int]:
-    return min(first, len(members)), min(stop, len(members))
 
 
 def _end_oldest(call: Call, members: kernel.Members, first: int, stop: int) -> int:
@@ -260,7 +276,7 @@ def _end_oldest(call: Call, members: kernel.Members, first: int, stop: int) -> i
     floor, count = members.clearance(first, stop, latest)
     if count <= PART_ELEMENTS:
         return 0
-    owner = call.records[0]
+    owner = call.record
     owner.end_elements(floor)
     if count == len(members) and owner.expires_at_ms != -1:
         owner.expire(-1)
@@ -276,7 +292,7 @@ def zpop(reverse: bool, call: Call) -> Reply:
     count = parse_integer(options[0], refusal) if options else 1
     if count < 0:
         raise CommandError(refusal)
-    taken, left = pop_members(call, call.records[0], count, reverse=reverse)
+    taken, left = pop_members(call, call.record, count, reverse=reverse)
     if not options:
         return list(taken[0]) if taken else []
     return Partial(Pairs(taken), [*call.arguments[:2], b"%d" % left]) if left else Pairs(taken)
@@ -323,7 +339,7 @@ def _row(
 
 
 def _range_row(name: str, since: str, summary: str, by: Parse, *, reverse: bool) -> Command:
-    return _row(name, -4, _READ, since, summary, partial(zrange, by=by, reverse=reverse))
+    return _row(name, -4, _READ, since, summary, partial(zrange, by, reverse))
 
 
 def _pop_row(name: str, summary: str, *, reverse: bool) -> Command:
@@ -337,25 +353,25 @@ def _pop_row(name: str, summary: str, *, reverse: bool) -> Command:
 
 ROWS: Final = (
     _row("zcard", 2, _READ_FAST, "1.2.0", "Number of members.", zcard),
-    _row("zcount", 4, _READ_FAST, "2.0.0", "Counts a range of scores.", partial(zcount, by=by_score)),
-    _row("zlexcount", 4, _READ_FAST, "2.8.9", "Counts a range of names.", partial(zcount, by=by_name)),
-    _row("zrank", -3, _READ_FAST, "2.0.0", "Rank of a member.", partial(zrank, reverse=False)),
-    _row("zrevrank", -3, _READ_FAST, "2.0.0", "Rank from the highest on.", partial(zrank, reverse=True)),
-    _row("zrange", -4, _READ, "1.2.0", "Members by rank, score or name.", zrange),
-    _range_row("zrevrange", "1.2.0", "Members by rank, the highest first.", by_rank, reverse=True),
-    _range_row("zrangebyscore", "1.0.5", "Members by score.", by_score, reverse=False),
-    _range_row("zrevrangebyscore", "2.2.0", "Members by score, the highest first.", by_score, reverse=True),
-    _range_row("zrangebylex", "2.8.9", "Members by name.", by_name, reverse=False),
-    _range_row("zrevrangebylex", "2.8.9", "Members by name, the last first.", by_name, reverse=True),
+    _row("zcount", 4, _READ_FAST, "2.0.0", "Counts a range of scores.", partial(zcount, ByScore)),
+    _row("zlexcount", 4, _READ_FAST, "2.8.9", "Counts a range of names.", partial(zcount, ByName)),
+    _row("zrank", -3, _READ_FAST, "2.0.0", "Rank of a member.", partial(zrank, False)),
+    _row("zrevrank", -3, _READ_FAST, "2.0.0", "Rank from the highest on.", partial(zrank, True)),
+    _row("zrange", -4, _READ, "1.2.0", "Members by rank, score or name.", partial(zrange, None, None)),
+    _range_row("zrevrange", "1.2.0", "Members by rank, the highest first.", ByRank, reverse=True),
+    _range_row("zrangebyscore", "1.0.5", "Members by score.", ByScore, reverse=False),
+    _range_row("zrevrangebyscore", "2.2.0", "Members by score, the highest first.", ByScore, reverse=True),
+    _range_row("zrangebylex", "2.8.9", "Members by name.", ByName, reverse=False),
+    _range_row("zrevrangebylex", "2.8.9", "Members by name, the last first.", ByName, reverse=True),
     Command(
         *("zrangestore", -5, ("write", "denyoom"), 1, 2, 1, _SORTED, "6.2.0", "Stores a range."),
         zrangestore,
         combine=last_reply,
         target=0,
     ),
-    _row("zremrangebyrank", 4, _WRITE, "2.0.0", "Removes by rank.", partial(zremrange, by_rank)),
-    _row("zremrangebyscore", 4, _WRITE, "1.2.0", "Removes by score.", partial(zremrange, by_score)),
-    _row("zremrangebylex", 4, _WRITE, "2.8.9", "Removes by name.", partial(zremrange, by_name)),
+    _row("zremrangebyrank", 4, _WRITE, "2.0.0", "Removes by rank.", partial(zremrange, ByRank)),
+    _row("zremrangebyscore", 4, _WRITE, "1.2.0", "Removes by score.", partial(zremrange, ByScore)),
+    _row("zremrangebylex", 4, _WRITE, "2.8.9", "Removes by name.", partial(zremrange, ByName)),
     _pop_row("zpopmin", "Takes the lowest.", reverse=False),
     _pop_row("zpopmax", "Takes the highest.", reverse=True),
     _row("zrandmember", -2, _READ, "6.2.0", "Some members.", zrandmember),

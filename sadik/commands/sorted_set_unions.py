@@ -1,4 +1,7 @@
-"""Unions, intersections and differences of sorted sets. Plain sets may take part: their scores are 1."""
+"""Unions, intersections and differences of sorted sets. Plain sets may take part: their scores are 1.
+
+This module is compiled (``sorted_set_unions.pxd``).
+"""
 
 from __future__ import annotations
 
@@ -30,11 +33,12 @@ def _sum(one: float, other: float) -> float:
 _AGGREGATES: Final[dict[bytes, Callable[[float, float], float]]] = {b"SUM": _sum, b"MIN": min, b"MAX": max}
 
 
-class _Source(NamedTuple):
+class _Source:
     """One of the sets, with the weight of its scores. A missing key has None for its members."""
 
-    members: kernel.Members | None
-    weight: float
+    def __init__(self, members: kernel.Members | None, weight: float) -> None:
+        self.members = members
+        self.weight = weight
 
     def score(self, name: bytes) -> float | None:
         """A member's score times the weight, or None if the set lacks the member."""
@@ -48,6 +52,11 @@ class _Source(NamedTuple):
 
     def items(self) -> Iterator[tuple[bytes, float]]:
         """All members with these scores, looked up page by page."""
+        if self.members is not None and self.members.kind == typed.SORTED and len(self.members) <= STEP:
+            # A page has its scores as text.
+            for name, score in self.members.range(0, STEP):
+                yield name, self._weighted(score)
+            return
         cursor = 1 if self.members is None else 0
         while self.members is not None and cursor >= 0:
             cursor, page = self.members.page(cursor, STEP)
@@ -113,7 +122,10 @@ def _difference(request: _Request) -> Steps[dict[bytes, float]]:
     found: dict[bytes, float] = {}
     first, *others = request.sources
     for number, (name, score) in enumerate(first.items(), 1):
-        if all(other.score(name) is None for other in others):
+        for other in others:
+            if other.score(name) is not None:
+                break
+        else:
             found[name] = score
         if not number % STEP:
             yield
@@ -172,12 +184,12 @@ def _in_order(scores: dict[bytes, float], protocol: int, *, with_scores: bool) -
         runs.append(run)
         if len(run) == STEP:
             yield
-    merged, parts = iter(runs[0]) if len(runs) == 1 else heapq.merge(*runs), [encode([], protocol)]
+    merged, parts = iter(runs[0]) if len(runs) == 1 else heapq.merge(*runs), []
     while part := [(name, score) for score, name in islice(merged, STEP)]:
         parts.append(encode(Pairs(part) if with_scores else [name for name, _ in part], protocol))
         if len(part) == STEP:
             yield
-    return giving(Encoded(join(parts)))
+    return giving([] if not parts else Encoded(parts[0] if len(parts) == 1 else join(parts)))
 
 
 def _shown(combine: Combine, options: frozenset[bytes], call: Call) -> Reply:

@@ -2,6 +2,8 @@
 
 Of two scores written at the same time the newer one wins, and increments add up. An add survives a remove
 that has not seen it.
+
+This module is compiled (``sorted_sets.pxd``).
 """
 
 from __future__ import annotations
@@ -73,7 +75,7 @@ def zadd(call: Call) -> Reply:
     An unchanged score is written again, so that it survives a concurrent remove at another node. The
     conditions are advisory, like the conditions of SET.
     """
-    arguments, owner = call.arguments, call.records[0]
+    arguments, owner = call.arguments, call.record
     first = _first_score(arguments)
     words = set(map(option_word, arguments[2:first]))
     scores = list(map(parse_score, arguments[first::2]))
@@ -97,14 +99,14 @@ def _zadd_increment(call: Call, words: set[bytes], amount: float) -> Reply:
     old = score_of(member)
     if not _is_wanted(words, old, increased(old, amount)):
         return None
-    call.records[0].open(typed.SORTED, default_expiry_ms(call))
+    call.record.open(typed.SORTED, default_expiry_ms(call))
     return increase(member, amount)
 
 
 def zincrby(call: Call) -> Reply:
     """ZINCRBY key increment member: concurrent increments at several nodes all count."""
     amount = parse_score(call.arguments[2])
-    check_kind(call.records[0], typed.SORTED)
+    check_kind(call.record, typed.SORTED)
     return _zadd_increment(call, set(), amount)
 
 
@@ -115,7 +117,7 @@ def zrem(call: Call) -> Reply:
 
 def _scores(call: Call) -> list[float | None]:
     """The score of each member."""
-    check_kind(call.records[0], typed.SORTED)
+    check_kind(call.record, typed.SORTED)
     return [score_of(member) for member in call.elements]
 
 

@@ -90,7 +90,7 @@ def _number(weight: bytes | None) -> float:
 
 
 def _sorted(call: Call, order: _Order) -> list[bytes]:
-    kind = call.records[0].kind
+    kind = call.record.kind
     members = call.members(kind if kind in (typed.SET, typed.SORTED) else typed.LIST)
     if members is None:
         return []

@@ -1,12 +1,14 @@
 cimport cython
 
+from sadik.metrics.children cimport CounterChild
+
 
 cdef Py_ssize_t _STEPS
 
 
 @cython.final
 cdef class CommandFigures:
-    cdef object _counter
+    cdef CounterChild _counter
     cdef public long long calls, failed, microseconds, rejected
     cdef dict _durations
 
@@ -16,7 +18,9 @@ cdef class CommandFigures:
 
 @cython.final
 cdef class SlowLog:
-    cdef public object slower_than_us, entries
-    cdef object _next_id, _begun_ns
+    cdef public long long slower_than_us
+    cdef long long _begun_ns
+    cdef public object entries
+    cdef object _next_id
 
-    cpdef bint takes(self, microseconds, begun_ns) except -1
+    cpdef bint takes(self, long long microseconds, long long begun_ns) except -1

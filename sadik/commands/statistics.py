@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from sadik.commands.session import Session
-from sadik.metrics.instruments import CounterChild
+from sadik.metrics.children import CounterChild
 
 _STEPS: Final = 8
 """Ranges of durations between one power of two and the next: a percentile is at most an eighth too high."""

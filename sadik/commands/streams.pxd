@@ -1,4 +1,5 @@
 cimport cython
+from libc.stdint cimport uint64_t
 
 from sadik.commands.arguments cimport check_value_bytes, option_word, parse_integer
 from sadik.commands.call cimport Call
@@ -15,7 +16,9 @@ cdef class Trim:
     cdef list rest
 
 
+@cython.locals(time_ms=uint64_t, sequence=uint64_t)
 cdef _text_of(number)
+cdef _id_in(bytes name)
 cdef Py_ssize_t _first_rank(Ordered stream) except -1
 cdef _last_id(Ordered stream)
 cdef _new_id(bytes wanted, last, now_ms)
@@ -27,3 +30,7 @@ cdef _remove(Ordered stream, entries)
 cdef tuple _trim(Call call, Trim trim)
 @cython.locals(stream=Ordered, trim=Trim, words=list)
 cpdef add(Call call)
+cpdef trim_entries(Call call)
+cpdef delete(Call call)
+cpdef length(Call call)
+cpdef entries(bint reverse, Call call)

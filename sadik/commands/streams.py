@@ -13,7 +13,6 @@ This module is compiled (``streams.pxd``).
 from __future__ import annotations
 
 import re
-import struct
 from collections.abc import Sequence
 from functools import partial
 from typing import Final, NamedTuple
@@ -45,7 +44,6 @@ _ID_MAX: Final = (1 << 128) - 1
 _ID_BYTES: Final = 16
 _from_bytes: Final = int.from_bytes
 _STREAM: Final = typed.STREAM
-_ID_PARTS: Final = struct.Struct(">QQ")
 _NAME_BYTES: Final = 20
 _LAST_ID: Final = b""
 """The name of the record that holds the id of a deleted newest entry."""
@@ -66,7 +64,12 @@ def _parse_id(text: bytes, sequence: int = 0) -> int:
 
 
 def _text_of(number: int) -> bytes:
-    return b"%d-%d" % (number >> 64, number & _PART_MAX)
+    time_ms, sequence = number >> 64, number & _PART_MAX
+    return f"{time_ms}-{sequence}".encode()
+
+
+def _id_in(name: bytes) -> int:
+    return _from_bytes(name[:_ID_BYTES])
 
 
 def _above(number: int) -> bytes:
@@ -81,12 +84,12 @@ def _ranks(members: kernel.Members | None, low: int = 0, high: int = _ID_MAX) ->
 
 def _first_rank(stream: Ordered) -> int:
     """The rank of the oldest entry. Only the record of a deleted newest entry may stand before it."""
-    return int(stream.members is not None and _LAST_ID in stream.members)
+    return int(stream.members is not None and stream.end(True) == _LAST_ID)
 
 
 def _last_id(stream: Ordered) -> int:
     """The greatest id that the stream has had; 0 for a new stream."""
-    last = _from_bytes(stream.end(False)[:_ID_BYTES], "big")
+    last = _id_in(stream.end(False))
     for text in texts_of(stream.entries(0, 1)[0][1]) if _first_rank(stream) else ():
         last = max(last, _parse_id(text))
     return last
@@ -175,7 +178,7 @@ def _remove(stream: Ordered, entries: Sequence[Entry]) -> None:
 
 def _trim(call: Call, trim: Trim) -> tuple[int, list[bytes] | None]:
     """Remove one part of the oldest entries. Returns their number, and the XTRIM that does the rest."""
-    stream = Ordered(call, call.records[0], _STREAM)
+    stream = Ordered(call, call.record, _STREAM)
     first = _first_rank(stream)
     if trim.by == b"MAXLEN":
         count = stream.length - first - trim.threshold
@@ -213,10 +216,10 @@ def add(call: Call) -> Reply:
         raise CommandError("ERR The ID specified in XADD must be greater than 0-0")
     value = bulk_array(words[1:])
     check_value_bytes(call.server, len(value))
-    stream = Ordered(call, call.records[0], _STREAM)
+    stream = Ordered(call, call.record, _STREAM)
     if not (trim.creates or stream.length):
         return None
-    number, mint = _new_id(words[0], _last_id(stream), call.now_ms), call.records[0].mint
+    number, mint = _new_id(words[0], _last_id(stream), call.now_ms), call.record.mint
     stream.open([value])
     stream.add(number.to_bytes(_ID_BYTES, "big") + mark_of(mint.actor, mint.stamp_above(0)), value)
     is_short = trim.by == b"MAXLEN" and stream.length < trim.threshold
@@ -227,7 +230,7 @@ def add(call: Call) -> Reply:
 def delete(call: Call) -> Reply:
     """XDEL key id [id ...]: how many entries were removed."""
     name, key, *texts = call.arguments
-    stream = Ordered(call, call.records[0], _STREAM)
+    stream = Ordered(call, call.record, _STREAM)
     if not stream.length:
         return 0
     numbers = dict.fromkeys([_parse_id(text) for text in texts][:PART_ELEMENTS])
@@ -254,8 +257,8 @@ def _is_entry(name: bytes, value: bytes) -> bool:
 
 def length(call: Call) -> Reply:
     """XLEN key."""
-    first, stop = _ranks(call.members(typed.STREAM))
-    return stop - first
+    stream = Ordered(call, call.record, _STREAM)
+    return stream.length - _first_rank(stream)
 
 
 def _bound(text: bytes, *, is_end: bool) -> int:
@@ -294,11 +297,7 @@ def _range(
     found = members.entries(first, stop)[:: -1 if reverse else 1]
     if not found:
         return []
-    return Encoded(
-        array(
-            [b"*2\r\n%b%b" % (bulk(b"%d-%d" % _ID_PARTS.unpack_from(name)), value) for name, value in found]
-        )
-    )
+    return Encoded(array([b"*2\r\n" + bulk(_text_of(_id_in(name))) + value for name, value in found]))
 
 
 class _Read(NamedTuple):

@@ -4,6 +4,8 @@ A plain SET replaces the stored value without reading it. Commands that depend o
 IFEQ, IFNE, GET, KEEPTTL, APPEND, SETRANGE, GETSET, GETDEL, GETEX) read the newest live value and write with
 the context of that read. Outside exact buckets, check-then-act forms are *advisory*: two sides of a split
 cluster may both find that a key is missing.
+
+This module is compiled (``strings.pxd``).
 """
 
 from __future__ import annotations
@@ -37,7 +39,7 @@ _READING_OPTIONS: Final = _CONDITIONS | {b"GET", b"KEEPTTL"}
 
 def get(call: Call) -> Reply:
     """GET key."""
-    return call.records[0].shown
+    return call.record.shown
 
 
 def set_(call: Call) -> Reply:
@@ -45,13 +47,13 @@ def set_(call: Call) -> Reply:
     payload = call.arguments[2]
     if len(call.arguments) == 3:
         check_value_bytes(call.server, len(payload))
-        call.records[0].put(payload, default_expiry_ms(call))
+        call.record.put(payload, default_expiry_ms(call))
         return OK
     options = _set_options(call.arguments[3:])
     timer = next((word for word in options if word in UNITS), None)
     when = parse_expiry(call, timer, options[timer], "set") if timer else default_expiry_ms(call)
     check_value_bytes(call.server, len(payload))
-    record = call.records[0]
+    record = call.record
     old = record.shown if b"GET" in options else None
     if not _holds(options, record):
         return old
@@ -103,9 +105,9 @@ def always_blind(arguments: list[bytes]) -> bool:
 def setnx(call: Call) -> Reply:
     """SETNX key value."""
     check_value_bytes(call.server, len(call.arguments[2]))
-    if call.records[0].exists:
+    if call.record.exists:
         return 0
-    call.records[0].put(call.arguments[2], default_expiry_ms(call))
+    call.record.put(call.arguments[2], default_expiry_ms(call))
     return 1
 
 
@@ -123,21 +125,21 @@ def _set_for(call: Call, timer: bytes, command: str) -> Reply:
     _, _, time, payload = call.arguments
     when = parse_expiry(call, timer, time, command)
     check_value_bytes(call.server, len(payload))
-    call.records[0].put(payload, when)
+    call.record.put(payload, when)
     return OK
 
 
 def getset(call: Call) -> Reply:
     """GETSET key value."""
     check_value_bytes(call.server, len(call.arguments[2]))
-    old = call.records[0].shown
-    call.records[0].put(call.arguments[2], default_expiry_ms(call))
+    old = call.record.shown
+    call.record.put(call.arguments[2], default_expiry_ms(call))
     return old
 
 
 def getdel(call: Call) -> Reply:
     """GETDEL key."""
-    record = call.records[0]
+    record = call.record
     old = record.shown
     if record.exists:
         record.delete()
@@ -147,7 +149,7 @@ def getdel(call: Call) -> Reply:
 def getex(call: Call) -> Reply:
     """GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]."""
     timer, time = getex_expiry(call.arguments[2:])
-    record = call.records[0]
+    record = call.record
     old = record.shown
     if not record.exists:
         return old
@@ -177,8 +179,7 @@ def mset(call: Call) -> Reply:
 
 def msetnx(call: Call) -> Reply:
     """MSETNX key value [key value ...]: 1 if none of the keys existed. All keys change in one commit."""
-    bucket, replication = call.transaction.bucket, call.replication
-    if len({replication.commit_group(bucket, record.key) for record in call.records}) > 1:
+    if not call.is_one_commit():
         raise CommandError(
             "CROSSSLOT the keys of MSETNX must be in one partition, because not every node holds all keys: "
             "give them the same {tag}, in a bucket with the property tags or slots"
@@ -208,12 +209,12 @@ def mget_reply(replies: Sequence[Reply]) -> Reply:
 
 def strlen(call: Call) -> Reply:
     """STRLEN key."""
-    return len(call.records[0].payload)
+    return len(call.record.payload)
 
 
 def append(call: Call) -> Reply:
     """APPEND key value."""
-    return rewrite(call, call.records[0].payload + call.arguments[2])
+    return rewrite(call, call.record.payload + call.arguments[2])
 
 
 def setrange(call: Call) -> Reply:
@@ -222,7 +223,7 @@ def setrange(call: Call) -> Reply:
     if offset < 0:
         raise CommandError("ERR offset is out of range")
     patch = call.arguments[3]
-    old = call.records[0].payload
+    old = call.record.payload
     if not patch:
         return len(old)
     # Checked before a value of that length is built.
@@ -233,7 +234,7 @@ def setrange(call: Call) -> Reply:
 def rewrite(call: Call, payload: bytes) -> Reply:
     """Replace the payload, keep expiry and metadata, and answer the new length."""
     check_string_bytes(call, len(payload))
-    record = call.records[0]
+    record = call.record
     value = record.value
     if value is None:
         record.put(payload, default_expiry_ms(call))
@@ -245,7 +246,7 @@ def rewrite(call: Call, payload: bytes) -> Reply:
 def getrange(call: Call) -> Reply:
     """GETRANGE key start end: both ends included; negative ones count from the end of the value."""
     start, end = parse_integer(call.arguments[2]), parse_integer(call.arguments[3])
-    payload = call.records[0].payload
+    payload = call.record.payload
     if start < 0 and end < 0 and start > end:
         return b""
     if start < 0:

@@ -152,7 +152,7 @@ def run_as_one_step(call: Call) -> Reply:
     replies: list[Reply] = []
     left = server.limits.output_bytes_max
     # All of a step is in memory at once, and must fit into the queue to a replica.
-    size_max = transaction.size + 2 * transaction.vnodes.read_bytes_max
+    size_max = transaction.size + 2 * transaction.read_bytes_max
     confinement = Confinement(call, job.written[0])
     confinement.begin()
     try:

@@ -17,7 +17,7 @@ This module is compiled (``values.pxd``).
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any, Final, Generic, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias
 
 import msgspec
 
@@ -25,20 +25,16 @@ from sadik.client.replies import ErrorReply, Parser
 from sadik.decoding import DECODE_ERRORS
 from sadik.errors import ProtocolError, SadikError
 
-T = TypeVar("T")
-
-Reply: TypeAlias = "int | float | bytes | str | Sequence[Reply] | Mapping[Any, Reply] | Special[Any] | None"
+Reply: TypeAlias = "int | float | bytes | str | Sequence[Reply] | Mapping[Any, Reply] | Special | None"
 
 _ITEM_BYTES: Final = 8
 """The bytes that RESP puts around a value, about."""
 
 
-class Special(Generic[T]):
+class Special:
     """A reply of a kind of its own."""
 
-    __slots__ = ("value",)
-
-    def __init__(self, value: T) -> None:
+    def __init__(self, value: Any) -> None:
         self.value = value
 
     def __eq__(self, other: object) -> bool:
@@ -51,13 +47,14 @@ class Special(Generic[T]):
         return f"{type(self).__name__}({self.value!r})"
 
 
-class Status(Special[str]):
+class Status(Special):
     """A simple string, such as OK."""
 
     __slots__ = ()
+    value: str
 
 
-class Failure(Special[str]):
+class Failure(Special):
     """An error. Its text begins with its code, and has one character for each byte (latin-1).
 
     Attributes:
@@ -65,6 +62,7 @@ class Failure(Special[str]):
     """
 
     __slots__ = ("cause",)
+    value: str
 
     def __init__(self, value: str, cause: SadikError | None = None) -> None:
         super().__init__(value.encode("latin-1", "backslashreplace").decode("latin-1"))
@@ -75,56 +73,59 @@ class Failure(Special[str]):
         return self.value.partition(" ")[0]
 
 
-class Raised(Special[bytes]):
+class Raised(Special):
     """An exception on its way to another node (``comms.failure``). HTTP shows more of it than its text."""
 
     __slots__ = ()
+    value: bytes
 
 
-class Verbatim(Special[str]):
+class Verbatim(Special):
     """Text for people to read."""
 
     __slots__ = ()
+    value: str
 
 
-class Unordered(Special[Sequence[Reply]]):
+class Unordered(Special):
     """A set; an array in RESP2."""
 
     __slots__ = ()
+    value: Sequence[Reply]
 
 
-class Pairs(Special[Sequence[Sequence[Reply]]]):
+class Pairs(Special):
     """An array of pairs; a flat array in RESP2."""
 
     __slots__ = ()
+    value: Sequence[Sequence[Reply]]
 
 
-class Joined(Special[Sequence[Reply]]):
+class Joined(Special):
     """One array with the items of several arrays."""
 
     __slots__ = ()
+    value: Sequence[Reply]
 
 
-class NoArray(Special[None]):
+class NoArray(Special):
     """Null in the place of an array."""
 
     __slots__ = ()
 
 
-class NotRun(Special[None]):
+class NotRun(Special):
     """No reply yet. The command runs again once the replies before it have been sent."""
 
     __slots__ = ()
 
 
-class Encoded(Special[bytes]):
+class Encoded(Special):
     """A reply that is RESP already, so that its items need no Python objects.
 
     Kernels, Lua and nodes of earlier versions give such replies. The reply may also be the last part of a
     long one, whose other parts are sent.
     """
-
-    __slots__ = ()
 
 
 OK: Final = Status("OK")
@@ -156,12 +157,13 @@ def plain(reply: Reply) -> Any:
 
 def size_of(reply: Reply) -> int:
     """The bytes that a reply takes on its way to the client, about."""
-    if reply is None or isinstance(reply, (int, float)):
+    if reply is None or isinstance(reply, int):
         return _ITEM_BYTES
     if isinstance(reply, (bytes, str)):
         return len(reply) + _ITEM_BYTES
     if isinstance(reply, Special):
-        return size_of(reply.value)
+        special = reply
+        return size_of(special.value)
     size = _ITEM_BYTES
     if isinstance(reply, (list, tuple, dict)):
         for one in reply.items() if isinstance(reply, dict) else reply:
@@ -169,7 +171,7 @@ def size_of(reply: Reply) -> int:
     return size
 
 
-_SPECIALS: Final[tuple[tuple[type[Special[Any]], type], ...]] = (
+_SPECIALS: Final[tuple[tuple[type[Special], type], ...]] = (
     (Status, str),
     (Failure, str),
     (Verbatim, str),
@@ -187,13 +189,13 @@ _CODES: Final = {kind: code for code, (kind, _) in enumerate(_SPECIALS)}
 
 def pack(replies: Sequence[Reply]) -> bytes:
     """Replies for another node."""
-    return _ENCODER.encode(replies)
+    return _encode(replies)
 
 
 def unpack(payload: bytes) -> list[Reply]:
     """The replies of another node. Raises ``ProtocolError`` if the payload is no list of replies."""
     try:
-        replies = _DECODER.decode(payload)
+        replies = _decode(payload)
     except DECODE_ERRORS as error:
         raise ProtocolError(f"replies cannot be read: {error}") from None
     if not isinstance(replies, list):
@@ -201,16 +203,17 @@ def unpack(payload: bytes) -> list[Reply]:
     return replies
 
 
-def _pack_special(reply: Special[Any]) -> msgspec.msgpack.Ext:
-    return msgspec.msgpack.Ext(_CODES[type(reply)], _ENCODER.encode(reply.value))
+def _pack_special(reply: Special) -> msgspec.msgpack.Ext:
+    return _Extension(_CODES[type(reply)], _encode(reply.value))
 
 
-def _unpack_special(code: int, data: memoryview) -> Special[Any]:
-    value = _DECODER.decode(data)
+def _unpack_special(code: int, data: memoryview) -> Special:
+    value = _decode(data)
     if not 0 <= code < len(_SPECIALS) or not isinstance(value, _SPECIALS[code][1]):
         raise ProtocolError(f"replies cannot be read: a value does not fit the extension type {code}")
     return _SPECIALS[code][0](value)
 
 
-_ENCODER: Final = msgspec.msgpack.Encoder(enc_hook=_pack_special)
-_DECODER: Final = msgspec.msgpack.Decoder(ext_hook=_unpack_special)
+_Extension: Final = msgspec.msgpack.Ext
+_encode: Final = msgspec.msgpack.Encoder(enc_hook=_pack_special).encode
+_decode: Final = msgspec.msgpack.Decoder(ext_hook=_unpack_special).decode

@@ -87,6 +87,7 @@ class Waiting:
         places: Sequence[Watched],
         timeout_s: float,
         attempt: Callable[[bytes], Awaitable[Sequence[T]]],
+        has_tried: bool = False,
     ) -> tuple[bytes, Sequence[T]] | None:
         """Wait until ``attempt`` finds something for a key, and return the key with the result.
 
@@ -95,11 +96,12 @@ class Waiting:
         Args:
             places: No two are equal.
             timeout_s: 0 waits for ever.
+            has_tried: The keys have just had no element.
         """
         waiter = _Waiter(self._clock.wall_ms())
         timer = asyncio.get_running_loop().call_later(timeout_s, waiter.end) if timeout_s else None
         try:
-            for place in places:
+            for place in () if has_tried else places:
                 # A key for which others wait has no element, or the element is theirs.
                 is_empty = place in self._lines and self._lines[place].watched_ms is not None
                 if not is_empty and (found := await attempt(place.key)):

@@ -58,7 +58,7 @@ def _mark_of(call: Call, record: Record) -> str:
 
 def mark(call: Call) -> Reply:
     """SADIK.MARK key, which only nodes send."""
-    return _mark_of(call, call.records[0])
+    return _mark_of(call, call.record)
 
 
 async def _fetch_mark(call: Call, address: Address) -> str:
@@ -101,7 +101,9 @@ async def watch(call: Call) -> Reply:
     ]
     if len(session.watched) + len(new) > KEYS_MAX:
         raise LimitReached(f"a connection may watch {KEYS_MAX} keys")
-    states = await asyncio.gather(*(_fetch_mark(call, address) for address in sorted(new)))
+    marks = [_fetch_mark(call, address) for address in sorted(new)]
+    # ``gather`` makes a task of each, which costs more than the mark of one key.
+    states = [await marks[0]] if len(marks) == 1 else await asyncio.gather(*marks)
     session.watched |= zip(sorted(new), states, strict=True)
     return OK
 
@@ -148,7 +150,7 @@ async def unchanged(call: Call, watched: Mapping[Address, str]) -> AsyncIterator
 
 def guard(call: Call) -> Reply:
     """SADIK.GUARD key {TAKE | RETURN}: 0 if another transaction has the guard. A guard ends like a loan."""
-    transaction, record, word = call.transaction, call.records[0], option_word(call.arguments[2])
+    transaction, record, word = call.transaction, call.record, option_word(call.arguments[2])
     if word == b"RETURN":
         transaction.end_loans(record, [_GUARD])
     elif word != b"TAKE":

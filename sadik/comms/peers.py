@@ -80,7 +80,7 @@ class Peers:
         admission: Gives the reason why a node that shakes hands is not let in, or ``""``.
         inbox: Messages that links have brought since the last turn.
         next_request: Gives an id that no other request of this run has: a positive uint64.
-        send, hold, flush: Of ``Outbox``: queue a message; let messages wait so that they leave together.
+        send, hold, flush, postpone: Of ``Outbox``. They queue messages, and let them leave together.
     """
 
     def __init__(self, links: Links, *, calls_max: int = CALLS_MAX) -> None:
@@ -93,6 +93,7 @@ class Peers:
         self.send = links.outbox.send
         self.hold = links.outbox.hold
         self.flush = links.outbox.flush
+        self.postpone = partial(links.outbox.postpone, asyncio.get_running_loop().call_soon)
         self._links = links
         self._calls_max = calls_max
         # Replies to an earlier run of this node must not pass for replies to this one.

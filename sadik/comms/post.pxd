@@ -8,6 +8,7 @@ cdef class Outbox:
     cdef tuple _up
     cdef list _writing
     cdef Py_ssize_t _holds
+    cdef bint _is_postponed
 
     cpdef hold(self)
     cpdef flush(self)

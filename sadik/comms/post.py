@@ -52,6 +52,7 @@ class Outbox:
         # Links with messages of this turn, and the number of callers that will flush them.
         self._writing: list[Link] = []
         self._holds = 0
+        self._is_postponed = False
 
     def send(self, node: NodeId, kind: int, request: int, parts: Sequence[Buffer], lane: int = _DATA) -> bool:
         """Queue a message whose payload is all parts in order. They are copied before this returns.
@@ -67,7 +68,7 @@ class Outbox:
             return False
         writer = link.writer
         if not writer.held_bytes:
-            if not (self._writing or self._holds):
+            if not (self._writing or self._holds or self._is_postponed):
                 self.call_soon(self._write)
             self._writing.append(link)
         if writer.add(kind, request, parts, link.room) or writer.add(kind, request, parts, self._room(link)):
@@ -82,8 +83,18 @@ class Outbox:
     def flush(self) -> None:
         """Send the messages that wait, unless an outer caller holds them, or the inbox is handed out next."""
         self._holds -= 1
-        if self._writing and not (self._holds or self.inbox.awake):
+        if self._writing and not (self._holds or self._is_postponed or self.inbox.awake):
             self._write()
+
+    def postpone(self, call_soon: Callable[[Callable[[], None]], object]) -> None:
+        """Let messages wait for the steps that are scheduled now, so that they leave with theirs."""
+        if not self._is_postponed:
+            self._is_postponed = True
+            call_soon(self._write_postponed)
+
+    def _write_postponed(self) -> None:
+        self._is_postponed = False
+        self._write()
 
     def _write(self) -> None:
         writing, self._writing = self._writing, []

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Sequence
+from math import inf
 
 
 class CounterChild:
@@ -44,9 +45,15 @@ class HistogramChild:
         self._bounds = bounds
         self.counts = [0] * (len(bounds) + 1)
         self.sum = 0.0
+        # The range of the latest value, which the next value is likely to share.
+        self._place, self._low, self._high = 0, inf, inf
 
     def observe(self, value: float, count: int = 1) -> None:
         """Count ``count`` observations of the same ``value``, such as the operations of one batch."""
-        # Upper bounds are inclusive, as "le" says.
-        self.counts[bisect_left(self._bounds, value)] += count
+        if not self._low < value <= self._high:
+            # Upper bounds are inclusive, as "le" says.
+            self._place = place = bisect_left(self._bounds, value)
+            self._low = self._bounds[place - 1] if place else -inf
+            self._high = self._bounds[place] if place < len(self._bounds) else inf
+        self.counts[self._place] += count
         self.sum += value * count

@@ -1,26 +1,50 @@
 cimport cython
+from libc.stdint cimport int64_t, uint64_t
+
+from sadik.kernels.native cimport typed, versions
+
+
+cdef uint64_t _HIDDEN, _HOUR
+cdef int _TOMBSTONE, _KIND_HEAD
+cdef object _UNIT
 
 
 # The transaction of a record ends its cycles (`release`), so the collector need not look at it.
 @cython.final
 @cython.no_gc
+@cython.freelist(256)
 cdef class Record:
-    cdef public bytes bucket, key, name, digest, stored, first, base, element
-    cdef public object floor, now_ms, mint, journal, collection, fastest, _view, _viewed_bottom
-    cdef public object bottom, _expires_at_ms, _value, _total
-    cdef public int seen_kind
+    cdef public bytes bucket, key, name, digest, stored, first, base, element, _payload
+    cdef public object mint, journal, collection, fastest, _view
     cdef public Record owner
-    cdef public bint readable, changed, is_current, is_foreign
+    cdef public uint64_t floor, bottom, _seen_above
+    cdef public int64_t now_ms
+    cdef int64_t _expires_at_ms
+    cdef Py_ssize_t _metadata_at, _payload_at, _value_stop
+    cdef public int seen_kind
+    cdef public bint readable, changed, is_current, is_foreign, _is_seen
+    cdef bint _has_total
 
+    cdef _whole_view(self)
+    @cython.locals(bottom=uint64_t)
     cdef _look(self)
+    cdef bytes _plain(self)
     cdef _shown(self)
     cdef bint _exists(self) except -1
-    cdef _write_head(self, kind, created, expires_at_ms, floor=*)
+    cpdef put(self, payload, expires_at_ms=*, metadata=*, covers=*)
+    @cython.locals(stamp=uint64_t)
+    cpdef add(self, units)
+    cpdef open(self, int kind, expires_at_ms=*)
+    cpdef forget_expiry(self)
+    cpdef expire(self, expires_at_ms)
+    cpdef delete(self, covers=*)
+    @cython.locals(stamp=uint64_t)
+    cdef _write_head(self, int kind, uint64_t created, expires_at_ms, uint64_t floor=*)
     cpdef restore(self, tuple state)
     cpdef tuple state(self)
-    cdef _created(self)
-    cdef _write(self, covers, flags, payload, expires_at_ms, metadata, bint gives_way=*)
-    cdef _stamp_above(self, stored, known=*)
+    @cython.locals(stored=uint64_t, stamp=uint64_t, gone_at_ms=int64_t)
+    cdef _write(self, covers, int flags, payload, expires_at_ms, metadata, bint gives_way=*)
+    cdef uint64_t _stamp_above(self, uint64_t stored, uint64_t known=*) except? 0
     cdef _take(self, bytes written, bint ends_key)
-    cdef _all_gone_at(self, current, covers)
+    cdef int64_t _all_gone_at(self, current, covers) except? -2
     cdef _require_readable(self)

@@ -19,7 +19,6 @@ from sadik.node import amounts
 
 _HEAD: Final = struct.Struct("<QQB")
 """Payload of a head (``typed``): floor, creation, kind."""
-_SCORE: Final = struct.Struct("<d")
 _HIDDEN: Final = (1 << 64) - 1
 _HOUR: Final = 3_600_000 << 16
 """In stamps. It is far below the least horizon, which would let a replica forget what was replaced."""
@@ -29,6 +28,10 @@ _FEW_TOTALS_BYTES: Final = 1024
 """A version set of this size cannot have too many totals or entries."""
 EXACT_ACTOR: Final = 1
 """Writes all values of exact buckets. Their owners follow each other, so no two writes are concurrent."""
+# The compiled module keeps these numbers where no lookup is needed.
+_TOMBSTONE: Final = versions.TOMBSTONE
+_KIND_HEAD: Final = typed.HEAD
+_UNIT: Final = amounts.UNIT
 
 
 class Mint(Protocol):
@@ -121,10 +124,12 @@ class Record:
         self.changed = self.is_current = self.is_foreign = False
         self.fastest: NodeId | None = None
         self._view: typed.View | None = None
-        self._viewed_bottom = self.seen_kind = self.bottom = 0
+        self._payload: bytes | None = None
+        self._is_seen = self._has_total = False
+        self._seen_above = self.seen_kind = self.bottom = 0
         self._expires_at_ms = -1
-        self._value: versions.Value | None = None
-        self._total: int | None = None
+        # The offsets of the shown value in ``stored`` (``typed.glance``).
+        self._metadata_at = self._payload_at = self._value_stop = 0
 
     @property
     def view(self) -> typed.View:
@@ -133,10 +138,16 @@ class Record:
         Raises:
             CorruptRecord: The stored bytes cannot be read.
         """
-        return self._look()
+        return self._whole_view()
 
-    def _look(self) -> typed.View:
-        """Bring the view up to date. Its fields are kept beside it, because most commands need only one."""
+    def _whole_view(self) -> typed.View:
+        self._look()
+        if self._view is None:
+            self._view = typed.look(self.stored, self._seen_above, self.now_ms, self.owner is not None)
+        return self._view
+
+    def _look(self) -> None:
+        """Bring the numbers of the view up to date. Most commands need nothing else of it."""
         if self.owner is None:
             bottom = self.floor
         else:
@@ -145,12 +156,19 @@ class Record:
             bottom = (
                 max(self.floor, self.owner.bottom) if self.owner.seen_kind == self.element[0] else _HIDDEN
             )
-        if self._view is None or self._viewed_bottom != bottom:
+        if not self._is_seen or self._seen_above != bottom:
             self._require_readable()
-            self._view = typed.look(self.stored, bottom, self.now_ms, self.owner is not None)
-            self.seen_kind, self._expires_at_ms, self.bottom, self._value, self._total = self._view[:]
-            self._viewed_bottom = bottom
-        return self._view
+            seen = typed.glance(self.stored, bottom, self.now_ms, self.owner is not None)
+            self.seen_kind, self._expires_at_ms, self.bottom = seen[0], seen[1], seen[2]
+            self._metadata_at, self._payload_at, self._value_stop = seen[3], seen[4], seen[5]
+            self._has_total, self._seen_above, self._is_seen = seen[6], bottom, True
+            self._view = self._payload = None
+
+    def _plain(self) -> bytes | None:
+        """The payload of the plain value that ``_look`` has found."""
+        if self._payload is None and self._value_stop:
+            self._payload = self.stored[self._payload_at : self._value_stop]
+        return self._payload
 
     @property
     def kind(self) -> int:
@@ -167,9 +185,12 @@ class Record:
             WrongType: It is a collection.
         """
         payload = self._shown()
-        if payload is None or self._total is None:
-            return None if payload is None else self._value
-        shown = self._value or versions.Value(0, versions.stamp_max(self.stored), 0, 0, -1, b"", b"")
+        if payload is None:
+            return None
+        value = self._whole_view().value
+        if not self._has_total:
+            return value
+        shown = value or versions.Value(0, versions.stamp_max(self.stored), 0, 0, -1, b"", b"")
         return shown._replace(expires_at_ms=self._expires_at_ms, payload=payload)
 
     @property
@@ -178,22 +199,24 @@ class Record:
         return self._shown()
 
     def _shown(self) -> bytes | None:
-        view = self._look()
+        self._look()
         if self.seen_kind:
             if self._exists():
                 raise WrongType
             return None
-        if self._total is not None:
-            return amounts.shown(view, self.element[0] if self.element else 0)
-        return None if self._value is None else self._value.payload
+        if self._has_total:
+            return amounts.shown(self._whole_view(), self.element[0] if self.element else 0)
+        return self._plain()
 
     @property
     def whole_sum(self) -> int | None:
         """The value of a missing key (0), or of a counter that has only whole increments; else None."""
         self._look()
-        if self.seen_kind or self._value is not None:
+        if self.seen_kind or self._value_stop:
             return None
-        whole, rest = divmod(self._total or 0, amounts.UNIT)
+        if not self._has_total:
+            return 0
+        whole, rest = divmod(self._whole_view().total or 0, _UNIT)
         return None if rest else whole
 
     @property
@@ -204,7 +227,7 @@ class Record:
     def _exists(self) -> bool:
         self._look()
         if not self.seen_kind:
-            return self._value is not None or self._total is not None
+            return self._value_stop > 0 or self._has_total
         return self.journal is not None and self.journal.has_elements(self)
 
     @property
@@ -220,8 +243,8 @@ class Record:
 
     def siblings(self) -> list[versions.Value]:
         """All live values, newest first. Raises as ``value``."""
-        view = self._look()
-        if view.kind or view.total is not None:
+        self._look()
+        if self.seen_kind or self._has_total:
             value = self.value
             return [] if value is None else [value]
         return versions.siblings(self.stored, self.floor, self.now_ms)
@@ -235,7 +258,6 @@ class Record:
         self,
         payload: bytes,
         expires_at_ms: int = -1,
-        *,
         metadata: bytes = b"",
         covers: versions.Entries | None = None,
     ) -> None:
@@ -255,7 +277,7 @@ class Record:
             if self._exists():
                 raise WrongType
             # The head of an emptied collection would hide the counter.
-            self._write(None, versions.TOMBSTONE, b"", -1, b"")
+            self._write(None, _TOMBSTONE, b"", -1, b"")
         self._look()
         stamp = self._stamp_above(max(versions.stamp_max(self.stored), self.bottom))
         written = typed.increment(self.stored, self.bottom, self.mint.actor, stamp, units)
@@ -282,9 +304,9 @@ class Record:
 
     def end_elements(self, floor: int) -> None:
         """End all elements of a collection whose stamps are not above a floor. Raises as ``put``."""
-        view = self._look()
-        if floor > view.bottom:
-            self._write_head(view.kind, 0, view.expires_at_ms, floor)
+        self._look()
+        if floor > self.bottom:
+            self._write_head(self.seen_kind, 0, self._expires_at_ms, floor)
 
     def forget_expiry(self) -> None:
         """Take the expiry from a collection that has lost its last element: what comes next begins anew."""
@@ -299,19 +321,11 @@ class Record:
         time at other nodes count as later: they are what clients have stored.
         """
         self._look()
-        if self.seen_kind or self._total is not None:
-            self._write_head(self.seen_kind, self._created(), expires_at_ms)
-        elif self._value is not None:
-            self._write(None, 0, self._value.payload, expires_at_ms, self._value.metadata, True)
-
-    def _created(self) -> int:
-        kind, latest = self.seen_kind, 0
-        for value in versions.decode(self.stored)[1]:
-            if value.kind == typed.HEAD:
-                _, created, own_kind = _HEAD.unpack(value.payload)
-                if own_kind == kind and created > latest:
-                    latest = created
-        return latest
+        if self.seen_kind or self._has_total:
+            self._write_head(self.seen_kind, typed.created(self.stored, self.seen_kind), expires_at_ms)
+        elif (payload := self._plain()) is not None:
+            metadata = self.stored[self._metadata_at : self._payload_at]
+            self._write(None, 0, payload, expires_at_ms, metadata, True)
 
     def _write_head(self, kind: int, created: int, expires_at_ms: int, floor: int = 0) -> None:
         """Say what the key is beside its plain value; the new head covers all that does not count.
@@ -319,17 +333,18 @@ class Record:
         Args:
             floor: Elements that are not above it end.
         """
-        view = self._look()
-        current = self.stored if self.readable else b""
-        floor = max(floor, view.bottom)
+        self._look()
+        current = self.stored
+        floor = max(floor, self.bottom)
         # The stamp right above a delete is that of ``reduction.reopen``.
         stamp = self._stamp_above(max(versions.stamp_max(current), floor) + 1)
         actor = self.mint.actor
         payload = _HEAD.pack(floor, created or stamp, kind)
-        if view.value is None and view.total is None:
-            head = versions.event(current, None, actor, stamp, 0, typed.HEAD, expires_at_ms, b"", payload)
+        if not (self._value_stop or self._has_total):
+            head = versions.replace(current, actor, stamp, 0, _KIND_HEAD, expires_at_ms, b"", payload)
             self._take(head, False)
             return
+        view = self._whole_view()
         entries, values = versions.decode(current)
         kept = [
             value
@@ -341,9 +356,9 @@ class Record:
         known = sorted((dict(entries) | {actor: stamp}).items())
         self._take(versions.encode(_newest_entries(known, kept), sorted(kept)), False)
 
-    def delete(self, *, covers: versions.Entries | None = None) -> None:
+    def delete(self, covers: versions.Entries | None = None) -> None:
         """A tombstone: a value with a dot of its own that competes with the others. Raises as ``put``."""
-        self._write(covers, versions.TOMBSTONE, b"", -1, b"")
+        self._write(covers, _TOMBSTONE, b"", -1, b"")
 
     def state(self) -> tuple[bytes, bool, bool]:
         """The present state, for ``restore`` to undo the changes that follow."""
@@ -352,7 +367,7 @@ class Record:
     def restore(self, state: tuple[bytes, bool, bool]) -> None:
         """Back to ``state``: a command that fails has changed nothing."""
         self.stored, self.changed, self.readable = state
-        self._view = None
+        self._is_seen = False
 
     def _write(
         self,
@@ -367,7 +382,7 @@ class Record:
         if covers is not None and self.mint.actor == EXACT_ACTOR:
             # There are no siblings. A delete with a context spares a value that its client has not seen.
             is_unseen = covers and versions.discard(current, covers) != versions.discard(b"", covers)
-            if flags & versions.TOMBSTONE and is_unseen:
+            if flags & _TOMBSTONE and is_unseen:
                 return
             covers = None
         # Above the floor too: after a restart the wall clock may read less than at the last FLUSHDB, and what
@@ -378,15 +393,20 @@ class Record:
             stored = max(stored, self.owner.bottom)
         stamp = self._stamp_above(stored, max([seen for _, seen in covers]) if covers else 0)
         if gives_way:
-            stamp = max(stored + 1, stamp - _HOUR)
+            stamp = max(stored + 1, stamp - min(stamp, _HOUR))
         actor = self.mint.actor
         gone_at_ms = self._all_gone_at(current, covers)
-        if flags & versions.TOMBSTONE and gone_at_ms > 0:
+        if flags & _TOMBSTONE and gone_at_ms > 0:
             # There is nothing to hide once all has expired.
             expires_at_ms = gone_at_ms
         if 0 <= gone_at_ms <= expires_at_ms:
             actor = versions.ephemeral(actor)
-        written = versions.event(current, covers, actor, stamp, flags, 0, expires_at_ms, metadata, payload)
+        if covers is None:
+            written = versions.replace(current, actor, stamp, flags, 0, expires_at_ms, metadata, payload)
+        else:
+            written = versions.event(
+                current, covers, actor, stamp, flags, 0, expires_at_ms, metadata, payload
+            )
         # Each run of a node is another actor; a node that is alone need remember none. In a cluster others
         # still have what is replaced here: so long nothing is forgotten.
         self._take(
@@ -415,7 +435,7 @@ class Record:
         self.stored = written
         self.readable = True
         self.changed = True
-        self._view = None
+        self._is_seen = False
 
     def _all_gone_at(self, current: bytes, covers: versions.Entries | None) -> int:
         """As ``versions.all_gone_at``, of all that a write replaces; -1 where that may be more than is

@@ -1,5 +1,7 @@
 cimport cython
+from libc.stdint cimport uint64_t
 
+from sadik.kernels.native cimport versions
 from sadik.kernels.native.batch cimport Batch
 from sadik.node.records cimport Record
 
@@ -22,9 +24,9 @@ cdef class Store:
     cpdef _read(self, count, digests)
     cpdef check_losses(self)
     cpdef compare(self, count, digests, prints)
-    @cython.locals(record=Record, batch=Batch, items=list, before=list, after=list, due=list, flags=list, newest_only=bint)
+    @cython.locals(record=Record, batch=Batch, items=list, met=list, newest_only=bint)
     cpdef batch_of(self, records)
-    @cython.locals(record=Record)
+    @cython.locals(record=Record, stamp_last=uint64_t)
     cpdef store(self, Batch batch, records)
     cpdef apply(self, Batch batch, stored, bint asks=*)
     cpdef merge(self, Batch batch)

@@ -5,7 +5,6 @@ The coordinator and the replica both write through ``Store``. This module is com
 
 from __future__ import annotations
 
-from array import array
 from collections.abc import Callable, Sequence
 from typing import Final
 
@@ -16,7 +15,7 @@ from sadik.env.entropy import Entropy
 from sadik.errors import StorageError
 from sadik.ids import STAMP_LOGIC_BITS
 from sadik.kernels import batch as columns
-from sadik.kernels import deadlines, replica, segment, versions
+from sadik.kernels import deadlines, replica, versions
 from sadik.kernels.buffers import Buffer
 from sadik.node.buckets import Bucket, BucketRegistry
 from sadik.node.elements.index import MemberIndex
@@ -209,9 +208,8 @@ class Store:
 
     def batch_of(self, records: Sequence[Record]) -> columns.Batch:
         """Changed records as a batch of writes with finished sets, for ``store``. Raises like ``lay_out``."""
-        items = []
-        before, after, due, flags = [], [], [], []
-        name, newest_only, now_ms = b"", False, self.hybrid.look()[1]
+        items, met = [], []
+        name, newest_only = b"", False
         for record in records:
             if record.bucket is not name:
                 name = record.bucket
@@ -219,17 +217,10 @@ class Store:
             if newest_only:
                 record.stored = versions.keep_newest(record.stored)
             items.append((record.digest, record.name, record.stored))
-            before.append(versions.fingerprint(record.digest, record.base) if record.base else 0)
-            after.append(versions.fingerprint(record.digest, record.stored))
-            due.append(versions.due(record.stored, record.base, now_ms))
-            flags.append(segment.FLAG_DEAD if versions.is_dead(record.stored) else 0)
+            met.append(record.base)
         batch = columns.Batch.of_sets(items)
         self.lay_out(batch)
-        count = batch.count
-        batch.before[: 8 * count] = array("Q", before).tobytes()
-        batch.after[: 8 * count] = array("Q", after).tobytes()
-        batch.due[: 8 * count] = array("q", due).tobytes()
-        batch.flags[:count] = bytes(flags)
+        replica.describe(batch, met, self.hybrid.look()[1])
         return batch
 
     def store(self, batch: columns.Batch, records: Sequence[Record]) -> int:

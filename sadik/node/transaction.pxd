@@ -1,24 +1,18 @@
 cimport cython
+from libc.stdint cimport int64_t, uint64_t
 
+from sadik.kernels.native cimport digest, typed, versions
+from sadik.kernels.native.members cimport Members
 from sadik.node.copies cimport Copies
 from sadik.node.elements.index cimport Kept, MemberIndex
+from sadik.node.elements.used cimport Elements
 from sadik.node.records cimport Record
+from sadik.node.store cimport Store
 
 
-cdef object _address_name, _name_digest, _digest
+cdef int _LIST
+cdef frozenset _NO_LOANS
 cdef tuple _KIND_BYTES
-
-
-@cython.final
-@cython.no_gc
-@cython.freelist(128)
-cdef class Elements:
-    cdef public dict records, unshown
-    cdef public object members, exists
-    cdef public bint is_shared, is_ended, is_compared
-    cdef public Record witness
-    cdef public Py_ssize_t read_in
-    cdef public object lent, returned
 
 
 @cython.final
@@ -28,13 +22,15 @@ cdef class Transaction:
     cdef public bint asks, is_blind, is_fragile, has_loans, is_guessed, is_one_group
     cdef public list unasked, used, log
     cdef public dict uncompared
-    cdef public Py_ssize_t size, blanks, draws, hits, misses
-    cdef object _actor, _loans, _prepare, _get, _floor, _ticket, _name, _rule, _stamp, _stamp_limit
+    cdef public Py_ssize_t size, read_bytes_max, blanks, draws, hits, misses
+    cdef object _actor, _loans, _prepare, _get, _floor, _ticket, _name, _rule
+    cdef uint64_t _stamp, _stamp_limit
+    cdef Store _store
     cdef readonly MemberIndex index
     cdef Py_ssize_t _set_bytes_max, _siblings_max, _step
     cdef bint _any_loans, _keeps_newest, _limits_siblings, _is_stored, _is_committed
     cdef dict _keys, _shown, _lending
-    cdef list _records, _seen, _seen_loans
+    cdef list _records
 
     @cython.locals(record=Record)
     cpdef Record key(self, bytes key)
@@ -53,12 +49,17 @@ cdef class Transaction:
     @cython.locals(elements=Elements)
     cpdef before_change(self, Record record, bint ends_key)
     @cython.locals(elements=Elements)
-    cpdef members(self, Record owner, kind)
-    @cython.locals(record=Record, elements=Elements)
-    cdef _show(self, Record owner)
-    cdef _stored_members(self, Record owner, Elements elements, kind)
+    cpdef Members members(self, Record owner, int kind)
+    @cython.locals(record=Record, elements=Elements, members=Members, kind=int)
+    cdef Members _show(self, Record owner)
+    @cython.locals(members=Members, first_kind=int, bottom=uint64_t, is_compared=bint, is_whole=bint)
+    cdef Members _stored_members(self, Record owner, Elements elements, int kind)
     @cython.locals(kept=Kept)
-    cdef _own_members(self, Record owner, kind, floor, copy)
+    cdef Members _own_members(self, Record owner, int kind, uint64_t floor, Members copy)
+    cpdef uint64_t stamp_above(self, uint64_t stamp) except? 0
+    cdef _loans_of(self, Record owner)
+    @cython.locals(kept=Kept)
+    cdef bint _is_unchanged(self, Record owner, Elements elements) except -1
     @cython.locals(record=Record, elements=Elements)
     cpdef has_elements(self, Record owner)
     @cython.locals(record=Record)
@@ -74,9 +75,9 @@ cdef class Transaction:
     cpdef check_changes(self, Py_ssize_t mark)
     @cython.locals(record=Record, at=Py_ssize_t, found=dict)
     cpdef dict keys_written(self, Py_ssize_t first, Py_ssize_t stop)
-    @cython.locals(record=Record)
+    @cython.locals(record=Record, members=Members)
     cpdef close(self)
-    @cython.locals(record=Record, at=Py_ssize_t, kept=Kept)
+    @cython.locals(record=Record, at=Py_ssize_t, found=list)
     cpdef is_valid(self)
     @cython.locals(record=Record)
     cpdef list changes(self)

@@ -26,6 +26,7 @@ from sadik.node import amounts
 from sadik.node.buckets import Bucket
 from sadik.node.copies import Copies, Unloaded, Unread, Whole
 from sadik.node.elements.loans import Loans
+from sadik.node.elements.used import Elements
 from sadik.node.items import Named
 from sadik.node.records import Record
 from sadik.node.vnode import Vnodes
@@ -40,37 +41,7 @@ _LIST: Final = typed.LIST
 _LONG_NAME: Final = (
     f"a bucket's name, a key and an element must be at most {NAME_BYTES_MAX - 4} bytes together"
 )
-# The compiled module keeps these functions where no lookup is needed.
-_address_name, _name_digest, _digest = digest.address_name, digest.name_digest, digest.digest
 _NO_LOANS: Final[frozenset[bytes]] = frozenset()
-
-
-class Elements:
-    """The elements of one key in a transaction.
-
-    Attributes:
-        records: The elements that commands have used, by kind and name.
-        unshown: The elements whose latest change is not in ``members`` yet.
-        members: The collection with the transaction's changes; None until a command looks at it.
-        is_shared: ``members`` is the node's own collection.
-        is_ended: A write to the key has ended all stored elements.
-        is_compared: Replicas compare the stored collection, so nobody asks for single elements.
-        witness: An element that was live when the transaction looked last.
-        exists: Another node says that the stored collection has an element; None if no node has said so.
-        read_in: The number of the last step that has read the whole collection.
-        lent, returned: The positions whose loans begin or end at the commit.
-    """
-
-    def __init__(self) -> None:
-        self.records: dict[bytes, Record] = {}
-        self.unshown: dict[Record, None] = {}
-        self.members: kernel.Members | None = None
-        self.is_shared = self.is_ended = self.is_compared = False
-        self.witness: Record | None = None
-        self.exists: bool | None = None
-        self.read_in = -1
-        self.lent: Sequence[bytes] = ()
-        self.returned: Sequence[bytes] = ()
 
 
 class Transaction:
@@ -111,7 +82,8 @@ class Transaction:
         set_bytes_max: int,
         siblings_max: int,
     ) -> None:
-        self.vnodes = vnodes
+        self.vnodes = self._store = vnodes
+        self.read_bytes_max = vnodes.read_bytes_max
         self.bucket = bucket
         self.copies = copies
         self.asks = asks
@@ -143,9 +115,7 @@ class Transaction:
         self._stamp = self._stamp_limit = 0
         self._name, self._rule = bucket.name, bucket.rule
         self._is_stored = bucket.stored
-        # The node's collections as they were, the loans as they were, and the changes to those collections.
-        self._seen: list[tuple[bytes, kernel.Members, int]] = []
-        self._seen_loans: list[tuple[bytes, frozenset[bytes]]] = []
+        # The changes to the node's own collections.
         self._shown: dict[Record, kernel.Members] = {}
         self._lending: dict[bytes, Elements] = {}
 
@@ -157,8 +127,8 @@ class Transaction:
             self.on_key(key)
         record = self._keys.get(key)
         if record is None:
-            name = _address_name(self._name, key)
-            record = self._load(key, name, _name_digest(name, self._rule), None, b"", False)
+            name = digest.address_name(self._name, key)
+            record = self._load(key, name, digest.name_digest(name, self._rule), None, b"", False)
             self._keys[key] = record
         if not record.is_current and not self.is_blind:
             self._note(record)
@@ -191,7 +161,9 @@ class Transaction:
             name = owner.name + element
             if len(name) > NAME_BYTES_MAX:
                 raise LimitReached(_LONG_NAME)
-            record = self._load(owner.key, name, owner.digest[:8] + _digest(name)[:8], owner, element, is_new)
+            record = self._load(
+                owner.key, name, digest.element_digest(name, owner.digest), owner, element, is_new
+            )
             elements.records[element] = record
         return record
 
@@ -233,14 +205,14 @@ class Transaction:
         self.blanks += not record.stored
 
     def _check_failed(self, place: bytes | Whole) -> None:
-        failure = self.copies.failed.get(place, self.copies.late)
+        failure = self.copies.failed.get(place, self.copies.late) if self.copies.failed else self.copies.late
         if failure is not None:
             raise Unread(failure)
 
     @property
     def actor(self) -> int:
         """The node's actor (``records.Mint``). It changes when the run meets a record that cannot be read."""
-        return self.vnodes.actor
+        return self._store.actor
 
     def stamp_above(self, stamp: int) -> int:
         """A new stamp of this node (``records.Mint``). Only the first stamp of a run reads the clock."""
@@ -299,7 +271,7 @@ class Transaction:
             if kind == _LIST and (self._is_lent(owner) or elements.lent):
                 self._hide(owner, self.lent(owner))
             elif kind == _LIST:
-                self._seen_loans.append((owner.digest, _NO_LOANS))
+                elements.seen_loans = _NO_LOANS
         if owner.changed and members.floor < owner.bottom:
             # The transaction has ended elements by a stamp. Other clients must not see that yet.
             members = elements.members = members.above(owner.bottom)
@@ -315,24 +287,22 @@ class Transaction:
         """The collection of a key before the transaction; None if it has ended, or was of another kind."""
         first_kind, bottom = kind, owner.bottom
         if owner.changed:
-            first_kind, _, bottom = typed.look(owner.first, owner.floor, owner.now_ms)[:3]
+            first = typed.glance(owner.first, owner.floor, owner.now_ms, False)
+            first_kind, bottom = first[0], first[2]
         if elements.is_ended or first_kind != kind:
             return None
-        whole = owner.digest, kind, bottom
-        members = (
-            self.copies.collections.get(owner.digest)
-            if self.copies.collections and whole in self.copies.compared
-            else None
-        )
+        is_compared = bool(self.copies.compared) and (owner.digest, kind, bottom) in self.copies.compared
+        members = self.copies.collections.get(owner.digest) if is_compared else None
         if not owner.is_foreign:
             members = self._own_members(owner, kind, bottom, members)
         is_whole = members is not None and members.is_whole
-        if (self.asks or not is_whole) and whole not in self.copies.compared:
+        if (self.asks or not is_whole) and not is_compared:
+            whole = owner.digest, kind, bottom
             self._check_failed(whole)
             self.uncompared[whole] = owner
             self.blanks += members is None
         if members is not None and not elements.is_compared:
-            self._seen.append((owner.digest, members, members.fingerprint))
+            elements.seen, elements.seen_print = members, members.fingerprint
         elements.is_compared = True
         return members
 
@@ -422,13 +392,16 @@ class Transaction:
 
     # Loans. The lent elements of a list are hidden.
 
+    def _loans_of(self, owner: Record) -> frozenset[bytes]:
+        return _NO_LOANS if self._loans.is_empty else frozenset(self._loans.of(owner.digest))
+
     def _is_lent(self, owner: Record) -> bool:
         return self._any_loans and bool(self._loans.of(owner.digest))
 
     def lent(self, owner: Record) -> Collection[bytes]:
         """The positions of a key that are lent, after the transaction's own changes."""
-        elements, known = self._elements_of(owner), frozenset(self._loans.of(owner.digest))
-        self._seen_loans.append((owner.digest, known))
+        elements, known = self._elements_of(owner), self._loans_of(owner)
+        elements.seen_loans = known
         if elements.lent or elements.returned:
             return known.difference(elements.returned).union(elements.lent)
         return known
@@ -558,17 +531,23 @@ class Transaction:
             return False
         now_ms = vnodes.clock.wall_ms()
         for at, record in enumerate(self._records):
+            if record.collection is not None and not self._is_unchanged(record, record.collection):
+                return False
             if record.is_foreign or (found[at] or b"") != record.base:
                 return False
             if now_ms != self.now_ms and 0 <= versions.next_expiry(record.first, self.now_ms) <= now_ms:
                 return False
-        for place, members, fingerprint in self._seen:
-            kept = self.index.get(place)
-            if kept is None or kept.members is not members or members.fingerprint != fingerprint:
+        return True
+
+    def _is_unchanged(self, owner: Record, elements: Elements) -> bool:
+        """Whether the collection and the loans of a key are as the run has seen them."""
+        if elements.seen is not None:
+            kept = self.index.get(owner.digest)
+            if kept is None or kept.members is not elements.seen:
                 return False
-        return self._seen_loans == [
-            (place, frozenset(self._loans.of(place))) for place, _ in self._seen_loans
-        ]
+            if kept.members.fingerprint != elements.seen_print:
+                return False
+        return elements.seen_loans is None or elements.seen_loans == self._loans_of(owner)
 
     def changes(self) -> list[Record]:
         """The records to store."""

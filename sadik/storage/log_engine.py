@@ -194,7 +194,7 @@ class LogEngine:
             return [self.get(digest) for digest in digests]
 
     def entries(self, digests: bytes, bytes_max: int = VALUE_BYTES_MAX) -> list[Entry]:
-        return [Entry._make(row) for row in self._keydir.entries(digests, bytes_max)]
+        return [_new_tuple(Entry, row) for row in self._keydir.entries(digests, bytes_max)]
 
     def scan(
         self, after: bytes, stop: bytes, count: int, bytes_max: int = VALUE_BYTES_MAX, space: int = 0
@@ -207,7 +207,7 @@ class LogEngine:
     def scan_packed(
         self, after: bytes, stop: bytes, count: int, bytes_max: int, without: Collection[int] = ()
     ) -> PackedScan:
-        return PackedScan(*self._keydir.scan_packed(after, stop, count, bytes_max, without))
+        return _new_tuple(PackedScan, self._keydir.scan_packed(after, stop, count, bytes_max, without))
 
     def count(self, space: int) -> int:
         return self._keydir.count(space)

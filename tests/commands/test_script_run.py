@@ -8,17 +8,18 @@ from __future__ import annotations
 import logging
 import tracemalloc
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 import pytest
 
-from sadik.commands.script_store import ScriptStore
 from sadik.comms.memory import MemoryWire
 from sadik.node.buckets import BucketProperties
 from tests.api.resp_harness import decode, encode_words
 from tests.api.resp_node import command
+from tests.mutants.mutant import wrapped_handlers
 from tests.node.cluster import Cluster, cluster, run
 
 pytest.importorskip("lupa.lua51")
@@ -29,22 +30,18 @@ FRAMES_MAX = 100
 
 
 @pytest.fixture
-def counts(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
+def counts(monkeypatch: pytest.MonkeyPatch) -> Iterator[Counter[str]]:
     """Counts the ``runs`` of scripts, and the ``frames`` between nodes."""
     counted: Counter[str] = Counter()
 
-    def count(owner: type, method: str, name: str) -> None:
-        original = getattr(owner, method)
+    def counting(name: str, original: Callable[..., Any], *arguments: Any) -> Any:
+        counted[name] += 1
+        return original(*arguments)
 
-        def counting(*arguments: Any, **named: Any) -> Any:
-            counted[name] += 1
-            return original(*arguments, **named)
-
-        monkeypatch.setattr(owner, method, counting)
-
-    count(ScriptStore, "load", "runs")
-    count(MemoryWire, "write", "frames")
-    return counted
+    write = MemoryWire.write
+    monkeypatch.setattr(MemoryWire, "write", lambda *arguments: counting("frames", write, *arguments))
+    with wrapped_handlers("eval evalsha eval_ro evalsha_ro", partial(counting, "runs")):
+        yield counted
 
 
 def sender(one: Cluster, name: str) -> Callable[..., Awaitable[Any]]:

@@ -78,6 +78,9 @@ def picture(made) -> dict:
     elif made.kind == native.LIST:
         seen["entries"] = made.entries(0, 1000)
         assert seen["entries"] == sorted(made.items())
+        assert [made.name_at(rank) for rank in range(len(made))] == sorted(made.names())
+        with pytest.raises(IndexError):
+            made.name_at(len(made))
         seen["reply"] = made.encode_range(1, 9, False, False, 2)
         values = [b"", *made.values()[-2:]]
         searches = [(3, 999, False), (999, 999, True), (2, 4, True), (0, 9, False)]
@@ -432,3 +435,19 @@ def test_a_large_sorted_set_stays_in_order():
             order = sorted((score, name) for name, score in known.items())
             assert made.range(0, len(made)) == [(name, score) for score, name in order]
             assert [made.rank(name) for _, name in order[::50]] == list(range(len(order)))[::50]
+
+
+@pytest.mark.parametrize("twin", [native, reference], ids=["native", "reference"])
+def test_an_index_finds_its_collections_after_many_have_come_and_gone(twin):
+    rng, index, known = random.Random(1), twin.Index(), {}
+    digests = [rng.randbytes(16) for _ in range(300)]
+    for _ in range(3000):
+        digest = rng.choice(digests)
+        if rng.random() < 0.6:
+            known[digest] = empty(twin, native.SET)
+            index.add(digest, known[digest])
+        else:
+            known.pop(digest, None)
+            index.discard(digest)
+    assert len(index) == len(known)
+    assert all(index.get(digest) is known.get(digest) for digest in digests)

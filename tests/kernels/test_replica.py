@@ -473,3 +473,20 @@ def test_a_look_takes_fingerprints_and_marks_what_cannot_be_read(twin):
     first = versions.fingerprint(bytes(16), held[0][1])
     assert items_of(batch.before, "Q", 5) == items_of(batch.after, "Q", 5) == [first, 0, 0, 0, 0]
     assert list(batch.places) == [columns.HERE] * 2 + [columns.HERE_BLIND] * 3
+
+
+@pytest.mark.parametrize("twin", [native, reference], ids=["native", "reference"])
+@given(st.lists(st.tuples(stored_sets, stored_sets.filter(bool)), min_size=1, max_size=4), st.integers(0, 4))
+def test_finished_sets_are_described_as_one_by_one(twin, pairs, now_ms):
+    digests = [bytes([number]) * 16 for number in range(len(pairs))]
+    batch = batch_class(twin).of_sets([(digests[at], NAME, made) for at, (_, made) in enumerate(pairs)])
+    twin.describe(batch, [met for met, _ in pairs], now_ms)
+    before, after, due = (
+        memoryview(column).cast(code)
+        for column, code in ((batch.before, "Q"), (batch.after, "Q"), (batch.due, "q"))
+    )
+    for at, (met, made) in enumerate(pairs):
+        assert before[at] == (versions.fingerprint(digests[at], met) if met else 0)
+        assert after[at] == versions.fingerprint(digests[at], made)
+        assert due[at] == versions.due(made, met, now_ms)
+        assert bool(batch.flags[at]) == versions.is_dead(made)

@@ -194,3 +194,21 @@ def test_a_set_is_ahead_by_writes_of_one_actor(twin: Any) -> None:
     assert not twin.is_ahead(second, first, 8, 0)
     assert not twin.is_ahead(others, first, 7, stamp(2))
     assert not twin.is_ahead(versions.merge(second, others), first, 7, stamp(2))
+
+
+@TWINS
+@given(st.one_of(typed_sets(), sets), floors | st.integers(-3, 3).map(stamp), st.booleans())
+def test_a_glance_sees_what_a_look_sees(twin: Any, data: bytes, floor: int, element: bool) -> None:
+    view = twin.look(data, floor, NOW, element)
+    *numbers, start, middle, stop, has_total = twin.glance(data, floor, NOW, element)
+    assert (*numbers, has_total) == (*view[:3], view.total is not None)
+    shown = (data[start:middle], data[middle:stop]) if stop else None
+    assert shown == (view.value and (view.value.metadata, view.value.payload))
+
+
+@TWINS
+@given(typed_sets(), st.integers(0, 3))
+def test_a_key_is_as_old_as_its_latest_head_of_that_kind(twin: Any, data: bytes, kind: int) -> None:
+    values = versions.decode(data)[1]
+    heads = [struct.unpack("<QQB", value.payload) for value in values if value.kind == native.HEAD]
+    assert twin.created(data, kind) == max([created for _, created, own in heads if own == kind], default=0)

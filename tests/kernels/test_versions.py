@@ -534,3 +534,17 @@ def test_interleaved_writers_do_not_pile_up_siblings(twin: Any, blind: bool) -> 
         most = max(most, len(twin.decode(state)[1]))
     assert most <= 3
     assert len(twin.decode(state)[1]) == 2
+
+
+@TWINS
+@given(sets, actors, stamps, st.integers(0, 2), times, st.binary(max_size=3), st.binary(max_size=3))
+def test_a_replacement_is_an_event_that_covers_all(
+    twin: Any, data: bytes, actor: int, stamp: int, flags: int, expires: int, metadata: bytes, payload: bytes
+) -> None:
+    def outcome(write: Any, *first: Any) -> Any:
+        try:
+            return write(*first, actor, stamp, flags, 0, expires, metadata, payload)
+        except InvalidRequest as error:
+            return str(error)
+
+    assert outcome(twin.replace, data) == outcome(twin.event, data, None)

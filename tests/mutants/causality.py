@@ -204,11 +204,11 @@ def an_update_is_made_from_a_stale_value() -> Iterator[None]:
         if record.readable and before and not record.changed and record.exists:
             own = versions.newest(before, record.floor, record.now_ms)
             record._view = record.view._replace(value=own or record.view.value)
-            record._value = record._view.value
+            record._payload = record._view.value and record._view.value.payload
         try:
             return handler(call)
         finally:
-            record._view = None
+            record._is_seen = False
 
     with wrapped_handlers("append expire getdel getex getset persist pexpire set setrange", stale):
         yield

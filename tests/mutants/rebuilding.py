@@ -15,7 +15,7 @@ from sadik.kernels import replica, typed, versions
 from sadik.node import collection, records, reduction, store
 from sadik.node.coordinator import merged_reads, refusals
 from sadik.node.coordinator.coordinator import Coordinator
-from sadik.node.records import _HIDDEN, Record
+from sadik.node.records import Record
 from sadik.node.replication.quorum import QuorumReplication
 from sadik.node.transaction import Transaction
 from sadik.node.vnode import Vnodes
@@ -34,10 +34,15 @@ def an_element_outlives_the_delete_of_its_key() -> Iterator[None]:
     """A command compares an element with the last flush of the bucket, and not with the last delete of the
     key. So a field of a deleted hash can be read once there is a new hash."""
 
-    def look(stored: bytes, bottom: int, now_ms: int, is_element: bool = False) -> typed.View:
-        return typed.look(stored, 0 if is_element and bottom != _HIDDEN else bottom, now_ms, is_element)
+    def bottomless(handler: Handler, call: Call) -> Any:
+        if call.record.readable and call.record.kind:
+            call.record.bottom = call.record.floor
+        try:
+            return handler(call)
+        finally:
+            call.record._is_seen = False
 
-    with replaced(records, "typed", Shim(typed, look=look)):
+    with wrapped_handlers("hexists hget hmget hstrlen sismember smismember zmscore zscore", bottomless):
         yield
 
 
@@ -64,7 +69,7 @@ def a_collection_in_memory_never_expires() -> Iterator[None]:
     def timeless(handler: Handler, call: Call) -> Any:
         (record,) = call.records
         if call.transaction.vnodes.member_index.get(record.digest) is not None:
-            record.now_ms, record._view = stamp_ms(versions.stamp_max(record.stored)), None
+            record.now_ms, record._is_seen = stamp_ms(versions.stamp_max(record.stored)), False
         return handler(call)
 
     with wrapped_handlers("hgetall hlen scard smembers zcard zrange", timeless):

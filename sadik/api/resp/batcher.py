@@ -289,7 +289,7 @@ class Batcher:
                 continue
             again.append(connection.lane)
             if result == _COMMAND:
-                commands.append((connection, connection.command()))
+                commands.append((connection, connection.lane.arguments or connection.command()))
         if runs.lanes:
             self._run_batch(runs, batch)
             behind = {lane.owner.session.id for lane in runs.lanes if lane.waiting or lane.owner.pending}

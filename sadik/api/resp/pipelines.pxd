@@ -1,10 +1,16 @@
 cimport cython
+from libc.stdint cimport int64_t
 
 from sadik.commands.command cimport Command
 from sadik.commands.executor cimport Executor
 from sadik.commands.job cimport Budget, Job, Pipeline
 from sadik.commands.replies cimport encode
 from sadik.commands.session cimport Session
+from sadik.metrics.children cimport CounterChild, HistogramChild
+
+
+cdef Py_ssize_t _PLAIN_MAX
+cdef object _COMMAND
 
 
 @cython.final
@@ -16,8 +22,9 @@ cdef class Round:
 
 
 @cython.final
+@cython.freelist(64)
 cdef class Asker:
-    cdef public object connection
+    cdef public object connection, lane
     cdef public Round round
     cdef public Py_ssize_t sent
     cdef public bint is_awaited, is_answered
@@ -25,21 +32,24 @@ cdef class Asker:
 
 @cython.final
 cdef class Pipelines:
-    cdef object _coordinator, _instruments, _clock, _done, _on_spent
+    cdef object _coordinator, _clock, _now_ns, _done, _on_spent
     cdef Executor _executor
+    cdef HistogramChild _latency
+    cdef CounterChild _bytes_out
     cdef Py_ssize_t _reply_bytes_max
 
-    @cython.locals(pipeline=Pipeline, asker=Asker, round_=Round, pipelines=list, session=Session, count=Py_ssize_t, together=Py_ssize_t)
-    cpdef run(self, commands, gathering, arrived_ns, bint loading)
+    @cython.locals(pipeline=Pipeline, asker=Asker, round_=Round, pipelines=list, session=Session, count=Py_ssize_t, together=Py_ssize_t, most=Py_ssize_t)
+    cpdef run(self, commands, gathering, int64_t arrived_ns, bint loading)
     @cython.locals(plain=Py_ssize_t, job=Job, command=Command)
     cdef _fill(self, Pipeline pipeline, connection, Py_ssize_t most)
-    @cython.locals(job=Job, at=Py_ssize_t, parts=list, is_on=bint, session=Session)
+    @cython.locals(job=Job, at=Py_ssize_t, parts=list, is_on=bint, session=Session, now_ns=int64_t)
     cdef bytes _encoded(self, Pipeline pipeline, Asker asker)
     cdef bint _is_long(self, Pipeline pipeline, bytes data) except -1
     @cython.locals(round_=Round, session=Session)
     cdef _end(self, Pipeline pipeline, Asker asker)
-    @cython.locals(asker=Asker)
+    @cython.locals(asker=Asker, data=bytes, sent=Py_ssize_t)
     cpdef _answer(self, Pipeline pipeline)
 
 
 cdef _next_command(connection, lane)
+cdef bint _may_take_long(Job job) except -1

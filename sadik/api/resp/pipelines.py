@@ -67,7 +67,7 @@ class Asker:
     """
 
     def __init__(self, connection: Connection, round_: Round) -> None:
-        self.connection = connection
+        self.connection, self.lane = connection, connection.lane
         self.round = round_
         self.sent = 0
         self.is_awaited = self.is_answered = False
@@ -86,8 +86,9 @@ class Pipelines:
     ) -> None:
         self._coordinator = coordinator
         self._executor = executor
-        self._instruments = instruments
+        self._latency, self._bytes_out = instruments.latency, instruments.bytes_out
         self._clock = clock
+        self._now_ns = clock.monotonic_ns
         # A batch of GETs has the same limit. A client must not be cut off for a single reply.
         self._reply_bytes_max = config.resp.output_bytes_max // 2
         self._done, self._on_spent = self._answer, self._hold_back
@@ -128,10 +129,10 @@ class Pipelines:
         for pipeline in pipelines:
             asker = pipeline.owner
             if not asker.is_answered:
-                asker.connection.lane.wait()
-                if not pipeline.jobs[-1].is_awaited:
+                asker.lane.wait()
+                if not _may_take_long(pipeline.jobs[-1]):
                     asker.is_awaited = True
-                    round_.lanes.append(asker.connection.lane)
+                    round_.lanes.append(asker.lane)
         round_.unanswered = len(round_.lanes)
         # No turn waits for these commands if they may need another site.
         if round_.unanswered and not self._coordinator.has_sites:
@@ -180,10 +181,10 @@ class Pipelines:
                 parts.append(encode(job.reply, protocol))
         last = pipeline.jobs[-1].command
         if pipeline.at > asker.sent and (last is None or not last.blocks):
-            seconds = (self._clock.monotonic_ns() - pipeline.begun_ns) / 1e9
-            self._instruments.latency.observe(seconds, pipeline.at - asker.sent)
+            now_ns = self._now_ns()
+            self._latency.observe((now_ns - pipeline.begun_ns) / 1e9, pipeline.at - asker.sent)
         asker.sent = pipeline.at
-        return b"".join(parts)
+        return parts[0] if len(parts) == 1 else b"".join(parts)
 
     def _is_long(self, pipeline: Pipeline, data: bytes) -> bool:
         """Whether replies must leave in parts.
@@ -227,8 +228,10 @@ class Pipelines:
         if self._is_long(pipeline, data):
             self._executor.spawn(self._send_long(pipeline, asker, data))
             return
-        if data:
-            connection.send(data)
+        sent = asker.lane.send(data) if data else 0
+        self._bytes_out.value += sent
+        if sent < len(data):
+            connection.send(data[sent:])
         self._end(pipeline, asker)
 
     async def _send_long(self, pipeline: Pipeline, asker: Asker, data: bytes) -> None:
@@ -241,7 +244,7 @@ class Pipelines:
         asker.is_answered = True
         if session.reply_mode == "skipping":
             session.reply_mode = "on"
-        lane = connection.lane
+        lane = asker.lane
         if round_.in_flight:
             lane.waiting = False
         if pipeline.is_closed or session.queue is not None or not connection.uses_batch:
@@ -276,6 +279,10 @@ def _next_command(connection: Connection, lane: resp.Lane) -> list[bytes] | None
 
 def _unanswered(pipelines: list[Pipeline]) -> list[Pipeline]:
     return [pipeline for pipeline in pipelines if not pipeline.owner.is_answered]
+
+
+def _may_take_long(job: Job) -> bool:
+    return job.is_awaited or (job.command is not None and job.command.tries_first)
 
 
 def _is_throttled(job: Job) -> bool:

@@ -3,12 +3,24 @@ cimport cython
 from sadik.commands.replies cimport encode
 
 
+cdef Py_ssize_t _RESERVE_BYTES, _SLACK_BYTES, _PASSED_MAX, _DIRECT_MAX, _LONG_BYTES
+cdef object _AS_IS, _OK, _RESP, _ENDED, _ITEMS, _UNUSUAL, _WHOLE_MAX
+
+
 @cython.final
 cdef class Interpreter:
-    cdef object _lua, _host, _failure, _memory_error, _too_long, _compile, _forget, _run, _is_late
-    cdef Py_ssize_t _bytes_max
+    cdef object _lua, _host, _host_call, _failure, _memory_error, _memory_used, _too_long
+    cdef object _protocol, _compile, _forget, _run, _is_late
+    cdef Py_ssize_t _bytes_max, _memory_max
 
+    @cython.locals(size=Py_ssize_t, words=list)
+    cpdef run(self, name, list keys, list arguments, host, protocol)
+    cdef _for_lua(self, reply)
     @cython.locals(size=Py_ssize_t)
-    cpdef run(self, name, keys, arguments, host, protocol)
-    @cython.locals(used=Py_ssize_t)
+    cdef list _items(self, list reply)
+    @cython.locals(wanted=Py_ssize_t)
     cdef _make_room(self, Py_ssize_t size)
+
+
+@cython.locals(number=cython.longlong, texts=list)
+cdef list _texts(tuple words)

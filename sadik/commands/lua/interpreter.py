@@ -1,8 +1,9 @@
 """A guarded interpreter for the scripts of clients. It runs Lua 5.1, as Redis does, and needs the package
 ``lupa`` (``sadik[lua]``).
 
-The Lua files beside this one define the rights of scripts. Python and Lua exchange only text and numbers.
-A Lua table that Python holds would take memory in Lua, and a script could escape through a Python object.
+The Lua files beside this one define the rights of scripts. Python keeps no value of a script, and gives
+it only text and numbers. A Lua table that Python holds would take memory in Lua, and a script could escape
+through a Python object.
 
 This module is compiled (``interpreter.pxd``).
 """
@@ -19,6 +20,7 @@ from sadik.commands.lua.bytecode import without_tail_calls
 from sadik.commands.replies import encode, from_resp
 from sadik.commands.values import OK, Reply
 from sadik.errors import LimitReached, Unavailable
+from sadik.kernels import members
 
 LOGGER: Final = "sadik.lua"
 """The logger of the lines that scripts write."""
@@ -47,9 +49,16 @@ LIBRARIES: Final = ("bit", "cjson", "struct", "cmsgpack")
 
 _RESERVE_BYTES: Final = 8 << 20
 """Room for garbage beyond a script's limit, because Lua does not collect garbage at once."""
+_SLACK_BYTES: Final = 1 << 19
+"""The limit of memory is set anew only if it is further than this from the wanted one."""
 _PASSED_MAX: Final = 1000
-"""Keys and arguments that Lua gets on its stack. Further ones come in a table, which takes longer to make."""
-_AS_IS, _OK, _RESP, _ENDED = range(4)
+"""Keys and arguments that Lua gets on its stack. More come in two tables, which take longer to make."""
+_DIRECT_MAX: Final = 16
+"""Words of a command that Lua passes without a look at them, and items of a reply that it gets one by one."""
+_LONG_BYTES: Final = 65536
+"""After a longer reply Lua checks its memory."""
+_WHOLE_MAX: Final = 1 << 53
+_AS_IS, _OK, _RESP, _ENDED, _ITEMS, _UNUSUAL = range(6)
 """The forms in which Lua gets the reply of a command, and gives that of a script."""
 _LEVELS: Final = (logging.DEBUG, logging.INFO, logging.INFO, logging.WARNING)
 
@@ -77,6 +86,8 @@ class Interpreter:
             "stopped; nothing was done"
         )
         self._host: Host | None = None
+        self._host_call: Any = None
+        self._protocol = 2
         self._failure: Exception | None = None
         self._memory_error: type[Exception] = lua.LuaMemoryError
         self._lua = lua.LuaRuntime(
@@ -87,9 +98,12 @@ class Interpreter:
             attribute_handlers=(_refuse, _refuse),
             max_memory=1 << 40,
         )
+        self._memory_used, self._memory_max = self._lua.get_memory_used, 0
         numbers = [int(part) for part in version.split(".")]
         host = {
             b"call": self._call,
+            b"direct_max": _DIRECT_MAX,
+            b"set_protocol": self._set_protocol,
             b"may": self._may,
             b"framed": self._framed,
             b"log": self._log,
@@ -102,6 +116,8 @@ class Interpreter:
             b"version": version.encode(),
             b"version_number": numbers[0] << 16 | numbers[1] << 8 | numbers[2],
         }
+        # Lua keeps these places, so Python can look at the words of a command while Lua has no memory left.
+        _ = [self._lua.table() for _ in range(2 * _DIRECT_MAX)]
         libraries = self._lua.table()
         for name in LIBRARIES:
             libraries[name.encode()] = self._load(name, libraries)
@@ -136,15 +152,16 @@ class Interpreter:
         for word in words:
             size += len(word) + 64
         self._make_room(size)
-        self._host, self._failure = host, None
+        self._host, self._host_call, self._failure = host, host.call, None
+        self._protocol = 2
         try:
-            first = words[:_PASSED_MAX]
-            rest = self._lua.table_from(words[_PASSED_MAX:]) if len(words) > _PASSED_MAX else None
-            form, reply = self._run(name, protocol, len(keys), rest, *first)
+            if len(words) > _PASSED_MAX:
+                words = [self._lua.table_from(keys), self._lua.table_from(arguments)]
+            form, reply = self._run(name, protocol, len(keys), *words)
         except self._memory_error as error:
             raise LimitReached("the script took more memory than allowed; nothing was done") from error
         finally:
-            self._host = None
+            self._host = self._host_call = None
         if self._failure is not None:
             failure, self._failure = self._failure, None
             raise failure
@@ -165,27 +182,54 @@ class Interpreter:
 
         A value that Python hands to Lua must find room. Otherwise the error would end the process.
         """
-        used = self._lua.get_memory_used(True)
-        self._lua.set_max_memory(used + size + self._bytes_max + _RESERVE_BYTES, True)
+        wanted = self._memory_used(True) + size + self._bytes_max + _RESERVE_BYTES
+        if not wanted <= self._memory_max <= wanted + 2 * _SLACK_BYTES:
+            self._memory_max = wanted + _SLACK_BYTES
+            self._lua.set_max_memory(self._memory_max, True)
 
     # For Lua. No exception may reach Lua, because a script could catch it and reach Python objects.
 
-    def _call(self, protocol: int, *words: bytes) -> tuple[int, bytes | int | None]:
-        """The form of a command's reply, and its value. The usual replies are not encoded."""
+    def _call(self, *words: object) -> object:
+        """A reply that Lua can take as it is, alone. Any other reply as a value, its form, and items."""
         try:
-            reply = self._host.call(protocol, list(words))  # type: ignore[union-attr]
+            texts = _texts(words)
+            if texts is None:
+                return None, _UNUSUAL
+            reply = self._host_call(self._protocol, texts)
             if isinstance(reply, int):
-                return _AS_IS, int(reply)
-            if reply is OK:
-                return _OK, None
+                return int(reply)
             if reply is None:
-                return _AS_IS, False if protocol == 2 else None
-            form, text = (_AS_IS, reply) if type(reply) is bytes else (_RESP, encode(reply, protocol))
+                return False if self._protocol == 2 else None
+            return self._for_lua(reply)
         except Exception as failure:  # noqa: BLE001  Raised again once the script has ended.
             self._failure = failure
-            return _ENDED, None
+            return None, _ENDED
+
+    def _for_lua(self, reply: Reply) -> object:
+        if reply is OK:
+            return None, _OK
+        if isinstance(reply, bytes):
+            self._make_room(len(reply))
+            return reply if len(reply) <= _LONG_BYTES else (reply, _AS_IS)
+        if isinstance(reply, list) and (items := self._items(reply)) is not None:
+            return (None, _ITEMS, *items)
+        text = encode(reply, self._protocol)
         self._make_room(len(text))
-        return form, text
+        return text, _RESP
+
+    def _items(self, reply: list[Reply]) -> list[bytes] | None:
+        """The items of a short array of strings; None for any other array."""
+        items, size = [], 0
+        for item in reply if len(reply) <= _DIRECT_MAX else (None,):
+            text = members.score_text(item) if isinstance(item, float) and self._protocol == 2 else item
+            if not isinstance(text, bytes) or (size := size + len(text)) > _LONG_BYTES:
+                return None
+            items.append(text)
+        self._make_room(size)
+        return items
+
+    def _set_protocol(self, protocol: int) -> None:
+        self._protocol = protocol
 
     def _may(self, *words: bytes) -> bool | None:
         return self._host.may(words)  # type: ignore[union-attr]
@@ -206,6 +250,20 @@ class Interpreter:
 
     def _log(self, level: int, text: bytes) -> None:
         self._host.log(_LEVELS[int(level)], text)  # type: ignore[union-attr]
+
+
+def _texts(words: tuple[object, ...]) -> list[bytes] | None:
+    """The words of a command; None unless all are strings and whole numbers. Lua writes numbers slowly."""
+    texts = []
+    for word in words:
+        if isinstance(word, bytes):
+            texts.append(word)
+        elif type(word) is int and -_WHOLE_MAX <= word <= _WHOLE_MAX:
+            number = word
+            texts.append(f"{number}".encode())
+        else:
+            return None
+    return texts or None
 
 
 def sha1(text: bytes) -> bytes:

@@ -17,7 +17,8 @@ local create, resume = coroutine.create, coroutine.resume
 
 local CHECKED_EVERY = 1000 -- instructions of the virtual machine
 local ALIVE_EVERY = 0.1 -- seconds
-local AS_IS, OK, RESP, ENDED = 0, 1, 2, 3 -- the forms of a reply
+local AS_IS, OK, RESP, ENDED, ITEMS, UNUSUAL = 0, 1, 2, 3, 4, 5 -- the forms of a reply
+local DIRECT_MAX = host.direct_max
 local SOURCE = "@user_script"
 local TOO_LONG = host.too_long
 local TOO_LARGE = "ERR the script has taken more memory than allowed, and was stopped; nothing was done"
@@ -27,6 +28,7 @@ local number_text = replies.number_text
 local environment -- global variables of the running script
 local host_call, seconds_max, kib_allowed = host.call, host.seconds_max, host.kib_max
 local deadline, alive_at, kib_max = 0, 0, 0
+local is_running = false
 local halted -- why the script must end, whatever it catches
 local resp, random_state = 2, nil
 
@@ -47,6 +49,9 @@ local function check_memory()
 end
 
 local function check()
+  if not is_running then
+    return
+  end
   local now = clock()
   if halted or now > deadline then
     halt(TOO_LONG)
@@ -291,38 +296,50 @@ local function words_of(...)
   return words
 end
 
-local function call(raises, ...)
-  local words, failure = words_of(...)
-  local reply
-  if words then
-    local form, value = host_call(resp, unpack(words))
-    if type(value) == "string" and #value > 65536 then
-      check_memory()
-    end
-    if form == AS_IS then
-      return value
-    elseif form == OK then
-      return { ok = "OK" }
-    elseif form ~= RESP then
-      halt("ERR the script is run again")
-    end
-    reply = replies.decode(value, 1)
-  else
-    reply = { err = failure }
+-- A reply of Python as a value of Lua, and its form. The usual replies have no form.
+local function taken(value, form, ...)
+  if not form then
+    return value
+  elseif form == ITEMS then
+    return { ... }
+  elseif form == OK then
+    return { ok = "OK" }
+  elseif form == ENDED then
+    halt("ERR the script is run again")
+  elseif form == AS_IS or (form == RESP and #value > 65536) then
+    check_memory()
   end
-  if raises and type(reply) == "table" and reply.err then
-    error(reply, 0)
+  if form == RESP then
+    return replies.decode(value, 1), form
   end
-  return reply
+  return value, form
 end
 
-function redis.call(...)
-  return call(true, ...)
+local function caller(raises)
+  return function(...)
+    local reply, form = nil, UNUSUAL
+    if select("#", ...) <= DIRECT_MAX then
+      reply, form = taken(host_call(...))
+      if not form then
+        return reply
+      end
+    end
+    if form == UNUSUAL then
+      local words, failure = words_of(...)
+      if words then
+        reply = taken(host_call(unpack(words)))
+      else
+        reply = { err = failure }
+      end
+    end
+    if raises and type(reply) == "table" and reply.err then
+      error(reply, 0)
+    end
+    return reply
+  end
 end
 
-function redis.pcall(...)
-  return call(false, ...)
-end
+redis.call, redis.pcall = caller(true), caller(false)
 
 function redis.error_reply(...)
   local text = ...
@@ -379,6 +396,7 @@ function redis.setresp(...)
     refuse("RESP version must be 2 or 3.")
   end
   resp = version
+  host.set_protocol(version)
 end
 
 function redis.acl_check_cmd(...)
@@ -499,7 +517,7 @@ end
 
 -- Run a script, and give its reply, or its error.
 local function attempt(chunk, client)
-  sethook(check, "", CHECKED_EVERY)
+  is_running = true
   local ok, found = xpcall(chunk, explained)
   local form, kind = RESP, type(found)
   if ok and (kind == "string" or (kind == "number" and found % 1 == 0 and found < 2 ^ 53 and found > -2 ^ 53)) then
@@ -507,35 +525,32 @@ local function attempt(chunk, client)
   elseif ok then
     ok, found = pcall(replies.encode, found, client, resp)
   end
-  sethook()
+  is_running = false
   return ok, found, form
 end
 
--- The first words as keys, and the others as arguments.
-local function split(count, words, rest)
-  local keys, arguments, size = {}, {}, #words
-  for at = 1, rest and size + #rest or size do
-    if at <= count then
-      keys[at] = words[at] or rest[at - size]
-    else
-      arguments[at - count] = words[at] or rest[at - size]
-    end
+-- The first words as keys, and the others as arguments. Many words come as these two tables.
+local function split(count, first, ...)
+  if count == 1 and type(first) == "string" then
+    return { first }, { ... }
+  elseif type(first) == "table" then
+    return first, ...
   end
-  return keys, arguments
+  local words = { first, ... }
+  return { unpack(words, 1, count) }, { unpack(words, count + 1) }
 end
 
 -- Returns the form of the reply, and the reply. ENDED is the error of a script that has failed.
-local function run(sha, client, count, rest, ...)
-  local keys, arguments = split(count, { ... }, rest)
+local function run(sha, client, ...)
+  local keys, arguments = split(...)
   environment = setmetatable({ KEYS = keys, ARGV = arguments, redis = setmetatable({}, shielded.redis) }, globals)
   local chunk = setfenv(scripts[sha], environment)
   resp, halted, random_state = 2, nil, nil
   local now = clock()
   deadline, alive_at, kib_max = now + seconds_max, now + ALIVE_EVERY, collect("count") + kib_allowed
-  -- The hook may stop the script between its end and the end of the hook. It does not come again at once.
+  -- The hook may stop the script between its end and the end of `attempt`. It does not come again at once.
   local called, ok, found, form = pcall(attempt, chunk, client)
-  sethook()
-  environment = nil
+  is_running, environment = false, nil
   if called and ok then
     return form, found
   elseif halted then
@@ -547,6 +562,8 @@ local function run(sha, client, count, rest, ...)
   local text = format("%s script: %s, on %s%s.", found.err, sha, SOURCE, place)
   return ENDED, replies.encode({ err = text }, client, 2)
 end
+
+sethook(check, "", CHECKED_EVERY)
 
 local everything = _G
 for name in pairs(everything) do

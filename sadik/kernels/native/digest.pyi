@@ -73,6 +73,9 @@ def element_name(bucket: Buffer, key: Buffer, kind: int, element: Buffer, /) -> 
     Raises as ``address_name``.
     """
 
+def element_digest(name: bytes, key_digest: bytes) -> bytes:
+    """``name_digest`` of an element whose key has a known digest."""
+
 def name_digest(name: Buffer, buckets: bytes = b"", /) -> bytes:
     """The digest of an address or element by its name.
 

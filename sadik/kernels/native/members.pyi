@@ -9,7 +9,7 @@ Memory: some 90 bytes an element, its name and its value; 16 to 64 more in a sor
 """
 
 from collections.abc import Callable
-from typing import Final
+from typing import Any, Final
 
 from sadik.kernels.buffers import Buffer
 from sadik.kernels.native.batch import Batch
@@ -44,12 +44,14 @@ class Members:
         record_print: Fingerprint of that, 0 where it is not known.
         bytes_used: Memory.
         is_whole: False while the collection is being read from disk; kept by whoever does it.
+        holder: For whoever keeps the collection in memory; None at first.
     """
 
     key: bytes
     kind: int
     record: bytes | None
     is_whole: bool
+    holder: Any
 
     def __init__(
         self, key: bytes, kind: int, floor: int, add_up: Callable[[int, bytes | None, int], bytes]
@@ -192,6 +194,9 @@ class Members:
 
     def entries(self, first: int, stop: int) -> list[tuple[bytes, bytes]]:
         """Names and values of the ranks ``first`` <= rank < ``stop``."""
+
+    def name_at(self, rank: int) -> bytes:
+        """The name of the element with a rank. Raises ``IndexError`` if there is none."""
 
     def ranks_of(self, value: bytes, most: int, looked_max: int, reverse: bool = False) -> list[int]:
         """The ranks of up to ``most`` elements of a list that have a value, in the order of the search.

@@ -96,6 +96,15 @@ def merge(batch: Batch, stored: Stored, stamp_limit: int, now_ms: int = 0) -> tu
         read: the incoming set took their place.
     """
 
+def describe(batch: Batch, met: list[bytes], now_ms: int) -> None:
+    """Fill ``before``, ``after``, ``due`` and ``flags`` of a batch of finished sets (``Batch.of_sets``).
+
+    Args:
+        met: For each operation, the stored set that it replaces.
+    Raises:
+        CorruptRecord: One is no version set.
+    """
+
 def look(batch: Batch, stored: Stored) -> None:
     """Take the fingerprints of what is stored, for reads that are answered later. A set that cannot be read
     makes its operation's place HERE_BLIND.

@@ -185,6 +185,9 @@ class Lane(Parser):
     def wait(self) -> None:
         """Something of it is in flight from now on: not plain; one that was plain needs no attention."""
 
+    def send(self, data: bytes) -> int:
+        """Write straight to the socket, unless the transport has bytes that wait. Returns how many went."""
+
 class Runs:
     """Operations that lanes gave to a batch: those of run k, ``stops[k - 1]`` <= i < ``stops[k]``, came by
     ``lanes[k]``.

@@ -64,6 +64,17 @@ def is_typed(data: Buffer) -> bool:
 def look(data: Buffer, floor: int, now_ms: int, element: bool = False) -> View:
     """Read a set; ``floor`` hides what is not above it: the bucket's, or for an element its key's bottom."""
 
+def glance(data: bytes, floor: int, now_ms: int, element: bool) -> tuple[int, int, int, int, int, int, bool]:
+    """``look`` without objects.
+
+    Returns:
+        The view's kind, expiry and bottom. Then the offsets in ``data`` of its value's metadata, of the
+        payload, and of the payload's end; all are 0 without a value. Then whether the view has a total.
+    """
+
+def created(data: bytes, kind: int) -> int:
+    """The latest creation among the heads of one kind; 0 without such a head."""
+
 def increment(data: Buffer, bottom: int, actor: int, stamp: int, delta: int) -> bytes:
     """``data`` after an increment by ``delta`` units: the actor's series goes on, or begins.
 

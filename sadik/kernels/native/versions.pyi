@@ -113,6 +113,18 @@ def event(
         LimitReached: More than SIBLINGS_MAX values would remain.
     """
 
+def replace(
+    current: bytes,
+    actor: int,
+    stamp: int,
+    flags: int,
+    kind: int,
+    expires_at_ms: int,
+    metadata: Buffer,
+    payload: Buffer,
+) -> bytes:
+    """``event`` that covers everything in ``current``. The actor and the stamp must have 64 bits."""
+
 def merge(left: Buffer, right: Buffer) -> bytes:
     """Least upper bound: a value stays if both have its dot, or one has it and the other has not seen it.
 

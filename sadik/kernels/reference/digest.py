@@ -104,6 +104,12 @@ def element_name(bucket: Buffer, key: Buffer, kind: int, element: Buffer, /) -> 
     return address_name(bucket, key) + bytes([kind]) + bytes(memoryview(element))
 
 
+def element_digest(name: bytes, key_digest: bytes) -> bytes:
+    if len(key_digest) != DIGEST_BYTES:
+        raise ValueError("a name and a digest of 16 bytes are needed")
+    return key_digest[:8] + digest(name)[:8]
+
+
 def name_digest(name: Buffer, buckets: bytes = b"", /) -> bytes:
     name = bytes(memoryview(name))
     own = _key_bytes(name)

@@ -7,7 +7,7 @@ import struct
 from bisect import bisect_left, insort
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
-from typing import Final
+from typing import Any, Final
 
 from sadik.kernels.buffers import Buffer
 from sadik.kernels.reference.batch import Batch, numbers
@@ -72,6 +72,7 @@ class Members:
         self._add_up = add_up
         self._record: bytes | None = None
         self.is_whole = False
+        self.holder: Any = None
         self._changes = 0
         self._notes: dict[int, int] | None = None
         self._all: list[Element] = []
@@ -395,6 +396,12 @@ class Members:
 
     def entries(self, first: int, stop: int) -> list[tuple[bytes, bytes]]:
         return [(name, self.get(name) or b"") for name, _ in self.range(first, stop)]
+
+    def name_at(self, rank: int) -> bytes:
+        found = self.entries(rank, rank + 1)
+        if not found:
+            raise IndexError(f"there is no rank {rank}")
+        return found[0][0]
 
     def ranks_of(self, value: bytes, most: int, looked_max: int, reverse: bool = False) -> list[int]:
         if self.kind < LIST:

@@ -424,6 +424,17 @@ def merge(batch: Batch, stored: Stored, stamp_limit: int, now_ms: int = 0) -> tu
     return stamp_last, unreadable
 
 
+def describe(batch: Batch, met: list[bytes], now_ms: int) -> None:
+    if len(met) != batch.count:
+        raise ValueError(f"{len(met)} sets for {batch.count} operations")
+    for i, base in enumerate(met):
+        digest, made = batch.digest(i), batch.set(i)
+        struct.pack_into("Q", batch.before, 8 * i, fingerprint(digest, base))
+        struct.pack_into("Q", batch.after, 8 * i, fingerprint(digest, made))
+        struct.pack_into("q", batch.due, 8 * i, due(made, base, now_ms))
+        batch.flags[i] = FLAG_DEAD if is_dead(made) else 0
+
+
 def look(batch: Batch, stored: Stored) -> None:
     for i, held in enumerate(_open(batch, stored)):
         here = batch.places[i] == HERE

@@ -337,7 +337,7 @@ class Lane(Parser):
         self.needs_attention = not self.plain
         self.plain = False
 
-    def push(self, data: bytes) -> int:
+    def send(self, data: bytes) -> int:
         if self.descriptor < 0 or self.transport.is_closing():
             return 0
         self.queued = self.queued and self.transport.get_write_buffer_size() > 0
@@ -406,7 +406,7 @@ class Runs:
                 continue
             lane = self.lanes[number]
             data = b"".join(reply for _, reply in run)
-            taken = lane.push(data)
+            taken = lane.send(data)
             sent += taken
             commands += len(run)
             for name, _ in run:

@@ -119,6 +119,22 @@ def look(data: Buffer, floor: int, now_ms: int, element: bool = False) -> View:
     return View(kind, expires_at_ms, bottom, value, sum(counted) if counted else None)
 
 
+def glance(data: bytes, floor: int, now_ms: int, element: bool) -> tuple[int, int, int, int, int, int, bool]:
+    view, values = look(data, floor, now_ms, element), decode(data)[1]
+    start = middle = stop = 0
+    if view.value is not None:
+        # The bodies of the values are the end of a set.
+        start = len(data) - sum(len(one.metadata + one.payload) for one in values[values.index(view.value) :])
+        middle = start + len(view.value.metadata)
+        stop = middle + len(view.value.payload)
+    return view.kind, view.expires_at_ms, view.bottom, start, middle, stop, view.total is not None
+
+
+def created(data: bytes, kind: int) -> int:
+    heads = [head for value in decode(data)[1] if (head := _head(value))]
+    return max([head[1] for head in heads if head[2] == kind], default=0)
+
+
 def increment(data: Buffer, bottom: int, actor: int, stamp: int, delta: int) -> bytes:
     entries, values = decode(data)
     if stamp <= max([bottom, *(seen for _, seen in entries)]):

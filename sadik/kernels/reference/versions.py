@@ -206,6 +206,19 @@ def event(
     return packed(entries, sorted([*kept, new]))
 
 
+def replace(
+    current: bytes,
+    actor: int,
+    stamp: int,
+    flags: int,
+    kind: int,
+    expires_at_ms: int,
+    metadata: Buffer,
+    payload: Buffer,
+) -> bytes:
+    return event(current, None, actor, stamp, flags, kind, expires_at_ms, metadata, payload)
+
+
 def merge(left: Buffer, right: Buffer) -> bytes:
     left_entries, left_values = decode(left)
     right_entries, right_values = decode(right)

@@ -131,7 +131,7 @@ class Calls:
 
     Attributes:
         run_command, run_calls, run_write: Run the commands of CALL, CALLS and WRITE. The executor sets them.
-        keep_links_alive: ``Peers.keep_alive``.
+        keep_links_alive, postpone_messages: ``Peers.keep_alive`` and ``Peers.postpone``.
     """
 
     def __init__(self, batches: Batches, peers: Peers) -> None:
@@ -139,7 +139,7 @@ class Calls:
         self.run_command: RunCommand = _no_server
         self.run_calls: RunCalls = _no_server
         self.run_write: RunWrite = _no_server
-        self.keep_links_alive = peers.keep_alive
+        self.keep_links_alive, self.postpone_messages = peers.keep_alive, peers.postpone
         self._peers = peers
         self._room = asyncio.Semaphore(_CALLS_MAX)
         peers.serve(Kind.CALL, self._serve_call)

@@ -1,10 +1,18 @@
 cimport cython
+from libc.stdint cimport uint64_t
 
+from sadik.kernels.native.members cimport Members
 from sadik.node.elements.index cimport Kept, MemberIndex
 from sadik.node.records cimport Record
 
 
+cdef int _UNLIKE, _SAME, _NEWS
+cdef tuple _UNKNOWN
+
+
 @cython.final
+@cython.no_gc
+@cython.freelist(64)
 cdef class Comparison:
     cdef object whole, fingerprint, record, done, fail
     cdef bytes digest
@@ -18,14 +26,17 @@ cdef class MemberComparison:
     cdef MemberIndex _index
     cdef dict _asked, _known
 
-    @cython.locals(owner=Record, kept=Kept, covered=set, by_node=dict, replicas=dict, others=list, need=Py_ssize_t, shift=int)
+    @cython.locals(owner=Record, kept=Kept, covered=set, by_node=dict, replicas=dict, others=list, need=Py_ssize_t, shift=int, found=tuple, asked=list)
     cpdef set compare(self, view, bucket, dict wanted, needs, done, fail)
     @cython.locals(one=Comparison, questions=list)
     cpdef ask(self, node, list asked)
     cdef _count(self, Comparison one, bint is_known)
     cdef _give_up(self, list asked)
-    @cython.locals(asked=list, known=list, answers=tuple)
+    @cython.locals(asked=list, known=list, answers=tuple, at=Py_ssize_t)
     cpdef _on_answers(self, replies)
+    @cython.locals(state=object)
     cdef bint _take(self, node, Comparison asked, answer) except -1
-    @cython.locals(kept=Kept, is_same=bint)
+    @cython.locals(kept=Kept, is_same=bint, found=Members, record=uint64_t, fingerprint=uint64_t)
     cdef _answer(self, question)
+    @cython.locals(index=MemberIndex)
+    cdef Kept _refreshed(self, question)

@@ -93,7 +93,7 @@ class Comparison:
         self.kept = kept
         self.need = need
         self.open = nodes
-        self.fingerprint, self.record = kept.members.fingerprint, kept.members.record_print
+        self.fingerprint, self.record = self.kept.members.fingerprint, self.kept.members.record_print
         self.is_same = True
         self.is_ended = False
         self.done, self.fail = done, fail
@@ -135,9 +135,10 @@ class MemberComparison:
         replicas, shift = self._replicas(view, targets, needs), 16 - view.partition_bits
         for whole, owner in wanted.items():
             partition = (owner.digest[0] << 8 | owner.digest[1]) >> shift
-            if partition not in replicas:
-                replicas[partition] = _replicas_of(view, targets, partition, needs)
-            need, others = replicas[partition]
+            found = replicas.get(partition)
+            if found is None:
+                found = replicas[partition] = _replicas_of(view, targets, partition, needs)
+            need, others = found
             kept = None if owner.is_foreign else self._index.get(owner.digest)
             if kept is None or len(others) < need:
                 fail(whole)
@@ -150,7 +151,10 @@ class MemberComparison:
                 kept.members.record = owner.base
             one = Comparison(whole, kept, len(others), need, done, fail)
             for node in others:
-                by_node.setdefault(node, []).append(one)
+                asked = by_node.get(node)
+                if asked is None:
+                    asked = by_node[node] = []
+                asked.append(one)
         for node, asked in by_node.items():
             self.ask(node, asked)
         return covered
@@ -166,7 +170,9 @@ class MemberComparison:
         request, questions = self._peers.next_request(), []
         for one in asked:
             life, mark, _ = one.kept.known.get(node, _UNKNOWN)
-            questions.append(Question(one.digest, one.kept.kind, one.record, one.fingerprint, life, mark))
+            questions.append(
+                Question(one.digest, one.kept.members.kind, one.record, one.fingerprint, life, mark)
+            )
         if self._peers.send(node, Kind.NEWS, request, (encode(Questions(tuple(questions))),)):
             self._asked[request] = node, asked, self._vnodes.clock.monotonic_ns() + _PATIENCE_NS
         else:
@@ -246,15 +252,15 @@ class MemberComparison:
             self._peers.send(node, Kind.NEWS | REPLY, request, (encode(answers),))
 
     def _answer(self, question: Question) -> Answer:
-        kept, record = self._index.get(question.digest), question.record
-        is_same = kept is not None and kept.members.fingerprint == question.fingerprint
+        kept, record, fingerprint = self._index.get(question.digest), question.record, question.fingerprint
+        is_same = kept is not None and kept.members.fingerprint == fingerprint
         if kept is None or not is_same or kept.members.record_print != record:
             kept = self._refreshed(question)
             if kept is None or kept.members.record_print != record:
                 return Answer(_UNLIKE)
-            is_same = kept.members.fingerprint == question.fingerprint
+            is_same = kept.members.fingerprint == fingerprint
         found = kept.members
-        if kept.kind != question.kind or not record:
+        if found.kind != question.kind or not record:
             return Answer(_UNLIKE)
         if is_same:
             return Answer(_SAME, kept.life, found.mark())
@@ -270,9 +276,9 @@ class MemberComparison:
 
     def _refreshed(self, question: Question) -> Kept | None:
         """The collection of a question above its present floor. A small one is read into memory."""
-        vnodes, index = self._vnodes, self._vnodes.member_index
-        entry = next(iter(vnodes.engine.entries(question.digest)), None)
-        if entry is None or entry.value is None:
+        vnodes, index = self._vnodes, self._index
+        entries = vnodes.engine.entries(question.digest)
+        if not entries or (entry := entries[0]).value is None:
             return None
         bucket, now_ms = vnodes.buckets.of(entry.name), vnodes.clock.wall_ms()
         key = Named(bucket, entry.name[len(bucket.prefix) + 2 :], entry.name, entry.digest)

@@ -1,25 +1,50 @@
 cimport cython
+from libc.stdint cimport uint64_t
+
+from sadik.kernels.native.members cimport Index, Members
 
 
 @cython.final
 cdef class Kept:
-    cdef public object members, key, kind, life, _record, _view
+    cdef public Members members
+    cdef public object life, _record, _view
     cdef public Py_ssize_t size
     cdef public dict known
 
 
+@cython.final
+cdef class Reading:
+    cdef object key
+    cdef Members members
+    cdef bytes after, last
+    cdef bint is_sound
+
+
+@cython.final
 cdef class MemberIndex:
-    cdef public object update, _engine, _entropy, _life, _on_unreadable, _index
+    cdef public object update, _engine, _entropy, _life, _on_unreadable
+    cdef Index _index
     cdef public list _listeners
     cdef public dict _kept
     cdef public Py_ssize_t bytes_used, _bytes_max
 
-    @cython.locals(kept=Kept)
+    @cython.locals(kept=Kept, members=Members)
     cpdef Kept get(self, bytes digest)
+    @cython.locals(kept=Kept, found=Members)
+    cpdef Kept current(self, key, int kind, now_ms)
     @cython.locals(kept=Kept)
-    cpdef Kept find(self, bytes name, bytes digest, kind, floor)
+    cpdef Kept find(self, bytes name, bytes digest, int kind, uint64_t floor)
+    @cython.locals(reading=Reading)
+    cpdef Members read_small(self, key, kind, floor)
     @cython.locals(limit=Py_ssize_t)
     cpdef check_room(self, members, Py_ssize_t more)
-    cdef bint _raise(self, found, floor) except -1
+    cdef bint _raise(self, Members found, uint64_t floor) except -1
+    cdef Reading _begin(self, key, kind, floor)
+    @cython.locals(made=Members)
+    cdef bint _step(self, Reading reading) except -1
+    cdef bint _read_record(self, key, Members found) except -1
     @cython.locals(size=Py_ssize_t)
     cdef _keep(self, bytes digest, Kept kept)
+    cdef _check(self, bytes digest, Py_ssize_t size)
+    @cython.locals(kept=Kept)
+    cdef _forget(self, bytes digest)

@@ -24,6 +24,8 @@ from sadik.storage.engine import Engine
 
 _PAGE_KEYS: Final = 2048
 """Elements read in a step: a millisecond."""
+_FIRST_KEYS: Final = 64
+"""Elements of the first page. Most collections are small, and a page takes room for all that it may hold."""
 _PAGE_BYTES: Final = 1024 * 1024
 
 Listener = Callable[[columns.Batch], None]
@@ -35,7 +37,6 @@ class Kept:
     """A collection in memory.
 
     Attributes:
-        key, kind: Those of ``members``.
         size: Memory that it took when it was asked for last.
         life: The number of this reading of it. Marks (``Members.mark``) of another reading mean nothing.
         known: By node, the life and mark up to which all of its elements are known here, and the fingerprint
@@ -44,7 +45,6 @@ class Kept:
 
     def __init__(self, members: kernel.Members, life: int) -> None:
         self.members = members
-        self.key, self.kind = members.key, members.kind
         self.life = life
         self.size = 0
         self.known: dict[NodeId, tuple[int, int, int]] = {}
@@ -58,6 +58,21 @@ class Kept:
             assert record is not None
             self._record, self._view = record, typed.look(record, floor, now_ms)
         return self._view
+
+
+class Reading:
+    """A collection on its way into memory.
+
+    Attributes:
+        after, last: The range of digests that is left.
+        is_sound: All records so far could be read.
+    """
+
+    def __init__(self, key: Named, members: kernel.Members, is_sound: bool) -> None:
+        self.key = key
+        self.members = members
+        self.after, self.last = range_of(key.digest)
+        self.is_sound = is_sound
 
 
 class MemberIndex:
@@ -134,9 +149,9 @@ class MemberIndex:
 
     def get(self, digest: bytes) -> Kept | None:
         """A collection that is in memory whole, by its key; it may have elements below the present floor."""
-        kept = self._kept.get(digest[:8])
-        # The kernel forgets one that it cannot keep up to date.
-        return kept if kept is not None and self._index.get(digest) is kept.members else None
+        members = self._index.get(digest)
+        kept: Kept | None = None if members is None else members.holder
+        return kept
 
     def current(self, key: Named, kind: int, now_ms: int) -> Kept | None:
         """A collection as this node knows it now, the record of its key included; None: that takes a closer
@@ -165,11 +180,11 @@ class MemberIndex:
         Raises as ``current``.
         """
         kept = self.get(digest)
-        if kept is None or kept.kind != kind or kept.key != name or not self._raise(kept.members, floor):
+        if kept is None or kept.members.kind != kind or kept.members.key != name:
             return None
-        # The order of use matters only once room is short.
-        if self.bytes_used > self._bytes_max // 2 or kept.members.bytes_used != kept.size:
-            self._keep(digest, kept)
+        if not self._raise(kept.members, floor):
+            return None
+        self._keep(digest, kept)
         return kept
 
     def read_small(self, key: Named, kind: int, floor: int) -> kernel.Members | None:
@@ -177,9 +192,9 @@ class MemberIndex:
         if self._index.get(key.digest) is not None and self.get(key.digest) is None:
             # Another reader has begun.
             return None
-        made, is_done = next(self.read(key, kind, floor))
-        if is_done:
-            return made
+        reading = self._begin(key, kind, floor)
+        if self._step(reading):
+            return reading.members
         self._forget(key.digest)
         return None
 
@@ -192,29 +207,41 @@ class MemberIndex:
         It is not ``is_whole`` then where some record cannot be read, or another reader has taken its place.
         Raises as ``current``.
         """
+        reading = self._begin(key, kind, floor)
+        while not self._step(reading):
+            yield reading.members, False
+        yield reading.members, True
+
+    def _begin(self, key: Named, kind: int, floor: int) -> Reading:
         made = kernel.Members(key.name, kind, floor, amounts.add_up)
         self._forget(key.digest)
         # Before the first page: writes that come in between must not be missed.
         self._index.add(key.digest, made)
-        after, last = range_of(key.digest)
-        is_sound = not self._engine.in_doubt
-        while after < last:
-            page = self._engine.scan_packed(after, last, _PAGE_KEYS, _PAGE_BYTES)
-            lengths = page.name_lengths, page.value_lengths
-            made.load(page.taken, page.digests, page.names, lengths[0], page.values, lengths[1])
+        return Reading(key, made, not self._engine.in_doubt)
+
+    def _step(self, reading: Reading) -> bool:
+        """Read some more elements; True if they were the last ones."""
+        made, digest = reading.members, reading.key.digest
+        for count in (_FIRST_KEYS, _PAGE_KEYS):
+            page = self._engine.scan_packed(reading.after, reading.last, count, _PAGE_BYTES)
+            made.load(
+                page.taken, page.digests, page.names, page.name_lengths, page.values, page.value_lengths
+            )
             if page.unreadable:
-                is_sound = False
-                self._report(after, page.last)
-            after = page.last
-            self._check(key.digest, made)
-            if after < last:
-                yield made, False
-        if is_sound and self._index.get(key.digest) is made:
-            self._read_record(key, made)
+                reading.is_sound = False
+                self._report(reading.after, page.last)
+            reading.after = page.last
+            self._check(digest, made.bytes_used)
+            if reading.after >= reading.last:
+                break
+        else:
+            return False
+        if reading.is_sound and self._index.get(digest) is made:
+            self._read_record(reading.key, made)
             made.is_whole = True
             self._life = (self._life or random_uint64(self._entropy) >> 1) + 1
-            self._keep(key.digest, Kept(made, self._life))
-        yield made, True
+            self._keep(digest, Kept(made, self._life))
+        return True
 
     def _read_record(self, key: Named, found: kernel.Members) -> bool:
         own = self._engine.entries(key.digest)
@@ -233,17 +260,19 @@ class MemberIndex:
         """Note that a collection was asked for, and forget others where there is no room for all."""
         size = kept.members.bytes_used
         if size != kept.size:
-            self._check(digest, kept.members)
+            self._check(digest, size)
             self.bytes_used += size - kept.size
             kept.size = size
-        half = digest[:8]
-        self._kept.pop(half, None)
-        self._kept[half] = kept
+        # The order of use matters only once room is short.
+        if kept.members.holder is None or self.bytes_used > self._bytes_max // 2:
+            half = digest[:8]
+            self._kept.pop(half, None)
+            self._kept[half] = kept.members.holder = kept
         while self.bytes_used > self._bytes_max:
             self._forget(next(iter(self._kept)) + bytes(8))
 
-    def _check(self, digest: bytes, one: kernel.Members) -> None:
-        if one.bytes_used > self._bytes_max:
+    def _check(self, digest: bytes, size: int) -> None:
+        if size > self._bytes_max:
             self._forget(digest)
             raise LimitReached(
                 f"this collection takes more than the {self._bytes_max} bytes of memory that there are for "
@@ -254,4 +283,5 @@ class MemberIndex:
         kept = self._kept.pop(digest[:8], None)
         if kept is not None:
             self.bytes_used -= kept.size
+            kept.members.holder = None
         self._index.discard(digest)

@@ -9,14 +9,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Sequence
 from functools import partial
-from typing import Final
 
 from sadik.comms.peers import Peers
 from sadik.config import LimitsConfig
 from sadik.errors import SadikError, Unavailable
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
-from sadik.kernels import digest, versions
+from sadik.kernels import versions
 from sadik.node.buckets import Bucket
 from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.flight import Flight
@@ -32,20 +31,14 @@ from sadik.node.needs import needs_of
 from sadik.node.options import DEFAULT, Options
 from sadik.node.records import Record
 from sadik.node.replication.interface import (
-    ANY_NODE,
     COORDINATOR,
-    LENDER,
-    ONE_NODE,
-    REPLICA,
     SUCCESS,
     Failures,
     Outcome,
 )
+from sadik.node.replication.routes import Routes
 from sadik.node.transaction import Transaction
 from sadik.node.vnode import Vnodes
-
-_BUCKETS_MAX: Final = 256
-"""The routes of so many buckets are remembered."""
 
 
 class QuorumReplication:
@@ -66,15 +59,13 @@ class QuorumReplication:
     ) -> None:
         self._batches = batches
         self._fitness = batches.fitness
-        self._routing = routing
         self._collections = collections
         self._stand_in = stand_in
         self._vnodes = vnodes
         self._peers = peers
         self._loans = loans
         self._limits = limits
-        # By bucket: the view, the unfit nodes and the properties, and the routes that follow from them.
-        self._routes: dict[bytes, tuple[object, object, object, dict[int, NodeId | None]]] = {}
+        self.route = Routes(batches, routing).route
 
     # Routes.
 
@@ -83,35 +74,6 @@ class QuorumReplication:
 
     def is_local(self, bucket: Bucket) -> bool:
         return self._batches.view.alone
-
-    def route(self, bucket: Bucket, key: bytes, need: int, options: Options, is_sent: bool) -> NodeId | None:
-        view = self._batches.view
-        # A node runs what it was sent, even if the two nodes disagree about who is up.
-        if is_sent or need <= ANY_NODE or view.alone:
-            return None
-        if need == LENDER and (len(view.site_names) > 1 or (options.r or bucket.properties.r) == 1):
-            # These readers want no hop to another node, which may be far away.
-            need = REPLICA
-        known = self._routes.get(bucket.name)
-        unfit = self._fitness.unfit
-        if (
-            known is None
-            or known[0] is not view
-            or known[1] is not unfit
-            or known[2] is not bucket.properties
-        ):
-            if len(self._routes) >= _BUCKETS_MAX:
-                self._routes.clear()
-            known = self._routes[bucket.name] = view, unfit, bucket.properties, {}
-        place = digest.name_digest(digest.address_name(bucket.name, key), bucket.rule)
-        number = (place[0] << 8 | place[1]) >> (16 - view.partition_bits) << 3 | need
-        nodes = known[3]
-        if number not in nodes:
-            if need == REPLICA:
-                nodes[number] = self._routing.holder(bucket.name, key)
-            else:
-                nodes[number] = self._routing.route(bucket.name, key, single=need == ONE_NODE)
-        return nodes[number]
 
     def step_group(self, bucket: Bucket, key: bytes) -> Hashable:
         return self.route(bucket, key, COORDINATOR, DEFAULT, False)

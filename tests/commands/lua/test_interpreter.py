@@ -81,6 +81,8 @@ def test_endless_match_is_stopped() -> None:
     for function in ("find(s, p)", "match(s, p)", "gsub(s, p, '')", "gmatch(s, p)()"):
         script = f"local s, p = string.rep('a', 5000), '.-.-.-.-b' return string.{function}".encode()
         assert interpreter.compile(b"name", script) is None
-        reply, failed = interpreter.run(b"name", [], [], SimpleNamespace(keep_alive=lambda: None), protocol=2)
+        reply, failed = interpreter.run(
+            b"name", [], [], SimpleNamespace(keep_alive=lambda: None, call=None), protocol=2
+        )
         assert failed
         assert "has run for longer than 20 ms" in reply.value

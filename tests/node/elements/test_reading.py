@@ -354,7 +354,7 @@ def test_a_fallback_does_not_outrun_a_primary_that_is_up():
             here = requests._here
 
             async def slowly(*arguments: Any) -> Any:
-                await asyncio.sleep(0.01)
+                await one.pass_s(0.01)
                 return await here(*arguments)
 
             requests._here = slowly

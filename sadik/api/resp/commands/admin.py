@@ -78,7 +78,7 @@ def memory_usage(call: Call) -> Reply:
         raise CommandError(SYNTAX_ERROR)
     if options and parse_integer(options[1]) < 0:
         raise CommandError(SYNTAX_ERROR)
-    record = call.records[0]
+    record = call.record
     if not record.exists:
         return None
     if record.kind:

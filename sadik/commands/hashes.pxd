@@ -1,0 +1,32 @@
+cimport cython
+
+from sadik.commands.arguments cimport check_value_bytes, default_expiry_ms, option_word, parse_integer
+from sadik.commands.call cimport Call
+from sadik.commands.counters cimport add_whole
+from sadik.commands.values cimport Encoded
+from sadik.kernels.native cimport members as kernel
+from sadik.kernels.native cimport typed
+from sadik.node.records cimport Record
+
+
+cpdef check_kind(Record record, int kind)
+cpdef _open(Call call)
+@cython.locals(field=Record, at=Py_ssize_t, added=Py_ssize_t)
+cpdef hset(Call call)
+cpdef hmset(Call call)
+cpdef hsetnx(Call call)
+cpdef _values(Call call)
+cpdef hget(Call call)
+cpdef hmget(Call call)
+cpdef hexists(Call call)
+cpdef hstrlen(Call call)
+cpdef hdel(Call call)
+@cython.locals(element=Record)
+cpdef remove(Call call, int kind)
+cpdef hgetdel(Call call)
+cpdef hincrby(Call call)
+cpdef hincrbyfloat(Call call)
+cpdef _encoded(part, Call call)
+cpdef hlen(Call call)
+cpdef hscan(Call call)
+cpdef hrandfield(Call call)

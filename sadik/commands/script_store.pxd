@@ -1,0 +1,14 @@
+cimport cython
+
+from sadik.commands.session cimport Session
+
+
+@cython.final
+cdef class ScriptStore:
+    cdef public Session session
+    cdef object _limits, _ask_others, _sources, _interpreter
+    cdef dict _names
+    cdef Py_ssize_t _bytes
+
+    cpdef load(self, bytes source)
+    cpdef source(self, bytes name)

@@ -1,0 +1,56 @@
+cimport cython
+
+from sadik.commands.arguments cimport option_word, parse_integer
+from sadik.commands.call cimport Call
+from sadik.commands.scores cimport parse_bound
+from sadik.commands.values cimport Encoded
+from sadik.kernels.native cimport members as kernel
+from sadik.kernels.native cimport typed
+from sadik.node.records cimport Record
+
+
+cdef class Span:
+    cpdef (Py_ssize_t, Py_ssize_t) ranks(self, kernel.Members members) except *
+
+
+cdef class ByScore(Span):
+    cdef object _least, _most, _is_open, _is_open_above
+
+    cpdef (Py_ssize_t, Py_ssize_t) ranks(self, kernel.Members members) except *
+
+
+cdef class ByName(Span):
+    cdef tuple _bounds
+    cdef bint _is_empty
+
+    cpdef (Py_ssize_t, Py_ssize_t) ranks(self, kernel.Members members) except *
+
+
+cdef class ByRank(Span):
+    cdef Py_ssize_t _start, _end
+    cdef bint _reverse
+
+    cpdef (Py_ssize_t, Py_ssize_t) ranks(self, kernel.Members members) except *
+
+
+@cython.final
+cdef class Range:
+    cdef Span span
+    cdef bint reverse, scores
+    cdef Py_ssize_t offset, most
+
+    @cython.locals(first=Py_ssize_t, stop=Py_ssize_t, length=Py_ssize_t, skipped=Py_ssize_t)
+    cdef (Py_ssize_t, Py_ssize_t) ranks(self, kernel.Members members) except *
+
+
+cpdef Range parse_range(list arguments, by, reverse, bint stores)
+cpdef zrange(by, reverse, Call call)
+cpdef zcard(Call call)
+cpdef zcount(by, Call call)
+cpdef zrank(bint reverse, Call call)
+cpdef zremrange(by, Call call)
+cpdef _remove_range(Span span, removed, Call call)
+cpdef _end_oldest(Call call, kernel.Members members, first, stop)
+cpdef zpop(bint reverse, Call call)
+cpdef zrandmember(Call call)
+cpdef zscan(Call call)

@@ -1,0 +1,5 @@
+# The functions that compiled modules call directly. Their contract is digest.pyi, next to this file.
+
+cpdef bytes address_name(bucket, key)
+cpdef bytes name_digest(name, bytes buckets=*)
+cpdef bytes element_digest(bytes name, bytes key_digest)

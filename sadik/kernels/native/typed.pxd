@@ -1,0 +1,18 @@
+# The numbers and functions that compiled modules use directly. Their contract is typed.pyi, next to this file.
+
+from libc.stdint cimport int64_t, uint64_t
+
+
+cpdef enum:
+    SET = 1
+    HASH = 2
+    SORTED = 3
+    LIST = 4
+    STREAM = 5
+
+
+cpdef (int, int64_t, uint64_t, Py_ssize_t, Py_ssize_t, Py_ssize_t, bint) glance(
+    bytes data, uint64_t floor, int64_t now_ms, bint element
+) except *
+cpdef uint64_t created(bytes data, int kind) except? 0
+cpdef bytes increment(data, uint64_t bottom, uint64_t actor, uint64_t stamp, delta)

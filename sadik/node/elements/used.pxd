@@ -1,0 +1,18 @@
+cimport cython
+from libc.stdint cimport uint64_t
+
+from sadik.kernels.native.members cimport Members
+from sadik.node.records cimport Record
+
+
+@cython.final
+@cython.no_gc
+@cython.freelist(128)
+cdef class Elements:
+    cdef public dict records, unshown
+    cdef public Members members, seen
+    cdef public object exists, lent, returned, seen_loans
+    cdef public bint is_shared, is_ended, is_compared
+    cdef public Record witness
+    cdef public Py_ssize_t read_in
+    cdef uint64_t seen_print

@@ -1,0 +1,44 @@
+"""A transaction's notes on the elements of one key.
+
+This module is compiled (``used.pxd``).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from sadik.kernels import members as kernel
+from sadik.node.records import Record
+
+
+class Elements:
+    """The elements of one key in a transaction.
+
+    Attributes:
+        records: The elements that commands have used, by kind and name.
+        unshown: The elements whose latest change is not in ``members`` yet.
+        members: The collection with the transaction's changes; None until a command looks at it.
+        is_shared: ``members`` is the node's own collection.
+        is_ended: A write to the key has ended all stored elements.
+        is_compared: Replicas compare the stored collection, so nobody asks for single elements.
+        witness: An element that was live when the transaction looked last.
+        exists: Another node says that the stored collection has an element; None if no node has said so.
+        read_in: The number of the last step that has read the whole collection.
+        lent, returned: The positions whose loans begin or end at the commit.
+        seen, seen_print: The stored collection that commands have looked at, and its fingerprint then.
+        seen_loans: The loans that commands have looked at; None if they have not.
+    """
+
+    def __init__(self) -> None:
+        self.records: dict[bytes, Record] = {}
+        self.unshown: dict[Record, None] = {}
+        self.members: kernel.Members | None = None
+        self.is_shared = self.is_ended = self.is_compared = False
+        self.witness: Record | None = None
+        self.exists: bool | None = None
+        self.read_in = -1
+        self.lent: Sequence[bytes] = ()
+        self.returned: Sequence[bytes] = ()
+        self.seen: kernel.Members | None = None
+        self.seen_print = 0
+        self.seen_loans: frozenset[bytes] | None = None
