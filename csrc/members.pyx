@@ -23,6 +23,7 @@ from ranking cimport (
     remove_ordered, value_of,
 )
 from slots cimport slot_factor, slot_of
+from version_value cimport number_of
 from version_set cimport FAULT_NONE, Set, load64, metadata_bytes, open_checked, open_trusted, payload_bytes
 from version_walk cimport mix
 
@@ -264,7 +265,7 @@ cdef class Members:
         if shown.view.counts:
             whole = self.add_up(
                 self.kind, None if value == NULL else value[:length],
-                int.from_bytes((<const char*>&shown.view.total)[:sizeof(shown.view.total)], "little", signed=True),
+                number_of(shown.view.total),
             )
             value, length = PyBytes_AS_STRING(whole), PyBytes_GET_SIZE(whole)
         if self.has_scores:

@@ -233,32 +233,6 @@ cdef inline unsigned char* put_key(
 
 
 cdef class Parser:
-    cdef readonly list arguments
-    cdef readonly str refusal
-    cdef public bint authenticated
-    cdef public bint reads_only
-    cdef Py_ssize_t bulk_bytes_max, request_bytes_max, arguments_max
-
-    # The window: unread input is window[position:end], inside `held` or `store`.
-    cdef Text window
-    cdef Py_ssize_t position, end
-    cdef bytes held
-    cdef unsigned char* store
-    cdef Py_ssize_t store_bytes
-    cdef Py_ssize_t scanned         # bytes of the line at `position` that are known not to end it
-
-    # The command under way, once part of it has left the window.
-    cdef list partial               # its finished elements
-    cdef Py_ssize_t missing         # elements still to come
-    cdef Py_ssize_t bulk_length     # of the element under way, or -1 before its header
-    cdef Py_ssize_t request_bytes   # its bytes that have left the window
-    cdef PyObject* growing          # a long element, filled so far
-    cdef Py_ssize_t filled          # or, of one that is dropped, what is still to come
-    cdef bint ready                 # `partial` is a whole command
-    cdef str excess                 # why it is refused: its elements are dropped as they come
-
-    cdef str failure
-
     def __cinit__(self, Py_ssize_t bulk_bytes_max, Py_ssize_t request_bytes_max, Py_ssize_t arguments_max=1048576):
         if not 1 <= bulk_bytes_max <= INT64_MAX // 4:
             raise ValueError(f"bulk_bytes_max is out of range: {bulk_bytes_max}")
@@ -278,7 +252,7 @@ cdef class Parser:
         PyMem_Free(self.store)
         Py_XDECREF(self.growing)
 
-    def buffered(self):
+    cpdef Py_ssize_t buffered(self) noexcept:
         return self.end - self.position + self.request_bytes
 
     # ---- input ----
@@ -420,7 +394,9 @@ cdef class Parser:
 
     # ---- commands ----
 
-    def pull(self, Batch batch, bytes prefix not None, Py_ssize_t room):
+    cpdef int pull(self, Batch batch, bytes prefix, Py_ssize_t room) except -1:
+        if prefix is None:
+            raise TypeError("prefix must be bytes")
         return self.advance(batch, prefix, room)
 
     cdef int advance(self, Batch batch, bytes prefix, Py_ssize_t room) except -1:
@@ -826,11 +802,6 @@ def array(items):
 # ---- many connections ----
 
 cdef class Line:
-    cdef readonly Py_ssize_t missing
-    cdef list lanes
-    cdef object first, complete
-    cdef int64_t turn
-
     def __init__(self, first, complete):
         self.lanes = []
         self.first = first
@@ -875,24 +846,6 @@ cdef class Line:
 
 
 cdef class Lane(Parser):
-    cdef readonly object owner
-    cdef Line line
-    cdef public bint plain
-    cdef public bint waiting
-    cdef public bint needs_attention
-    cdef public bint ignores_input
-    cdef public bint dropped
-    cdef public bytes prefix
-    cdef public bint resp3
-    cdef public object transport
-    cdef public object seal
-    cdef public int descriptor
-    cdef public bint queued
-    cdef readonly int64_t received
-    cdef int64_t counted
-    cdef int64_t expected_in
-    cdef bint listed
-
     def __init__(self, *limits):
         self.prefix = b""
         self.descriptor = -1
@@ -918,8 +871,8 @@ cdef class Lane(Parser):
         self.needs_attention = not self.plain
         self.plain = False
 
-    def send(self, bytes data not None):
-        return self.push(<Text>PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data))
+    cpdef Py_ssize_t send(self, bytes data) except -1:
+        return self.push(<Text>PyBytes_AS_STRING(data), len(data))
 
     cdef Py_ssize_t push(self, Text data, Py_ssize_t length) except -1:
         """Send straight to the socket where nothing waits before; gives what it took."""

@@ -11,7 +11,7 @@ from type_view cimport (
     KIND_EXPIRED, FOLD as FOLD_ACTOR, View as SetView, increment_room, int128, is_head, is_total, put_increment, series_name, since_of, view_set,
 )
 from version_set cimport ENTRY_BYTES, FAULT_NONE, HEAD_BYTES, KIND_HEAD, KIND_TOTAL, Set, actor_of, body_bytes, ephemeral_of, load64, metadata_bytes, open_checked, stamp_of
-from version_value cimport make_value, new_named, put_field
+from version_value cimport make_value, new_named, number_of, put_field
 from version_walk cimport greatest_stamp, has_types, seen_by
 
 from collections import namedtuple
@@ -23,13 +23,6 @@ EXPIRED, TOTAL, HEAD, FOLD = KIND_EXPIRED, KIND_TOTAL, KIND_HEAD, FOLD_ACTOR
 Value = namedtuple("Value", "actor stamp flags kind expires_at_ms metadata payload", module=__name__)
 View = namedtuple("View", "kind expires_at_ms bottom value total", module=__name__)
 cdef object VALUE = Value, VIEW = View
-
-
-cdef object number_of(int128 units):
-    cdef int64_t low = <int64_t>units
-    if low == units:
-        return low
-    return (<object>(<int64_t>(units >> 64)) << 64) | <uint64_t>units
 
 
 cdef int open_set(const Py_buffer* view, Set* out) except -1:

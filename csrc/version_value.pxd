@@ -3,8 +3,9 @@
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from cpython.ref cimport Py_INCREF
 from cpython.tuple cimport PyTuple_SET_ITEM
-from libc.stdint cimport uint8_t
+from libc.stdint cimport int64_t, uint8_t, uint64_t
 
+from type_view cimport int128
 from version_set cimport actor_of, expires_of, flags_of, kind_of, metadata_bytes, payload_bytes, stamp_of
 
 
@@ -33,3 +34,10 @@ cdef inline object make_value(object kind, const uint8_t* head, const uint8_t* b
     put_field(value, 5, PyBytes_FromStringAndSize(<const char*>body, metadata))
     put_field(value, 6, PyBytes_FromStringAndSize(<const char*>body + metadata, payload_bytes(head)))
     return value
+
+
+cdef inline object number_of(int128 units):
+    cdef int64_t low = <int64_t>units
+    if low == units:
+        return low
+    return (<object>(<int64_t>(units >> 64)) << 64) | <uint64_t>units

@@ -1,5 +1,4 @@
 cimport cython
-from libc.stdint cimport int64_t
 
 from sadik.commands.admission cimport Admission
 from sadik.commands.call cimport Call
@@ -38,7 +37,6 @@ cdef class Executor:
     cdef dict _stage(self, Router router, Pipeline pipeline)
     @cython.locals(job=Job, writes=bint, is_blind=bint, loop=TransactionLoop)
     cdef TransactionLoop _loop_of(self, Pipeline pipeline, list jobs, dict loops)
-    @cython.locals(now_ns=int64_t)
     cdef _finish(self, Pipeline pipeline)
     @cython.locals(job=Job, count=Py_ssize_t, good=Py_ssize_t, command=Command, last=Command)
     cdef _count(self, Pipeline pipeline, list jobs, long long took_us)

@@ -212,7 +212,8 @@ class Executor:
         for job in jobs:
             writes |= job.writes
             is_blind &= job.is_blind
-        options = jobs[0].options
+        job = jobs[0]
+        options = job.options
         kind = pipeline.bucket, None if options is DEFAULT else options, writes, is_blind
         loop = loops.get(kind)
         if loop is None:
@@ -222,8 +223,8 @@ class Executor:
 
     def _finish(self, pipeline: Pipeline) -> None:
         if not (pipeline.is_part or pipeline.session.from_node):
-            now_ns = self._now_ns()
-            self._count(pipeline, pipeline.jobs, (now_ns - pipeline.begun_ns) // 1000)
+            pipeline.ended_ns = self._now_ns()
+            self._count(pipeline, pipeline.jobs, (pipeline.ended_ns - pipeline.begun_ns) // 1000)
             if self.on_finished is not None:
                 self.on_finished(pipeline)
         pipeline.done(pipeline)

@@ -35,7 +35,7 @@ cdef class Budget:
 cdef class Pipeline:
     cdef public Session session
     cdef public object bucket, done, send, owner, refusers
-    cdef public int64_t begun_ns, deadline_ns
+    cdef public int64_t begun_ns, ended_ns, deadline_ns
     cdef public Budget budget
     cdef public list jobs
     cdef public Py_ssize_t at, open

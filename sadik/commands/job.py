@@ -123,6 +123,7 @@ class Pipeline:
         refusers: The nodes that have refused writes for reasons of their own.
         done: Called once all commands have their replies.
         begun_ns: Monotonic time at which the commands came.
+        ended_ns: Monotonic time at which the last command of a client got its reply; 0 before that.
         deadline_ns: The end of the time for the commands under way; 0 if none is under way.
         at: All commands before this one have their replies.
         open: The number of nodes that are running some of the commands.
@@ -148,7 +149,7 @@ class Pipeline:
         self.jobs: list[Job] = []
         self.owner: Any = None
         self.refusers: tuple[NodeId, ...] = ()
-        self.deadline_ns = self.at = self.open = 0
+        self.ended_ns = self.deadline_ns = self.at = self.open = 0
         self.send: Callable[[bytes], Awaitable[None]] | None = None
         self.may_wait = self.is_sent = self.is_part = self.is_ordered = False
         self.is_held = self.is_closed = self.is_pending = False

@@ -43,6 +43,9 @@ _LONG_NAME: Final = (
 )
 _NO_LOANS: Final[frozenset[bytes]] = frozenset()
 
+Change = tuple[Record, bytes, bool, bool]
+"""A record, and its ``Record.state`` before a change."""
+
 
 class Transaction:
     """One run of some commands. A *step* is a command of a client, with all commands inside of it.
@@ -56,7 +59,7 @@ class Transaction:
         now_ms: The time at which the run sees keys expire.
         unasked, uncompared: The records and collections that other nodes must be asked for.
         used: The record of a key, for each use of the key.
-        log: For each change, the record and its state before.
+        log: The changes, in their order.
         size: The bytes that commands have read and written.
         is_blind: The present command does not depend on what it reads.
         is_fragile: Any write to this node's data makes the run invalid.
@@ -91,7 +94,7 @@ class Transaction:
         self.unasked: list[Record] = []
         self.uncompared: dict[Whole, Record] = {}
         self.used: list[Record] = []
-        self.log: list[tuple[Record, tuple[bytes, bool, bool]]] = []
+        self.log: list[Change] = []
         self.size = self.blanks = self.draws = self.hits = self.misses = 0
         self.is_blind = self.is_fragile = self.has_loans = self.is_guessed = self.is_one_group = False
         self.on_progress: Callable[[], None] | None = None
@@ -226,7 +229,7 @@ class Transaction:
 
     def before_change(self, record: Record, ends_key: bool) -> None:
         """Remember how to undo a change (``records.Journal``)."""
-        self.log.append((record, record.state()))
+        self.log.append((record, record.stored, record.changed, record.readable))
         if record.owner is not None:
             elements = record.owner.collection
             elements.unshown[record] = None
@@ -483,7 +486,7 @@ class Transaction:
             if only is not None and (record if record.owner is None else record.owner) not in only:
                 kept.append(entry)
                 continue
-            record.restore(entry[1])
+            record.restore(entry[1:])
             if record.owner is not None:
                 elements = record.owner.collection
                 elements.unshown[record] = None
@@ -500,11 +503,11 @@ class Transaction:
 
     def shorten_log(self, mark: int) -> None:
         """Drop the large states between the changes since a mark. ``undo`` can still go back to the mark."""
-        oldest: dict[Record, tuple[Record, tuple[bytes, bool, bool]]] = {}
+        oldest: dict[Record, Change] = {}
         for at in range(mark, len(self.log)):
             entry = self.log[at]
             first = oldest.setdefault(entry[0], entry)
-            if len(entry[1][0]) > _SMALL_BYTES:
+            if len(entry[1]) > _SMALL_BYTES:
                 self.log[at] = first
 
     # The end.
@@ -560,9 +563,9 @@ class Transaction:
             self._loans.end(place, elements.returned)
             self._loans.add(place, elements.lent)
         is_first, self._is_committed = not self._is_committed, True
-        for record, state in self.log if is_first and len(self.vnodes.marks) else ():
+        for record, before, was_changed, _ in self.log if is_first and len(self.vnodes.marks) else ():
             # A member that was removed and added again looks unchanged in the commit.
-            if state[1] and record.owner is not None and versions.is_dead(state[0]):
+            if was_changed and record.owner is not None and versions.is_dead(before):
                 self.vnodes.marks.forget(record.digest)
 
     def release(self) -> None:

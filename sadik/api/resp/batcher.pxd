@@ -1,7 +1,11 @@
+cimport cython
+
 from sadik.api.resp.gathering cimport Gathering
 from sadik.kernels.native.batch cimport Batch
+from sadik.kernels.native.resp cimport Lane
 
 cdef int _ROUNDS_PER_TURN
+cdef object _NEED_INPUT, _COMMAND, _ASIDE
 
 
 cdef class Batcher:
@@ -14,3 +18,9 @@ cdef class Batcher:
     cpdef _run_batch(self, runs, Batch batch)
     cpdef _count(self, runs, batch, first, counts)
     cpdef _close(self, runs, numbers, needing)
+    @cython.locals(lane=Lane, commands=list, again=list, ended=list)
+    cpdef list _run_mixed(self, runs, Batch batch, list others)
+
+
+@cython.locals(lane=Lane)
+cdef list _with_more(list lanes)

@@ -262,10 +262,10 @@ class Batcher:
         again: list[resp.Lane] = []
         ended: list[tuple[Connection, str]] = []
         for connection, outcome in others:
-            result = outcome
+            result, lane = outcome, connection.lane
             if result == _ASIDE:
-                if connection.lane.waiting:
-                    connection.lane.needs_attention = True
+                if lane.waiting:
+                    lane.needs_attention = True
                     connection.limit_backlog()
                     continue
                 if connection.closing:
@@ -275,7 +275,7 @@ class Batcher:
                     continue
                 if connection.pending:
                     commands.append((connection, connection.pending.popleft()))
-                    again.append(connection.lane)
+                    again.append(lane)
                     continue
                 result = self._pull(connection, runs, batch)
                 if result == _NEED_INPUT:
@@ -287,9 +287,9 @@ class Batcher:
             if isinstance(result, ProtocolError):
                 ended.append((connection, str(result)))
                 continue
-            again.append(connection.lane)
+            again.append(lane)
             if result == _COMMAND:
-                commands.append((connection, connection.lane.arguments or connection.command()))
+                commands.append((connection, lane.arguments or connection.command()))
         if runs.lanes:
             self._run_batch(runs, batch)
             behind = {lane.owner.session.id for lane in runs.lanes if lane.waiting or lane.owner.pending}
@@ -307,11 +307,7 @@ class Batcher:
                 again.append(connection.lane)
             else:
                 self._end(connection, text, runs.arrived_ns)
-        return [
-            lane
-            for lane in again
-            if lane.buffered() or (lane.needs_attention if lane.waiting else not lane.plain)
-        ]
+        return _with_more(again)
 
     def _pull(self, connection: Connection, runs: BatchRuns, batch: columns.Batch) -> int | ProtocolError:
         """Take input from a lane that is not plain. In MULTI, for example, all input comes as commands."""
@@ -342,3 +338,12 @@ class Batcher:
             connection.send(encode(reply, 2))
             self._instruments.latency.observe((self._clock.monotonic_ns() - arrived_ns) / 1e9, 1)
         connection.linger_after_replies(text)
+
+
+def _with_more(lanes: list[resp.Lane]) -> list[resp.Lane]:
+    """The lanes that may have more to do in this turn."""
+    return [
+        lane
+        for lane in lanes
+        if lane.buffered() or (lane.needs_attention if lane.waiting else not lane.plain)
+    ]

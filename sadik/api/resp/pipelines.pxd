@@ -6,11 +6,12 @@ from sadik.commands.executor cimport Executor
 from sadik.commands.job cimport Budget, Job, Pipeline
 from sadik.commands.replies cimport encode
 from sadik.commands.session cimport Session
+from sadik.kernels.native.resp cimport Lane
 from sadik.metrics.children cimport CounterChild, HistogramChild
 
 
 cdef Py_ssize_t _PLAIN_MAX
-cdef object _COMMAND
+cdef int _COMMAND
 
 
 @cython.final
@@ -24,7 +25,8 @@ cdef class Round:
 @cython.final
 @cython.freelist(64)
 cdef class Asker:
-    cdef public object connection, lane
+    cdef public object connection
+    cdef Lane lane
     cdef public Round round
     cdef public Py_ssize_t sent
     cdef public bint is_awaited, is_answered
@@ -38,18 +40,18 @@ cdef class Pipelines:
     cdef CounterChild _bytes_out
     cdef Py_ssize_t _reply_bytes_max
 
-    @cython.locals(pipeline=Pipeline, asker=Asker, round_=Round, pipelines=list, session=Session, count=Py_ssize_t, together=Py_ssize_t, most=Py_ssize_t)
+    @cython.locals(pipeline=Pipeline, asker=Asker, round_=Round, pipelines=list, session=Session, count=Py_ssize_t, together=Py_ssize_t, most=Py_ssize_t, is_on=bint)
     cpdef run(self, commands, gathering, int64_t arrived_ns, bint loading)
-    @cython.locals(plain=Py_ssize_t, job=Job, command=Command)
-    cdef _fill(self, Pipeline pipeline, connection, Py_ssize_t most)
+    @cython.locals(plain=Py_ssize_t, job=Job, command=Command, first=Command)
+    cdef _fill(self, Pipeline pipeline, connection, Lane lane, Py_ssize_t most)
     @cython.locals(job=Job, at=Py_ssize_t, parts=list, is_on=bint, session=Session, now_ns=int64_t)
     cdef bytes _encoded(self, Pipeline pipeline, Asker asker)
     cdef bint _is_long(self, Pipeline pipeline, bytes data) except -1
-    @cython.locals(round_=Round, session=Session)
+    @cython.locals(round_=Round, session=Session, lane=Lane)
     cdef _end(self, Pipeline pipeline, Asker asker)
     @cython.locals(asker=Asker, data=bytes, sent=Py_ssize_t)
     cpdef _answer(self, Pipeline pipeline)
 
 
-cdef _next_command(connection, lane)
+cdef _next_command(connection, Lane lane)
 cdef bint _may_take_long(Job job) except -1

@@ -104,10 +104,11 @@ class Pipelines:
             if session.reply_mode == "skip":
                 session.reply_mode = "skipping"
             pipeline = Pipeline(session, Budget(REPLIES_BYTES, self._on_spent), self._done, arrived_ns)
-            pipeline.owner, pipeline.may_wait = Asker(connection, round_), True
+            asker = pipeline.owner = Asker(connection, round_)
+            pipeline.may_wait = True
             self._executor.add(pipeline, arguments, True, loading)
             if session.reply_mode == "on" and not loading:
-                self._fill(pipeline, connection, most)
+                self._fill(pipeline, connection, asker.lane, most)
             if (
                 len(pipeline.jobs) == 1
                 and pipeline.is_closed
@@ -138,10 +139,11 @@ class Pipelines:
         if round_.unanswered and not self._coordinator.has_sites:
             gathering.on_sent(round_)
 
-    def _fill(self, pipeline: Pipeline, connection: Connection, most: int) -> None:
+    def _fill(self, pipeline: Pipeline, connection: Connection, lane: resp.Lane, most: int) -> None:
         """Add the commands behind the first one."""
-        plain, lane, pending = 0, connection.lane, connection.pending
-        first = pipeline.jobs[0].command
+        plain, pending = 0, connection.pending
+        job = pipeline.jobs[0]
+        first = job.command
         while not pipeline.is_closed and len(pipeline.jobs) < most and plain < _PLAIN_MAX:
             if pending:
                 arguments: list[bytes] | None = pending.popleft()
@@ -179,9 +181,9 @@ class Pipelines:
                 job.command is not None and job.command.confirms and not isinstance(job.reply, Failure)
             ):
                 parts.append(encode(job.reply, protocol))
-        last = pipeline.jobs[-1].command
-        if pipeline.at > asker.sent and (last is None or not last.blocks):
-            now_ns = self._now_ns()
+        job = pipeline.jobs[-1]
+        if pipeline.at > asker.sent and (job.command is None or not job.command.blocks):
+            now_ns = pipeline.ended_ns or self._now_ns()
             self._latency.observe((now_ns - pipeline.begun_ns) / 1e9, pipeline.at - asker.sent)
         asker.sent = pipeline.at
         return parts[0] if len(parts) == 1 else b"".join(parts)

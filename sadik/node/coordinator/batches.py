@@ -21,6 +21,7 @@ This module is compiled (``batches.pxd``).
 
 from __future__ import annotations
 
+from array import array
 from collections.abc import Callable, Sequence
 from typing import Final
 
@@ -375,5 +376,4 @@ class Batches:
 
 def _with_place(batch: columns.Batch, place: int) -> bytes:
     """The operations that have a place, int32 each."""
-    places = np.frombuffer(batch.places, np.uint8, batch.count)
-    return np.flatnonzero(places == place).astype(np.int32).tobytes()
+    return array("i", [i for i, own in enumerate(batch.places) if own == place]).tobytes()

@@ -1,0 +1,96 @@
+# Parsers and lanes, for the compiled modules that use them directly. Their contract is resp.pyi, next to this file.
+
+from cpython.object cimport PyObject
+from libc.stdint cimport int64_t
+
+from resp_text cimport Text
+from sadik.kernels.native.batch cimport Batch
+
+
+cdef class Lane
+
+
+cdef class Parser:
+    cdef readonly list arguments
+    cdef readonly str refusal
+    cdef public bint authenticated
+    cdef public bint reads_only
+    cdef Py_ssize_t bulk_bytes_max, request_bytes_max, arguments_max
+
+    # The window: unread input is window[position:end], inside `held` or `store`.
+    cdef Text window
+    cdef Py_ssize_t position, end
+    cdef bytes held
+    cdef unsigned char* store
+    cdef Py_ssize_t store_bytes
+    cdef Py_ssize_t scanned         # bytes of the line at `position` that are known not to end it
+
+    # The command under way, once part of it has left the window.
+    cdef list partial               # its finished elements
+    cdef Py_ssize_t missing         # elements still to come
+    cdef Py_ssize_t bulk_length     # of the element under way, or -1 before its header
+    cdef Py_ssize_t request_bytes   # its bytes that have left the window
+    cdef PyObject* growing          # a long element, filled so far
+    cdef Py_ssize_t filled          # or, of one that is dropped, what is still to come
+    cdef bint ready                 # `partial` is a whole command
+    cdef str excess                 # why it is refused: its elements are dropped as they come
+
+    cdef str failure
+
+    cpdef Py_ssize_t buffered(self) noexcept
+    cdef int take_in(self, data) except -1
+    cdef inline void hold(self, bytes data)
+    cdef int join(self, Text data, Py_ssize_t length) except -1
+    cdef int reserve(self, Py_ssize_t need) except -1
+    cdef int settle(self, bint waiting) except -1
+    cdef void drop_store(self) noexcept
+    cdef int fail(self, str text) except -1
+    cdef int drop_command(self) except -1
+    cdef int exceed(self, Py_ssize_t missing, str text) except -1
+    cdef bint skip(self) noexcept
+    cpdef int pull(self, Batch batch, bytes prefix, Py_ssize_t room) except -1
+    cdef int advance(self, Batch batch, bytes prefix, Py_ssize_t room) except -1
+    cdef int take_whole(self, Batch batch, Text prefix, Py_ssize_t prefix_length, Py_ssize_t room) except -1
+    cdef int resume(self) except -1
+    cdef inline void consume(self, Py_ssize_t length) noexcept
+    cdef int collect(self) except -1
+    cdef int take_collected(self, Batch batch, Text prefix, Py_ssize_t prefix_length, Py_ssize_t room) except -1
+    cdef int hand_out(self, list arguments) except -1
+    cdef Py_ssize_t find(self, unsigned char mark) noexcept
+    cdef Text long_number(self, Py_ssize_t* value, str line_name, str number_name) except? NULL
+    cdef int bulk_header(self, Py_ssize_t* length) except -1
+    cdef int take_line(self) except -1
+
+
+cdef class Line:
+    cdef readonly Py_ssize_t missing
+    cdef list lanes
+    cdef object first, complete
+    cdef int64_t turn
+
+    cdef int enter(self, Lane lane) except -1
+
+
+cdef class Lane(Parser):
+    cdef readonly object owner
+    cdef Line line
+    cdef public bint plain
+    cdef public bint waiting
+    cdef public bint needs_attention
+    cdef public bint ignores_input
+    cdef public bint dropped
+    cdef public bytes prefix
+    cdef public bint resp3
+    cdef public object transport
+    cdef public object seal
+    cdef public int descriptor
+    cdef public bint queued
+    cdef readonly int64_t received
+    cdef int64_t counted
+    cdef int64_t expected_in
+    cdef bint listed
+
+    cpdef enlist(self)
+    cpdef wait(self)
+    cpdef Py_ssize_t send(self, bytes data) except -1
+    cdef Py_ssize_t push(self, Text data, Py_ssize_t length) except -1
