@@ -406,3 +406,23 @@ def test_script_logs_each_line_once(caplog: pytest.LogCaptureFixture) -> None:
         run(story())
     lines = [record.getMessage() for record in caplog.records if record.name == "sadik.lua"]
     assert lines == ["script: alone", "script: first", "script: value"]
+
+
+@pytest.mark.parametrize("count", [1, 14, 15, 200])
+def test_words_of_all_kinds_reach_a_command_whatever_their_number(count: int) -> None:
+    """Lua passes a few words as they are, and converts the words of a longer command itself."""
+    script = b"""
+        local words = {}
+        for at = 1, ARGV[1] do words[at] = ({ 7, -2 ^ 53, 2 ^ 60, 1.5, 'text' })[at % 5 + 1] end
+        redis.call('RPUSH', KEYS[1], unpack(words))
+        words[#words] = {}
+        return { redis.pcall('RPUSH', KEYS[1], unpack(words)).err, redis.call('LPOP', KEYS[1], ARGV[1]) }"""
+    texts = [b"7", b"-9007199254740992", b"1152921504606846976", b"1.5", b"text"]
+
+    async def story() -> None:
+        async with cluster(1) as one:
+            refusal, popped = await sender(one, "n1")(b"EVAL", script, b"1", b"q", b"%d" % count)
+            assert refusal == b"ERR Lua redis lib command arguments must be strings or integers"
+            assert popped == [texts[at % 5] for at in range(1, count + 1)]
+
+    run(story())

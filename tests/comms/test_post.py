@@ -68,3 +68,23 @@ def test_a_full_queue_takes_no_message() -> None:
     assert post.outbox.send("b", 16, 2, (bytes(40),))
     assert not post.outbox.send("nobody", 16, 3, (b"",))
     assert post.link.counters.refused_full == 1
+
+
+def test_postponed_messages_share_a_frame_with_those_of_the_scheduled_steps() -> None:
+    post = Post()
+
+    def send(request):
+        post.outbox.hold()
+        post.outbox.send("b", 16, request, (b"",))
+        post.outbox.flush()
+
+    post.soon.append(lambda: send(2))
+    post.outbox.postpone(post.soon.append)
+    send(1)
+    # A second wish does not move the end of the wait, or steady input could hold messages for ever.
+    post.soon.append(lambda: send(3))
+    post.outbox.postpone(post.soon.append)
+    assert post.frames() == []
+    for step in post.soon:
+        step()
+    assert post.frames() == [[1, 2], [3]]
