@@ -25,7 +25,7 @@ cdef class Call:
     cdef public Job job
     cdef public Record record
     cdef public bint is_nested
-    cdef public list arguments, records, elements
+    cdef public list arguments, others, elements
 
     cdef _take(self, Job own)
     cpdef Members members(self, int kind)
@@ -36,6 +36,7 @@ cdef class Call:
 cpdef run_command(server, Pipeline pipeline, Session session, Transaction transaction, Job job, Job own)
 @cython.locals(command=Command, transaction=Transaction, record=Record)
 cdef _run_part(Call call, Job own)
+cdef _count_lookup(Transaction transaction, Record record)
 @cython.locals(size=Py_ssize_t, at=Py_ssize_t)
 cdef _open_other_keys(Call call, Job own)
 @cython.locals(owner=Record, record=Record, size=Py_ssize_t, kind=int, name=bytes)

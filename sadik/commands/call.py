@@ -46,8 +46,8 @@ class Call:
         job: The client's command. That is the command itself, or the EXEC or the script that it is a part of.
 
     Attributes:
-        records: The record of each key, in the order of the keys.
-        record: The first of these.
+        record: The record of the first key.
+        others: The records of the further keys.
         elements: The record of each element that the command names (``Command.elements``).
         is_nested: The command is a part of an EXEC or of a script.
     """
@@ -68,7 +68,7 @@ class Call:
         self.job = job
         self._take(own)
         self.record: Record = None  # type: ignore[assignment]
-        self.records = self.elements = _NO_RECORDS
+        self.others = self.elements = _NO_RECORDS
 
     def _take(self, own: Job) -> None:
         self.arguments, self.options, self.is_nested = own.arguments, own.options, own is not self.job
@@ -76,6 +76,11 @@ class Call:
             self.now_ms: int = self.server.coordinator.vnodes.clock.wall_ms()
         else:
             self.now_ms = self.transaction.now_ms
+
+    @property
+    def records(self) -> list[Record]:
+        """The record of each key, in the order of the keys."""
+        return [] if self.record is None else [self.record, *self.others]
 
     @property
     def replication(self) -> Replication:
@@ -146,7 +151,6 @@ def _run_part(call: Call, own: Job) -> Reply:
     transaction.is_blind = own.is_blind
     if command.first_key and own.inner is None:
         call.record = transaction.key(own.keys[0])
-        call.records = [call.record]
         if len(own.keys) > 1:
             _open_other_keys(call, own)
         elif command.elements is not None:
@@ -156,20 +160,26 @@ def _run_part(call: Call, own: Job) -> Reply:
     if own.handler is not None:
         return own.handler(call)
     reply: Reply = command.handler(call)  # type: ignore[misc]
-    if command.reads:
-        for record in call.records:
-            if transaction.is_found(record):
-                transaction.hits += 1
-            else:
-                transaction.misses += 1
+    if command.reads and call.record is not None:
+        _count_lookup(transaction, call.record)
+        for record in call.others:
+            _count_lookup(transaction, record)
     return reply
+
+
+def _count_lookup(transaction: Transaction, record: Record) -> None:
+    if transaction.is_found(record):
+        transaction.hits += 1
+    else:
+        transaction.misses += 1
 
 
 def _open_other_keys(call: Call, own: Job) -> None:
     transaction, size = call.transaction, len(call.record.stored)
+    call.others = []
     for at in range(1, len(own.keys)):
         record = transaction.key(own.keys[at])
-        call.records.append(record)
+        call.others.append(record)
         size += len(record.stored)
         # One MGET can name the same megabyte a thousand times.
         if size > transaction.read_bytes_max and not own.is_blind:

@@ -220,7 +220,7 @@ def _shown(combine: Combine, call: Call) -> Reply:
 
 def _stored(combine: Combine, call: Call) -> Reply:
     """SINTERSTORE, SUNIONSTORE and SDIFFSTORE destination key [key ...]: the number of members."""
-    sets, key = [call.transaction.members(one, typed.SET) for one in call.records[1:]], call.arguments[1]
+    sets, key = [call.transaction.members(one, typed.SET) for one in call.others], call.arguments[1]
 
     def steps() -> Steps[Handler]:
         return Replacement(key, typed.SET, zip((yield from combine(sets)), repeat(b"")))

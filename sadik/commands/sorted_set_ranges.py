@@ -181,7 +181,7 @@ def zrange(by: Parse | None, reverse: bool | None, call: Call) -> Reply:
 def zrangestore(call: Call) -> Reply:
     """ZRANGESTORE destination source start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count]: how many."""
     wanted, key = parse_range(call.arguments[3:], None, None, True), call.arguments[1]
-    members = call.transaction.members(call.records[1], typed.SORTED)
+    members = call.transaction.members(call.others[0], typed.SORTED)
 
     def steps() -> Steps[Handler]:
         found = [] if members is None else (yield from _ranked(members, *wanted.ranks(members)))

@@ -120,8 +120,10 @@ def sort(call: Call) -> Reply:
     """
     order = _parse(call.arguments[2:], may_store=option_word(call.arguments[0]) == b"SORT")
     elements = (_sorted(call, order))[order.offset :][: None if order.count < 0 else order.count]
-    columns = [_look_up(call, pattern, elements) for pattern in order.gets or [b"#"]]
-    values = [value for row in zip(*columns, strict=True) for value in row]
+    values: Sequence[bytes | None] = elements
+    if order.gets:
+        columns = [_look_up(call, pattern, elements) for pattern in order.gets]
+        values = [value for row in zip(*columns, strict=True) for value in row]
     if order.store is None:
         return values
     return _store(order.store, values, 0, call)
