@@ -14,8 +14,6 @@ function is a transaction, which runs before ``read``, and runs again if the ans
 
 A key with two kinds of writes on one address takes the way of the kernels, too. Its first write might have to
 be done again (``merged_reads.py``), and would then undo the second one.
-
-This module is compiled (``updates.pxd``).
 """
 
 from __future__ import annotations
@@ -153,7 +151,11 @@ class Updates:
             self._refused.value += len(records)
             refuse(overload)
             return
-        self._ask(_reads_of(records), deadline_ns, options, then)
+        batch = columns.Batch()
+        for record in records:
+            batch.append(columns.GET, record.name)
+        batch.digests[: 16 * batch.count] = b"".join([record.digest for record in records])
+        self._ask(batch, deadline_ns, options, then)
 
     def commit(
         self,
@@ -177,7 +179,7 @@ class Updates:
         if (overload := batches.overload()) is not None:
             return by_key(records, overload)
         failures: Failures = {}
-        foreign = _foreign(records)
+        foreign = [record for record in records if record.is_foreign]
         parts = [[record for record in records if not record.is_foreign], foreign] if foreign else [records]
         waiting = 1
 
@@ -230,19 +232,6 @@ class Updates:
             batch.places[:] = bytes((columns.HERE,)) * batch.count
             return self._stand_in.keep(records, self._batches.view)
         return self._vnodes.store(batch, records)
-
-
-def _reads_of(records: Sequence[Record]) -> columns.Batch:
-    batch, get, digests = columns.Batch(), columns.GET, []
-    for record in records:
-        batch.append(get, record.name)
-        digests.append(record.digest)
-    batch.digests[: 16 * batch.count] = b"".join(digests)
-    return batch
-
-
-def _foreign(records: list[Record]) -> list[Record]:
-    return [record for record in records if record.is_foreign]
 
 
 def _ignore(batch: columns.Batch, runs: Sequence[int]) -> None:
