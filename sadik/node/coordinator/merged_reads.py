@@ -113,7 +113,7 @@ class _Read:
         payload = amounts.shown(view)
         if payload is None:
             batch.answer(self._i, columns.NOTHING)
-            if self._change == columns.DELETE and (self._i in self._flight.merged or self._may_be_hidden):
+            if self._change == columns.DELETE and self._had_ended():
                 # Other replicas know that the value had ended before, so this delete counts nothing.
                 batch.status[self.write] = columns.NOTHING
         elif batch.kinds[self._i] == columns.LOOK:
@@ -128,6 +128,16 @@ class _Read:
             return False
         is_number = amounts.units_of(amounts.shown(self._view) or b"") is not None
         return is_number and _series_begins(self._batch.set(self.write)) > self._view.bottom
+
+    def _had_ended(self) -> bool:
+        """True if other replicas know that a delete had nothing to remove. The read has found nothing."""
+        if self._i not in self._flight.merged:
+            return self._may_be_hidden
+        seen = _seen(self._flight, self._i)
+        if self.kind or self._batch.newest_only[self._i] or typed.is_typed(seen):
+            return True
+        # A newer tombstone hides a concurrent value from GET, but the value is still a sibling.
+        return not versions.siblings(seen, self._floor, self._now_ms)
 
     def _has_effect(self) -> bool:
         """True if the merge shows the write of this read, and if there is no such write."""

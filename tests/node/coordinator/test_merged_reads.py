@@ -103,6 +103,25 @@ def test_a_delete_is_not_done_again_because_of_the_write_behind_it() -> None:
     run(story())
 
 
+@pytest.mark.parametrize(("delete_has_seen_it", "reply"), [(True, b":0\r\n"), (False, b":1\r\n")])
+@pytest.mark.parametrize("word", [b"DEL", b"UNLINK"])
+def test_a_delete_counts_a_value_that_stands_beside_a_newer_tombstone(word, delete_has_seen_it, reply):
+    """Only the others have the tombstone. The reply 0 would say that the command has removed nothing."""
+
+    async def story() -> None:
+        async with cluster(3) as one:
+            (key,) = one.keys_of(["n1"])
+            value = versions.event(b"", (), 7, before(one), 0, 0, -1, b"", b"v")
+            seen = versions.decode(value)[0] if delete_has_seen_it else ()
+            one.put("n1", key, value)
+            put_behind(one, key, versions.event(value, seen, 8, before(one) + 1, versions.TOMBSTONE))
+            assert await one.connect("n1").call(word, key) == reply
+            await one.pass_s(0.1)
+            assert all(versions.is_dead(one.holds(name, key)) for name in ("n1", "n2", "n3"))
+
+    run(story())
+
+
 def merge_first(one: Cluster, name: str) -> None:
     """Let a node compare reads a turn late, so that the node has merged the writes of their batch."""
     handlers = one.node(name).coordinator.batches._peers._delivery.handlers
