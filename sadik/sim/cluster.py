@@ -180,6 +180,10 @@ class SimCluster:
         """Nodes that serve, and may have lost more than they know; not those that have no replica to lose."""
         return [one.name for one in self.up() if one.node.engine.in_doubt and one.node.members.view.me >= 0]
 
+    def has_loans(self) -> bool:
+        """Whether a node that serves hides an element that it has lent."""
+        return not all(one.node.coordinator.loans.is_empty for one in self.up())
+
     def is_moving(self) -> bool:
         """Whether for a node that serves two layouts count: data moves from one to the other."""
         return not all(one.node.members.state.layout.is_settled for one in self.up())

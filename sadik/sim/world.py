@@ -175,6 +175,7 @@ class World:
             self.loop.post(node.process, self.loop.now_s, node.node.collect)
         await healed.read_everything()
         await healed.look_at_types()
+        await self._until_loans_end()
         await healed.browse_queues()
         # A slow reply may have made hints again, and reads have found what was rotten.
         try:
@@ -336,6 +337,16 @@ class World:
                 return self.now_ms()
             await asyncio.sleep(_POLL_S)
         return -1
+
+    async def _until_loans_end(self) -> None:
+        """Wait for the jobs that are hidden because a fault has taken the reply to their loan."""
+        cluster = self.cluster
+        try:
+            await cluster.wait_until(
+                lambda: not (self.history.faults and cluster.has_loans()), "all loans end", READY_S
+            )
+        except NotInTime as error:
+            self.findings.add("E6", str(error))
 
     # What happens to nodes.
 
