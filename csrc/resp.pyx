@@ -795,8 +795,13 @@ def bulk(value):
         PyBuffer_Release(&view)
 
 
+# Most arrays are short, and formatting a header takes longer than joining their items.
+cdef tuple ARRAY_HEADERS = tuple([b"*%d\r\n" % count for count in range(256)])
+
+
 def array(items):
-    return b"".join((b"*%d\r\n" % len(items), *items))
+    cdef Py_ssize_t count = len(items)
+    return b"".join([ARRAY_HEADERS[count] if count < len(ARRAY_HEADERS) else b"*%d\r\n" % count, *items])
 
 
 # ---- many connections ----

@@ -32,7 +32,7 @@ from sadik.commands.values import Reply
 _BAD_OFFSET: Final = "ERR bit offset is not an integer or out of range"
 _BAD_BIT: Final = "ERR bit is not an integer or out of range"
 _SHORT_BYTES: Final = 2048
-"""Python counts the bits of so many bytes before numpy has begun."""
+"""Up to this length ``int.bit_count`` is faster than numpy, whose calls have a fixed cost."""
 
 _Bytes = NDArray[np.uint8]
 

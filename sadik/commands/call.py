@@ -95,7 +95,7 @@ class Call:
         return self.transaction.members(self.transaction.key(key), kind)
 
     def is_one_commit(self) -> bool:
-        """Whether all keys of the command can change in one commit."""
+        """True if one commit can write all of the command's keys."""
         if self.transaction.is_one_group:
             return True
         bucket, group = self.transaction.bucket, self.replication.commit_group

@@ -1,4 +1,6 @@
-"""Hashes: each field is a record of its own, so its newest value wins, whatever happens to others.
+"""Hashes. Each field is a record of its own, so writes to different fields never conflict.
+
+Of concurrent writes to one field, the newest wins.
 
 This module is compiled (``hashes.pxd``).
 """

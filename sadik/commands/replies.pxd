@@ -3,11 +3,10 @@ cimport cython
 from sadik.commands.values cimport Encoded
 
 
-cdef tuple _SMALL, _HEADS
+cdef tuple _SMALL
 
 
 cpdef encode(reply, protocol)
-cdef bytes _array(list items)
 cpdef bint is_reply(bytes data) except -1
 @cython.locals(at=Py_ssize_t)
 cdef bint _is_array(bytes data) except -1

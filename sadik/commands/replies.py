@@ -18,7 +18,6 @@ from sadik.kernels import members, resp
 array = resp.array
 bulk = resp.bulk
 _SMALL: Final = tuple(b":%d\r\n" % number for number in range(256))
-_HEADS: Final = tuple(b"*%d\r\n" % number for number in range(256))
 
 _HEAD: Final = re.compile(
     rb"([+,-][^\r\n]*|:-?[0-9]{1,19}|_|#[tf]|[$*]-1)\r\n\Z|([$=])([0-9]{1,10})\r\n|[*%~][0-9]{1,10}\r\n"
@@ -39,7 +38,7 @@ def encode(reply: Reply, protocol: int) -> bytes:
     if reply is None or isinstance(reply, NoArray):
         return b"_\r\n" if protocol == 3 else b"$-1\r\n" if reply is None else b"*-1\r\n"
     if isinstance(reply, (list, tuple)):
-        return _array([encode(one, protocol) for one in reply])
+        return array([encode(one, protocol) for one in reply])
     if isinstance(reply, float):
         text = members.score_text(reply)
         return b",%b\r\n" % text if protocol == 3 else bulk(text)
@@ -62,11 +61,6 @@ def encode(reply: Reply, protocol: int) -> bytes:
         text = reply.value.encode()
         return b"=%d\r\ntxt:%b\r\n" % (len(text) + 4, text) if protocol == 3 else bulk(text)
     raise TypeError(f"a {type(reply).__name__} is no reply")
-
-
-def _array(items: list[bytes]) -> bytes:
-    items.insert(0, _HEADS[len(items)] if len(items) < len(_HEADS) else b"*%d\r\n" % len(items))
-    return b"".join(items)
 
 
 def from_resp(data: bytes) -> Reply:
@@ -114,7 +108,7 @@ def is_reply(data: bytes) -> bool:
 
 
 def _is_array(data: bytes) -> bool:
-    """Whether bytes begin with the head of an array. It is the usual reply, and a pattern takes longer."""
+    """True if the bytes begin with an array header. This loop is faster than the pattern ``_HEAD``."""
     at = 1
     while at < len(data) and at <= 10 and 48 <= data[at] <= 57:
         at += 1
@@ -126,7 +120,7 @@ def _is_array(data: bytes) -> bool:
 
 def bulk_array(items: Iterable[bytes]) -> bytes:
     """An array of bulk strings."""
-    return _array([bulk(item) for item in items])
+    return array([bulk(item) for item in items])
 
 
 def texts_of(encoded: bytes) -> Iterator[bytes]:

@@ -100,7 +100,7 @@ class Confinement:
             raise CommandError(SCATTERED)
 
     def takes_all(self) -> bool:
-        """Whether ``claim`` would accept every key."""
+        """True if any key may be written, so the caller need not call ``claim``."""
         return self.is_free and self._has_home
 
     def is_home(self, key: bytes) -> bool:

@@ -41,7 +41,6 @@ cdef class Record:
     @cython.locals(stamp=uint64_t)
     cdef _write_head(self, int kind, uint64_t created, expires_at_ms, uint64_t floor=*)
     cpdef restore(self, tuple state)
-    cpdef tuple state(self)
     @cython.locals(stored=uint64_t, stamp=uint64_t, gone_at_ms=int64_t)
     cdef _write(self, covers, int flags, payload, expires_at_ms, metadata, bint gives_way=*)
     cdef uint64_t _stamp_above(self, uint64_t stored, uint64_t known=*) except? 0

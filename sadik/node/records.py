@@ -147,7 +147,7 @@ class Record:
         return self._view
 
     def _look(self) -> None:
-        """Bring the numbers of the view up to date. Most commands need nothing else of it."""
+        """Read the kind, the expiry and the offsets of the value from ``stored``, without building a view."""
         if self.owner is None:
             bottom = self.floor
         else:
@@ -360,12 +360,8 @@ class Record:
         """A tombstone: a value with a dot of its own that competes with the others. Raises as ``put``."""
         self._write(covers, _TOMBSTONE, b"", -1, b"")
 
-    def state(self) -> tuple[bytes, bool, bool]:
-        """The present state, for ``restore`` to undo the changes that follow."""
-        return self.stored, self.changed, self.readable
-
     def restore(self, state: tuple[bytes, bool, bool]) -> None:
-        """Back to ``state``: a command that fails has changed nothing."""
+        """Undo changes: set ``stored``, ``changed`` and ``readable`` to earlier values."""
         self.stored, self.changed, self.readable = state
         self._is_seen = False
 

@@ -44,7 +44,7 @@ _LONG_NAME: Final = (
 _NO_LOANS: Final[frozenset[bytes]] = frozenset()
 
 Change = tuple[Record, bytes, bool, bool]
-"""A record, and its ``Record.state`` before a change."""
+"""A record, and its ``stored``, ``changed`` and ``readable`` before a change."""
 
 
 class Transaction:
@@ -543,7 +543,7 @@ class Transaction:
         return True
 
     def _is_unchanged(self, owner: Record, elements: Elements) -> bool:
-        """Whether the collection and the loans of a key are as the run has seen them."""
+        """True if the key's collection and loans have not changed since the transaction read them."""
         if elements.seen is not None:
             kept = self.index.get(owner.digest)
             if kept is None or kept.members is not elements.seen:

@@ -21,6 +21,10 @@ def record() -> Record:
     return record_of(vnodes_of(Wall()), b"k")
 
 
+def state_of(record):
+    return record.stored, record.changed, record.readable
+
+
 def test_change_is_seen_before_it_is_stored(record: Record) -> None:
     """Two commands of one round share the record."""
     assert (record.exists, record.payload, record.value, record.siblings()) == (False, b"", None, [])
@@ -39,11 +43,11 @@ def test_change_is_seen_before_it_is_stored(record: Record) -> None:
 
 def test_failed_command_leaves_the_record_as_it_was(record: Record) -> None:
     record.put(b"one")
-    state = record.state()
+    state = state_of(record)
     record.add(UNIT)
     record.delete()
     record.restore(state)
-    assert (record.payload, record.state()) == (b"one", state)
+    assert (record.payload, state_of(record)) == (b"one", state)
 
 
 def test_write_replaces_what_its_context_has_seen_and_no_more(record: Record) -> None:
@@ -96,11 +100,11 @@ def test_counter_of_too_many_runs_is_refused_until_it_is_set(record: Record, mon
     for seed in (1, 2):
         record.mint.actor = draw_actor(SeededEntropy(seed))
         record.add(UNIT)
-    before = record.state()
+    before = state_of(record)
     record.mint.actor = draw_actor(SeededEntropy(3))
     with pytest.raises(LimitReached, match="SET gives it one"):
         record.add(UNIT)
-    assert record.state() == before
+    assert state_of(record) == before
     record.put(record.payload)
     record.add(UNIT)
     assert record.payload == b"3"

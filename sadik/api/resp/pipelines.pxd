@@ -40,7 +40,7 @@ cdef class Pipelines:
     cdef CounterChild _bytes_out
     cdef Py_ssize_t _reply_bytes_max
 
-    @cython.locals(pipeline=Pipeline, asker=Asker, round_=Round, pipelines=list, session=Session, count=Py_ssize_t, together=Py_ssize_t, most=Py_ssize_t, is_on=bint)
+    @cython.locals(pipeline=Pipeline, asker=Asker, round_=Round, pipelines=list, session=Session, count=Py_ssize_t, together=Py_ssize_t, most=Py_ssize_t)
     cpdef run(self, commands, gathering, int64_t arrived_ns, bint loading)
     @cython.locals(plain=Py_ssize_t, job=Job, command=Command, first=Command)
     cdef _fill(self, Pipeline pipeline, connection, Lane lane, Py_ssize_t most)

@@ -189,10 +189,10 @@ class Pipelines:
         return parts[0] if len(parts) == 1 else b"".join(parts)
 
     def _is_long(self, pipeline: Pipeline, data: bytes) -> bool:
-        """Whether replies must leave in parts.
+        """True if the replies are so long that the node sends them in parts.
 
-        A message to a subscriber could come between the parts. The reply of an EXEC is many replies, so the
-        output limit holds for it.
+        A subscriber gets no parts, because a published message could come between them. The reply of an EXEC
+        is not sent in parts either: it holds many replies, so the output limit applies to it.
         """
         if len(data) <= self._reply_bytes_max or pipeline.session.subscriptions:
             return False

@@ -116,7 +116,8 @@ class Interpreter:
             b"version": version.encode(),
             b"version_number": numbers[0] << 16 | numbers[1] << 8 | numbers[2],
         }
-        # Lua keeps these places, so Python can look at the words of a command while Lua has no memory left.
+        # Each table that Python gets from Lua takes a reference slot. These tables make the slots in advance,
+        # because Lua may have no memory left when a script passes a table to a command.
         _ = [self._lua.table() for _ in range(2 * _DIRECT_MAX)]
         libraries = self._lua.table()
         for name in LIBRARIES:
@@ -219,8 +220,10 @@ class Interpreter:
 
     def _items(self, reply: list[Reply]) -> list[bytes] | None:
         """The items of a short array of strings; None for any other array."""
+        if len(reply) > _DIRECT_MAX:
+            return None
         items, size = [], 0
-        for item in reply if len(reply) <= _DIRECT_MAX else (None,):
+        for item in reply:
             text = members.score_text(item) if isinstance(item, float) and self._protocol == 2 else item
             if not isinstance(text, bytes) or (size := size + len(text)) > _LONG_BYTES:
                 return None

@@ -25,7 +25,7 @@ cdef class Parser:
     cdef Py_ssize_t store_bytes
     cdef Py_ssize_t scanned         # bytes of the line at `position` that are known not to end it
 
-    # The command under way, once part of it has left the window.
+    # These fields hold an incomplete command whose first bytes are no longer in the window.
     cdef list partial               # its finished elements
     cdef Py_ssize_t missing         # elements still to come
     cdef Py_ssize_t bulk_length     # of the element under way, or -1 before its header

@@ -13,11 +13,11 @@ from sadik.members.view import View
 from sadik.node.buckets import Bucket
 from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.routing import Routing
-from sadik.node.options import DEFAULT, Options
+from sadik.node.options import Options
 from sadik.node.replication import interface
 
 _BUCKETS_MAX: Final = 256
-"""The routes of so many buckets are remembered."""
+"""The cache of routes is cleared once it holds this many buckets."""
 # The compiled module keeps these numbers where no lookup is needed.
 _ANY_NODE: Final = interface.ANY_NODE
 _REPLICA: Final = interface.REPLICA
@@ -52,15 +52,13 @@ class Routes:
 
     def route(self, bucket: Bucket, key: bytes, need: int, options: Options, is_sent: bool) -> NodeId | None:
         """``Replication.route``."""
-        # A node runs what it was sent, even if the two nodes disagree about who is up.
+        # A forwarded command is never forwarded again, because nodes may disagree about who is up.
         if is_sent or need <= _ANY_NODE:
             return None
         known = self._routes_of(bucket)
         if known.is_alone:
             return None
-        if need == _LENDER and (
-            known.has_sites or (known.r if options is DEFAULT else options.r or known.r) == 1
-        ):
+        if need == _LENDER and (known.has_sites or (options.r or known.r) == 1):
             # These readers want no hop to another node, which may be far away.
             need = _REPLICA
         place = digest.name_digest(digest.address_name(known.name, key), bucket.rule)
