@@ -354,6 +354,16 @@ def element_name(bucket, key, int kind, element, /):
     return address_name(bucket, key) + bytes((kind,)) + bytes(element)
 
 
+cpdef bytes name_under(bytes key_name, unsigned char kind, bytes element):
+    cdef Py_ssize_t length = len(key_name)
+    cdef bytes name = PyBytes_FromStringAndSize(NULL, length + 1 + len(element))
+    cdef char* out = PyBytes_AS_STRING(name)
+    memcpy(out, PyBytes_AS_STRING(key_name), length)
+    out[length] = <char>kind
+    memcpy(out + length + 1, PyBytes_AS_STRING(element), len(element))
+    return name
+
+
 cpdef bytes element_digest(bytes name, bytes key_digest):
     if name is None or len(key_digest) != B3_DIGEST:
         raise ValueError("a name and a digest of 16 bytes are needed")

@@ -95,8 +95,8 @@ cdef class Keydir:
     cdef uint32_t spaces_used
     cdef uint32_t spaces_room
     cdef uint32_t retired_spaces
-    cdef uint32_t last_number
-    cdef uint16_t last_space
+    cdef uint32_t last_number, other_number
+    cdef uint16_t last_space, other_space
     cdef int64_t keys_
     cdef uint32_t sweeping
     cdef list views
@@ -119,8 +119,8 @@ cdef class Keydir:
             raise OSError("cannot install a handler for SIGBUS")
         # Index 0 is for spaces beyond SPACES_MAX: stored and served, but not counted.
         self.spaces_used = 1
-        self.last_number = 0
-        self.last_space = 0xffff
+        self.last_number = self.other_number = 0
+        self.last_space = self.other_space = 0xffff
         self.views = []
         self.space_index = {}
         self.spaces_free = []
@@ -214,6 +214,9 @@ cdef class Keydir:
         cdef Space* grown
         if self.last_space != 0xffff and number == self.last_number:
             return self.last_space
+        # A batch may alternate between the spaces of keys and of elements.
+        if self.other_space != 0xffff and number == self.other_number:
+            return self.other_space
         found = self.space_index.get(number)
         if found is not None:
             index = found
@@ -232,6 +235,7 @@ cdef class Keydir:
             self.name_space(index, number)
         else:
             index = 0
+        self.other_number, self.other_space = self.last_number, self.last_space
         self.last_number = number
         self.last_space = <uint16_t>index
         return <uint16_t>index
@@ -249,7 +253,7 @@ cdef class Keydir:
             self.spaces_free.append(index)
             self.retired_spaces -= self.spaces[index].retired
             self.spaces[index].retired = False
-            self.last_space = 0xffff
+            self.last_space = self.other_space = 0xffff
         return 0
 
     def retire(self, uint32_t space):

@@ -60,7 +60,7 @@ NAMES, VALUES, BOTH = 1, 2, 3
 POSITION_BITS = POSITION
 
 
-def score_text(double score):
+cpdef bytes score_text(double score):
     return text_of_score(score)
 
 
@@ -576,11 +576,11 @@ cdef class Members:
         cdef const Element* one = self.find_name(name)
         return None if one == NULL else self.value(one)
 
-    def names(self):
+    cpdef list names(self):
         cdef Py_ssize_t i
         return [name_of(self.all[i])[:self.all[i].name_length] for i in range(self.count)]
 
-    def values(self):
+    cpdef list values(self):
         cdef Py_ssize_t i
         return [self.value(self.all[i]) for i in range(self.count)]
 
@@ -609,7 +609,7 @@ cdef class Members:
                 one = one.next
         return 0, found
 
-    def random(self, Py_ssize_t count, uint64_t seed, bint repeats=False):
+    cpdef list random(self, Py_ssize_t count, uint64_t seed, bint repeats=False):
         cdef Py_ssize_t i, chosen, first
         cdef uint64_t state = seed
         cdef list found = []
@@ -664,13 +664,13 @@ cdef class Members:
             raise ValueError("this collection has no order")
         return 0
 
-    def score(self, name):
+    cpdef score(self, name):
         cdef const Element* one
         self.check_sorted()
         one = self.find_name(name)
         return None if one == NULL else one.score
 
-    def rank(self, name):
+    cpdef rank(self, name):
         cdef const Element* one
         cdef Py_ssize_t block, index
         self.check_sorted()
@@ -680,7 +680,7 @@ cdef class Members:
         place_of(&self.order, one.score, name_of(one), one.name_length, &block, &index)
         return rank_at(&self.order, block, index)
 
-    def by_score(self, double low, double high, bint low_open=False, bint high_open=False):
+    cpdef tuple by_score(self, double low, double high, bint low_open=False, bint high_open=False):
         cdef Py_ssize_t first, stop
         self.check_sorted()
         if isnan(low) or isnan(high):
@@ -758,7 +758,7 @@ cdef class Members:
         copy_ranks(&self.order, first[0], stop[0] - first[0], found)
         return found
 
-    def range(self, Py_ssize_t first, Py_ssize_t stop, bint reverse=False):
+    cpdef list range(self, Py_ssize_t first, Py_ssize_t stop, bint reverse=False):
         cdef Element** found = self.ranked(&first, &stop)
         cdef Py_ssize_t i
         cdef list items

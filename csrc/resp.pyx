@@ -15,14 +15,17 @@ from cpython.mem cimport PyMem_Free, PyMem_Malloc, PyMem_Realloc
 from cpython.object cimport PyObject
 from cpython.ref cimport Py_XDECREF
 from libc.errno cimport EINTR, errno
-from libc.stdint cimport INT32_MAX, INT64_MAX, int32_t, int64_t, uint8_t
+from libc.stdint cimport INT32_MAX, INT64_MAX, int32_t, int64_t, uint8_t, uint64_t
 from libc.string cimport memchr, memcpy, memmove, memset
 
 from buffers cimport acquire
 from resp_plain cimport (
     AS_CLAIMED, AS_RANGE, PLAIN_ROWS, ROWS, SCORED, first_of, leading_of, operations_of, plain_numbers, plain_row_of,
 )
-from resp_run cimport OUT_OF_BOUNDS, Answers, Counts, command_stop, digits, measure_run, put_bulk, range_of, write_run
+from resp_run cimport (
+    OUT_OF_BOUNDS, Answers, Counts, bulk_reply, command_stop, digits, measure_run, number_reply, put_bulk, put_number,
+    range_of, write_run
+)
 from resp_text cimport Text, is_word, next_word, short_number, span, to_int64
 from sadik.kernels.native.batch cimport (
     ADD_KIND, CLAIM_KIND, GET_KIND, KEY_KIND, LOOK_KIND, MAKE_KIND, SCORE_KIND, SET_KIND, WRITE_BITS, Batch, has_text,
@@ -783,25 +786,54 @@ def commands_of(Batch batch not None, Py_ssize_t first, Py_ssize_t stop):
     return found
 
 
-def bulk(value):
+cpdef bytes bulk(value):
     cdef Py_buffer view
     cdef bytes reply
     acquire(value, &view, 0, "value")
     try:
-        reply = PyBytes_FromStringAndSize(NULL, 1 + digits(view.len) + 2 + view.len + 2)
+        reply = PyBytes_FromStringAndSize(NULL, bulk_reply(NULL, view.len, NULL))
         put_bulk(<unsigned char*>PyBytes_AS_STRING(reply), <Text>view.buf, view.len)
         return reply
     finally:
         PyBuffer_Release(&view)
 
 
-# Most arrays are short, and formatting a header takes longer than joining their items.
-cdef tuple ARRAY_HEADERS = tuple([b"*%d\r\n" % count for count in range(256)])
+cpdef bytes array(items):
+    cdef unsigned char header[24]
+    cdef Py_ssize_t length = number_reply(c"*", len(items), header)
+    return b"".join([(<char*>header)[:length], *items])
 
 
-def array(items):
-    cdef Py_ssize_t count = len(items)
-    return b"".join([ARRAY_HEADERS[count] if count < len(ARRAY_HEADERS) else b"*%d\r\n" % count, *items])
+cpdef bytes bulk_array(list items):
+    cdef Py_ssize_t size = number_reply(c"*", len(items), NULL)
+    cdef bytes item, reply
+    for item in items:
+        size += bulk_reply(NULL, len(item), NULL)
+    reply = PyBytes_FromStringAndSize(NULL, size)
+    cdef unsigned char* out = <unsigned char*>PyBytes_AS_STRING(reply)
+    out += number_reply(c"*", len(items), out)
+    for item in items:
+        out = put_bulk(out, <Text>PyBytes_AS_STRING(item), len(item))
+    return reply
+
+
+cpdef bytes decimal(int64_t number):
+    cdef unsigned char text[24]
+    cdef bint negative = number < 0
+    cdef uint64_t size = 0 - <uint64_t>number if negative else <uint64_t>number
+    cdef int count = digits(size)
+    text[0] = c"-"
+    put_number(text + negative, size, count)
+    return PyBytes_FromStringAndSize(<char*>text, negative + count)
+
+
+cpdef bytes stream_id(uint64_t time_ms, uint64_t sequence):
+    cdef unsigned char text[48]
+    cdef int first = digits(time_ms), second = digits(sequence)
+    put_number(text, time_ms, first)
+    text[first] = c"-"
+    put_number(text + first + 1, sequence, second)
+    return PyBytes_FromStringAndSize(<char*>text, first + 1 + second)
 
 
 # ---- many connections ----

@@ -112,7 +112,7 @@ cpdef bytes increment(data, uint64_t bottom, uint64_t actor, uint64_t stamp, del
             raise InvalidRequest("the stamp of an increment must be greater than every stamp it knows")
         result = PyBytes_FromStringAndSize(NULL, increment_room(view.len))
         length = put_increment(<uint8_t*>PyBytes_AS_STRING(result), &source, bottom, actor, stamp, units, False)
-        return result[:length]
+        return PyBytes_AS_STRING(result)[:length]
     finally:
         PyBuffer_Release(&view)
 

@@ -454,7 +454,7 @@ def is_dead(data):
         PyBuffer_Release(&view)
 
 
-def fingerprint(digest, data):
+cpdef uint64_t fingerprint(digest, data) except? 0:
     cdef Py_buffer name, view
     cdef Set source
     acquire(digest, &name, 16, "digest")

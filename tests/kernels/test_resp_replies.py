@@ -73,6 +73,18 @@ def test_twins_encode_alike(
 
 
 @TWINS
+def test_bulk_strings_and_numbers_are_written(twin: Any) -> None:
+    for items in ([], [b""], [b"a\r\n", bytes(1000)], [b"x"] * 300):
+        assert twin.bulk_array(items) == twin.array([twin.bulk(item) for item in items])
+    with pytest.raises(TypeError):
+        twin.bulk_array([b"a", None])
+    for number in (0, 9, 10, -1, -10, 2**63 - 1, -(2**63)):
+        assert twin.decimal(number) == str(number).encode()
+    assert twin.stream_id(0, 10) == b"0-10"
+    assert twin.stream_id(2**64 - 1, 2**64 - 1) == b"18446744073709551615-18446744073709551615"
+
+
+@TWINS
 def test_bulk_and_array_are_encoded(twin: Any) -> None:
     assert twin.bulk(b"") == b"$0\r\n\r\n"
     assert twin.bulk(memoryview(b"a\r\nb")) == b"$4\r\na\r\nb\r\n"

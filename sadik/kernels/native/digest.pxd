@@ -2,4 +2,5 @@
 
 cpdef bytes address_name(bucket, key)
 cpdef bytes name_digest(name, bytes buckets=*)
+cpdef bytes name_under(bytes key_name, unsigned char kind, bytes element)
 cpdef bytes element_digest(bytes name, bytes key_digest)

@@ -73,6 +73,9 @@ def element_name(bucket: Buffer, key: Buffer, kind: int, element: Buffer, /) -> 
     Raises as ``address_name``.
     """
 
+def name_under(key_name: bytes, kind: int, element: bytes) -> bytes:
+    """``element_name`` of an element whose key has a known name."""
+
 def element_digest(name: bytes, key_digest: bytes) -> bytes:
     """``name_digest`` of an element whose key has a known digest."""
 

@@ -67,6 +67,13 @@ cdef class Members:
     cdef tuple run_of_names(self, const Limit* near, const Limit* far, bint reverse)
     cdef Element** ranked(self, Py_ssize_t* first, Py_ssize_t* stop) except? NULL
     cpdef list entries(self, Py_ssize_t first, Py_ssize_t stop)
+    cpdef list names(self)
+    cpdef list values(self)
+    cpdef score(self, name)
+    cpdef rank(self, name)
+    cpdef list range(self, Py_ssize_t first, Py_ssize_t stop, bint reverse=*)
+    cpdef tuple by_score(self, double low, double high, bint low_open=*, bint high_open=*)
+    cpdef list random(self, Py_ssize_t count, uint64_t seed, bint repeats=*)
     cpdef bytes name_at(self, Py_ssize_t rank)
     cpdef bytes encode_range(self, Py_ssize_t first, Py_ssize_t stop, bint reverse, bint scores, int protocol)
 
@@ -83,3 +90,6 @@ cdef class Index:
     cdef uint64_t number(self, digest) except? 0
     cpdef Members get(self, digest)
     cdef int forget(self, uint64_t number) except -1
+
+
+cpdef bytes score_text(double score)

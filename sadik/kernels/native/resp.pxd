@@ -1,7 +1,7 @@
 # Parsers and lanes, for the compiled modules that use them directly. Their contract is resp.pyi, next to this file.
 
 from cpython.object cimport PyObject
-from libc.stdint cimport int64_t
+from libc.stdint cimport int64_t, uint64_t
 
 from resp_text cimport Text
 from sadik.kernels.native.batch cimport Batch
@@ -94,3 +94,10 @@ cdef class Lane(Parser):
     cpdef wait(self)
     cpdef Py_ssize_t send(self, bytes data) except -1
     cdef Py_ssize_t push(self, Text data, Py_ssize_t length) except -1
+
+
+cpdef bytes bulk(value)
+cpdef bytes array(items)
+cpdef bytes bulk_array(list items)
+cpdef bytes decimal(int64_t number)
+cpdef bytes stream_id(uint64_t time_ms, uint64_t sequence)

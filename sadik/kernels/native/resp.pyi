@@ -264,3 +264,12 @@ def bulk(value: Buffer) -> bytes:
 
 def array(items: Sequence[Buffer]) -> bytes:
     """``*n\\r\\n`` and the items, each already encoded."""
+
+def bulk_array(items: list[bytes]) -> bytes:
+    """An array of bulk strings."""
+
+def decimal(number: int) -> bytes:
+    """The digits of an int64."""
+
+def stream_id(time_ms: int, sequence: int) -> bytes:
+    """The text of a stream's id. Both parts are uint64."""

@@ -11,3 +11,4 @@ cpdef bytes replace(
     bytes current, uint64_t actor, uint64_t stamp, int flags, int kind, expires_at_ms, metadata, payload
 )
 cpdef bytes forget(data, horizon)
+cpdef uint64_t fingerprint(digest, data) except? 0

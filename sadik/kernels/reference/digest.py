@@ -104,6 +104,10 @@ def element_name(bucket: Buffer, key: Buffer, kind: int, element: Buffer, /) -> 
     return address_name(bucket, key) + bytes([kind]) + bytes(memoryview(element))
 
 
+def name_under(key_name: bytes, kind: int, element: bytes) -> bytes:
+    return key_name + bytes([kind]) + element
+
+
 def element_digest(name: bytes, key_digest: bytes) -> bytes:
     if len(key_digest) != DIGEST_BYTES:
         raise ValueError("a name and a digest of 16 bytes are needed")

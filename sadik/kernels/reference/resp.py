@@ -18,13 +18,16 @@ from sadik.kernels.reference.resp_plain import (
     add_plain,
     array,
     bulk,
+    bulk_array,
     check_prefix,
     commands_of,
+    decimal,
     encode_run,
     integer,
     lookups,
     plain,
     replies_to,
+    stream_id,
 )
 
 __all__ = [
@@ -40,8 +43,11 @@ __all__ = [
     "add_command",
     "array",
     "bulk",
+    "bulk_array",
     "commands_of",
+    "decimal",
     "encode_run",
+    "stream_id",
     "take_plain",
 ]
 

@@ -458,3 +458,15 @@ def bulk(value: Buffer) -> bytes:
 
 def array(items: Sequence[Buffer]) -> bytes:
     return b"*%d\r\n" % len(items) + b"".join(items)
+
+
+def bulk_array(items: list[bytes]) -> bytes:
+    return array([bulk(item) for item in items])
+
+
+def decimal(number: int) -> bytes:
+    return b"%d" % number
+
+
+def stream_id(time_ms: int, sequence: int) -> bytes:
+    return b"%d-%d" % (time_ms, sequence)
