@@ -5,6 +5,7 @@ read, or refused by the error that the parser names.
 from __future__ import annotations
 
 import random
+import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import cache
@@ -232,7 +233,7 @@ SCRIPTS = (
 
 @cache
 def interpreter() -> Interpreter:
-    made = Interpreter("7.0.15", 200, 16 << 20)
+    made = Interpreter("7.0.15", 200, 16 << 20, time.monotonic_ns)
     for script in SCRIPTS:
         assert made.compile(script, script) is None
     return made

@@ -109,10 +109,15 @@ def decode_context(context: str | bytes, digest: bytes, key: bytes) -> list[tupl
     Raises:
         InvalidContext: Too long, damaged, of another address or cluster, or of a newer format.
     """
+    return decode_whole(context, digest, key)[0]
+
+
+def decode_whole(context: str | bytes, digest: bytes, key: bytes) -> tuple[list[tuple[int, int]], int]:
+    """The results of ``decode_context`` and ``decode_floor``."""
     if not context:
         if not isinstance(context, str | bytes):
             raise InvalidContext(f"a context is bytes or text, not {type(context).__name__}")
-        return []
+        return [], 0
     if len(context) > TEXT_BYTES_MAX:
         raise InvalidContext(f"the context is longer than {TEXT_BYTES_MAX} bytes")
     raw = from_text(context)
@@ -132,7 +137,7 @@ def decode_context(context: str | bytes, digest: bytes, key: bytes) -> list[tupl
         versions.encode(entries, ())
     except InvalidRequest as error:
         raise InvalidContext(f"the context does not hold a history: {error}") from None
-    return entries
+    return entries, form.floor
 
 
 def form_of(body: bytes) -> Form | None:

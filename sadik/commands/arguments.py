@@ -24,6 +24,9 @@ STRING_BYTES_MAX: Final = 512 << 20
 VALUE_BYTES_MAX_SETTING: Final = "value_bytes_max"
 
 _ZERO: Final = ord("0")
+_MINUS: Final = ord("-")
+_UPPER_A: Final = ord("A")
+_UPPER_Z: Final = ord("Z")
 _INTEGER = re.compile(rb"0|-?[1-9][0-9]{0,18}")
 
 SYNTAX_ERROR: Final = "ERR syntax error"
@@ -39,6 +42,8 @@ def parse_integer(argument: bytes, refusal: str = NOT_AN_INTEGER) -> int:
     number = number_of(argument)
     if number >= 0 and (argument[0] != _ZERO or len(argument) == 1):
         return number
+    if argument == b"-1":
+        return -1
     if is_integer(argument):
         return int(argument)
     raise CommandError(refusal)
@@ -46,6 +51,8 @@ def parse_integer(argument: bytes, refusal: str = NOT_AN_INTEGER) -> int:
 
 def is_integer(argument: bytes) -> bool:
     """Whether ``parse_integer`` accepts a text."""
+    if not argument or not (argument[0] == _MINUS or _ZERO <= argument[0] <= _ZERO + 9):
+        return False
     return _INTEGER.fullmatch(argument) is not None and INT64_MIN <= int(argument) <= INT64_MAX
 
 
@@ -61,7 +68,10 @@ def counted_keys(arguments: Sequence[bytes], at: int) -> tuple[Sequence[bytes], 
 
 def option_word(argument: bytes) -> bytes:
     """An option in upper case. Redis compares options as C strings, so a zero byte ends them."""
-    return (argument.partition(b"\0")[0] if 0 in argument else argument).upper()
+    for byte in argument:
+        if not _UPPER_A <= byte <= _UPPER_Z:
+            return (argument.partition(b"\0")[0] if 0 in argument else argument).upper()
+    return argument
 
 
 def as_text(argument: bytes) -> str:
@@ -89,5 +99,4 @@ def wrong_arity_error(name: str) -> CommandError:
 
 def default_expiry_ms(call: Call) -> int:
     """Expiry of a value written now without a time to live of its own: by the bucket's ``ttl_ms``, or -1."""
-    ttl_ms = call.transaction.bucket.properties.ttl_ms
-    return -1 if ttl_ms is None else call.now_ms + ttl_ms
+    return call.transaction.default_expiry_ms

@@ -1,9 +1,12 @@
-"""BITFIELD and BITFIELD_RO: integers of any width at any bit of a string."""
+"""BITFIELD and BITFIELD_RO: integers of any width at any bit of a string.
+
+This module is compiled (``bitfield.pxd``).
+"""
 
 from __future__ import annotations
 
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final
 
 from sadik.commands.arguments import SYNTAX_ERROR, check_string_bytes, option_word, parse_integer
 from sadik.commands.bits import parse_bit_offset
@@ -27,8 +30,8 @@ class _Field:
         stop: The least length in bytes of a string that holds the whole field.
     """
 
-    def __init__(self, signed: bool, width: int, offset: int) -> None:
-        self.signed, self.width, self.offset = signed, width, offset
+    def __init__(self, is_signed: bool, width: int, offset: int) -> None:
+        self.is_signed, self.width, self.offset = is_signed, width, offset
         self.stop = (offset + width + 7) >> 3
         # The number of bits behind the field in its last byte.
         self._below = self.stop * 8 - offset - width
@@ -46,7 +49,7 @@ class _Field:
 
     def fit(self, number: int, overflow: bytes) -> int | None:
         """Fit a number into the field's range. Returns None if OVERFLOW FAIL refuses the number."""
-        least = -(1 << self.width - 1) if self.signed else 0
+        least = -(1 << self.width - 1) if self.is_signed else 0
         most = least + (1 << self.width) - 1
         if least <= number <= most:
             return number
@@ -56,19 +59,18 @@ class _Field:
 
     def _around(self, data: bytes | bytearray) -> int:
         """All bits of the bytes that the field touches. Bits past the string's end are 0."""
-        first = self.offset >> 3
-        return int.from_bytes(data[first : self.stop].ljust(self.stop - first, b"\0"))
+        number = 0
+        for at in range(self.offset >> 3, self.stop):
+            number = number << 8 | (data[at] if at < len(data) else 0)
+        return number
 
     def _wrap(self, number: int) -> int:
         number &= (1 << self.width) - 1
-        return number - (1 << self.width) if self.signed and number >> self.width - 1 else number
+        return number - (1 << self.width) if self.is_signed and number >> self.width - 1 else number
 
 
-class _Operation(NamedTuple):
-    word: bytes
-    field: _Field
-    operand: int
-    overflow: bytes
+_Operation = tuple[bytes, _Field, int, bytes]
+"""The word, the field, the operand, and the rule for an overflow."""
 
 
 def _parse(arguments: list[bytes]) -> list[_Operation]:
@@ -87,33 +89,36 @@ def _parse(arguments: list[bytes]) -> list[_Operation]:
             if overflow not in (b"WRAP", b"SAT", b"FAIL"):
                 raise CommandError("ERR Invalid OVERFLOW type specified")
             continue
-        field = _parse_field(*words[:2])
+        field = _parse_field(words[0], words[1])
         operand = parse_integer(words[2]) if count == 3 else 0
-        found.append(_Operation(word, field, operand, overflow))
+        found.append((word, field, operand, overflow))
     return found
 
 
 def _parse_field(kind: bytes, offset: bytes) -> _Field:
-    signed = kind[:1] == b"i"
+    is_signed = kind.startswith(b"i")
     width = parse_integer(kind[1:], _BAD_TYPE)
-    if kind[:1] not in (b"i", b"u") or not 1 <= width <= 63 + signed:
+    if not (is_signed or kind.startswith(b"u")) or not 1 <= width <= 63 + is_signed:
         raise CommandError(_BAD_TYPE)
-    if offset[:1] == b"#":
-        return _Field(signed, width, parse_bit_offset(offset[1:], width))
-    return _Field(signed, width, parse_bit_offset(offset))
+    if offset.startswith(b"#"):
+        return _Field(is_signed, width, parse_bit_offset(offset[1:], width))
+    return _Field(is_signed, width, parse_bit_offset(offset))
 
 
-def bitfield(call: Call, *, read_only: bool = False) -> Reply:
+def bitfield(read_only: bool, call: Call) -> Reply:
     """BITFIELD key [GET type offset | [OVERFLOW WRAP | SAT | FAIL] SET type offset value | INCRBY type offset
     increment]...: for SET the old number, for INCRBY the new one, null if FAIL has refused the change.
     """
     operations = _parse(call.arguments[2:])
-    length = max((one.field.stop for one in operations if one.word != b"GET"), default=0)
+    length = 0
+    for word, field, _, _ in operations:
+        if word != b"GET":
+            length = max(length, field.stop)
     if length and read_only:
         raise CommandError("ERR BITFIELD_RO only supports the GET subcommand")
     payload = call.record.payload
     if not length:
-        return [one.field.read(payload) for one in operations]
+        return [one[1].read(payload) for one in operations]
     # Checked before a value of that length is built.
     check_string_bytes(call, length)
     data = bytearray(payload.ljust(length, b"\0"))
@@ -127,7 +132,7 @@ def _apply(operation: _Operation, data: bytearray) -> int | None:
     old = field.read(data)
     if word == b"GET":
         return old
-    if word == b"SET" and not field.signed:
+    if word == b"SET" and not field.is_signed:
         # As in Redis a negative number is one of 64 bits without sign, and so too large.
         operand &= (1 << 64) - 1
     new = field.fit(operand if word == b"SET" else old + operand, overflow)
@@ -143,11 +148,11 @@ ROWS: Final = (
     Command(
         *("bitfield", -2, ("write", "denyoom"), 1, 1, 1, _BITMAP, "3.2.0"),
         "Reads and changes integers within a value.",
-        bitfield,
+        partial(bitfield, False),
     ),
     Command(
         *("bitfield_ro", -2, ("readonly", "fast"), 1, 1, 1, _BITMAP, "6.0.0"),
         "Reads integers within a value.",
-        partial(bitfield, read_only=True),
+        partial(bitfield, True),
     ),
 )

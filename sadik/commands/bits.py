@@ -2,6 +2,8 @@
 
 Bits past the end are 0, and a write there makes the string longer. Like APPEND, writes read the newest value
 and replace it whole. If two nodes write at the same time, one of the writes is hidden.
+
+This module is compiled (``bits.pxd``).
 """
 
 from __future__ import annotations
@@ -54,14 +56,16 @@ def parse_bit_offset(argument: bytes, width: int = 1) -> int:
 
 def getbit(call: Call) -> Reply:
     """GETBIT key offset."""
-    place, bit = divmod(parse_bit_offset(call.arguments[2]), 8)
+    offset = parse_bit_offset(call.arguments[2])
+    place, bit = offset >> 3, offset & 7
     payload = call.record.payload
     return 1 if place < len(payload) and payload[place] & 0x80 >> bit else 0
 
 
 def setbit(call: Call) -> Reply:
     """SETBIT key offset value: the old bit."""
-    place, bit = divmod(parse_bit_offset(call.arguments[2]), 8)
+    offset = parse_bit_offset(call.arguments[2])
+    place, bit = offset >> 3, offset & 7
     wanted = parse_integer(call.arguments[3], _BAD_BIT)
     if wanted not in (0, 1):
         raise CommandError(_BAD_BIT)
@@ -75,7 +79,7 @@ def setbit(call: Call) -> Reply:
     return 1 if old else 0
 
 
-def _bit_range(call: Call, first: int, length: int, *, keeps_order: bool) -> tuple[int, int]:
+def _bit_range(call: Call, first: int, length: int, keeps_order: bool) -> tuple[int, int]:
     """Read ``[start [end [BYTE | BIT]]]`` from argument ``first`` on, for a string of ``length`` bytes: the
     first bit, and the one behind the last.
 
@@ -84,9 +88,11 @@ def _bit_range(call: Call, first: int, length: int, *, keeps_order: bool) -> tup
             lie before the string, and then mean its first byte or bit.
     """
     words = call.arguments[first:]
+    if not words:
+        return 0, length * 8
     if len(words) > 3:
         raise CommandError(SYNTAX_ERROR)
-    start = parse_integer(words[0]) if words else 0
+    start = parse_integer(words[0])
     end = parse_integer(words[1]) if len(words) > 1 else -1
     unit = option_word(words[2]) if len(words) > 2 else b"BYTE"
     if unit not in (b"BYTE", b"BIT"):
@@ -100,13 +106,16 @@ def _bit_range(call: Call, first: int, length: int, *, keeps_order: bool) -> tup
     return start * width, min(end + 1, total) * width
 
 
-def _bits(payload: bytes, start: int, stop: int, outside: int) -> bytearray:
+def _bits(payload: bytes, start: int, stop: int, outside: int) -> bytes:
     """The bytes that hold the bits from ``start`` to ``stop``. Their other bits become ``outside``."""
-    part = bytearray(payload[start >> 3 : (stop + 7) >> 3])
+    whole = payload[start >> 3 : (stop + 7) >> 3]
+    if not (start | stop) & 7:
+        return whole
+    part = bytearray(whole)
     head, tail = 0xFF00 >> (start & 7) & 0xFF, 0xFF >> ((stop - 1 & 7) + 1)
     for place, mask in ((0, head), (-1, tail)):
         part[place] = part[place] | mask if outside else part[place] & ~mask
-    return part
+    return bytes(part)
 
 
 def bitcount(call: Call) -> Reply:
@@ -114,7 +123,7 @@ def bitcount(call: Call) -> Reply:
     payload = call.record.payload
     if len(call.arguments) == 3:
         raise CommandError(SYNTAX_ERROR)
-    start, stop = _bit_range(call, 2, len(payload), keeps_order=True)
+    start, stop = _bit_range(call, 2, len(payload), True)
     if start >= stop:
         return 0
     part = _bits(payload, start, stop, 0)
@@ -133,16 +142,17 @@ def bitpos(call: Call) -> Reply:
         raise CommandError("ERR The bit argument must be 1 or 0.")
     record = call.record
     payload = record.payload
-    start, stop = _bit_range(call, 3, len(payload), keeps_order=False)
+    start, stop = _bit_range(call, 3, len(payload), False)
     if not record.exists:
         return -wanted
     if start >= stop:
         return -1
     part = _bits(payload, start, stop, 1 - wanted)
     skipped = 0 if wanted else 0xFF
-    place = int((np.frombuffer(part, np.uint8) != skipped).argmax())
-    if found := part[place] ^ skipped:
-        return ((start >> 3) + place) * 8 + 8 - found.bit_length()
+    for place in range(len(part)):
+        if part[place] != skipped:
+            found = part[place] ^ skipped
+            return ((start >> 3) + place) * 8 + 8 - found.bit_length()
     return -1 if wanted or len(call.arguments) > 4 else len(payload) * 8
 
 

@@ -5,6 +5,8 @@ loses no element, and another client gets the element again. In MULTI and in scr
 
 Each command has a handler that pops without waiting. Its coroutine tries key after key by other commands.
 That runs if the command has to wait, if it lends its element, and if its keys have several coordinators.
+
+This module is compiled (``blocking.pxd``).
 """
 
 from __future__ import annotations
@@ -40,10 +42,7 @@ _PAUSES_S: Final = (0.05, 0.2, 1.0)
 
 def _timeout_s(call: Call, text: bytes) -> float:
     """Seconds to wait; 0 for ever."""
-    try:
-        seconds = parse_score(text)
-    except CommandError:
-        raise CommandError("ERR timeout is not a float or out of range") from None
+    seconds = parse_score(text, "ERR timeout is not a float or out of range")
     if seconds < 0:
         raise CommandError("ERR timeout is negative")
     if not math.isfinite(seconds) or call.now_ms + seconds * 1000 > INT64_MAX:
@@ -51,7 +50,7 @@ def _timeout_s(call: Call, text: bytes) -> float:
     return seconds
 
 
-def _several(arguments: Sequence[bytes], ends: Sequence[bytes]) -> tuple[Sequence[bytes], bytes, int]:
+def _several(arguments: list[bytes], ends: Sequence[bytes]) -> tuple[Sequence[bytes], bytes, int]:
     """Keys, end and count of ``numkeys key [key ...] end [COUNT count]``."""
     number = _positive(arguments[0], "ERR numkeys should be greater than 0")
     keys, rest = arguments[1 : 1 + number], arguments[1 + number :]
@@ -115,11 +114,13 @@ def _pop_now(call: Call, keys: Sequence[bytes], end: bytes, count: int) -> tuple
     for key in keys:
         owner = call.transaction.key(key)
         if end in (b"MIN", b"MAX"):
-            members, left = pop_part_of_members(call, owner, count, reverse=end == b"MAX")
+            members, left = pop_part_of_members(call, owner, count, end == b"MAX")
             if members:
                 return key, members, left
-        elif (found := Ordered(call, owner)).length:
-            values = found.pop(count, left=end == b"LEFT")
+            continue
+        found = Ordered(call, owner)
+        if found.length:
+            values = found.pop(count, end == b"LEFT")
             return key, values, min(count, found.length) - len(values)
     return b"", [], 0
 

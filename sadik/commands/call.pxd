@@ -11,7 +11,7 @@ from sadik.node.transaction cimport Transaction
 
 
 cdef list _NO_RECORDS
-cdef int _ANY_NODE
+cdef int _ANY_NODE, _ELEMENT_BYTES_MAX
 
 
 @cython.final
@@ -29,6 +29,9 @@ cdef class Call:
 
     cdef _take(self, Job own)
     cpdef Members members(self, int kind)
+    cpdef Members members_of(self, bytes key, int kind)
+    cpdef random(self)
+    cpdef bint is_one_commit(self) except -1
     cpdef let_waiters_go_first(self, Record owner)
 
 
@@ -39,6 +42,6 @@ cdef _run_part(Call call, Job own)
 cdef _count_lookup(Transaction transaction, Record record)
 @cython.locals(size=Py_ssize_t, at=Py_ssize_t)
 cdef _open_other_keys(Call call, Job own)
-@cython.locals(owner=Record, record=Record, size=Py_ssize_t, kind=int, name=bytes)
+@cython.locals(owner=Record, record=Record, size=Py_ssize_t, kind=int, name=bytes, at=Py_ssize_t)
 cdef _open_elements(Call call, Job own)
 cdef _check_node(Call call, Record record)

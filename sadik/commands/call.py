@@ -30,9 +30,11 @@ if TYPE_CHECKING:
 ELEMENT_BYTES_MAX: Final = 65535
 _SPREAD: Final = 0x9E3779B97F4A7C15
 """A factor that makes very different seeds of numbers that are almost the same."""
+_UINT64_MAX: Final = (1 << 64) - 1
 
 _NO_RECORDS: Final[list[Record]] = []
-# The compiled module keeps this number where no lookup is needed.
+# The compiled module keeps these numbers where no lookup is needed.
+_ELEMENT_BYTES_MAX: Final = ELEMENT_BYTES_MAX
 _ANY_NODE: Final = ANY_NODE
 
 T = TypeVar("T")
@@ -111,17 +113,19 @@ class Call:
 
     def let_waiters_go_first(self, owner: Record) -> None:
         """Before a pop, give the elements of a key to the clients that wait for them."""
+        if self.is_nested or self.pipeline.is_part:
+            return
         watches = self.server.coordinator.watches
-        if watches.is_awaited(owner.digest) and not (self.is_nested or self.pipeline.is_part):
+        if watches.is_awaited(owner.digest):
             self.fetched(owner.digest, partial(watches.until_served, owner.digest))
 
     def random(self) -> int:
         """A random number of 64 bits. Each run of a command gets the same numbers."""
         self.transaction.draws += 1
         if not self.job.seed:
-            self.job.seed = int.from_bytes(self.server.coordinator.entropy.random_bytes(8), "big")
+            self.job.seed = self.server.executor.draw_seed()
         parts = len(self.job.earlier or ())
-        return (self.job.seed + (parts << 32) + self.transaction.draws) * _SPREAD & 0xFFFFFFFFFFFFFFFF
+        return (self.job.seed + (parts << 32) + self.transaction.draws) * _SPREAD & _UINT64_MAX
 
 
 def run_command(
@@ -153,7 +157,7 @@ def _run_part(call: Call, own: Job) -> Reply:
         call.record = transaction.key(own.keys[0])
         if len(own.keys) > 1:
             _open_other_keys(call, own)
-        elif command.elements is not None:
+        elif command.element_at:
             _open_elements(call, own)
         elif own.need == _ANY_NODE and not call.is_nested and transaction.asks:
             _check_node(call, call.record)
@@ -189,9 +193,10 @@ def _open_other_keys(call: Call, own: Job) -> None:
 def _open_elements(call: Call, own: Job) -> None:
     owner, kind, size = call.record, own.command.kind, 0
     call.elements = []
-    for at in own.command.elements(call.arguments):  # type: ignore[misc]
-        name = call.arguments[at]
-        if len(name) > ELEMENT_BYTES_MAX:
+    at = own.command.first_element(call.arguments)
+    while at < len(call.arguments):
+        name, at = call.arguments[at], at + own.command.element_step
+        if len(name) > _ELEMENT_BYTES_MAX:
             raise long_element_error()
         record = call.transaction.element(owner, kind, name)
         call.elements.append(record)

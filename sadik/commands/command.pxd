@@ -3,13 +3,14 @@ cimport cython
 
 @cython.final
 cdef class Command:
-    cdef public object name, word, flags, group, since, summary, subcommands, right, level, kind, target
-    cdef public object handler, awaited, waits, options, blind, combine, destination, positions, elements
-    cdef public Py_ssize_t arity, first_key, last_key, step, count_at
-    cdef public int need
+    cdef public object name, word, flags, group, since, summary, subcommands, right, level, target
+    cdef public object handler, awaited, waits, options, blind, combine, destination, positions, skipped
+    cdef public Py_ssize_t arity, first_key, last_key, step, count_at, element_at, element_step
+    cdef public int need, kind
     cdef public bint pairs, writes, reads, blocks, is_script, is_for_scripts, is_queued, is_stateless
     cdef public bint has_one_key, uses_data, runs_alone, tries_first
 
+    cpdef Py_ssize_t first_element(self, list arguments) except -1
     cpdef key_positions(self, arguments)
     cpdef list keys_in(self, list arguments)
     cdef Py_ssize_t _first_key_at(self) except -1

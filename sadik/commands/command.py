@@ -107,7 +107,9 @@ class Command:
             command may also have ``first_key`` for its destination (ZUNIONSTORE).
         positions: Gives the positions of the keys, if the fields above cannot say them.
         kind: The kind of collection that the command is for (``typed.SET``, ...), or 0.
-        elements: Gives the positions of the elements that the command names. The handler gets their records.
+        elements: The position of the first element that the command names, and the step to the next one.
+            The handler gets their records.
+        skipped: Gives the number of options that stand before the elements.
         need: The node that runs the command (``replication.interface``). By default a write runs at its key's
             coordinator, and a read at any node.
         right: The right that the user needs on the connection's bucket. By default it follows from the flag
@@ -144,7 +146,8 @@ class Command:
         count_at: int = 0,
         positions: Callable[[Sequence[bytes]], range] | None = None,
         kind: int = 0,
-        elements: Callable[[Sequence[bytes]], range] | None = None,
+        elements: tuple[int, int] = (0, 0),
+        skipped: Callable[[list[bytes]], int] | None = None,
         need: int = -1,
         right: Right = BY_FLAGS,
     ) -> None:
@@ -153,7 +156,8 @@ class Command:
         self.group, self.since, self.summary, self.subcommands = group, since, summary, subcommands
         self.handler, self.awaited, self.waits, self.combine = handler, awaited, waits, combine
         self.options, self.blind, self.pairs, self.target = options, blind, pairs, target
-        self.destination, self.positions, self.kind, self.elements = destination, positions, kind, elements
+        self.destination, self.positions, self.kind, self.skipped = destination, positions, kind, skipped
+        self.element_at, self.element_step = elements
         self.tries_first = tries_first
         by_flags = [_RIGHTS[flag] for flag in flags if flag in _RIGHTS]
         assert right or by_flags, f"{name} does not say who may run it"
@@ -211,9 +215,16 @@ class Command:
         count = number_of(arguments[self.count_at]) if self.count_at else 0
         return min(self.count_at + 1 + max(count, 0), len(arguments))
 
-    def requests(self, arguments: Sequence[bytes]) -> int:
+    def first_element(self, arguments: list[bytes]) -> int:
+        """The position of the first element that the command names."""
+        return self.element_at if self.skipped is None else self.element_at + self.skipped(arguments)
+
+    def element_positions(self, arguments: list[bytes]) -> range:
+        return range(self.first_element(arguments), len(arguments), self.element_step)
+
+    def requests(self, arguments: list[bytes]) -> int:
         """Number of requests that limits count for the command: one for each key or element that it names."""
-        elements = 1 if self.elements is None else len(self.elements(arguments))
+        elements = len(self.element_positions(arguments)) if self.element_at else 1
         return max(len(self.key_positions(arguments)), 1) * max(elements, 1)
 
     @property

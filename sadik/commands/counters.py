@@ -34,6 +34,8 @@ def parse_amount(text: bytes, refusal: str = "ERR value is not a valid float") -
     """A decimal number in units, rounded to their whole. Raises ``CommandError``: ``refusal``."""
     if not _FLOAT.fullmatch(text) or len(text) > _DIGITS_MAX:
         raise CommandError(refusal)
+    if (plain := units_of(text)) is not None:
+        return plain
     number = Decimal(text.decode())
     if not number or number.adjusted() < -_DECIMALS - 1:
         # Its digits may be too many to be written out.

@@ -15,7 +15,7 @@ from sadik.metrics.children cimport CounterChild
 cdef class Executor:
     cdef public Admission admission
     cdef public object forwarding, on_finished
-    cdef object _server, _coordinator, _instruments, _figures, _clock, _now_ns, _loop
+    cdef object _server, _coordinator, _instruments, _figures, _clock, _now_ns, _loop, _seed
     cdef SlowLog _slow_log
     cdef CounterChild _ok_replies
     cdef list _queue

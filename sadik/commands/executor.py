@@ -15,7 +15,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Coroutine, Mapping, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from sadik.commands import transactions
 from sadik.commands.admission import Admission
@@ -32,9 +32,15 @@ from sadik.commands.session import Session
 from sadik.commands.values import NOT_RUN, Failure, NoArray, Reply, size_of
 from sadik.config import NodeConfig
 from sadik.env.clock import Clock
+from sadik.env.entropy import random_uint64
 from sadik.errors import LimitReached, Misrouted
 from sadik.ids import NodeId
 from sadik.node.options import DEFAULT
+
+# Knuth's linear congruential generator of 64 bits.
+_MULTIPLIER: Final = 6364136223846793005
+_INCREMENT: Final = 1442695040888963407
+_UINT64_MAX: Final = (1 << 64) - 1
 
 
 class Executor:
@@ -50,6 +56,7 @@ class Executor:
     ) -> None:
         self.admission = Admission(commands, config.resp.request_bytes_max)
         self.on_finished: Any = None
+        self._seed = 0
         self._server = server
         self._coordinator = server.coordinator
         self._instruments = server.instruments
@@ -132,6 +139,12 @@ class Executor:
         except Exception as failure:  # noqa: BLE001  A bug must not leave its client without an answer.
             return reply_of(job.command.name, failure)
         return reply
+
+    def draw_seed(self) -> int:
+        """64 random bits for one command. Only the first call takes entropy, which costs a system call."""
+        seed = self._seed or random_uint64(self._coordinator.entropy)
+        self._seed = (seed * _MULTIPLIER + _INCREMENT) & _UINT64_MAX
+        return self._seed
 
     # Pipelines.
 

@@ -3,6 +3,7 @@ cimport cython
 from sadik.commands.arguments cimport check_value_bytes, default_expiry_ms, option_word, parse_integer
 from sadik.commands.call cimport Call
 from sadik.commands.counters cimport add_whole
+from sadik.commands.members cimport pick, scan
 from sadik.commands.values cimport Encoded
 from sadik.kernels.native cimport members as kernel
 from sadik.kernels.native cimport typed
@@ -11,7 +12,7 @@ from sadik.node.records cimport Record
 
 cpdef check_kind(Record record, int kind)
 cpdef _open(Call call)
-@cython.locals(field=Record, at=Py_ssize_t, added=Py_ssize_t)
+@cython.locals(field=Record, at=Py_ssize_t, added=Py_ssize_t, words=list)
 cpdef hset(Call call)
 cpdef hmset(Call call)
 cpdef hsetnx(Call call)

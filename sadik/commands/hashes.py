@@ -47,14 +47,14 @@ def _open(call: Call) -> None:
 
 def hset(call: Call) -> Reply:
     """HSET key field value [field value ...]: the number of new fields."""
-    values = call.arguments[3::2]
-    for value in values:
-        check_value_bytes(call.server, len(value))
+    words = call.arguments
+    for at in range(3, len(words), 2):
+        check_value_bytes(call.server, len(words[at]))
     _open(call)
     added = 0
     for at, field in enumerate(call.elements):
         added += not field.exists
-        field.put(values[at])
+        field.put(words[3 + 2 * at])
     return added
 
 
@@ -78,7 +78,8 @@ def _values(call: Call) -> list[bytes | None]:
 
 def hget(call: Call) -> Reply:
     """HGET key field."""
-    return _values(call)[0]
+    check_kind(call.record, typed.HASH)
+    return call.elements[0].shown
 
 
 def hmget(call: Call) -> Reply:
@@ -176,21 +177,8 @@ def hset_options(arguments: list[bytes]) -> Options:
     return DEFAULT
 
 
-def pairs(arguments: Sequence[bytes]) -> range:
-    """Positions of fields with values."""
-    return range(2, len(arguments), 2)
-
-
-def all_after_key(arguments: Sequence[bytes]) -> range:
-    """Positions of elements that are all there is behind the key."""
-    return range(2, len(arguments))
-
-
-def _after_fields(arguments: Sequence[bytes]) -> range:
-    """Positions of the fields of HGETDEL."""
-    return range(4, len(arguments))
-
-
+PAIRS: Final = (2, 2)
+"""``Command.elements`` of fields with values."""
 _READ: Final = ("readonly", "fast")
 _WRITE: Final = ("write", "denyoom", "fast")
 _HASH: Final = "hash"
@@ -205,14 +193,16 @@ def element_row(
     since: str,
     summary: str,
     handler: Handler,
-    elements: Callable[[Sequence[bytes]], range] = all_after_key,
+    elements: tuple[int, int] = (2, 1),
     combine: Callable[[Sequence[Reply]], Reply] | None = None,
     options: Callable[[list[bytes]], Options] | None = None,
+    skipped: Callable[[list[bytes]], int] | None = None,
 ) -> Command:
     """The row of a command that names elements of one kind of collection."""
     return Command(
         *(name, arity, flags, 1, 1, 1, group, since, summary, handler),
         elements=elements,
+        skipped=skipped,
         combine=combine,
         options=options,
         kind=kind,
@@ -231,18 +221,18 @@ def _whole_row(name: str, arity: int, since: str, summary: str, handler: Handler
 
 
 ROWS: Final = (
-    _row("hset", -4, _WRITE, "2.0.0", "Writes fields.", hset, pairs, sum_replies, hset_options),
-    _row("hmset", -4, _WRITE, "2.0.0", "Writes fields, as HSET.", hmset, pairs, mset_reply, hset_options),
-    _row("hsetnx", 4, _WRITE, "2.0.0", "Writes a field where none is (advisory).", hsetnx, pairs),
-    _row("hincrby", 4, _WRITE, "2.0.0", "Adds to a counter in a field.", hincrby, pairs),
-    _row("hincrbyfloat", 4, _WRITE, "2.6.0", "Adds a decimal number to a field.", hincrbyfloat, pairs),
+    _row("hset", -4, _WRITE, "2.0.0", "Writes fields.", hset, PAIRS, sum_replies, hset_options),
+    _row("hmset", -4, _WRITE, "2.0.0", "Writes fields, as HSET.", hmset, PAIRS, mset_reply, hset_options),
+    _row("hsetnx", 4, _WRITE, "2.0.0", "Writes a field where none is (advisory).", hsetnx, PAIRS),
+    _row("hincrby", 4, _WRITE, "2.0.0", "Adds to a counter in a field.", hincrby, PAIRS),
+    _row("hincrbyfloat", 4, _WRITE, "2.6.0", "Adds a decimal number to a field.", hincrbyfloat, PAIRS),
     _row("hget", 3, _READ, "2.0.0", "The value of a field.", hget),
     _row("hmget", -3, _READ, "2.0.0", "The values of several fields.", hmget, combine=mget_reply),
     _row("hexists", 3, _READ, "2.0.0", "Tells whether a field is there.", hexists),
     _row("hstrlen", 3, _READ, "3.2.0", "Length of a field's value in bytes.", hstrlen),
     _row(
         *("hgetdel", -5, ("write", "fast"), "8.0.0", "Removes fields, and answers their values.", hgetdel),
-        _after_fields,
+        (4, 1),
     ),
     _row("hdel", -3, ("write", "fast"), "2.0.0", "Removes fields.", hdel, combine=sum_replies),
     _whole_row("hgetall", 2, "2.0.0", "All fields and their values.", partial(_encoded, kernel.BOTH)),

@@ -43,12 +43,7 @@ def _union(payloads: list[bytes], elements: Sequence[bytes] = ()) -> tuple[bytes
 
 def _write(call: Call, payload: bytes) -> None:
     check_value_bytes(call.server, len(payload))
-    record = call.record
-    value = record.value
-    if value is None:
-        record.put(payload, default_expiry_ms(call))
-    else:
-        record.put(payload, value.expires_at_ms, metadata=value.metadata)
+    call.record.rewrite(payload, default_expiry_ms(call))
 
 
 def add(call: Call) -> Reply:

@@ -1,4 +1,7 @@
-"""Commands on keys of any type, such as DEL, EXISTS and TYPE, and the parsing of buckets and cursors."""
+"""Commands on keys of any type, such as DEL, EXISTS and TYPE, and the parsing of buckets and cursors.
+
+This module is compiled (``keys.pxd``).
+"""
 
 from __future__ import annotations
 
@@ -23,6 +26,7 @@ NUMBERED_BUCKETS: Final = len(DATABASES)
 """Databases of Redis: SELECT 0 to 15 take the buckets ``0`` to ``15``."""
 _EMBEDDED_BYTES_MAX: Final = 44
 """The longest string that Redis keeps within its object."""
+_CURSOR_STOP: Final = 1 << CURSOR_BITS
 _INT32_MIN: Final = -(1 << 31)
 _INT32_MAX: Final = (1 << 31) - 1
 
@@ -116,7 +120,7 @@ def selected_bucket(session: Session, argument: bytes) -> bytes:
 
 def parse_cursor(argument: bytes) -> int:
     """A cursor of SCAN and its like."""
-    if argument.isdigit() and len(argument) <= 19 and (cursor := int(argument)) < 1 << CURSOR_BITS:
+    if argument.isdigit() and len(argument) <= 19 and (cursor := int(argument)) < _CURSOR_STOP:
         return cursor
     raise CommandError("ERR invalid cursor")
 

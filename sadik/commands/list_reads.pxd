@@ -1,11 +1,16 @@
+cimport cython
+
 from sadik.commands.arguments cimport option_word, parse_integer
 from sadik.commands.call cimport Call
 from sadik.commands.sorted_set_ranges cimport ByRank
 from sadik.commands.values cimport Encoded
 from sadik.kernels.native cimport typed
+from sadik.kernels.native.members cimport Members
 
 
 cpdef length(Call call)
+@cython.locals(members=Members, span=ByRank, first=Py_ssize_t, stop=Py_ssize_t)
 cpdef elements(Call call)
+@cython.locals(members=Members, index=cython.longlong, rank=Py_ssize_t)
 cpdef element(Call call)
 cpdef indexes(Call call)

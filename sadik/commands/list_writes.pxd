@@ -1,6 +1,6 @@
 cimport cython
 
-from sadik.commands.arguments cimport check_value_bytes, parse_integer
+from sadik.commands.arguments cimport check_value_bytes, option_word, parse_integer
 from sadik.commands.call cimport Call
 from sadik.commands.ordered cimport Ordered, part_of
 from sadik.node.records cimport Record
@@ -18,3 +18,8 @@ cpdef replace(Call call)
 cpdef remove(Call call)
 @cython.locals(source=Record, destination=Record)
 cpdef move_between(Call call, bint from_left, bint to_left)
+cpdef bint is_left(bytes word) except -1
+cpdef move(Call call)
+cpdef lend(Call call)
+@cython.locals(owner=Record, record=Record)
+cpdef take(Call call)

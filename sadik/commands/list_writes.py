@@ -44,9 +44,10 @@ def part_reply(values: Sequence[bytes], count: int) -> Reply:
 
 def is_left(word: bytes) -> bool:
     """Parse LEFT as True and RIGHT as False. Any other word is a syntax error."""
-    if option_word(word) not in (b"LEFT", b"RIGHT"):
+    end = option_word(word)
+    if end not in (b"LEFT", b"RIGHT"):
         raise CommandError(SYNTAX_ERROR)
-    return option_word(word) == b"LEFT"
+    return end == b"LEFT"
 
 
 # Pushes and pops.
@@ -91,12 +92,14 @@ def move(call: Call) -> Reply:
     """LMOVE source destination {LEFT | RIGHT} {LEFT | RIGHT}, and RPOPLPUSH: the element. The pop and the
     push are one commit.
     """
-    return move_between(call, *map(is_left, call.arguments[3:] or (b"RIGHT", b"LEFT")))
+    if len(call.arguments) == 3:
+        return move_between(call, False, True)
+    return move_between(call, is_left(call.arguments[3]), is_left(call.arguments[4]))
 
 
 def move_between(call: Call, from_left: bool, to_left: bool) -> bytes | None:
     """Move an element from the first key of a command to its second key."""
-    source, destination = call.records
+    source, destination = call.record, call.others[0]
     if not call.is_one_commit():
         raise CommandError(SCATTERED)
     taken = Ordered(call, source).at_end(1, from_left)

@@ -7,6 +7,7 @@ from sadik.commands.values cimport Encoded
 from sadik.kernels.native cimport members as kernel
 from sadik.kernels.native cimport typed
 from sadik.node.records cimport Record
+from sadik.node.transaction cimport Transaction
 
 
 @cython.final
@@ -20,11 +21,15 @@ cdef class Replacement:
     cdef list _part
     cdef bint _is_last
 
+    @cython.locals(transaction=Transaction, owner=Record)
     cdef _write_part(self, Call call)
     @cython.locals(size=Py_ssize_t)
     cdef list _next_part(self)
 
 
+@cython.locals(kind=int)
 cpdef take(Call call, Record owner, names)
+@cython.locals(members=kernel.Members, found=list, with_values=bint)
 cpdef scan(Call call, int kind, bytes names_only=*)
+@cython.locals(members=kernel.Members)
 cpdef pick(Call call, int kind, bytes with_values=*, shown=*)

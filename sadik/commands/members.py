@@ -105,6 +105,8 @@ def shown_in_steps(items: Sequence[T], shape: Callable[[Any], Reply], protocol: 
 
 def names_of(members: kernel.Members) -> Steps[list[bytes]]:
     """The names of all elements. An element that exists all the time comes exactly once."""
+    if len(members) <= STEP:
+        return members.names()
     found: list[bytes] = []
     cursor, page = members.page(0, STEP)
     while cursor:
@@ -245,8 +247,11 @@ def pick(call: Call, kind: int, with_values: bytes = b"", shown: Callable[[bytes
         with_values: The option that asks for values.
         shown: Makes the reply for one value.
     """
+    if len(call.arguments) == 2:
+        members = call.members(kind)
+        return None if members is None else members.random(1, call.random())[0]
     options = call.arguments[2:]
-    count = parse_integer(options[0]) if options else 1
+    count = parse_integer(options[0])
     shows_values = len(options) == 2 and bool(with_values) and option_word(options[1]) == with_values
     if len(options) > 1 and not shows_values:
         raise CommandError(SYNTAX_ERROR)
@@ -258,10 +263,8 @@ def pick(call: Call, kind: int, with_values: bytes = b"", shown: Callable[[bytes
         raise LimitReached(f"at most {REPEATS_MAX} elements are picked at once")
     members = call.members(kind)
     if members is None:
-        return [] if options else None
+        return []
     names = members.random(min(abs(count), max(len(members), -count)), call.random(), count < 0)
-    if not options:
-        return names[0]
     shape = partial(_with_values, members, shown) if shows_values else list
     return Computation(shown_in_steps(names, shape, call.session.protocol))(call)
 

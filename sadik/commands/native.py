@@ -46,9 +46,9 @@ _UNCHANGED: Final = b"UNCHANGED"
 
 def _options(first: int, allowed: frozenset[str], arguments: list[bytes]) -> Options:
     """Quorums, timeout and time to live, given as pairs from argument ``first`` on."""
-    words = [as_text(argument) for argument in arguments[first:]]
-    if not words:
+    if len(arguments) <= first:
         return DEFAULT
+    words = [as_text(argument) for argument in arguments[first:]]
     if len(words) % 2:
         raise InvalidRequest(f"option {words[-1][:40]!r} has no value")
     pairs = list(zip(words[::2], words[1::2], strict=True))
@@ -172,7 +172,7 @@ def raised_or(reply: Reply) -> bytes:
 
 def _check_condition(call: Call, options: list[bytes]) -> bool:
     """Raise ``ConditionFailed`` unless the option ONLY holds. Return False for a write without ONLY."""
-    if (word := _condition(call, options)) is None:
+    if not options or (word := _condition(call, options)) is None:
         return False
     record = call.record
     if word != _UNCHANGED:

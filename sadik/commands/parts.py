@@ -26,8 +26,8 @@ def is_long(job: Job) -> bool:
     command = job.command
     if command.combine is None:
         return False
-    if command.elements is not None:
-        return len(command.elements(job.arguments)) > _NAMED_MAX
+    if command.element_at:
+        return len(command.element_positions(job.arguments)) > _NAMED_MAX
     return command.cuts_keys and len(job.keys) > _NAMED_MAX
 
 
@@ -39,8 +39,8 @@ async def run_in_parts(call: Call) -> Reply:
     # A name or a value that is too long is refused before any part has run.
     if command.pairs:
         check_value_bytes(call.server, max(map(len, job.arguments[2::2])))
-    if command.elements is not None and any(
-        len(job.arguments[at]) > ELEMENT_BYTES_MAX for at in command.elements(job.arguments)
+    if command.element_at and any(
+        len(job.arguments[at]) > ELEMENT_BYTES_MAX for at in command.element_positions(job.arguments)
     ):
         raise long_element_error()
     replies: list[Reply] = []
@@ -60,7 +60,7 @@ async def run_in_parts(call: Call) -> Reply:
 
 def _by_size(job: Job) -> Iterator[list[bytes]]:
     command, arguments = job.command, job.arguments
-    places = command.key_positions(arguments) if command.elements is None else command.elements(arguments)
+    places = command.element_positions(arguments) if command.element_at else command.key_positions(arguments)
     # Of the arguments that belong to an element, a score stands before it, and a field's value behind.
     first = places.start - (places.step - (len(arguments) - places[-1]))
     for at in range(first, len(arguments), _NAMED_MAX * places.step):
@@ -69,7 +69,7 @@ def _by_size(job: Job) -> Iterator[list[bytes]]:
 
 def _by_coordinator(call: Call, words: list[bytes]) -> list[list[bytes]]:
     command = call.job.command
-    if command.elements is not None or not command.writes:
+    if command.element_at or not command.writes:
         return [words]
     bucket, replication = call.server.coordinator.vnodes.buckets.get(call.session.bucket), call.replication
     parts: dict[Hashable, list[bytes]] = {}

@@ -1,11 +1,14 @@
 cimport cython
 
 from sadik.commands.values cimport Encoded
+from sadik.kernels.native cimport members, resp
 
 
 cdef tuple _SMALL
+cdef object _INT64_MIN, _INT64_MAX
 
 
+@cython.locals(number=cython.longlong)
 cpdef encode(reply, protocol)
 cpdef bint is_reply(bytes data) except -1
 @cython.locals(at=Py_ssize_t)

@@ -9,14 +9,25 @@ This module is compiled (``replies.pxd``).
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final
 
-from sadik.commands.values import Encoded, Failure, Joined, NoArray, Pairs, Reply, Status, Unordered, Verbatim
+from sadik.commands.values import (
+    OK,
+    Encoded,
+    Failure,
+    Joined,
+    NoArray,
+    Pairs,
+    Reply,
+    Status,
+    Unordered,
+    Verbatim,
+)
 from sadik.kernels import members, resp
 
-array = resp.array
-bulk = resp.bulk
+_INT64_MIN: Final = -(1 << 63)
+_INT64_MAX: Final = (1 << 63) - 1
 _SMALL: Final = tuple(b":%d\r\n" % number for number in range(256))
 
 _HEAD: Final = re.compile(
@@ -27,28 +38,31 @@ _HEAD: Final = re.compile(
 def encode(reply: Reply, protocol: int) -> bytes:
     """A reply in the protocol 2 or 3."""
     if isinstance(reply, bytes):
-        return bulk(reply)
+        return resp.bulk(reply)
     if isinstance(reply, int):
-        return _SMALL[reply] if 0 <= reply < len(_SMALL) else b":%d\r\n" % reply
+        if not _INT64_MIN <= reply <= _INT64_MAX:
+            return b":%d\r\n" % reply
+        number = reply
+        return _SMALL[number] if 0 <= number < len(_SMALL) else b":" + resp.decimal(number) + b"\r\n"
     if type(reply) is Encoded:
         encoded: bytes = reply.value
         return encoded
     if isinstance(reply, Status):
-        return b"+%b\r\n" % reply.value.encode()
+        return b"+OK\r\n" if reply is OK else b"+%b\r\n" % reply.value.encode()
     if reply is None or isinstance(reply, NoArray):
         return b"_\r\n" if protocol == 3 else b"$-1\r\n" if reply is None else b"*-1\r\n"
     if isinstance(reply, (list, tuple)):
-        return array([encode(one, protocol) for one in reply])
+        return resp.array([encode(one, protocol) for one in reply])
     if isinstance(reply, float):
         text = members.score_text(reply)
-        return b",%b\r\n" % text if protocol == 3 else bulk(text)
+        return b",%b\r\n" % text if protocol == 3 else resp.bulk(text)
     if isinstance(reply, str):
-        return bulk(reply.encode())
+        return resp.bulk(reply.encode())
     if isinstance(reply, Failure):
         return error(reply.value)
     if isinstance(reply, dict):
         items = [encode(part, protocol) for pair in reply.items() for part in pair]
-        return b"%%%d\r\n%b" % (len(reply), b"".join(items)) if protocol == 3 else array(items)
+        return b"%%%d\r\n%b" % (len(reply), b"".join(items)) if protocol == 3 else resp.array(items)
     if isinstance(reply, Unordered):
         return _marked(b"~", encode(reply.value, protocol), protocol)
     if isinstance(reply, Pairs):
@@ -59,7 +73,7 @@ def encode(reply: Reply, protocol: int) -> bytes:
         return join([encode(part, protocol) for part in reply.value])
     if isinstance(reply, Verbatim):
         text = reply.value.encode()
-        return b"=%d\r\ntxt:%b\r\n" % (len(text) + 4, text) if protocol == 3 else bulk(text)
+        return b"=%d\r\ntxt:%b\r\n" % (len(text) + 4, text) if protocol == 3 else resp.bulk(text)
     raise TypeError(f"a {type(reply).__name__} is no reply")
 
 
@@ -113,14 +127,6 @@ def _is_array(data: bytes) -> bool:
     while at < len(data) and at <= 10 and 48 <= data[at] <= 57:
         at += 1
     return 1 < at < len(data) - 1 and data[0] == 42 and data[at] == 13 and data[at + 1] == 10
-
-
-# An entry of a stream stores its fields as an encoded array, so a read need not encode them.
-
-
-def bulk_array(items: Iterable[bytes]) -> bytes:
-    """An array of bulk strings."""
-    return array([bulk(item) for item in items])
 
 
 def texts_of(encoded: bytes) -> Iterator[bytes]:

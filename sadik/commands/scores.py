@@ -21,6 +21,7 @@ _NUMBER: Final = re.compile(
 _SCORE: Final = struct.Struct("<d")
 
 pack = _SCORE.pack
+_unpack = _SCORE.unpack
 
 
 def parse_score(text: bytes, refusal: str = "ERR value is not a valid float") -> float:
@@ -53,7 +54,7 @@ def parse_bound(text: bytes) -> tuple[float, bool]:
 
 def unpack(payload: bytes) -> float:
     """The score that a member's payload holds."""
-    score: float = _SCORE.unpack(payload)[0]
+    score: float = _unpack(payload)[0]
     return score
 
 

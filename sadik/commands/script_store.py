@@ -33,7 +33,10 @@ class ScriptStore:
         session: For the commands of the script that runs.
     """
 
-    def __init__(self, limits: RespConfig, ask_others: Callable[..., Awaitable[list[Reply]]]) -> None:
+    def __init__(
+        self, limits: RespConfig, ask_others: Callable[..., Awaitable[list[Reply]]], now_ns: Callable[[], int]
+    ) -> None:
+        self._now_ns = now_ns
         self._limits = limits
         self._ask_others = ask_others
         self._sources: OrderedDict[bytes, bytes] = OrderedDict()
@@ -51,7 +54,9 @@ class ScriptStore:
         """
         if self._interpreter is None:
             limits = self._limits
-            self._interpreter = Interpreter(REDIS_VERSION, limits.script_max_ms, limits.script_bytes_max)
+            self._interpreter = Interpreter(
+                REDIS_VERSION, limits.script_max_ms, limits.script_bytes_max, self._now_ns
+            )
         return self._interpreter
 
     def load(self, source: bytes) -> bytes:

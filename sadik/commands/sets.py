@@ -43,6 +43,7 @@ from sadik.commands.strings import mget_reply
 from sadik.commands.values import Encoded, Reply, Unordered
 from sadik.kernels import members as kernel
 from sadik.kernels import typed
+from sadik.node.records import Record
 from sadik.node.replication.interface import ONE_NODE, REPLICA
 
 _NOT_POSITIVE: Final = "ERR value is out of range, must be positive"
@@ -168,64 +169,77 @@ Sets = Sequence[kernel.Members | None]
 Combine = Callable[[Sets], Steps[list[bytes]]]
 
 
-def _kept(names: list[bytes], others: Sets, *, is_in: bool) -> Steps[list[bytes]]:
+def _filter(names: list[bytes], others: Sets, is_in: bool) -> list[bytes]:
     """The names that are in all of some sets, or in none."""
+    for other in others:
+        if other is not None:
+            # A lookup in a collection hashes the name with BLAKE3, which costs more than copying a few names.
+            known = set(other.names()) if len(other) <= 2 * len(names) else other
+            names = [name for name in names if (name in known) is is_in]
+    return names
+
+
+def _kept(members: kernel.Members, others: Sets, is_in: bool) -> Steps[list[bytes]]:
+    """``_filter`` of all members of a set."""
+    if len(members) <= STEP:
+        return _filter(members.names(), others, is_in)
+    names = yield from names_of(members)
     found: list[bytes] = []
     for first in range(0, len(names), STEP):
-        if first:
-            yield
-        part = names[first : first + STEP]
-        for other in filter(None, others):
-            part = [name for name in part if (name in other) is is_in]
-        found += part
+        yield
+        found += _filter(names[first : first + STEP], others, is_in)
     return found
 
 
 def _intersection(sets: Sets) -> Steps[list[bytes]]:
-    there = sorted([one for one in sets if one is not None], key=len)
+    there = [one for one in sets if one is not None]
     if len(there) < len(sets):
         return []
-    found: list[bytes] = yield from _kept((yield from names_of(there[0])), there[1:], is_in=True)
+    there.sort(key=len)
+    found: list[bytes] = yield from _kept(there[0], there[1:], True)
     return found if all(there) else []
 
 
 def _union(sets: Sets) -> Steps[list[bytes]]:
     found: dict[bytes, None] = {}
     looked = 0
-    for one in filter(None, sets):
+    for one in sets:
+        if one is None:
+            continue
         if looked > STEP:
             looked = 0
             yield
         looked += len(one)
-        found.update(dict.fromkeys((yield from names_of(one))))
+        for name in (yield from names_of(one)):
+            found[name] = None
     return list(found)
 
 
 def _difference(sets: Sets) -> Steps[list[bytes]]:
-    first, *others = sets
-    if first is None:
-        return []
-    return (yield from _kept((yield from names_of(first)), others, is_in=False))
+    first = sets[0]
+    return [] if first is None else (yield from _kept(first, sets[1:], False))
+
+
+def _sets_of(call: Call, records: list[Record]) -> Sets:
+    return [call.transaction.members(record, typed.SET) for record in records]
 
 
 def _shown(combine: Combine, call: Call) -> Reply:
     """SINTER, SUNION and SDIFF key [key ...]."""
-    sets, protocol = [call.transaction.members(one, typed.SET) for one in call.records], call.session.protocol
+    return Computation(_show(combine(_sets_of(call, call.records)), call.session.protocol))(call)
 
-    def steps() -> Steps[Handler]:
-        return (yield from shown_in_steps((yield from combine(sets)), Unordered, protocol))
 
-    return Computation(steps())(call)
+def _show(steps: Steps[list[bytes]], protocol: int) -> Steps[Handler]:
+    return (yield from shown_in_steps((yield from steps), Unordered, protocol))
 
 
 def _stored(combine: Combine, call: Call) -> Reply:
     """SINTERSTORE, SUNIONSTORE and SDIFFSTORE destination key [key ...]: the number of members."""
-    sets, key = [call.transaction.members(one, typed.SET) for one in call.others], call.arguments[1]
+    return Computation(_store(combine(_sets_of(call, call.others)), call.arguments[1]))(call)
 
-    def steps() -> Steps[Handler]:
-        return Replacement(key, typed.SET, zip((yield from combine(sets)), repeat(b"")))
 
-    return Computation(steps())(call)
+def _store(steps: Steps[list[bytes]], key: bytes) -> Steps[Handler]:
+    return Replacement(key, typed.SET, zip((yield from steps), repeat(b"")))
 
 
 def sintercard(call: Call) -> Reply:
@@ -239,12 +253,12 @@ def sintercard(call: Call) -> Reply:
         if limit < 0:
             raise CommandError("ERR LIMIT can't be negative")
     sets = [call.members_of(key, typed.SET) for key in keys]
+    return Computation(_count(_intersection(sets), limit))(call)
 
-    def steps() -> Steps[Handler]:
-        found = len((yield from _intersection(sets)))
-        return giving(min(found, limit) if limit else found)
 
-    return Computation(steps())(call)
+def _count(steps: Steps[list[bytes]], limit: int) -> Steps[Handler]:
+    found = len((yield from steps))
+    return giving(min(found, limit) if limit else found)
 
 
 _READ: Final = ("readonly", "fast")

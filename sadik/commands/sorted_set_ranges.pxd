@@ -2,6 +2,7 @@ cimport cython
 
 from sadik.commands.arguments cimport option_word, parse_integer
 from sadik.commands.call cimport Call
+from sadik.commands.members cimport pick, scan, take
 from sadik.commands.scores cimport parse_bound
 from sadik.commands.values cimport Encoded
 from sadik.kernels.native cimport members as kernel
@@ -14,7 +15,8 @@ cdef class Span:
 
 
 cdef class ByScore(Span):
-    cdef object _least, _most, _is_open, _is_open_above
+    cdef double _least, _most
+    cdef bint _is_open, _is_open_above
 
     cpdef (Py_ssize_t, Py_ssize_t) ranks(self, kernel.Members members) except *
 
@@ -43,14 +45,23 @@ cdef class Range:
     cdef (Py_ssize_t, Py_ssize_t) ranks(self, kernel.Members members) except *
 
 
+cdef _parse_name(bytes text)
+@cython.locals(at=Py_ssize_t, is_backward=bint, scores=bint, word=bytes)
 cpdef Range parse_range(list arguments, by, reverse, bint stores)
+@cython.locals(members=kernel.Members, wanted=Range, first=Py_ssize_t, stop=Py_ssize_t)
 cpdef zrange(by, reverse, Call call)
 cpdef zcard(Call call)
+@cython.locals(members=kernel.Members, span=Span, first=Py_ssize_t, stop=Py_ssize_t)
 cpdef zcount(by, Call call)
+@cython.locals(members=kernel.Members, options=list)
 cpdef zrank(bint reverse, Call call)
 cpdef zremrange(by, Call call)
+@cython.locals(members=kernel.Members, owner=Record, first=Py_ssize_t, stop=Py_ssize_t, count=Py_ssize_t)
 cpdef _remove_range(Span span, removed, Call call)
 cpdef _end_oldest(Call call, kernel.Members members, first, stop)
+@cython.locals(members=kernel.Members, part=Py_ssize_t, first=Py_ssize_t, taken=list)
+cpdef tuple pop_members(Call call, Record owner, long long count, bint reverse)
+@cython.locals(taken=list, options=list)
 cpdef zpop(bint reverse, Call call)
 cpdef zrandmember(Call call)
 cpdef zscan(Call call)

@@ -67,7 +67,13 @@ class ByName(Span):
     """
 
     def __init__(self, low: bytes, high: bytes, reverse: bool = False) -> None:
-        self._bounds = _parse_name(low), _parse_name(high), low[:1] == b"(", high[:1] == b"(", reverse
+        self._bounds = (
+            _parse_name(low),
+            _parse_name(high),
+            low.startswith(b"("),
+            high.startswith(b"("),
+            reverse,
+        )
         self._is_empty = low == b"+" or high == b"-"
 
     def ranks(self, members: kernel.Members) -> tuple[int, int]:
@@ -78,7 +84,7 @@ def _parse_name(text: bytes) -> bytes | None:
     """One end of a range of names, without its marker. None for the open ends ``-`` and ``+``."""
     if text in (b"-", b"+"):
         return None
-    if text[:1] not in (b"[", b"("):
+    if not text.startswith((b"[", b"(")):
         raise CommandError("ERR min or max not valid string range item")
     return text[1:]
 
@@ -138,16 +144,13 @@ def parse_range(arguments: list[bytes], by: Parse | None, reverse: bool | None, 
     """
     is_backward, offset, count, scores = bool(reverse), 0, -1, False
     found = by
-    rest = iter(arguments[2:])
-    left = len(arguments) - 2
-    for option in rest:
-        left -= 1
-        word = option_word(option)
+    at = 2
+    while at < len(arguments):
+        word, at = option_word(arguments[at]), at + 1
         if word == b"WITHSCORES" and not stores:
             scores = True
-        elif word == b"LIMIT" and left >= 2:
-            offset, count = parse_integer(next(rest)), parse_integer(next(rest))
-            left -= 2
+        elif word == b"LIMIT" and at + 2 <= len(arguments):
+            offset, count, at = parse_integer(arguments[at]), parse_integer(arguments[at + 1]), at + 2
         elif word == b"REV" and reverse is None and not is_backward:
             is_backward = True
         elif word in (b"BYSCORE", b"BYLEX") and found is None:
@@ -163,7 +166,7 @@ def parse_range(arguments: list[bytes], by: Parse | None, reverse: bool | None, 
     else:
         if scores and found is ByName:
             raise CommandError("ERR syntax error, WITHSCORES not supported in combination with BYLEX")
-        low, high = arguments[1::-1] if is_backward else arguments[:2]
+        low, high = arguments[is_backward], arguments[not is_backward]
         span = ByName(low, high, is_backward) if found is ByName else ByScore(low, high)
     return Range(span, is_backward, offset, count, scores)
 
@@ -292,14 +295,14 @@ def zpop(reverse: bool, call: Call) -> Reply:
     count = parse_integer(options[0], refusal) if options else 1
     if count < 0:
         raise CommandError(refusal)
-    taken, left = pop_members(call, call.record, count, reverse=reverse)
+    taken, left = pop_members(call, call.record, count, reverse)
     if not options:
         return list(taken[0]) if taken else []
     return Partial(Pairs(taken), [*call.arguments[:2], b"%d" % left]) if left else Pairs(taken)
 
 
 def pop_members(
-    call: Call, owner: Record, count: int, *, reverse: bool
+    call: Call, owner: Record, count: int, reverse: bool
 ) -> tuple[list[tuple[bytes, float]], int]:
     """Remove one part of some members at one end. Returns them with scores, and how many are left."""
     members = call.transaction.members(owner, typed.SORTED)

@@ -6,11 +6,11 @@ This module is compiled (``sorted_set_unions.pxd``).
 from __future__ import annotations
 
 import heapq
-import math
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import islice
-from typing import Final, NamedTuple
+from math import isnan
+from typing import Final
 
 from sadik.commands.arguments import SYNTAX_ERROR, option_word, parse_integer
 from sadik.commands.call import Call
@@ -21,16 +21,17 @@ from sadik.commands.scores import pack, parse_score
 from sadik.commands.session import CommandError
 from sadik.commands.values import Encoded, Pairs, Reply
 from sadik.kernels import members as kernel
-from sadik.kernels import typed
+from sadik.kernels import resp, typed
 from sadik.node.replication.interface import REPLICA
 
 
 def _sum(one: float, other: float) -> float:
     total = one + other
-    return 0.0 if math.isnan(total) else total
+    return 0.0 if isnan(total) else total
 
 
-_AGGREGATES: Final[dict[bytes, Callable[[float, float], float]]] = {b"SUM": _sum, b"MIN": min, b"MAX": max}
+Aggregate = Callable[[float, float], float]
+_AGGREGATES: Final[dict[bytes, Aggregate]] = {b"SUM": _sum, b"MIN": min, b"MAX": max}
 
 
 class _Source:
@@ -39,6 +40,9 @@ class _Source:
     def __init__(self, members: kernel.Members | None, weight: float) -> None:
         self.members = members
         self.weight = weight
+
+    def __len__(self) -> int:
+        return 0 if self.members is None else len(self.members)
 
     def score(self, name: bytes) -> float | None:
         """A member's score times the weight, or None if the set lacks the member."""
@@ -50,27 +54,23 @@ class _Source:
             found = 1.0 if name in self.members else None
         return None if found is None else self._weighted(found)
 
-    def items(self) -> Iterator[tuple[bytes, float]]:
-        """All members with these scores, looked up page by page."""
-        if self.members is not None and self.members.kind == typed.SORTED and len(self.members) <= STEP:
+    def page(self, cursor: int) -> tuple[int, list[tuple[bytes, float]]]:
+        """The next cursor, and some members with these scores (``Members.page``)."""
+        if self.members is None:
+            return 0, []
+        if not cursor and self.members.kind == typed.SORTED and len(self.members) <= STEP:
             # A page has its scores as text.
-            for name, score in self.members.range(0, STEP):
-                yield name, self._weighted(score)
-            return
-        cursor = 1 if self.members is None else 0
-        while self.members is not None and cursor >= 0:
-            cursor, page = self.members.page(cursor, STEP)
-            cursor = cursor or -1
-            for name, text in page:
-                yield name, self._weighted(float(text or 1))
+            return 0, [(name, self._weighted(score)) for name, score in self.members.range(0, STEP)]
+        cursor, texts = self.members.page(cursor, STEP)
+        return cursor, [(name, self._weighted(float(text or 1))) for name, text in texts]
 
     def _weighted(self, score: float) -> float:
         weighted = score * self.weight
         # Also takes the sign from a zero.
-        return 0.0 if math.isnan(weighted) else weighted + 0.0
+        return 0.0 if isnan(weighted) else weighted + 0.0
 
 
-class _Request(NamedTuple):
+class _Request:
     """A command that combines sets, with its arguments read.
 
     Attributes:
@@ -80,30 +80,49 @@ class _Request(NamedTuple):
         limit: The most members that ZINTERCARD counts; 0 for no limit.
     """
 
-    sources: Sequence[_Source]
-    aggregate: Callable[[float, float], float]
-    scores: bool
-    limit: int
+    def __init__(self, sources: list[_Source], aggregate: Aggregate, scores: bool, limit: int) -> None:
+        self.sources, self.aggregate, self.scores, self.limit = sources, aggregate, scores, limit
 
 
-Combine = Callable[[_Request], Steps[dict[bytes, float]]]
+Scores = dict[bytes, float]
+Page = list[tuple[bytes, float]]
+Combine = Callable[[_Request], Steps[Scores]]
 
 
-def _union(request: _Request) -> Steps[dict[bytes, float]]:
-    found: dict[bytes, float] = {}
-    for source in request.sources:
-        for number, (name, score) in enumerate(source.items(), 1):
-            old = found.get(name)
-            found[name] = score if old is None else request.aggregate(old, score)
-            if not number % STEP:
-                yield
+def _pages(
+    request: _Request, sources: list[_Source], take: Callable[[_Request, Page, Scores], None]
+) -> Steps[Scores]:
+    """Give each page of some sets to a function that adds to the result."""
+    found: Scores = {}
+    for source in sources:
+        cursor = 0
+        while True:
+            cursor, page = source.page(cursor)
+            take(request, page, found)
+            if not cursor or 0 < request.limit <= len(found):
+                break
+            yield
     return found
 
 
-def _intersection(request: _Request) -> Steps[dict[bytes, float]]:
-    found: dict[bytes, float] = {}
-    first, *others = sorted(request.sources, key=lambda source: len(source.members or ()))
-    for number, (name, score) in enumerate(first.items(), 1):
+def _union(request: _Request) -> Steps[Scores]:
+    return _pages(request, request.sources, _add_all)
+
+
+def _add_all(request: _Request, page: Page, found: Scores) -> None:
+    for name, score in page:
+        old = found.get(name)
+        found[name] = score if old is None else request.aggregate(old, score)
+
+
+def _intersection(request: _Request) -> Steps[Scores]:
+    request.sources.sort(key=len)
+    return _pages(request, request.sources[:1], _add_common)
+
+
+def _add_common(request: _Request, page: Page, found: Scores) -> None:
+    others = request.sources[1:]
+    for name, score in page:
         for other in others:
             theirs = other.score(name)
             if theirs is None:
@@ -112,24 +131,21 @@ def _intersection(request: _Request) -> Steps[dict[bytes, float]]:
         else:
             found[name] = score
             if len(found) == request.limit:
-                break
-        if not number % STEP:
-            yield
-    return found
+                return
 
 
-def _difference(request: _Request) -> Steps[dict[bytes, float]]:
-    found: dict[bytes, float] = {}
-    first, *others = request.sources
-    for number, (name, score) in enumerate(first.items(), 1):
+def _difference(request: _Request) -> Steps[Scores]:
+    return _pages(request, request.sources[:1], _add_own)
+
+
+def _add_own(request: _Request, page: Page, found: Scores) -> None:
+    others = request.sources[1:]
+    for name, score in page:
         for other in others:
             if other.score(name) is not None:
                 break
         else:
             found[name] = score
-        if not number % STEP:
-            yield
-    return found
 
 
 def _look(call: Call, key: bytes) -> kernel.Members | None:
@@ -144,9 +160,10 @@ def _request(call: Call, count_at: int, options: frozenset[bytes]) -> _Request:
     Args:
         options: The options that the command accepts.
     """
-    arguments, name = call.arguments, call.arguments[0].decode("latin-1").lower()
+    arguments = call.arguments
     count = parse_integer(arguments[count_at])
     if count < 1:
+        name = arguments[0].decode("latin-1").lower()
         raise CommandError(f"ERR at least 1 input key is needed for '{name}' command")
     keys, rest = arguments[count_at + 1 : count_at + 1 + count], arguments[count_at + 1 + count :]
     if len(keys) < count:
@@ -174,59 +191,67 @@ def _request(call: Call, count_at: int, options: frozenset[bytes]) -> _Request:
         else:
             scores = True
         rest = rest[taken:]
-    return _Request([*map(_Source, found, weights)], aggregate, scores, limit)
+    return _Request([_Source(found[at], weights[at]) for at in range(count)], aggregate, scores, limit)
 
 
-def _in_order(scores: dict[bytes, float], protocol: int, *, with_scores: bool) -> Steps[Handler]:
+def _encoded(ordered: list[tuple[float, bytes]], protocol: int, with_scores: bool) -> bytes:
+    if with_scores:
+        return encode(Pairs([(name, score) for score, name in ordered]), protocol)
+    return resp.bulk_array([name for _, name in ordered])
+
+
+def _show(steps: Steps[Scores], protocol: int, with_scores: bool) -> Steps[Handler]:
     """Make the reply of members in the order of their scores, then of their names."""
-    items, runs = iter(scores.items()), []
-    while run := sorted([(score, name) for name, score in islice(items, STEP)]):
+    scores = yield from steps
+    items = zip(scores.values(), scores, strict=False)
+    if len(scores) <= STEP:
+        return giving(Encoded(_encoded(sorted(items), protocol, with_scores)) if scores else [])
+    runs, parts = [], []
+    while run := sorted(islice(items, STEP)):
         runs.append(run)
-        if len(run) == STEP:
-            yield
-    merged, parts = iter(runs[0]) if len(runs) == 1 else heapq.merge(*runs), []
-    while part := [(name, score) for score, name in islice(merged, STEP)]:
-        parts.append(encode(Pairs(part) if with_scores else [name for name, _ in part], protocol))
-        if len(part) == STEP:
-            yield
-    return giving([] if not parts else Encoded(parts[0] if len(parts) == 1 else join(parts)))
+        yield
+    merged = heapq.merge(*runs)
+    while part := list(islice(merged, STEP)):
+        parts.append(_encoded(part, protocol, with_scores))
+        yield
+    return giving(Encoded(join(parts)))
 
 
 def _shown(combine: Combine, options: frozenset[bytes], call: Call) -> Reply:
     """ZUNION, ZINTER and ZDIFF numkeys key [key ...] [WEIGHTS weight [weight ...]]
     [AGGREGATE SUM | MIN | MAX] [WITHSCORES].
     """
-    request, protocol = _request(call, 1, options | {b"WITHSCORES"}), call.session.protocol
-
-    def steps() -> Steps[Handler]:
-        return (yield from _in_order((yield from combine(request)), protocol, with_scores=request.scores))
-
-    return Computation(steps())(call)
+    request = _request(call, 1, options | _WITH_SCORES)
+    return Computation(_show(combine(request), call.session.protocol, request.scores))(call)
 
 
 def _stored(combine: Combine, options: frozenset[bytes], call: Call) -> Reply:
     """ZUNIONSTORE, ZINTERSTORE and ZDIFFSTORE destination numkeys key [key ...] ...: how many members."""
-    request, key = _request(call, 2, options), call.arguments[1]
+    return Computation(_store(combine(_request(call, 2, options)), call.arguments[1]))(call)
 
-    def steps() -> Steps[Handler]:
-        found = yield from combine(request)
-        # Freed on the way: a million at once would take long.
-        items = (found.popitem() for _ in range(len(found)))
-        return Replacement(key, typed.SORTED, ((name, pack(score)) for name, score in items))
 
-    return Computation(steps())(call)
+def _store(steps: Steps[Scores], key: bytes) -> Steps[Handler]:
+    return Replacement(key, typed.SORTED, _packed((yield from steps)))
+
+
+def _packed(scores: Scores) -> Iterator[tuple[bytes, bytes]]:
+    """The names and payloads of some members. They are freed on the way, as a million at once take long."""
+    while scores:
+        name, score = scores.popitem()
+        yield name, pack(score)
 
 
 def zintercard(call: Call) -> Reply:
     """ZINTERCARD numkeys key [key ...] [LIMIT limit]."""
-    request = _request(call, 1, frozenset({b"LIMIT"}))
-
-    def steps() -> Steps[Handler]:
-        return giving(len((yield from _intersection(request))))
-
-    return Computation(steps())(call)
+    return Computation(_count(_intersection(_request(call, 1, _LIMIT))))(call)
 
 
+def _count(steps: Steps[Scores]) -> Steps[Handler]:
+    return giving(len((yield from steps)))
+
+
+_LIMIT: Final = frozenset({b"LIMIT"})
+_WITH_SCORES: Final = frozenset({b"WITHSCORES"})
 _WEIGHED: Final = frozenset({b"WEIGHTS", b"AGGREGATE"})
 _SORTED: Final = "sorted-set"
 

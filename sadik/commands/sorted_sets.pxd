@@ -1,10 +1,19 @@
+cimport cython
+
 from sadik.commands.arguments cimport default_expiry_ms, option_word
 from sadik.commands.call cimport Call
 from sadik.commands.hashes cimport check_kind
 from sadik.commands.scores cimport parse_score, score_of
 from sadik.kernels.native cimport typed
+from sadik.node.records cimport Record
 
 
+@cython.locals(at=Py_ssize_t)
+cdef Py_ssize_t _first_score(list arguments) except -1
+cpdef _option_count(list arguments)
+@cython.locals(first=Py_ssize_t)
+cpdef zadd_options(list arguments)
+@cython.locals(arguments=list, owner=Record, member=Record, words=frozenset, scores=list, first=Py_ssize_t, at=Py_ssize_t, added=Py_ssize_t, changed=Py_ssize_t)
 cpdef zadd(Call call)
 cpdef _zadd_increment(Call call, words, amount)
 cpdef zincrby(Call call)

@@ -8,7 +8,6 @@ This module is compiled (``sorted_sets.pxd``).
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
@@ -24,11 +23,12 @@ from sadik.kernels import typed
 from sadik.node.options import DEFAULT, Options
 
 _ZADD_WORDS: Final = frozenset({b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR"})
+_NO_WORDS: Final[frozenset[bytes]] = frozenset()
 _LONG: Final = 1024
 """Arguments of a ZADD that may be cut in parts."""
 
 
-def _first_score(arguments: Sequence[bytes]) -> int:
+def _first_score(arguments: list[bytes]) -> int:
     """Position behind ZADD's options."""
     at = 2
     while at < len(arguments) and arguments[at] > b"A" and option_word(arguments[at]) in _ZADD_WORDS:
@@ -36,9 +36,8 @@ def _first_score(arguments: Sequence[bytes]) -> int:
     return at
 
 
-def zadd_members(arguments: Sequence[bytes]) -> range:
-    """Positions of ZADD's members, which stand behind their scores."""
-    return range(_first_score(arguments) + 1, len(arguments), 2)
+def _option_count(arguments: list[bytes]) -> int:
+    return _first_score(arguments) - 2
 
 
 def zadd_options(arguments: list[bytes]) -> Options:
@@ -61,7 +60,7 @@ def zadd_options(arguments: list[bytes]) -> Options:
     return DEFAULT
 
 
-def _is_wanted(words: set[bytes], old: float | None, new: float) -> bool:
+def _is_wanted(words: frozenset[bytes], old: float | None, new: float) -> bool:
     """Whether ZADD's conditions let it write ``new``."""
     if old is None:
         return b"XX" not in words
@@ -77,12 +76,12 @@ def zadd(call: Call) -> Reply:
     """
     arguments, owner = call.arguments, call.record
     first = _first_score(arguments)
-    words = set(map(option_word, arguments[2:first]))
-    scores = list(map(parse_score, arguments[first::2]))
+    words = frozenset(map(option_word, arguments[2:first])) if first > 2 else _NO_WORDS
+    scores = [parse_score(arguments[at]) for at in range(first, len(arguments), 2)]
     check_kind(owner, typed.SORTED)
-    if b"INCR" in words:
+    if words and b"INCR" in words:
         return _zadd_increment(call, words, scores[0])
-    if b"XX" not in words:
+    if not words or b"XX" not in words:
         owner.open(typed.SORTED, default_expiry_ms(call))
     added = changed = 0
     for at, member in enumerate(call.elements):
@@ -91,10 +90,10 @@ def zadd(call: Call) -> Reply:
             member.put(pack(score))
             added += old is None
             changed += old != score
-    return changed if b"CH" in words else added
+    return changed if words and b"CH" in words else added
 
 
-def _zadd_increment(call: Call, words: set[bytes], amount: float) -> Reply:
+def _zadd_increment(call: Call, words: frozenset[bytes], amount: float) -> Reply:
     (member,) = call.elements
     old = score_of(member)
     if not _is_wanted(words, old, increased(old, amount)):
@@ -107,7 +106,7 @@ def zincrby(call: Call) -> Reply:
     """ZINCRBY key increment member: concurrent increments at several nodes all count."""
     amount = parse_score(call.arguments[2])
     check_kind(call.record, typed.SORTED)
-    return _zadd_increment(call, set(), amount)
+    return _zadd_increment(call, _NO_WORDS, amount)
 
 
 def zrem(call: Call) -> Reply:
@@ -123,17 +122,13 @@ def _scores(call: Call) -> list[float | None]:
 
 def zscore(call: Call) -> Reply:
     """ZSCORE key member."""
-    return _scores(call)[0]
+    check_kind(call.record, typed.SORTED)
+    return score_of(call.elements[0])
 
 
 def zmscore(call: Call) -> Reply:
     """ZMSCORE key member [member ...]."""
     return _scores(call)
-
-
-def _last(arguments: Sequence[bytes]) -> range:
-    """Position of a single member at the end."""
-    return range(len(arguments) - 1, len(arguments))
 
 
 _READ: Final = ("readonly", "fast")
@@ -145,8 +140,10 @@ _row = partial(element_row, _SORTED, typed.SORTED)
 
 
 ROWS: Final = (
-    _row("zadd", -4, _WRITE, "1.2.0", "Writes scores.", zadd, zadd_members, sum_replies, zadd_options),
-    _row("zincrby", 4, _WRITE, "1.2.0", "Adds to a score.", zincrby, _last),
+    _row(
+        "zadd", -4, _WRITE, "1.2.0", "Writes scores.", zadd, (3, 2), sum_replies, zadd_options, _option_count
+    ),
+    _row("zincrby", 4, _WRITE, "1.2.0", "Adds to a score.", zincrby, (3, 1)),
     _row("zrem", -3, ("write", "fast"), "1.2.0", "Removes members.", zrem, combine=sum_replies),
     _row("zscore", 3, _READ, "1.2.0", "The score of a member.", zscore),
     _row("zmscore", -3, _READ, "6.2.0", "The scores of several members.", zmscore, combine=mget_reply),

@@ -1,9 +1,11 @@
-"""SORT of a list, a set or a sorted set."""
+"""SORT of a list, a set or a sorted set.
+
+This module is compiled (``sorting.pxd``).
+"""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
@@ -19,21 +21,17 @@ from sadik.kernels import typed
 from sadik.node.replication.interface import LENDER
 
 
-@dataclass(slots=True)
 class _Order:
     """The options of SORT. A negative ``count`` takes all elements."""
 
-    by: bytes = b"#"
-    sorts: bool = True
-    gets: list[bytes] = field(default_factory=list)
-    offset: int = 0
-    count: int = -1
-    descending: bool = False
-    alpha: bool = False
-    store: bytes | None = None
+    def __init__(self) -> None:
+        self.by, self.offset, self.count = b"#", 0, -1
+        self.sorts, self.descending, self.alpha = True, False, False
+        self.gets: list[bytes] = []
+        self.store: bytes | None = None
 
 
-def _parse(words: Sequence[bytes], *, may_store: bool) -> _Order:
+def _parse(words: Sequence[bytes], may_store: bool) -> _Order:
     order, at = _Order(), 0
     while at < len(words):
         word, operands = option_word(words[at]), words[at + 1 : at + 3]
@@ -61,16 +59,18 @@ def _parse(words: Sequence[bytes], *, may_store: bool) -> _Order:
 def stored_key(arguments: Sequence[bytes]) -> bytes | None:
     """The destination of a SORT; None without one, and if the arguments are wrong."""
     try:
-        return _parse(arguments[2:], may_store=True).store
+        return _parse(arguments[2:], True).store
     except CommandError:
         return None
 
 
 def _look_up(call: Call, pattern: bytes, elements: Sequence[bytes]) -> list[bytes | None]:
     """For each element the string, or after ``->`` the field, whose key is the pattern with the element."""
+    if pattern == b"#":
+        return list(elements)
     before, star, after = pattern.partition(b"*")
-    if pattern == b"#" or not star:
-        return [element if pattern == b"#" else None for element in elements]
+    if not star:
+        return [None] * len(elements)
     end, _, name = after.partition(b"->")
     found: list[bytes | None] = []
     for element in elements:
@@ -104,9 +104,9 @@ def _sorted(call: Call, order: _Order) -> list[bytes]:
         weights = _look_up(call, order.by, elements)
         pairs = zip(weights, elements, strict=True)
         if order.alpha:
-            elements = [one for *_, one in sorted((w is not None, w or b"", one) for w, one in pairs)]
+            elements = [one for *_, one in sorted([(w is not None, w or b"", one) for w, one in pairs])]
         else:
-            elements = [one for _, one in sorted((_number(weight), one) for weight, one in pairs)]
+            elements = [one for _, one in sorted([(_number(weight), one) for weight, one in pairs])]
     elif kind == typed.SET:
         # A set has no order of its own, and a stored result should not depend on the node.
         elements.sort()
@@ -118,7 +118,7 @@ def sort(call: Call) -> Reply:
 
     SORT_RO has no STORE.
     """
-    order = _parse(call.arguments[2:], may_store=option_word(call.arguments[0]) == b"SORT")
+    order = _parse(call.arguments[2:], option_word(call.arguments[0]) == b"SORT")
     elements = (_sorted(call, order))[order.offset :][: None if order.count < 0 else order.count]
     values: Sequence[bytes | None] = elements
     if order.gets:

@@ -5,6 +5,8 @@ from sadik.commands.arguments cimport check_value_bytes, option_word, parse_inte
 from sadik.commands.call cimport Call
 from sadik.commands.list_positions cimport mark_of
 from sadik.commands.ordered cimport Ordered
+from sadik.kernels.native cimport members as kernel
+from sadik.kernels.native cimport resp, typed
 
 
 @cython.final
@@ -16,8 +18,9 @@ cdef class Trim:
     cdef list rest
 
 
-@cython.locals(time_ms=uint64_t, sequence=uint64_t)
 cdef _text_of(number)
+@cython.locals(time_ms=uint64_t, sequence=uint64_t, at=Py_ssize_t)
+cdef bytes _text_in(bytes name)
 cdef _id_in(bytes name)
 cdef Py_ssize_t _first_rank(Ordered stream) except -1
 cdef _last_id(Ordered stream)
@@ -28,9 +31,14 @@ cdef _not_negative(bytes word, bytes text)
 cdef _remove(Ordered stream, entries)
 @cython.locals(stream=Ordered)
 cdef tuple _trim(Call call, Trim trim)
-@cython.locals(stream=Ordered, trim=Trim, words=list)
+@cython.locals(stream=Ordered, trim=Trim, words=list, name=bytes, value=bytes)
 cpdef add(Call call)
 cpdef trim_entries(Call call)
+@cython.locals(stream=Ordered)
 cpdef delete(Call call)
+@cython.locals(stream=Ordered)
 cpdef length(Call call)
+cpdef _bound(bytes text, bint is_end)
+@cython.locals(found=list)
+cpdef _range(kernel.Members members, low, high, count, bint reverse=*)
 cpdef entries(bint reverse, Call call)

@@ -31,11 +31,11 @@ from sadik.commands.list_positions import mark_of
 from sadik.commands.list_writes import place
 from sadik.commands.members import PART_ELEMENTS, last_reply, sum_of_parts
 from sadik.commands.ordered import Entry, Ordered
-from sadik.commands.replies import array, bulk, bulk_array, texts_of
+from sadik.commands.replies import texts_of
 from sadik.commands.session import CommandError
 from sadik.commands.values import NO_ARRAY, Encoded, Reply
 from sadik.kernels import members as kernel
-from sadik.kernels import typed
+from sadik.kernels import resp, typed
 from sadik.node.elements.watches import Watched
 from sadik.node.replication.interface import REPLICA
 
@@ -48,7 +48,7 @@ _NAME_BYTES: Final = 20
 _LAST_ID: Final = b""
 """The name of the record that holds the id of a deleted newest entry."""
 _ID: Final = re.compile(rb"([0-9]{1,20})(?:-([0-9]{1,20}))?")
-_NO_ENTRIES: Final[tuple[Reply, ...]] = ([], Encoded(bulk_array([])))
+_NO_ENTRIES: Final[tuple[Reply, ...]] = ([], Encoded(resp.bulk_array([])))
 _BAD_ID: Final = "ERR Invalid stream ID specified as stream command argument"
 
 
@@ -64,12 +64,19 @@ def _parse_id(text: bytes, sequence: int = 0) -> int:
 
 
 def _text_of(number: int) -> bytes:
-    time_ms, sequence = number >> 64, number & _PART_MAX
-    return f"{time_ms}-{sequence}".encode()
+    return resp.stream_id(number >> 64, number & _PART_MAX)
 
 
 def _id_in(name: bytes) -> int:
-    return _from_bytes(name[:_ID_BYTES])
+    return _from_bytes(name) >> 32
+
+
+def _text_in(name: bytes) -> bytes:
+    """The text of the id in an entry's name."""
+    time_ms = sequence = 0
+    for at in range(8):
+        time_ms, sequence = time_ms << 8 | name[at], sequence << 8 | name[8 + at]
+    return resp.stream_id(time_ms, sequence)
 
 
 def _above(number: int) -> bytes:
@@ -84,7 +91,7 @@ def _ranks(members: kernel.Members | None, low: int = 0, high: int = _ID_MAX) ->
 
 def _first_rank(stream: Ordered) -> int:
     """The rank of the oldest entry. Only the record of a deleted newest entry may stand before it."""
-    return int(stream.members is not None and stream.end(True) == _LAST_ID)
+    return 1 if stream.members is not None and not stream.end(True) else 0
 
 
 def _last_id(stream: Ordered) -> int:
@@ -172,7 +179,7 @@ def _remove(stream: Ordered, entries: Sequence[Entry]) -> None:
     newest = stream.end(False) if entries else None
     for entry in entries:
         if entry[0] == newest:
-            stream.write([(_LAST_ID, bulk_array([_text_of(_last_id(stream))]))])
+            stream.write([(_LAST_ID, resp.bulk_array([_text_of(_last_id(stream))]))])
     stream.remove(entries, True)
 
 
@@ -214,17 +221,18 @@ def add(call: Call) -> Reply:
         raise wrong_arity_error("xadd")
     if words[0] != b"*" and not wanted:
         raise CommandError("ERR The ID specified in XADD must be greater than 0-0")
-    value = bulk_array(words[1:])
+    value = resp.bulk_array(words[1:])
     check_value_bytes(call.server, len(value))
     stream = Ordered(call, call.record, _STREAM)
     if not (trim.creates or stream.length):
         return None
     number, mint = _new_id(words[0], _last_id(stream), call.now_ms), call.record.mint
     stream.open([value])
-    stream.add(number.to_bytes(_ID_BYTES, "big") + mark_of(mint.actor, mint.stamp_above(0)), value)
+    name = number.to_bytes(_ID_BYTES) + mark_of(mint.actor, mint.stamp_above(0))
+    stream.add(name, value)
     is_short = trim.by == b"MAXLEN" and stream.length < trim.threshold
     rest = _trim(call, trim)[1] if trim.by and not is_short else None
-    return _text_of(number) if rest is None else Partial(_text_of(number), rest)
+    return _text_in(name) if rest is None else Partial(_text_in(name), rest)
 
 
 def delete(call: Call) -> Reply:
@@ -248,8 +256,8 @@ def _is_entry(name: bytes, value: bytes) -> bool:
     except ValueError:
         return False
     if name == _LAST_ID:
-        return len(texts) == 1 and bulk_array(texts) == value and _parse_id(texts[0]) >= 0
-    return len(name) == _NAME_BYTES and len(texts) % 2 == 0 and bulk_array(texts) == value
+        return len(texts) == 1 and resp.bulk_array(texts) == value and _parse_id(texts[0]) >= 0
+    return len(name) == _NAME_BYTES and len(texts) % 2 == 0 and resp.bulk_array(texts) == value
 
 
 # Reads.
@@ -261,7 +269,7 @@ def length(call: Call) -> Reply:
     return stream.length - _first_rank(stream)
 
 
-def _bound(text: bytes, *, is_end: bool) -> int:
+def _bound(text: bytes, is_end: bool) -> int:
     """One end of a range, included. ``(`` before an id excludes the id."""
     if text in (b"-", b"+"):
         return _ID_MAX * (text == b"+")
@@ -284,20 +292,20 @@ def entries(reverse: bool, call: Call) -> Reply:
     members = call.members(typed.STREAM)
     if members is None:
         return []
-    return NO_ARRAY if count == 0 else _range(members, *ends, count, reverse=reverse)
+    return NO_ARRAY if count == 0 else _range(members, ends[0], ends[1], count, reverse)
 
 
-def _range(
-    members: kernel.Members, low: int, high: int, count: int | None, *, reverse: bool = False
-) -> Reply:
+def _range(members: kernel.Members, low: int, high: int, count: int | None, reverse: bool = False) -> Reply:
     """The entries from one id to another, each as its id and its fields."""
     first, stop = _ranks(members, low, high)
     if count is not None:
         first, stop = (max(first, stop - count), stop) if reverse else (first, min(stop, first + count))
-    found = members.entries(first, stop)[:: -1 if reverse else 1]
+    found = members.entries(first, stop)
+    if reverse:
+        found.reverse()
     if not found:
         return []
-    return Encoded(array([b"*2\r\n" + bulk(_text_of(_id_in(name))) + value for name, value in found]))
+    return Encoded(resp.array([b"*2\r\n" + resp.bulk(_text_in(name)) + value for name, value in found]))
 
 
 class _Read(NamedTuple):

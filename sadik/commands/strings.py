@@ -234,12 +234,7 @@ def setrange(call: Call) -> Reply:
 def rewrite(call: Call, payload: bytes) -> Reply:
     """Replace the payload, keep expiry and metadata, and answer the new length."""
     check_string_bytes(call, len(payload))
-    record = call.record
-    value = record.value
-    if value is None:
-        record.put(payload, default_expiry_ms(call))
-    else:
-        record.put(payload, value.expires_at_ms, metadata=value.metadata)
+    call.record.rewrite(payload, default_expiry_ms(call))
     return len(payload)
 
 

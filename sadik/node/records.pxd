@@ -6,7 +6,7 @@ from sadik.kernels.native cimport typed, versions
 
 cdef uint64_t _HIDDEN, _HOUR
 cdef int _TOMBSTONE, _KIND_HEAD
-cdef object _UNIT
+cdef object _UNIT, _pack_head
 
 
 # The transaction of a record ends its cycles (`release`), so the collector need not look at it.
@@ -14,20 +14,21 @@ cdef object _UNIT
 @cython.no_gc
 @cython.freelist(256)
 cdef class Record:
-    cdef public bytes bucket, key, name, digest, stored, first, base, element, _payload
+    cdef public bytes bucket, key, name, digest, stored, first, base, _payload
     cdef public object mint, journal, collection, fastest, _view
     cdef public Record owner
     cdef public uint64_t floor, bottom, _seen_above
     cdef public int64_t now_ms
     cdef int64_t _expires_at_ms
     cdef Py_ssize_t _metadata_at, _payload_at, _value_stop
-    cdef public int seen_kind
+    cdef public int seen_kind, element_kind
     cdef public bint readable, changed, is_current, is_foreign, _is_seen
     cdef bint _has_total
 
     cdef _whole_view(self)
-    @cython.locals(bottom=uint64_t)
+    @cython.locals(bottom=uint64_t, is_shown=bint)
     cdef _look(self)
+    @cython.locals(text=cython.p_char)
     cdef bytes _plain(self)
     cdef _shown(self)
     cdef bint _exists(self) except -1
@@ -36,12 +37,15 @@ cdef class Record:
     cpdef add(self, units)
     cpdef open(self, int kind, expires_at_ms=*)
     cpdef forget_expiry(self)
+    cpdef rewrite(self, payload, expires_if_new_ms)
+    @cython.locals(text=cython.p_char)
+    cdef bytes _metadata(self)
     cpdef expire(self, expires_at_ms)
     cpdef delete(self, covers=*)
-    @cython.locals(stamp=uint64_t)
+    @cython.locals(stamp=uint64_t, current=bytes)
     cdef _write_head(self, int kind, uint64_t created, expires_at_ms, uint64_t floor=*)
     cpdef restore(self, tuple state)
-    @cython.locals(stored=uint64_t, stamp=uint64_t, gone_at_ms=int64_t)
+    @cython.locals(stored=uint64_t, stamp=uint64_t, gone_at_ms=int64_t, current=bytes)
     cdef _write(self, covers, int flags, payload, expires_at_ms, metadata, bint gives_way=*)
     cdef uint64_t _stamp_above(self, uint64_t stored, uint64_t known=*) except? 0
     cdef _take(self, bytes written, bint ends_key)

@@ -17,8 +17,8 @@ from sadik.ids import NodeId
 from sadik.kernels import typed, versions
 from sadik.node import amounts
 
-_HEAD: Final = struct.Struct("<QQB")
-"""Payload of a head (``typed``): floor, creation, kind."""
+_pack_head: Final = struct.Struct("<QQB").pack
+"""Makes the payload of a head (``typed``): floor, creation, kind."""
 _HIDDEN: Final = (1 << 64) - 1
 _HOUR: Final = 3_600_000 << 16
 """In stamps. It is far below the least horizon, which would let a replica forget what was replaced."""
@@ -76,7 +76,7 @@ class Record:
 
     Attributes:
         bucket, key, name, digest: The address, its name and its digest (``kernels.digest``).
-        element: Kind (a byte, as in ``typed``) and name of an element; empty for a key.
+        element_kind: The kind of an element (``typed``); 0 for a key.
         owner: The record of an element's key: it says what is hidden.
         stored: The encoded version set with all changes; ``b""`` when nothing is known.
         first: The version set before the first change.
@@ -105,7 +105,6 @@ class Record:
         floor: int,
         now_ms: int,
         mint: Mint,
-        element: bytes = b"",
     ) -> None:
         self.bucket = bucket
         self.key = key
@@ -117,7 +116,7 @@ class Record:
         self.floor = floor
         self.now_ms = now_ms
         self.mint = mint
-        self.element = element
+        self.element_kind = 0
         self.owner: Record | None = None
         self.journal: Journal | None = None
         self.collection: Any = None
@@ -130,6 +129,11 @@ class Record:
         self._expires_at_ms = -1
         # The offsets of the shown value in ``stored`` (``typed.glance``).
         self._metadata_at = self._payload_at = self._value_stop = 0
+
+    @property
+    def element(self) -> bytes:
+        """The kind of an element as a byte, and its name; empty for a key."""
+        return b"" if self.owner is None else self.name[len(self.owner.name) :]
 
     @property
     def view(self) -> typed.View:
@@ -153,21 +157,27 @@ class Record:
         else:
             self.owner._look()
             # Elements of another kind than the key's are hidden.
-            bottom = (
-                max(self.floor, self.owner.bottom) if self.owner.seen_kind == self.element[0] else _HIDDEN
-            )
+            is_shown = self.owner.seen_kind == self.element_kind
+            bottom = max(self.floor, self.owner.bottom) if is_shown else _HIDDEN
         if not self._is_seen or self._seen_above != bottom:
             self._require_readable()
-            seen = typed.glance(self.stored, bottom, self.now_ms, self.owner is not None)
-            self.seen_kind, self._expires_at_ms, self.bottom = seen[0], seen[1], seen[2]
-            self._metadata_at, self._payload_at, self._value_stop = seen[3], seen[4], seen[5]
-            self._has_total, self._seen_above, self._is_seen = seen[6], bottom, True
+            (
+                self.seen_kind,
+                self._expires_at_ms,
+                self.bottom,
+                self._metadata_at,
+                self._payload_at,
+                self._value_stop,
+                self._has_total,
+            ) = typed.glance(self.stored, bottom, self.now_ms, self.owner is not None)
+            self._seen_above, self._is_seen = bottom, True
             self._view = self._payload = None
 
     def _plain(self) -> bytes | None:
         """The payload of the plain value that ``_look`` has found."""
         if self._payload is None and self._value_stop:
-            self._payload = self.stored[self._payload_at : self._value_stop]
+            text = self.stored
+            self._payload = text[self._payload_at : self._value_stop]
         return self._payload
 
     @property
@@ -205,7 +215,7 @@ class Record:
                 raise WrongType
             return None
         if self._has_total:
-            return amounts.shown(self._whole_view(), self.element[0] if self.element else 0)
+            return amounts.shown(self._whole_view(), self.element_kind)
         return self._plain()
 
     @property
@@ -270,6 +280,18 @@ class Record:
         """
         self._write(covers, 0, payload, expires_at_ms, metadata)
 
+    def rewrite(self, payload: bytes, expires_if_new_ms: int) -> None:
+        """Replace the value, and keep its expiry and metadata. Raises as ``value`` and ``put``."""
+        if self._shown() is None:
+            self._write(None, 0, payload, expires_if_new_ms, b"")
+        else:
+            self._write(None, 0, payload, self._expires_at_ms, self._metadata())
+
+    def _metadata(self) -> bytes:
+        """The metadata of the plain value that ``_look`` has found."""
+        text = self.stored
+        return text[self._metadata_at : self._payload_at]
+
     def add(self, units: int) -> None:
         """Add to a counter (``amounts``), beside what others add at the same time. Raises as ``open``."""
         self._look()
@@ -324,8 +346,7 @@ class Record:
         if self.seen_kind or self._has_total:
             self._write_head(self.seen_kind, typed.created(self.stored, self.seen_kind), expires_at_ms)
         elif (payload := self._plain()) is not None:
-            metadata = self.stored[self._metadata_at : self._payload_at]
-            self._write(None, 0, payload, expires_at_ms, metadata, True)
+            self._write(None, 0, payload, expires_at_ms, self._metadata(), True)
 
     def _write_head(self, kind: int, created: int, expires_at_ms: int, floor: int = 0) -> None:
         """Say what the key is beside its plain value; the new head covers all that does not count.
@@ -339,7 +360,7 @@ class Record:
         # The stamp right above a delete is that of ``reduction.reopen``.
         stamp = self._stamp_above(max(versions.stamp_max(current), floor) + 1)
         actor = self.mint.actor
-        payload = _HEAD.pack(floor, created or stamp, kind)
+        payload = _pack_head(floor, created or stamp, kind)
         if not (self._value_stop or self._has_total):
             head = versions.replace(current, actor, stamp, 0, _KIND_HEAD, expires_at_ms, b"", payload)
             self._take(head, False)

@@ -11,13 +11,13 @@ from sadik.node.store cimport Store
 
 
 cdef int _LIST
+cdef Py_ssize_t _NAME_BYTES_MAX
 cdef frozenset _NO_LOANS
-cdef tuple _KIND_BYTES
 
 
 @cython.final
 cdef class Transaction:
-    cdef public object vnodes, bucket, now_ms, horizon, on_key, on_progress, loaded
+    cdef public object vnodes, bucket, now_ms, default_expiry_ms, horizon, on_key, on_progress, loaded
     cdef public Copies copies
     cdef public bint asks, is_blind, is_fragile, has_loans, is_guessed, is_one_group
     cdef public list unasked, used, log
@@ -39,10 +39,10 @@ cdef class Transaction:
     @cython.locals(record=Record)
     cpdef Record new_element(self, Record owner, Py_ssize_t kind, bytes name)
     @cython.locals(record=Record, elements=Elements)
-    cdef Record _element(self, Record owner, bytes element, bint is_new=*)
+    cdef Record _element(self, Record owner, int kind, bytes element, bint is_new=*)
     cdef Elements _elements_of(self, Record owner)
     @cython.locals(record=Record, readable=bint)
-    cdef Record _load(self, bytes key, bytes name, bytes place, Record owner, bytes element, bint is_new)
+    cdef Record _load(self, bytes key, bytes name, bytes place, Record owner, int kind, bint is_new)
     cdef bint _is_lent(self, Record owner) except -1
     cdef _note(self, Record record)
     cdef _check_failed(self, place)
@@ -71,7 +71,7 @@ cdef class Transaction:
     @cython.locals(elements=Elements)
     cpdef bint is_found(self, Record owner) except -1
     cpdef Py_ssize_t begin_step(self) except -1
-    @cython.locals(record=Record, at=Py_ssize_t, stored=bytes)
+    @cython.locals(record=Record, at=Py_ssize_t, stored=bytes, change=tuple)
     cpdef check_changes(self, Py_ssize_t mark)
     @cython.locals(record=Record, at=Py_ssize_t, found=dict)
     cpdef dict keys_written(self, Py_ssize_t first, Py_ssize_t stop)

@@ -36,8 +36,8 @@ _SEARCHED_MAX: Final = 256
 """A search for one live element gives up after so many others, and reads the whole collection."""
 _REMOVED_SINGLY_MAX: Final = 65_536
 _SMALL_BYTES: Final = 256
-_KIND_BYTES: Final = tuple(bytes((kind,)) for kind in range(typed.STREAM + 1))
 _LIST: Final = typed.LIST
+_NAME_BYTES_MAX: Final = NAME_BYTES_MAX
 _LONG_NAME: Final = (
     f"a bucket's name, a key and an element must be at most {NAME_BYTES_MAX - 4} bytes together"
 )
@@ -57,6 +57,7 @@ class Transaction:
 
     Attributes:
         now_ms: The time at which the run sees keys expire.
+        default_expiry_ms: The expiry of a value without a time to live of its own; -1 for none.
         unasked, uncompared: The records and collections that other nodes must be asked for.
         used: The record of a key, for each use of the key.
         log: The changes, in their order.
@@ -109,6 +110,8 @@ class Transaction:
         self._limits_siblings = self._siblings_max < versions.SIBLINGS_MAX
         self._keeps_newest = bucket.properties.lww
         self._floor = bucket.floor
+        ttl_ms = bucket.properties.ttl_ms
+        self.default_expiry_ms = -1 if ttl_ms is None else self.now_ms + ttl_ms
         self._keys: dict[bytes, Record] = {}
         self._records: list[Record] = []
         self._step = 0
@@ -131,7 +134,7 @@ class Transaction:
         record = self._keys.get(key)
         if record is None:
             name = digest.address_name(self._name, key)
-            record = self._load(key, name, digest.name_digest(name, self._rule), None, b"", False)
+            record = self._load(key, name, digest.name_digest(name, self._rule), None, 0, False)
             self._keys[key] = record
         if not record.is_current and not self.is_blind:
             self._note(record)
@@ -140,7 +143,7 @@ class Transaction:
 
     def element(self, owner: Record, kind: int, name: bytes) -> Record:
         """The record of an element of a key. Raises ``Unread``."""
-        record = self._element(owner, _KIND_BYTES[kind] + name)
+        record = self._element(owner, kind, name)
         elements = owner.collection
         if not (record.is_current or elements.is_compared or elements.is_ended):
             self._note(record)
@@ -153,21 +156,20 @@ class Transaction:
 
     def new_element(self, owner: Record, kind: int, name: bytes) -> Record:
         """The record of an element whose name was never used, so nobody is asked for it."""
-        record = self._element(owner, _KIND_BYTES[kind] + name, True)
+        record = self._element(owner, kind, name, True)
         record.is_current = True
         return record
 
-    def _element(self, owner: Record, element: bytes, is_new: bool = False) -> Record:
-        elements = self._elements_of(owner)
-        record = elements.records.get(element)
+    def _element(self, owner: Record, kind: int, element: bytes, is_new: bool = False) -> Record:
+        elements, name = self._elements_of(owner), digest.name_under(owner.name, kind, element)
+        record = elements.records.get(name)
         if record is None:
-            name = owner.name + element
-            if len(name) > NAME_BYTES_MAX:
+            if len(name) > _NAME_BYTES_MAX:
                 raise LimitReached(_LONG_NAME)
             record = self._load(
-                owner.key, name, digest.element_digest(name, owner.digest), owner, element, is_new
+                owner.key, name, digest.element_digest(name, owner.digest), owner, kind, is_new
             )
-            elements.records[element] = record
+            elements.records[name] = record
         return record
 
     def _elements_of(self, owner: Record) -> Elements:
@@ -177,7 +179,7 @@ class Transaction:
         return elements
 
     def _load(
-        self, key: bytes, name: bytes, place: bytes, owner: Record | None, element: bytes, is_new: bool
+        self, key: bytes, name: bytes, place: bytes, owner: Record | None, kind: int, is_new: bool
     ) -> Record:
         readable = True
         try:
@@ -192,7 +194,7 @@ class Transaction:
         if self._keeps_newest:
             stored = versions.keep_newest(stored)
         record = Record(self._name, key, name, place, stored, base, readable, self._floor, self.now_ms, self)
-        record.owner, record.element, record.journal = owner, element, self
+        record.owner, record.element_kind, record.journal = owner, kind, self
         record.is_current = not self.asks or place in self.copies.asked
         self._records.append(record)
         self.size += len(stored)
@@ -232,7 +234,8 @@ class Transaction:
         self.log.append((record, record.stored, record.changed, record.readable))
         if record.owner is not None:
             elements = record.owner.collection
-            elements.unshown[record] = None
+            if elements.members is not None:
+                elements.unshown[record] = None
         elif ends_key and record.readable and _kind_of(record):
             # The stamp of this write must be above all elements that are stored before the commit.
             self.is_fragile = True
@@ -283,7 +286,7 @@ class Transaction:
             for record in elements.unshown:
                 if members.put(record.digest, record.name, record.stored) and elements.is_shared:
                     self._shown[record] = members
-            elements.unshown = {}
+            elements.unshown.clear()
         return members
 
     def _stored_members(self, owner: Record, elements: Elements, kind: int) -> kernel.Members | None:
@@ -366,7 +369,7 @@ class Transaction:
         """Look for a live element in the engine."""
         for name in islice(self.vnodes.search_elements(self.bucket, owner), _SEARCHED_MAX):
             if name is not None:
-                record = self._element(owner, _KIND_BYTES[owner.kind] + name)
+                record = self._element(owner, owner.kind, name)
                 if record.exists:
                     if not (record.is_current or self.is_blind):
                         if self.copies.asks > 1:
@@ -429,7 +432,7 @@ class Transaction:
     def _hide(self, owner: Record, positions: Collection[bytes]) -> None:
         elements = owner.collection
         for position in sorted(positions):
-            record = self._element(owner, _KIND_BYTES[typed.LIST] + position)
+            record = self._element(owner, _LIST, position)
             if not record.stored:
                 continue
             elements.unshown.pop(record, None)
@@ -451,7 +454,8 @@ class Transaction:
         if not self._is_stored:
             self.vnodes.buckets.check_room(self.bucket.name)
         for at in range(mark, len(self.log)):
-            record = self.log[at][0]
+            change = self.log[at]
+            record = change[0]
             stored = record.stored
             self.size += len(stored)
             if len(stored) > self._set_bytes_max:

@@ -178,9 +178,9 @@ class Vnodes(Store):
                 merged = versions.keep_newest(merged)
             record = records[address] = self.record_of(named, merged, base=base, readable=readable)
             if len(address) > 2:
-                record.element = address[2]
+                record.element_kind = address[2][0]
         for address, record in records.items():
-            if record.element:
+            if len(address) > 2:
                 record.owner = records[address[:2]]
         if repeats:
             bytes_asked = offsets[-1] + sum(len(records[address].stored) for address in repeats)

@@ -140,4 +140,4 @@ def _callers(frame: FrameType | None) -> str:
         if module.startswith("sadik.") and not _is_simulation(frame):
             found.append(f"{module.removeprefix('sadik.')}.{frame.f_code.co_name}")
         frame = frame.f_back
-    return " < ".join(found) or "in a kernel"
+    return " < ".join(found) or "in compiled code"

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from sadik.commands.replies import bulk, encode
+from sadik.commands.replies import encode
 from sadik.comms.messages import Kind
-from sadik.kernels import typed
+from sadik.kernels import resp, typed
 from sadik.node.items import Named
 from tests.api.resp_harness import decode
 from tests.api.resp_node import command
@@ -74,7 +74,12 @@ def test_a_pop_goes_on_behind_an_element_that_cannot_be_read():
             named = Named.of(vnodes.buckets.get(BUCKET), key, bytes((typed.LIST,)) + position)
             spoil(one, "n1", named.digest)
             client.send(command(b"LPOP", key) * 4)
-            assert (await client.wait(6))[2:] == [bulk(b"a"), bulk(b"b"), bulk(b"c"), b"$-1\r\n"]
+            assert (await client.wait(6))[2:] == [
+                resp.bulk(b"a"),
+                resp.bulk(b"b"),
+                resp.bulk(b"c"),
+                b"$-1\r\n",
+            ]
 
     run(story())
 
@@ -158,7 +163,7 @@ def test_pops_beyond_the_end_get_the_null_of_their_protocol():
             await old.call(b"RPUSH", b"l", b"a", b"$-1\r\n")
             old.send(command(b"LPOP", b"l") * 3)
             new.send(command(b"LPOP", b"l"))
-            assert (await old.wait(4))[1:] == [bulk(b"a"), bulk(b"$-1\r\n"), b"$-1\r\n"]
+            assert (await old.wait(4))[1:] == [resp.bulk(b"a"), resp.bulk(b"$-1\r\n"), b"$-1\r\n"]
             assert (await new.wait(2))[1] == b"_\r\n"
 
     run(story())
@@ -172,7 +177,7 @@ def test_pops_that_do_not_fit_into_one_commit_run_afterwards(nodes):
             for client in (await served(one)).values():
                 await client.call(b"RPUSH", b"l", *values)
                 client.send(command(b"LPOP", b"l") * 8)
-                assert (await client.wait(9))[1:] == [*map(bulk, values), b"$-1\r\n"]
+                assert (await client.wait(9))[1:] == [*map(resp.bulk, values), b"$-1\r\n"]
 
     run(story())
 
@@ -183,7 +188,7 @@ def test_a_push_that_is_too_large_fails_alone_and_in_its_place():
             client = one.connect("n1")
             client.send(pipeline("rpush l a", "rpush l b", f"rpush l {'c' * 1025}", "rpush l d", "rpop l"))
             assert [reply[:6] for reply in await client.wait(5)] == [
-                *(encode(1, 2), encode(2, 2), b"-LIMIT", encode(3, 2), bulk(b"d")[:6])
+                *(encode(1, 2), encode(2, 2), b"-LIMIT", encode(3, 2), resp.bulk(b"d")[:6])
             ]
 
     run(story())

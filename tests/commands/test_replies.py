@@ -10,7 +10,7 @@ from sadik.commands import replies
 from sadik.commands.values import NO_ARRAY, OK, Encoded, Failure, Joined, Pairs, Unordered, Verbatim
 from tests.api.resp_harness import decode
 
-ITEMS = [replies.bulk(b"a"), b":-1\r\n"]
+ITEMS = [b"$1\r\na\r\n", b":-1\r\n"]
 
 
 @given(st.binary(max_size=40))

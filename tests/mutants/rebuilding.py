@@ -35,7 +35,7 @@ def an_element_outlives_the_delete_of_its_key() -> Iterator[None]:
     key. So a field of a deleted hash can be read once there is a new hash."""
 
     def bottomless(handler: Handler, call: Call) -> Any:
-        if call.record.readable and call.record.kind == call.elements[0].element[0]:
+        if call.record.readable and call.record.kind == call.elements[0].element_kind:
             call.record.bottom = call.record.floor
         try:
             return handler(call)

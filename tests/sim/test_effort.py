@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from sadik.node.vnode import Vnodes
+from sadik.node.coordinator.coordinator import Coordinator
 from sadik.sim import effort
 from sadik.sim.effort import KEYS_IN_ONE, KEYS_READ, TOUCHED_MAX, Effort, Walked
 from sadik.sim.loop import Process, VirtualLoop
@@ -48,15 +48,15 @@ def test_a_request_that_walks_through_all_buckets_fails_a_run(monkeypatch: pytes
     plan = replace(plan, shape=replace(plan.shape, crowd=1300))
     assert run_plan(plan).violations == []
 
-    batch_of = Vnodes.batch_of
+    encode_context = Coordinator.encode_context
 
-    def careless(vnodes: Vnodes, records: Any) -> Any:
-        assert all(one.name for one in vnodes.buckets.by_name.values())
-        return batch_of(vnodes, records)
+    def careless(coordinator: Coordinator, *arguments: Any) -> Any:
+        assert all(one.name for one in coordinator.vnodes.buckets.by_name.values())
+        return encode_context(coordinator, *arguments)
 
-    monkeypatch.setattr(Vnodes, "batch_of", careless)
+    monkeypatch.setattr(Coordinator, "encode_context", careless)
     found = run_plan(plan).violations
     assert found
     assert {one.invariant for one in found} == {"L2"}
     assert "buckets" in found[0].text
-    assert "node.coordinator.updates.commit" in found[0].text
+    assert "commands.native." in found[0].text

@@ -33,10 +33,10 @@ from sadik.api.http.problems import Problem, from_error
 from sadik.api.http.typed_routes import Run, Score
 from sadik.client.answers import failure_of
 from sadik.client.replies import ErrorReply
-from sadik.commands.replies import bulk_array, texts_of
+from sadik.commands.replies import texts_of
 from sadik.decoding import from_json, utf8_of
 from sadik.errors import InvalidRequest, LimitReached, SadikError
-from sadik.kernels import typed
+from sadik.kernels import resp, typed
 from sadik.node.items import Named
 from sadik.node.options import Options
 from sadik.node.whole_buckets.listing import CURSOR_BITS
@@ -294,7 +294,9 @@ class Lines:
             pairs = [(_position(position), raw(value)) for position, value in line.elements.items()]
             command = [b"SADIK.PLACE", key, *(word for pair in pairs for word in pair)]
         elif line.stream is not None:
-            pairs = [(_position(name), bulk_array(map(raw, texts))) for name, texts in line.stream.items()]
+            pairs = [
+                (_position(name), resp.bulk_array([*map(raw, texts)])) for name, texts in line.stream.items()
+            ]
             command = [b"SADIK.XPLACE", key, *(word for pair in pairs for word in pair)]
         else:
             scores = (line.sorted_set or {}).items()

@@ -286,9 +286,12 @@ class Connection(asyncio.BaseProtocol):
 
     async def _until_taken(self) -> None:
         """Wait until the client has taken all but a little of what was sent; cut it off if it does not."""
+        # The transport tells in its next turn whether it is blocked.
+        await asyncio.sleep(0)
         try:
-            async with asyncio.timeout(self.server.limits.output_soft_ms / 1000):
-                await self.until_unblocked()
+            if self.blocked:
+                async with asyncio.timeout(self.server.limits.output_soft_ms / 1000):
+                    await self.until_unblocked()
         except TimeoutError:
             self.cut_off("it does not take its reply")
 

@@ -91,7 +91,7 @@ def requests_in(batch: columns.Batch, first: int) -> int:
 def give_back(session: Session, commands: Iterable[Sequence[bytes]]) -> None:
     """Count plain commands no more of which nothing was done: they come again like new ones."""
     if session.allowance is not None:
-        counts = (table.COMMANDS[words[0].lower()].requests(words) for words in commands)
+        counts = (table.COMMANDS[words[0].lower()].requests(list(words)) for words in commands)
         session.allowance.charge(-sum(counts))
 
 
@@ -114,7 +114,7 @@ def take_together(quotas: Quotas, session: Session, commands: Iterable[Sequence[
             bucket = words[1]
         elif command.right.level and (allowance := quotas.allowance(session.user.name, bucket)) is not None:
             count, grows = asked.get(allowance, (0, False))
-            asked[allowance] = count + command.requests(words), grows or command.grows
+            asked[allowance] = count + command.requests(list(words)), grows or command.grows
     for allowance, (count, grows) in asked.items():
         allowance.check(count, grows=grows)
     for allowance, (count, _) in asked.items():

@@ -249,7 +249,11 @@ class Pipelines:
         lane = asker.lane
         if round_.in_flight:
             lane.waiting = False
-        if pipeline.is_closed or session.queue is not None or not connection.uses_batch:
+        if (
+            (pipeline.is_closed and _may_change_session(pipeline))
+            or not connection.uses_batch
+            or session.queue is not None
+        ):
             connection.apply_session()
         if asker.is_awaited:
             round_.unanswered -= 1
@@ -281,6 +285,12 @@ def _next_command(connection: Connection, lane: resp.Lane) -> list[bytes] | None
 
 def _unanswered(pipelines: list[Pipeline]) -> list[Pipeline]:
     return [pipeline for pipeline in pipelines if not pipeline.owner.is_answered]
+
+
+def _may_change_session(pipeline: Pipeline) -> bool:
+    """Whether the last command of a pipeline may have changed what a lane knows of its session."""
+    job = pipeline.jobs[-1] if pipeline.jobs else None
+    return job is None or job.command is None or not job.command.blocks
 
 
 def _may_take_long(job: Job) -> bool:

@@ -92,7 +92,7 @@ class RespServer:
         self._certificates = certificates
         self._ipv6_only = config.ipv6_only
         self.waiting = Waiting(coordinator, clock)
-        self.scripts = ScriptStore(self.limits, self._ask_others)
+        self.scripts = ScriptStore(self.limits, self._ask_others, clock.monotonic_ns)
         self.executor = Executor(self, table.COMMANDS, config, clock)
         self.values = PlainValues(self)
         self.batcher = Batcher(coordinator, self.executor, instruments, config, clock)

@@ -15,10 +15,10 @@ from typing import Final, NamedTuple
 import numpy as np
 import numpy.typing as npt
 
-from sadik.commands.replies import array, encode
+from sadik.commands.replies import encode
 from sadik.commands.values import Reply, Verbatim
 from sadik.ids import NodeId
-from sadik.kernels import digest
+from sadik.kernels import digest, resp
 from sadik.members.view import Targets, View
 from sadik.settings import Address
 
@@ -136,7 +136,7 @@ class SlotMap:
 
     def _slots(self, protocol: int) -> bytes:
         nodes = [encode([one.address.host, one.address.port, one.id, {}], protocol) for one in self.masters]
-        return array(
+        return resp.array(
             [b"*3\r\n:%d\r\n:%d\r\n%b" % (first, last, nodes[owner]) for first, last, owner in self.ranges]
         )
 

@@ -1,16 +1,17 @@
 cimport cython
 
 from sadik.commands.replies cimport encode
+from sadik.kernels.native cimport members, resp
 
 
 cdef Py_ssize_t _RESERVE_BYTES, _SLACK_BYTES, _PASSED_MAX, _DIRECT_MAX, _LONG_BYTES
-cdef object _AS_IS, _OK, _RESP, _ENDED, _ITEMS, _UNUSUAL, _WHOLE_MAX
+cdef object _AS_IS, _OK, _RESP, _ENDED, _ITEMS, _UNUSUAL, _WHOLE_MIN, _WHOLE_MAX
 
 
 @cython.final
 cdef class Interpreter:
     cdef object _lua, _host, _host_call, _failure, _memory_error, _memory_used, _too_long
-    cdef object _protocol, _compile, _forget, _run, _is_late
+    cdef object _protocol, _compile, _forget, _run, _is_late, _now_ns, _begun_ns
     cdef Py_ssize_t _bytes_max, _memory_max
 
     @cython.locals(size=Py_ssize_t, words=list)
@@ -18,9 +19,9 @@ cdef class Interpreter:
     cdef _for_lua(self, reply)
     @cython.locals(size=Py_ssize_t)
     cdef list _items(self, list reply)
-    @cython.locals(wanted=Py_ssize_t)
+    @cython.locals(used=Py_ssize_t, wanted=Py_ssize_t)
     cdef _make_room(self, Py_ssize_t size)
 
 
-@cython.locals(number=cython.longlong, texts=list)
+@cython.locals(texts=list)
 cdef list _texts(tuple words)

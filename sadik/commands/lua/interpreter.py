@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import hashlib
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from importlib import import_module, resources
 from typing import Any, Final, NoReturn, Protocol
 
@@ -20,7 +20,7 @@ from sadik.commands.lua.bytecode import without_tail_calls
 from sadik.commands.replies import encode, from_resp
 from sadik.commands.values import OK, Reply
 from sadik.errors import LimitReached, Unavailable
-from sadik.kernels import members
+from sadik.kernels import members, resp
 
 LOGGER: Final = "sadik.lua"
 """The logger of the lines that scripts write."""
@@ -57,6 +57,7 @@ _DIRECT_MAX: Final = 16
 """Words of a command that Lua passes without a look at them, and items of a reply that it gets one by one."""
 _LONG_BYTES: Final = 65536
 """After a longer reply Lua checks its memory."""
+_WHOLE_MIN: Final = -(1 << 53)
 _WHOLE_MAX: Final = 1 << 53
 _AS_IS, _OK, _RESP, _ENDED, _ITEMS, _UNUSUAL = range(6)
 """The forms in which Lua gets the reply of a command, and gives that of a script."""
@@ -70,17 +71,19 @@ class Interpreter:
         version: The version of Redis that scripts see.
         time_ms_max: Processor time of one run.
         bytes_max: Memory of one run.
+        now_ns: Gives the monotonic time.
 
     Raises:
         Unavailable: The package is not installed.
     """
 
-    def __init__(self, version: str, time_ms_max: int, bytes_max: int) -> None:
+    def __init__(self, version: str, time_ms_max: int, bytes_max: int, now_ns: Callable[[], int]) -> None:
         try:
             lua = import_module("lupa.lua51")
         except ImportError as error:
             raise Unavailable("scripts need a package: pip install 'lupa>=2.7'") from error
         self._bytes_max = bytes_max
+        self._now_ns, self._begun_ns = now_ns, 0
         self._too_long = (
             f"ERR the script has run for longer than {time_ms_max} ms (--resp-script-max-ms), and was "
             "stopped; nothing was done"
@@ -109,6 +112,7 @@ class Interpreter:
             b"log": self._log,
             b"seed": self._seed,
             b"keep_alive": self._keep_alive,
+            b"elapsed": self._elapsed_s,
             b"seconds_max": time_ms_max / 1000,
             b"kib_max": bytes_max // 1024,
             b"too_long": self._too_long.encode(),
@@ -149,16 +153,21 @@ class Interpreter:
         Raises:
             LimitReached: The script took too much memory.
         """
-        size, words = 0, keys + arguments
-        for word in words:
+        size, words = 0, [name, protocol, len(keys)]
+        for word in keys:
+            size += len(word) + 64
+        for word in arguments:
             size += len(word) + 64
         self._make_room(size)
         self._host, self._host_call, self._failure = host, host.call, None
-        self._protocol = 2
+        self._protocol, self._begun_ns = 2, self._now_ns()
         try:
-            if len(words) > _PASSED_MAX:
-                words = [self._lua.table_from(keys), self._lua.table_from(arguments)]
-            form, reply = self._run(name, protocol, len(keys), *words)
+            if len(keys) + len(arguments) > _PASSED_MAX:
+                words.extend((self._lua.table_from(keys), self._lua.table_from(arguments)))
+            else:
+                words.extend(keys)
+                words.extend(arguments)
+            form, reply = self._run(*words)
         except self._memory_error as error:
             raise LimitReached("the script took more memory than allowed; nothing was done") from error
         finally:
@@ -183,7 +192,8 @@ class Interpreter:
 
         A value that Python hands to Lua must find room. Otherwise the error would end the process.
         """
-        wanted = self._memory_used(True) + size + self._bytes_max + _RESERVE_BYTES
+        used = self._memory_used(True)
+        wanted = used + size + self._bytes_max + _RESERVE_BYTES
         if not wanted <= self._memory_max <= wanted + 2 * _SLACK_BYTES:
             self._memory_max = wanted + _SLACK_BYTES
             self._lua.set_max_memory(self._memory_max, True)
@@ -198,7 +208,7 @@ class Interpreter:
                 return None, _UNUSUAL
             reply = self._host_call(self._protocol, texts)
             if isinstance(reply, int):
-                return int(reply)
+                return reply if type(reply) is int else int(reply)
             if reply is None:
                 return False if self._protocol == 2 else None
             return self._for_lua(reply)
@@ -240,6 +250,9 @@ class Interpreter:
     def _seed(self) -> int:
         return self._host.seed()  # type: ignore[union-attr]
 
+    def _elapsed_s(self) -> float:
+        return (self._now_ns() - self._begun_ns) / 1e9
+
     def _keep_alive(self) -> None:
         self._host.keep_alive()  # type: ignore[union-attr]
 
@@ -261,9 +274,8 @@ def _texts(words: tuple[object, ...]) -> list[bytes] | None:
     for word in words:
         if isinstance(word, bytes):
             texts.append(word)
-        elif type(word) is int and -_WHOLE_MAX <= word <= _WHOLE_MAX:
-            number = word
-            texts.append(f"{number}".encode())
+        elif type(word) is int and _WHOLE_MIN <= word <= _WHOLE_MAX:
+            texts.append(resp.decimal(word))
         else:
             return None
     return texts or None

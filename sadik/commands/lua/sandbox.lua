@@ -27,7 +27,7 @@ local scripts = {} -- SHA-1 -> compiled function
 local number_text = replies.number_text
 local environment -- global variables of the running script
 local host_call, seconds_max, kib_allowed = host.call, host.seconds_max, host.kib_max
-local deadline, alive_at, kib_max = 0, 0, 0
+local deadline, alive_at, kib_max = nil, 0, 0
 local is_running = false
 local halted -- why the script must end, whatever it catches
 local resp, random_state = 2, nil
@@ -48,11 +48,22 @@ local function check_memory()
   end
 end
 
+-- The processor's clock costs a system call, and most scripts end before their first check. So that check dates the
+-- beginning of the script back by the time that has passed.
+local function clock_of_script()
+  local now = clock()
+  if not deadline then
+    local begun = now - host.elapsed()
+    deadline, alive_at = begun + seconds_max, begun + ALIVE_EVERY
+  end
+  return now
+end
+
 local function check()
   if not is_running then
     return
   end
-  local now = clock()
+  local now = clock_of_script()
   if halted or now > deadline then
     halt(TOO_LONG)
   elseif now > alive_at then
@@ -546,8 +557,7 @@ local function run(sha, client, ...)
   environment = setmetatable({ KEYS = keys, ARGV = arguments, redis = setmetatable({}, shielded.redis) }, globals)
   local chunk = setfenv(scripts[sha], environment)
   resp, halted, random_state = 2, nil, nil
-  local now = clock()
-  deadline, alive_at, kib_max = now + seconds_max, now + ALIVE_EVERY, collect("count") + kib_allowed
+  deadline, kib_max = nil, collect("count") + kib_allowed
   -- The hook may stop the script between its end and the end of `attempt`. It does not come again at once.
   local called, ok, found, form = pcall(attempt, chunk, client)
   is_running, environment = false, nil
@@ -571,7 +581,8 @@ for name in pairs(everything) do
 end
 
 local function is_late()
-  return clock() > deadline
+  local now = clock_of_script()
+  return now > deadline
 end
 
 return compile, forget, run, is_late

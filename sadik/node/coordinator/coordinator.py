@@ -13,7 +13,7 @@ from typing import Any, Final, cast
 
 import numpy as np
 
-from sadik.causality.context import decode_context, decode_floor, encode_context
+from sadik.causality.context import decode_whole, encode_context
 from sadik.comms.peers import Peers
 from sadik.config import NodeConfig
 from sadik.env.entropy import Entropy
@@ -141,7 +141,14 @@ class Coordinator(Calls):
         self.loans = Loans(self.batches.now_ns, 2 * config.limits.request_timeout_ms)
         self.watches = Watches(self.batches, routing, vnodes, peers, self.loans)
         self._quorum_replication = QuorumReplication(
-            batches, routing, self._collections, self.stand_in, vnodes, peers, self.loans, config.limits
+            batches,
+            routing,
+            self._collections,
+            self.stand_in,
+            vnodes,
+            peers,
+            self.loans,
+            config.limits,
         )
         self._exact_replication = ExactReplication(
             self.exact, self.exact_records, vnodes, self.loans, config.limits, instruments
@@ -289,8 +296,8 @@ class Coordinator(Calls):
         The client may know of a flush that this node has not heard of yet. The record takes the floor of that
         flush, so the client's write is not hidden.
         """
-        entries = decode_context(context, record.digest, self._context_key)
-        record.floor = max(record.floor, decode_floor(context))
+        entries, floor = decode_whole(context, record.digest, self._context_key)
+        record.floor = max(record.floor, floor)
         return entries
 
     # Buckets and options.

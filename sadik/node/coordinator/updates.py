@@ -14,6 +14,8 @@ function is a transaction, which runs before ``read``, and runs again if the ans
 
 A key with two kinds of writes on one address takes the way of the kernels, too. Its first write might have to
 be done again (``merged_reads.py``), and would then undo the second one.
+
+This module is compiled (``updates.pxd``).
 """
 
 from __future__ import annotations
@@ -140,7 +142,7 @@ class Updates:
 
     def read(
         self,
-        records: Sequence[Record],
+        records: list[Record],
         options: Options | None,
         deadline_ns: int,
         then: Callable[[Flight, News], None],
@@ -151,11 +153,7 @@ class Updates:
             self._refused.value += len(records)
             refuse(overload)
             return
-        batch = columns.Batch()
-        for record in records:
-            batch.append(columns.GET, record.name)
-        batch.digests[: 16 * batch.count] = b"".join([record.digest for record in records])
-        self._ask(batch, deadline_ns, options, then)
+        self._ask(_reads_of(records), deadline_ns, options, then)
 
     def commit(
         self,
@@ -179,8 +177,8 @@ class Updates:
         if (overload := batches.overload()) is not None:
             return by_key(records, overload)
         failures: Failures = {}
-        foreign = [record for record in records if record.is_foreign]
-        parts = [[record for record in records if not record.is_foreign], foreign] if foreign else [records]
+        foreign = _chosen(records, True)
+        parts = [_chosen(records, False), foreign] if foreign else [records]
         waiting = 1
 
         def count(part: Sequence[Record], batch: columns.Batch | None, runs: Sequence[int] = ()) -> None:
@@ -232,6 +230,18 @@ class Updates:
             batch.places[:] = bytes((columns.HERE,)) * batch.count
             return self._stand_in.keep(records, self._batches.view)
         return self._vnodes.store(batch, records)
+
+
+def _chosen(records: list[Record], is_foreign: bool) -> list[Record]:
+    return [record for record in records if record.is_foreign == is_foreign]
+
+
+def _reads_of(records: list[Record]) -> columns.Batch:
+    batch, get = columns.Batch(), columns.GET
+    for record in records:
+        batch.append(get, record.name)
+    batch.digests[: 16 * batch.count] = b"".join([record.digest for record in records])
+    return batch
 
 
 def _ignore(batch: columns.Batch, runs: Sequence[int]) -> None:

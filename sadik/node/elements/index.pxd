@@ -36,8 +36,8 @@ cdef class MemberIndex:
     cpdef Kept find(self, bytes name, bytes digest, int kind, uint64_t floor)
     @cython.locals(reading=Reading)
     cpdef Members read_small(self, key, kind, floor)
-    @cython.locals(limit=Py_ssize_t)
-    cpdef check_room(self, members, Py_ssize_t more)
+    @cython.locals(limit=Py_ssize_t, size=Py_ssize_t)
+    cpdef check_room(self, Members members, Py_ssize_t more)
     cdef bint _raise(self, Members found, uint64_t floor) except -1
     cdef Reading _begin(self, key, kind, floor)
     @cython.locals(made=Members)

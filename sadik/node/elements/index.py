@@ -123,7 +123,8 @@ class MemberIndex:
         Pops need the whole list in memory. So a part of the memory stays free for pushes in a split.
         """
         limit = self._bytes_max // 4 * 3
-        if (0 if members is None else members.bytes_used) + more > limit:
+        size = 0 if members is None else members.bytes_used
+        if size + more > limit:
             raise LimitReached(
                 f"the collection would take more than {limit} bytes, which is three quarters of "
                 "--collections-bytes-max; nothing was done"

@@ -15,8 +15,8 @@ class Elements:
     """The elements of one key in a transaction.
 
     Attributes:
-        records: The elements that commands have used, by kind and name.
-        unshown: The elements whose latest change is not in ``members`` yet.
+        records: The elements that commands have used, by the names of their records.
+        unshown: The elements that have changed since ``members`` was shown.
         members: The collection with the transaction's changes; None until a command looks at it.
         is_shared: ``members`` is the node's own collection.
         is_ended: A write to the key has ended all stored elements.

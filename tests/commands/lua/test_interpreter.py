@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import time
 from importlib import resources
 from types import SimpleNamespace
 from typing import Any
@@ -77,7 +78,7 @@ def test_same_results_as_the_original_functions() -> None:
 
 
 def test_endless_match_is_stopped() -> None:
-    interpreter = Interpreter("7.0.15", 20, 16 << 20)
+    interpreter = Interpreter("7.0.15", 20, 16 << 20, time.monotonic_ns)
     for function in ("find(s, p)", "match(s, p)", "gsub(s, p, '')", "gmatch(s, p)()"):
         script = f"local s, p = string.rep('a', 5000), '.-.-.-.-b' return string.{function}".encode()
         assert interpreter.compile(b"name", script) is None

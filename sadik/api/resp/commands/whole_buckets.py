@@ -19,9 +19,9 @@ from sadik.commands.call import Call
 from sadik.commands.command import BY_FLAGS, AwaitedHandler, Command
 from sadik.commands.glob import matcher
 from sadik.commands.keys import SCAN_COUNT_DEFAULT, SCAN_COUNT_MAX, TYPE, parse_cursor
-from sadik.commands.replies import bulk
 from sadik.commands.session import CommandError, Session
 from sadik.commands.values import OK, Encoded, Reply, plain
+from sadik.kernels import resp
 from sadik.node.key_placement import DATABASES
 from sadik.node.rights import Right
 from sadik.node.whole_buckets.listing import Partitions
@@ -39,7 +39,7 @@ async def keys(call: Call) -> Reply:
     only = _own_partitions(call.session)
     while True:
         page = await call.server.coordinator.scan(call.session.bucket, cursor, KEYS_PAGE, only)
-        found = [bulk(key) for key in page.keys if matches(key)]
+        found = [resp.bulk(key) for key in page.keys if matches(key)]
         count += len(found)
         if len(parts[-1]) < _PART_BYTES:
             found.insert(0, parts.pop())
