@@ -7,6 +7,9 @@ from sadik.commands.session cimport Session
 from sadik.commands.values cimport Encoded, size_of
 
 
+cdef Py_ssize_t _PRINTED_KEYS_MAX
+
+
 @cython.final
 cdef class Message:
     cdef object answered, _answer
@@ -26,9 +29,11 @@ cdef class Forwarding:
     cdef list _clients_of(self, list runs)
     @cython.locals(pipeline=Pipeline, job=Job, jobs=list, answers=list, first=Py_ssize_t, at=Py_ssize_t)
     cdef _take_replies(self, node, list runs, list replies, bint is_in_time, bint is_lost)
+    @cython.locals(pipeline=Pipeline, job=Job, jobs=list, keys=dict, by_bucket=dict, prints=list)
+    cdef list _prints_of(self, node, list runs)
     cdef _words_of(self, Job job, set scripts)
     @cython.locals(message=Message, pipeline=Pipeline, pipelines=list, sessions=dict)
-    cdef _run(self, clients, answer)
+    cdef _run(self, clients, answer, sent=*)
     cdef _add(self, Pipeline pipeline, words)
 
 

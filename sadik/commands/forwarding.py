@@ -31,11 +31,14 @@ from sadik.comms.messages import decoded
 from sadik.errors import ProtocolError, SadikError, Unavailable
 from sadik.ids import NodeId
 from sadik.node.coordinator.calls import CallsOfClient, WriteRequest
+from sadik.node.copies import KeyPrint, SentPrints
 from sadik.node.options import DEFAULT, Options
 from sadik.node.replication.interface import THIS_NODE
 
 _INNER: Final = {row.word.upper(): row for row in (native.WRITE, watching.MARK)}
 """Commands that only nodes send."""
+_PRINTED_KEYS_MAX: Final = 16
+"""A command with more keys travels without fingerprints, because a script may read few of its keys."""
 
 
 class Pipelines(Protocol):
@@ -110,7 +113,9 @@ class Forwarding:
         timeout_ms = runs[0][1][0].options.timeout_ms or self._timeout_ms
         began_ns, is_lost = self._coordinator.batches.now_ns(), False
         try:
-            replies = await self._replies(node, self._clients_of(runs), timeout_ms)
+            replies = await self._replies(
+                node, self._clients_of(runs), timeout_ms, self._prints_of(node, runs)
+            )
         except Exception as failure:  # noqa: BLE001  A bug must not leave clients without an answer.
             replies = [reply_of("a message with commands", failure)] * sum([len(jobs) for _, jobs in runs])
             is_lost = isinstance(failure, SadikError)
@@ -128,6 +133,23 @@ class Forwarding:
                 CallsOfClient(pipeline.bucket, session.protocol, commands, session.quorums, pipeline.is_part)
             )
         return clients
+
+    def _prints_of(self, node: NodeId, runs: list[Run]) -> list[KeyPrint]:
+        """This node's fingerprints of the keys that the commands read. All runs have the same quorums."""
+        coordinator, prints = self._coordinator, []
+        by_bucket: dict[bytes, dict[bytes, None]] = {}
+        for pipeline, jobs in runs if coordinator.takes_transactions else ():
+            if pipeline.bucket not in by_bucket:
+                by_bucket[pipeline.bucket] = {}
+            keys = by_bucket[pipeline.bucket]
+            for job in jobs:
+                if not job.is_blind and len(job.keys) <= _PRINTED_KEYS_MAX:
+                    for key in job.keys:
+                        keys[key] = None
+        for name, keys in by_bucket.items():
+            bucket, job = coordinator.vnodes.buckets.get(name), runs[0][1][0]
+            prints += coordinator.replication_of(name).prints_of(bucket, list(keys), job.options, node)
+        return prints
 
     def _take_replies(
         self, node: NodeId, runs: list[Run], replies: list[Reply], is_in_time: bool, is_lost: bool
@@ -194,7 +216,9 @@ class Forwarding:
             for job, _ in writes
         )
 
-    async def _replies(self, node: NodeId, clients: list[CallsOfClient], timeout_ms: int) -> list[Reply]:
+    async def _replies(
+        self, node: NodeId, clients: list[CallsOfClient], timeout_ms: int, prints: Sequence[KeyPrint] = ()
+    ) -> list[Reply]:
         """The replies of another node. Raises ``Unavailable``, which says if the commands may have run."""
         coordinator, client = self._coordinator, clients[0]
         if not coordinator.takes_transactions and _INNER.get(client.commands[0][0]) is native.WRITE:
@@ -202,7 +226,7 @@ class Forwarding:
             return [await coordinator.forward_write(node, request, timeout_ms)]
         if not coordinator.takes_calls:
             return [await self._reply_in_resp(node, client, words, timeout_ms) for words in client.commands]
-        payload = await coordinator.forward_calls(node, clients, timeout_ms)
+        payload = await coordinator.forward_calls(node, clients, timeout_ms, prints)
         with suppress(ProtocolError):
             replies = unpack(payload)
             if len(replies) == sum([len(client.commands) for client in clients]):
@@ -226,9 +250,9 @@ class Forwarding:
 
     # The receiver.
 
-    def _run_calls(self, clients: list[CallsOfClient]) -> Awaitable[bytes]:
+    def _run_calls(self, clients: list[CallsOfClient], sent: SentPrints | None) -> Awaitable[bytes]:
         """Run the commands of a message, and give their packed replies."""
-        return self._run(clients, _packed)
+        return self._run(clients, _packed, sent)
 
     def _run_command(
         self, bucket: bytes, protocol: int, arguments: list[bytes], quorums: Options | None = None
@@ -242,7 +266,12 @@ class Forwarding:
         client = CallsOfClient(request.bucket, 3, [native.words_of_write(request)])
         return self._run([client], lambda jobs: native.raised_or(jobs[0].reply))
 
-    def _run(self, clients: list[CallsOfClient], answer: Callable[[list[Job]], bytes]) -> Awaitable[bytes]:
+    def _run(
+        self,
+        clients: list[CallsOfClient],
+        answer: Callable[[list[Job]], bytes],
+        sent: SentPrints | None = None,
+    ) -> Awaitable[bytes]:
         message = Message(self._loop.create_future(), answer)
         count, pipelines, sessions = message.count, [], {}
         # The replies must fit into one message. The sender repeats the commands that have not run.
@@ -252,7 +281,7 @@ class Forwarding:
             if place not in sessions:
                 sessions[place] = Session.of_node(*place)
             pipeline = Pipeline(sessions[place], budget, count, 0)
-            pipeline.is_sent, pipeline.is_part = True, client.is_part
+            pipeline.is_sent, pipeline.is_part, pipeline.sent = True, client.is_part, sent
             pipelines.append(pipeline)
             for words in client.commands:
                 self._add(pipeline, words)

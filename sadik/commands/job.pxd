@@ -34,7 +34,7 @@ cdef class Budget:
 @cython.freelist(64)
 cdef class Pipeline:
     cdef public Session session
-    cdef public object bucket, done, send, owner, refusers
+    cdef public object bucket, done, send, owner, sent, refusers
     cdef public int64_t begun_ns, ended_ns, deadline_ns
     cdef public Budget budget
     cdef public list jobs

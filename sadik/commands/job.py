@@ -14,6 +14,7 @@ from sadik.commands.session import Session
 from sadik.commands.values import NOT_RUN, Failure, Reply
 from sadik.ids import NodeId
 from sadik.kernels import members as kernel
+from sadik.node.copies import SentPrints
 from sadik.node.options import DEFAULT
 
 JOBS_MAX: Final = 512
@@ -120,6 +121,7 @@ class Pipeline:
 
     Attributes:
         owner: For whoever has made the pipeline.
+        sent: The fingerprints that have come with forwarded commands.
         refusers: The nodes that have refused writes for reasons of their own.
         done: Called once all commands have their replies.
         begun_ns: Monotonic time at which the commands came.
@@ -148,6 +150,7 @@ class Pipeline:
         self.begun_ns = begun_ns
         self.jobs: list[Job] = []
         self.owner: Any = None
+        self.sent: SentPrints | None = None
         self.refusers: tuple[NodeId, ...] = ()
         self.ended_ns = self.deadline_ns = self.at = self.open = 0
         self.send: Callable[[bytes], Awaitable[None]] | None = None

@@ -17,7 +17,7 @@ cdef Py_ssize_t _CHANGES_MAX
 @cython.final
 cdef class TransactionLoop:
     cdef public list runs
-    cdef object _server, _coordinator, _now_ns, _bucket, _options, _resume, _replication, _state
+    cdef object _server, _coordinator, _now_ns, _bucket, _options, _resume, _replication, _state, _sent
     cdef int64_t _deadline_ns
     cdef dict _holders
     cdef Copies _copies
@@ -30,6 +30,18 @@ cdef class TransactionLoop:
 
     @cython.locals(pipeline=Pipeline, deadline_ns=int64_t)
     cpdef start(self)
+    @cython.locals(transaction=Transaction)
+    cpdef _go_on(self, bint is_same)
+    cdef bint _is_routed(self) except -1
+    @cython.locals(transaction=Transaction)
+    cdef _run(self)
+    @cython.locals(transaction=Transaction, copies=Copies)
+    cdef _ask(self)
+    @cython.locals(transaction=Transaction)
+    cdef bint _is_valid(self) except -1
+    cdef _commit(self)
+    @cython.locals(transaction=Transaction)
+    cdef bint _commit_or_note_refusal(self) except -1
     @cython.locals(pipeline=Pipeline, job=Job, jobs=list, size=Py_ssize_t, bytes_max=Py_ssize_t, replies_max=Py_ssize_t, is_long=bint, is_full=bint, number=Py_ssize_t, end_ns=int64_t)
     cdef _run_jobs(self, Transaction transaction)
     @cython.locals(rest=TransactionLoop)

@@ -2,6 +2,7 @@
 
 1. **Run** the commands in order, on one transaction. The run leaves no trace in the node.
 2. **Ask** replicas for all that the run has read. If they bring news, run again. Nothing is asked twice.
+   Forwarded commands may bring their sender's answer along.
 3. **Commit** if the own replica still has what the run has read. Otherwise run again.
 4. **Tell** the replicas, and answer once enough of them have the writes.
 
@@ -27,7 +28,7 @@ from sadik.commands.session import CommandError
 from sadik.commands.values import NOT_RUN, Failure, Reply, size_of
 from sadik.errors import Misrouted, SadikError, Unavailable
 from sadik.node.coordinator.calls import TICK_MS
-from sadik.node.copies import Copies, Unloaded, Unread
+from sadik.node.copies import Copies, SentPrints, Unloaded, Unread
 from sadik.node.options import Options
 from sadik.node.replication.interface import Outcome
 from sadik.node.transaction import Transaction
@@ -69,6 +70,7 @@ class TransactionLoop:
         self._replication = coordinator.replication_of(bucket)
         self._state = self._replication.state(coordinator.vnodes.buckets.get(bucket))
         self._copies = Copies()
+        self._sent: SentPrints | None = None
         self._transaction: Transaction = None  # type: ignore[assignment]
         self._ran: list[tuple[Pipeline, Job]] = []
         self._ran_max = 0
@@ -80,7 +82,12 @@ class TransactionLoop:
 
     def start(self) -> None:
         deadline_ns = self._coordinator.deadline_ns(self._options)
+        pipeline = self.runs[0][0]
+        self._sent = pipeline.sent
         for pipeline, _ in self.runs:
+            if pipeline.sent is not self._sent:
+                # Fingerprints count only for commands that had begun before the sender read its copies.
+                self._sent = None
             pipeline.deadline_ns = pipeline.deadline_ns or deadline_ns
             self._deadline_ns = max(self._deadline_ns, pipeline.deadline_ns)
         self._go_on(False)
@@ -99,9 +106,15 @@ class TransactionLoop:
                 self._run()
                 if self._wait_for_holder():
                     return
-                if self._transaction.unasked or self._transaction.uncompared:
-                    self._ask()
-                    return
+                transaction = self._transaction
+                if transaction.unasked or transaction.uncompared:
+                    if self._sent is not None:
+                        self._replication.confirm(transaction, self._options, self._sent)
+                    if transaction.unasked or transaction.uncompared:
+                        self._ask()
+                        return
+                    if transaction.is_guessed:
+                        continue
                 if self._commit_or_note_refusal():
                     return
             self._end()

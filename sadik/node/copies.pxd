@@ -2,6 +2,12 @@ cimport cython
 
 
 @cython.final
+cdef class SentPrints:
+    cdef readonly object node, layout
+    cdef readonly dict by_digest
+
+
+@cython.final
 cdef class Copies:
     cdef public Py_ssize_t asks
     cdef public set asked, compared

@@ -5,10 +5,13 @@ This module is compiled (``copies.pxd``).
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
+from sadik.comms.messages import Packed, Unsigned
 from sadik.errors import SadikError
 from sadik.ids import NodeId
 from sadik.kernels import members as kernel
-from sadik.node.items import Named
+from sadik.node.items import Digest, Named
 
 Whole = tuple[bytes, int, int]
 """A collection: the digest of its key, its kind, and the floor of its elements."""
@@ -30,6 +33,35 @@ class Unloaded(Exception):
         self.key = key
         self.kind = kind
         self.floor = floor
+
+
+class KeyPrint(Packed, array_like=True, frozen=True, gc=False):
+    """One replica's fingerprints of a key.
+
+    Attributes:
+        record: The fingerprint of the key's version set.
+        kind, elements: The kind and fingerprint of the key's collection; 0 unless that is in memory.
+        life, mark: The place in the collection's changes (``index.Kept``).
+    """
+
+    digest: Digest
+    record: Unsigned
+    kind: Unsigned = 0
+    elements: Unsigned = 0
+    life: Unsigned = 0
+    mark: Unsigned = 0
+
+
+class SentPrints:
+    """The fingerprints that have come with forwarded commands (``replication/prints.py``).
+
+    Attributes:
+        layout: ``Layout.mark`` of the layout in which the sender was a replica of the keys.
+    """
+
+    def __init__(self, node: NodeId, layout: int, prints: Sequence[KeyPrint]) -> None:
+        self.node, self.layout = node, layout
+        self.by_digest: dict[bytes, KeyPrint] = {one.digest: one for one in prints}
 
 
 class Copies:

@@ -105,7 +105,9 @@ class Forwarded:
         coordinator: Any = one.node(name).coordinator
         coordinator.forward_calls = partial(self._forward, coordinator.forward_calls)
 
-    async def _forward(self, send: Any, node: NodeId, clients: list[CallsOfClient], timeout_ms: int) -> bytes:
+    async def _forward(
+        self, send: Any, node: NodeId, clients: list[CallsOfClient], timeout_ms: int, prints: Any
+    ) -> bytes:
         sent = [
             Sent(node, client.bucket, client.protocol, words, timeout_ms)
             for client in clients
@@ -115,7 +117,7 @@ class Forwarded:
         if self.gate is not None:
             await self.gate.wait()
         if node not in self.instead:
-            return await send(node, clients, timeout_ms)
+            return await send(node, clients, timeout_ms, prints)
         if isinstance(outcome := self.instead[node], Exception):
             raise outcome
         return pack([outcome] * len(sent))

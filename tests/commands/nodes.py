@@ -11,9 +11,10 @@ from typing import Any
 
 from sadik.config import ClusterConfig, LimitsConfig, NodeConfig, RespConfig
 from sadik.node import birth as births
+from sadik.node.items import digest_in_bucket
 from sadik.sim.outside import NodeClock, SeededEntropy
 from tests.api.resp_node import command
-from tests.node.cluster import Cluster
+from tests.node.cluster import BUCKET, Cluster
 from tests.node.exact.stories import at_rest
 
 BUCKETS = ("plain", "exact")
@@ -203,6 +204,10 @@ class Nodes(Cluster):
             entropy=entropy,
             slots=True,
         )
+
+    def digest(self, key: bytes, bucket: bytes = BUCKET) -> bytes:
+        """The digest of a key, which begins with its slot."""
+        return digest_in_bucket(self.node(next(iter(self.lives))).vnodes.buckets.get(bucket), key)
 
     def caller(self, name: str) -> Caller:
         return Caller(self, name)

@@ -150,7 +150,7 @@ def test_a_pipeline_of_pops_is_one_message_and_one_commit():
             found = counted(one)
             clients[2].send(command(b"RPOP", key) * 16)
             assert await clients[2].wait(16) == [bulk(b"v")] * 16
-            assert (found[Kind.CALLS], found[Kind.NEWS], found[Kind.SETS]) == (1, 2, 2)
+            assert (found[Kind.CALLS], found[Kind.NEWS], found[Kind.SETS]) == (1, 0, 2)
 
     run(story())
 

@@ -26,7 +26,7 @@ from sadik.commands.instruments import RespInstruments
 from sadik.commands.plain_values import PlainValues
 from sadik.comms.memory import MemoryNetwork, MemoryTransport
 from sadik.config import ClusterConfig, LimitsConfig, LogConfig, NodeConfig, StorageConfig
-from sadik.errors import SadikError
+from sadik.errors import CorruptRecord, SadikError
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import digest, replica, versions
@@ -126,6 +126,11 @@ class FaultyMemory(MemoryEngine):
     @property
     def losses(self) -> int:
         return self.lost
+
+    def get(self, digest: bytes) -> bytes | None:
+        if digest in self.unreadable:
+            raise CorruptRecord("the record cannot be read")
+        return super().get(digest)
 
     def read_batch(self, count: int, digests: Any, bytes_max: int = 1 << 30) -> Any:
         found = super().read_batch(count, digests, bytes_max)

@@ -17,6 +17,7 @@ from sadik.comms.peers import Peers
 from sadik.errors import Misrouted, Unavailable
 from sadik.ids import NodeId
 from sadik.node.coordinator.batches import Batches
+from sadik.node.copies import KeyPrint, SentPrints
 from sadik.node.exact.conditions import Condition
 from sadik.node.items import BucketName
 from sadik.node.options import Options
@@ -45,7 +46,7 @@ class CallRequest(Packed, array_like=True, frozen=True):
     options: Options | None = None
 
 
-class CallsOfClient(Packed, array_like=True, frozen=True):
+class CallsOfClient(Packed, array_like=True, frozen=True, gc=False):
     """Commands of one connection in their order, with the connection's options.
 
     Attributes:
@@ -64,11 +65,13 @@ class CallsRequest(Packed, array_like=True, frozen=True):
 
     Attributes:
         is_grouped: A node of level 3 may run the commands side by side. Later nodes keep their order anyway.
+        prints: The sender's copies of the keys, if it is their replica.
     """
 
     clients: list[CallsOfClient]
     layout: int
     is_grouped: bool
+    prints: tuple[KeyPrint, ...] = ()
 
 
 class WriteRequest(Packed, array_like=True, frozen=True):
@@ -99,8 +102,8 @@ class WriteReply(Packed, array_like=True, frozen=True):
 
 RunCommand: TypeAlias = Callable[[bytes, int, list[bytes], Options | None], Awaitable[bytes]]
 """(bucket, protocol, arguments, options of the connection) -> the encoded reply."""
-RunCalls: TypeAlias = Callable[[list[CallsOfClient]], Awaitable[bytes]]
-"""(commands of several clients) -> their packed replies."""
+RunCalls: TypeAlias = Callable[[list[CallsOfClient], SentPrints | None], Awaitable[bytes]]
+"""(commands of several clients, the sender's fingerprints) -> their packed replies."""
 RunWrite: TypeAlias = Callable[[WriteRequest], Awaitable[bytes]]
 """(write) -> its encoded ``WriteReply``."""
 
@@ -132,6 +135,7 @@ class Calls:
     Attributes:
         run_command, run_calls, run_write: Run the commands of CALL, CALLS and WRITE. The executor sets them.
         keep_links_alive, postpone_messages: ``Peers.keep_alive`` and ``Peers.postpone``.
+        pause: ``Links.pause``.
     """
 
     def __init__(self, batches: Batches, peers: Peers) -> None:
@@ -172,15 +176,21 @@ class Calls:
 
         return await self._until_routed(call, timeout_ms)
 
-    async def forward_calls(self, node: NodeId, clients: list[CallsOfClient], timeout_ms: int) -> bytes:
+    async def forward_calls(
+        self, node: NodeId, clients: list[CallsOfClient], timeout_ms: int, prints: Sequence[KeyPrint] = ()
+    ) -> bytes:
         """Have another node run commands, and return their packed replies.
 
+        Args:
+            prints: Of this moment. They are left out of a later attempt in another layout.
         Raises:
             Unavailable: See ``forward_command``.
         """
+        first = self.batches.view.layout.mark
 
         async def call(left_ms: int) -> bytes:
-            request = CallsRequest(clients, self.batches.view.layout.mark, False)
+            layout = self.batches.view.layout.mark
+            request = CallsRequest(clients, layout, False, tuple(prints) if layout == first else ())
             return await self._peers.call(node, Kind.CALLS, encode(request), timeout_ms=left_ms)
 
         return await self._until_routed(call, timeout_ms)
@@ -207,7 +217,8 @@ class Calls:
     def _serve_calls(self, peer: NodeId, payload: bytes) -> Awaitable[bytes]:
         request = decoded(payload, CallsRequest)
         self.batches.check_layout(peer, request.layout)
-        return self.run_calls(request.clients)
+        sent = SentPrints(peer, request.layout, request.prints) if request.prints else None
+        return self.run_calls(request.clients, sent)
 
     def _serve_write(self, peer: NodeId, payload: bytes) -> Awaitable[bytes]:
         request = decoded(payload, WriteRequest)

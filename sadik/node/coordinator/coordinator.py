@@ -146,6 +146,7 @@ class Coordinator(Calls):
             self._collections,
             self.stand_in,
             vnodes,
+            hints,
             peers,
             self.loans,
             config.limits,

@@ -11,6 +11,18 @@ cdef tuple _UNKNOWN
 
 
 @cython.final
+cdef class OtherReplicas:
+    cdef object _view, _targets, _needs
+    cdef int _shift
+    cdef dict _by_partition
+
+    @cython.locals(found=tuple)
+    cpdef tuple of(self, bytes place)
+    @cython.locals(need=Py_ssize_t, others=list)
+    cpdef bint is_enough(self, bytes place, node) except -1
+
+
+@cython.final
 @cython.no_gc
 @cython.freelist(64)
 cdef class Comparison:
@@ -26,7 +38,7 @@ cdef class MemberComparison:
     cdef MemberIndex _index
     cdef dict _asked, _known
 
-    @cython.locals(owner=Record, kept=Kept, covered=set, by_node=dict, replicas=dict, others=list, need=Py_ssize_t, shift=int, found=tuple, asked=list)
+    @cython.locals(owner=Record, kept=Kept, covered=set, by_node=dict, replicas=OtherReplicas, others=list, need=Py_ssize_t, asked=list)
     cpdef set compare(self, view, bucket, dict wanted, needs, done, fail)
     @cython.locals(one=Comparison, questions=list)
     cpdef ask(self, node, list asked)

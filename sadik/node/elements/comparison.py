@@ -45,7 +45,7 @@ Replicas = tuple[int, list[NodeId]]
 """The answers that a partition needs of others, and its other live primaries if this node is a primary."""
 
 
-class Question(Packed, array_like=True, frozen=True):
+class Question(Packed, array_like=True, frozen=True, gc=False):
     """The asker's fingerprint of a collection, and how far it knows the receiver's writes (``Kept``)."""
 
     digest: Digest
@@ -56,7 +56,7 @@ class Question(Packed, array_like=True, frozen=True):
     mark: Unsigned
 
 
-class Answer(Packed, array_like=True, frozen=True):
+class Answer(Packed, array_like=True, frozen=True, gc=False):
     """``items`` has the digest, name and version set of each element written since the question's mark."""
 
     state: int
@@ -75,6 +75,28 @@ class Answers(Packed, array_like=True, frozen=True):
     """The reply, in the order of the questions."""
 
     answers: tuple[Answer, ...]
+
+
+class OtherReplicas:
+    """The replicas that this node may ask for the reads of one bucket, with one quorum, in one view."""
+
+    def __init__(self, view: View, targets: Targets, needs: Needs) -> None:
+        self._view, self._targets, self._needs = view, targets, needs
+        self._shift = 16 - view.partition_bits
+        self._by_partition: dict[int, Replicas] = {}
+
+    def of(self, place: bytes) -> Replicas:
+        partition = (place[0] << 8 | place[1]) >> self._shift
+        found = self._by_partition.get(partition)
+        if found is None:
+            found = _replicas_of(self._view, self._targets, partition, self._needs)
+            self._by_partition[partition] = found
+        return found
+
+    def is_enough(self, place: bytes, node: NodeId) -> bool:
+        """Whether a read needs one other replica, and this node and another one are its primaries."""
+        need, others = self.of(place)
+        return need == 1 and node in others
 
 
 class Comparison:
@@ -109,7 +131,7 @@ class MemberComparison:
         # By request: the node, its comparisons, and the time at which the patience ends.
         self._asked: dict[int, tuple[NodeId, list[Comparison], int]] = {}
         self._view: View | None = None
-        self._known: dict[tuple[Targets, int, int], dict[int, Replicas]] = {}
+        self._known: dict[tuple[Targets, int, int], OtherReplicas] = {}
         peers.on_batch(Kind.NEWS, self._on_questions)
         peers.on_batch(Kind.NEWS | REPLY, self._on_answers)
         peers.watch(_ignore, self._on_link_down)
@@ -130,15 +152,10 @@ class MemberComparison:
         Returns:
             The digests of the other keys.
         """
-        targets, covered = view.targets(bucket.properties.n, bucket.name), set()
+        replicas, covered = self.replicas(view, bucket, needs), set()
         by_node: dict[NodeId, list[Comparison]] = {}
-        replicas, shift = self._replicas(view, targets, needs), 16 - view.partition_bits
         for whole, owner in wanted.items():
-            partition = (owner.digest[0] << 8 | owner.digest[1]) >> shift
-            found = replicas.get(partition)
-            if found is None:
-                found = replicas[partition] = _replicas_of(view, targets, partition, needs)
-            need, others = found
+            need, others = replicas.of(owner.digest)
             kept = None if owner.is_foreign else self._index.get(owner.digest)
             if kept is None or len(others) < need:
                 fail(whole)
@@ -159,11 +176,14 @@ class MemberComparison:
             self.ask(node, asked)
         return covered
 
-    def _replicas(self, view: View, targets: Targets, needs: Needs) -> dict[int, Replicas]:
-        """By partition, the known results of ``_replicas_of``."""
+    def replicas(self, view: View, bucket: Bucket, needs: Needs) -> OtherReplicas:
         if view is not self._view:
             self._view, self._known = view, {}
-        return self._known.setdefault((targets, needs.r, needs.pr), {})
+        targets = view.targets(bucket.properties.n, bucket.name)
+        place = targets, needs.r, needs.pr
+        if place not in self._known:
+            self._known[place] = OtherReplicas(view, targets, needs)
+        return self._known[place]
 
     def ask(self, node: NodeId, asked: list[Comparison]) -> None:
         """Send some questions to a node in one message."""

@@ -123,7 +123,7 @@ class MemberRequests:
         self._peers = peers
         self._tasks: set[asyncio.Task[None]] = set()
         self._comparison = MemberComparison(vnodes, peers)
-        self.on_tick = self._comparison.on_tick
+        self.on_tick, self.replicas = self._comparison.on_tick, self._comparison.replicas
         self._loading: dict[bytes, asyncio.Future[None]] = {}
         self._room = asyncio.Semaphore(_AT_ONCE)
         peers.serve(Kind.MEMBERS, self._serve)

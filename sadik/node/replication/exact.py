@@ -18,7 +18,7 @@ from sadik.ids import NodeId
 from sadik.kernels import members as kernel
 from sadik.node import amounts
 from sadik.node.buckets import Bucket
-from sadik.node.copies import Copies, Whole
+from sadik.node.copies import Copies, KeyPrint, SentPrints, Whole
 from sadik.node.elements.loans import Loans
 from sadik.node.exact import upkeep
 from sadik.node.exact.batches import no_owner
@@ -170,6 +170,12 @@ class ExactReplication:
         return repr((await self._owners.ask(request, self._owners.deadline_ns(options))).number)
 
     # Copies.
+
+    def prints_of(self, bucket: Bucket, keys: list[bytes], options: Options, node: NodeId) -> list[KeyPrint]:
+        return []
+
+    def confirm(self, transaction: Transaction, options: Options, sent: SentPrints) -> None:
+        """Do nothing, because only an owner's word counts."""
 
     def ask(
         self, transaction: Transaction, options: Options, deadline_ns: int, done: Callable[[bool], None]

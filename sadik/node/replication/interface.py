@@ -8,7 +8,7 @@ from typing import Final, NamedTuple, Protocol
 from sadik.errors import SadikError
 from sadik.ids import NodeId
 from sadik.node.buckets import Bucket
-from sadik.node.copies import Copies
+from sadik.node.copies import Copies, KeyPrint, SentPrints
 from sadik.node.options import Options
 from sadik.node.records import Record
 from sadik.node.transaction import Transaction
@@ -94,6 +94,12 @@ class Replication(Protocol):
         """Note that a node has refused a write; False if no other node can take its place."""
 
     def begin(self, bucket: Bucket, options: Options, copies: Copies) -> Transaction: ...
+
+    def prints_of(self, bucket: Bucket, keys: list[bytes], options: Options, node: NodeId) -> list[KeyPrint]:
+        """The fingerprints that travel to a node with commands on some keys."""
+
+    def confirm(self, transaction: Transaction, options: Options, sent: SentPrints) -> None:
+        """Drop the questions of a run that the sender of its commands has answered by its fingerprints."""
 
     def ask(
         self, transaction: Transaction, options: Options, deadline_ns: int, done: Callable[[bool], None]

@@ -16,20 +16,23 @@ from sadik.errors import SadikError, Unavailable
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import versions
-from sadik.node.buckets import Bucket
+from sadik.node.buckets import Bucket, BucketProperties
 from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.flight import Flight
 from sadik.node.coordinator.read_repair import repair_own
 from sadik.node.coordinator.routing import Routing
 from sadik.node.coordinator.standing_in import StandIn
 from sadik.node.coordinator.updates import News
-from sadik.node.copies import Copies, Whole
+from sadik.node.copies import Copies, KeyPrint, SentPrints, Whole
+from sadik.node.elements.comparison import OtherReplicas
 from sadik.node.elements.loans import Loans
 from sadik.node.elements.reading import Held, MemberRequests
 from sadik.node.items import digest_in_bucket
-from sadik.node.needs import needs_of
+from sadik.node.needs import Needs, needs_of
 from sadik.node.options import DEFAULT, Options
 from sadik.node.records import Record
+from sadik.node.repair.hints import HintStore
+from sadik.node.replication import prints
 from sadik.node.replication.interface import (
     COORDINATOR,
     SUCCESS,
@@ -53,6 +56,7 @@ class QuorumReplication:
         collections: MemberRequests,
         stand_in: StandIn,
         vnodes: Vnodes,
+        hints: HintStore,
         peers: Peers,
         loans: Loans,
         limits: LimitsConfig,
@@ -62,9 +66,12 @@ class QuorumReplication:
         self._collections = collections
         self._stand_in = stand_in
         self._vnodes = vnodes
+        self._hints = hints
         self._peers = peers
         self._loans = loans
         self._limits = limits
+        # The properties and N of the bucket that was read last, and its quorums.
+        self._usual: tuple[BucketProperties, int, Needs] | None = None
         self.route = Routes(batches, routing).route
 
     # Routes.
@@ -146,6 +153,28 @@ class QuorumReplication:
 
     # Questions.
 
+    def prints_of(self, bucket: Bucket, keys: list[bytes], options: Options, node: NodeId) -> list[KeyPrint]:
+        if self._hints.has_sets:
+            # Hints count in the answer to a question, and fingerprints leave them out.
+            return []
+        return prints.prints_of(self._vnodes, bucket, keys, self._other_replicas(bucket, options), node)
+
+    def confirm(self, transaction: Transaction, options: Options, sent: SentPrints) -> None:
+        if sent.layout == self._batches.view.layout.mark and not self._hints.has_sets:
+            prints.confirm(transaction, self._other_replicas(transaction.bucket, options), sent)
+
+    def _other_replicas(self, bucket: Bucket, options: Options) -> OtherReplicas:
+        return self._collections.replicas(self._batches.view, bucket, self._needs(bucket, options))
+
+    def _needs(self, bucket: Bucket, options: Options) -> Needs:
+        properties = bucket.properties
+        n = self._batches.view.targets(properties.n, bucket.name).n
+        if options is not DEFAULT:
+            return needs_of(properties, options, n)
+        if self._usual is None or self._usual[0] is not properties or self._usual[1] != n:
+            self._usual = properties, n, needs_of(properties, options, n)
+        return self._usual[2]
+
     def ask(
         self, transaction: Transaction, options: Options, deadline_ns: int, done: Callable[[bool], None]
     ) -> None:
@@ -155,8 +184,7 @@ class QuorumReplication:
             if transaction.uncompared:
                 asking.open += len(transaction.uncompared)
                 bucket = transaction.bucket
-                n = self._batches.view.targets(bucket.properties.n, bucket.name).n
-                needs = needs_of(bucket.properties, options, n)
+                needs = self._needs(bucket, options)
                 covered = self._collections.compare(
                     bucket, transaction.uncompared, needs, deadline_ns, asking.take_whole
                 )

@@ -34,7 +34,7 @@ def test_a_read_goes_to_a_holder_and_stays_if_that_fails() -> None:
 
 @pytest.mark.parametrize("payload", [pack([]), pack([1, 2]), b"garbage", pack([Encoded(b":1")])])
 def test_a_wrong_answer_leaves_the_outcome_unknown(payload: bytes) -> None:
-    async def answer(clients):
+    async def answer(clients, sent):
         return payload
 
     async def story() -> None:

@@ -1,0 +1,16 @@
+cimport cython
+
+from sadik.kernels.native cimport digest, versions
+from sadik.kernels.native.members cimport Members
+from sadik.node.copies cimport Copies, SentPrints
+from sadik.node.elements.comparison cimport OtherReplicas
+from sadik.node.elements.index cimport Kept, MemberIndex
+from sadik.node.records cimport Record
+from sadik.node.transaction cimport Transaction
+
+
+@cython.locals(index=MemberIndex, kept=Kept, members=Members, stored=bytes, bytes_left=Py_ssize_t, prints=list)
+cpdef list prints_of(vnodes, bucket, list keys, OtherReplicas replicas, node)
+@cython.locals(copies=Copies, record=Record, kept=Kept, whole=tuple, unasked=list)
+cpdef confirm(Transaction transaction, OtherReplicas replicas, SentPrints sent)
+cdef bint _has_same(Record record, OtherReplicas replicas, SentPrints sent) except -1

@@ -1,0 +1,76 @@
+"""Fingerprints that travel with forwarded commands, so that their coordinator need not ask.
+
+A node that forwards a command is often a replica of the command's keys. It reads its copies after the
+command has begun, so their fingerprints are as good as its answer to a question. With R=2 the coordinator
+needs no other answer if its own copies are the same. That saves a round trip.
+
+This module is compiled (``prints.pxd``).
+"""
+
+from __future__ import annotations
+
+from sadik.errors import CorruptRecord
+from sadik.ids import NodeId
+from sadik.kernels import digest, versions
+from sadik.node.buckets import Bucket
+from sadik.node.copies import KeyPrint, SentPrints
+from sadik.node.elements.comparison import OtherReplicas
+from sadik.node.records import Record
+from sadik.node.transaction import Transaction
+from sadik.node.vnode import Vnodes
+
+
+def prints_of(
+    vnodes: Vnodes, bucket: Bucket, keys: list[bytes], replicas: OtherReplicas, node: NodeId
+) -> list[KeyPrint]:
+    """This node's fingerprints of the keys for which it makes a quorum with another node."""
+    index, get, bytes_left = vnodes.member_index, vnodes.engine.get, vnodes.read_bytes_max
+    bucket_name, rule, prints = bucket.name, bucket.rule, []
+    for key in keys:
+        name = digest.address_name(bucket_name, key)
+        place = digest.name_digest(name, rule)
+        if not replicas.is_enough(place, node):
+            continue
+        try:
+            stored = get(place) or b""
+        except CorruptRecord:
+            vnodes.check_losses()
+            continue
+        record, kept = versions.fingerprint(place, stored), index.get(place)
+        if kept is None or kept.members.key != name:
+            prints.append(KeyPrint(place, record))
+        else:
+            members = kept.members
+            prints.append(
+                KeyPrint(place, record, members.kind, members.fingerprint, kept.life, members.mark())
+            )
+        bytes_left -= len(stored)
+        if bytes_left < 0:
+            break
+    return prints
+
+
+def confirm(transaction: Transaction, replicas: OtherReplicas, sent: SentPrints) -> None:
+    """Take from a run's questions the records and collections that the sender has, too."""
+    copies, unasked = transaction.copies, []
+    for record in transaction.unasked:
+        if _has_same(record, replicas, sent):
+            copies.asked.add(record.digest)
+        else:
+            unasked.append(record)
+    transaction.unasked = unasked
+    for whole, record in list(transaction.uncompared.items()):
+        theirs, kept = sent.by_digest.get(record.digest), transaction.index.get(record.digest)
+        if theirs is None or kept is None or theirs.kind != whole[1]:
+            continue
+        if theirs.elements == kept.members.fingerprint and _has_same(record, replicas, sent):
+            kept.known[sent.node] = theirs.life, theirs.mark, 0
+            copies.compared.add(whole)
+            del transaction.uncompared[whole]
+
+
+def _has_same(record: Record, replicas: OtherReplicas, sent: SentPrints) -> bool:
+    theirs = sent.by_digest.get(record.digest)
+    if theirs is None or not record.readable or not replicas.is_enough(record.digest, sent.node):
+        return False
+    return theirs.record == versions.fingerprint(record.digest, record.base)
