@@ -9,6 +9,7 @@ from typing import Final, cast
 
 from sadik.comms.link import Link
 from sadik.env.platforms import TCP_USER_TIMEOUT
+from sadik.env.sockets import UrgentSockets
 from sadik.env.tls import TlsError
 
 HIGH_WATER_BYTES: Final = 256 * 1024
@@ -24,15 +25,23 @@ class Connection(asyncio.BaseProtocol):
     Args:
         attach: Gives the link of this connection once the connection is open; None if the connection is no
             longer wanted.
+        urgent: Has the socket while the connection is open.
 
     Attributes:
         data_received: The ``receive`` method of the link's stream. The event loop calls it directly, which
             saves one Python call a packet.
     """
 
-    __slots__ = ("_attach", "_link", "_timeout_ms", "_transport", "data_received")
+    __slots__ = ("_attach", "_descriptor", "_link", "_timeout_ms", "_transport", "_urgent", "data_received")
 
-    def __init__(self, attach: Callable[[Connection], Link | None], *, timeout_ms: int) -> None:
+    def __init__(
+        self,
+        attach: Callable[[Connection], Link | None],
+        *,
+        timeout_ms: int,
+        urgent: UrgentSockets | None = None,
+    ) -> None:
+        self._urgent, self._descriptor = urgent, -1
         self._attach = attach
         self._timeout_ms = timeout_ms
         self._link: Link | None = None
@@ -46,6 +55,9 @@ class Connection(asyncio.BaseProtocol):
         self._transport.set_write_buffer_limits(high=HIGH_WATER_BYTES)
         if (stream := transport.get_extra_info("socket")) is not None:
             stream.setsockopt(_IPPROTO_TCP, _TCP_NODELAY, 1)
+            if self._urgent is not None:
+                self._descriptor = stream.fileno()
+                self._urgent.add(self._descriptor)
             if TCP_USER_TIMEOUT is not None:
                 # Bytes to a machine that is gone would be sent again for a quarter of an hour.
                 stream.setsockopt(_IPPROTO_TCP, TCP_USER_TIMEOUT, self._timeout_ms)
@@ -68,6 +80,8 @@ class Connection(asyncio.BaseProtocol):
 
     def connection_lost(self, error: Exception | None) -> None:
         link, self._link = self._link, None
+        if self._urgent is not None and self._descriptor >= 0:
+            self._urgent.remove(self._descriptor)
         if link is not None:
             reason = "closed by the other side" if error is None else str(error)
             # Of one that this node has dialled, the next attempt tells.

@@ -274,6 +274,9 @@ class Links(ABC):
         for link in [*self._up[BULK].values(), *self._up[DATA].values()]:
             link.keep_alive(now_ns, self._heartbeat_ns)
 
+    def pause(self, seconds: float) -> None:  # noqa: B027
+        """Keep the event loop from running for so long, or until a link has input. Only real links do."""
+
     def start_dialling(self) -> None:
         """Dial from now on."""
         self._running = True

@@ -89,7 +89,7 @@ class Peers:
         self._delivery = Delivery(links.outbox, asyncio.get_running_loop().call_soon, self._take)
         self.inbox = self._delivery.inbox
         # The bound methods save a call for each message.
-        self.keep_alive = links.keep_alive
+        self.keep_alive, self.pause = links.keep_alive, links.pause
         self.send = links.outbox.send
         self.hold = links.outbox.hold
         self.flush = links.outbox.flush

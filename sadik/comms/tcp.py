@@ -20,6 +20,7 @@ from sadik.env.clock import Clock
 from sadik.env.entropy import Entropy
 from sadik.env.names import Names
 from sadik.env.ports import open_port
+from sadik.env.sockets import UrgentSockets
 from sadik.env.tls import TlsStream
 from sadik.settings import Address
 
@@ -74,10 +75,12 @@ class TcpTransport(Links):
         self._timer: asyncio.TimerHandle | None = None
         self._opening: set[asyncio.Task[None]] = set()
         self._closed: asyncio.Future[None] | None = None
+        self._urgent: UrgentSockets | None = None
 
     async def start(self) -> Address:
         loop = asyncio.get_running_loop()
         self.outbox.call_soon = loop.call_soon
+        self._urgent = UrgentSockets()
         self._server = await open_port(
             lambda: self._protocol(self.on_accepted), self._listen, backlog=BACKLOG, ipv6_only=self._ipv6_only
         )
@@ -104,6 +107,13 @@ class TcpTransport(Links):
         if self._server is not None:
             await self._server.wait_closed()
             self._server = None
+        if self._urgent is not None:
+            self._urgent.close()
+            self._urgent = None
+
+    def pause(self, seconds: float) -> None:
+        if self._urgent is not None:
+            self._urgent.pause(seconds)
 
     def _run_timer(self) -> None:
         self._timer = asyncio.get_running_loop().call_later(self.tick_ns / 1e9, self._run_timer)
@@ -123,7 +133,7 @@ class TcpTransport(Links):
         self, attach: Callable[[Connection], Link | None], host: str | None = None
     ) -> asyncio.BaseProtocol:
         """The protocol of a new connection; ``host`` is whom this node dials."""
-        connection = Connection(attach, timeout_ms=self._timeout_ms)
+        connection = Connection(attach, timeout_ms=self._timeout_ms, urgent=self._urgent)
         if self._certificates is None:
             return connection
         contexts = self._certificates.contexts

@@ -80,7 +80,7 @@ class Batcher:
         config: NodeConfig,
         clock: Clock,
     ) -> None:
-        self.gathering = Gathering(self._turn, lambda: coordinator.has_others, clock)
+        self.gathering = Gathering(self._turn, lambda: coordinator.has_others, clock, coordinator.pause)
         self.on_answered: Callable[[BatchRuns, columns.Batch, Sequence[int]], None] | None = None
         self._pipelines = Pipelines(coordinator, executor, instruments, config, clock)
         self._coordinator = coordinator

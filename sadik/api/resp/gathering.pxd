@@ -1,8 +1,8 @@
 cimport cython
 
 cdef double _GATHER_MAX_S
-cdef long long _PAUSE_NS
-cdef int _HASTY_MAX
+cdef long long _IDLE_NS, _SHORT_NS, _LONG_NS
+cdef int _MANY, _HASTY_MAX
 
 
 @cython.final
@@ -10,10 +10,10 @@ cdef class Gathering:
     cdef public object line, arrived_ns, _timer
     cdef public dict awaited
     cdef public double _usual_s
-    cdef object _turn, _has_others, _clock, _loop
+    cdef object _turn, _has_others, _clock, _loop, _pause
     cdef bint _waits
     cdef double _until_s
-    cdef long long _answered_ns
+    cdef long long _answered_ns, _pace_ns, _paced_since_ns, _paced_clients
     cdef int _hasty_turns, _hasty_turns_next
 
     cpdef take(self)
@@ -22,5 +22,9 @@ cdef class Gathering:
     cpdef on_answered(self, requests, lanes, long long arrived_ns, long long now_ns)
     cdef double _patience_s(self) except? -1
     cdef bint _awaits(self, long long now_ns) except -1
+    @cython.locals(missing=cython.longlong)
+    cdef _wait_for_clients(self, long long now_ns)
+    @cython.locals(missing=cython.longlong, pause_ns=cython.longlong)
+    cpdef _pause_for_clients(self, long long missing_before)
     cdef _wait(self, double seconds)
     cdef _end_wait(self)

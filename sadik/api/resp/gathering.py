@@ -7,6 +7,9 @@ soon, and then for the next requests of the clients that were answered.
 Slow requests hold nobody back. A turn does not wait for requests that need another site, for requests that
 take longer than usual because a replica stands still, or for clients that take their time.
 
+To wake up for each request costs the node more than the request's operation. So while a turn waits for many
+clients, the node pauses, and then reads their input together. A message from another node ends the pause.
+
 This module is compiled (``gathering.pxd``).
 """
 
@@ -23,8 +26,13 @@ _GATHER_S: Final = 0.003
 """Wait of a turn for more input: for answers, and again for the next requests of clients that got them."""
 _GATHER_MAX_S: Final = 0.02
 """Longest such wait, where requests usually take longer."""
-_PAUSE_NS: Final = 10_000_000
+_IDLE_NS: Final = 10_000_000
 """Clients idle longer than this do not delay the next turn."""
+_MANY: Final = 8
+"""The node pauses only while a turn waits for so many clients."""
+_SHORT_NS: Final = 60_000
+"""A shorter pause is not worth its timer, which Linux lets fire 50 microseconds late."""
+_LONG_NS: Final = 300_000
 _HASTY_MAX: Final = 255
 """Turns that wait for no client, after one waited in vain: twice as many each time, up to this."""
 
@@ -35,6 +43,7 @@ class Gathering:
     Args:
         turn: Begins a turn, which takes the input by ``take``.
         has_others: Whether requests go to other nodes, too. A node that is alone never waits.
+        pause: Keeps the event loop from running for some seconds, or until another node sends something.
 
     Attributes:
         line: Lanes with input; a connection's lane has to be attached to it.
@@ -43,7 +52,13 @@ class Gathering:
             last.
     """
 
-    def __init__(self, turn: Callable[[], None], has_others: Callable[[], bool], clock: Clock) -> None:
+    def __init__(
+        self,
+        turn: Callable[[], None],
+        has_others: Callable[[], bool],
+        clock: Clock,
+        pause: Callable[[float], None] | None = None,
+    ) -> None:
         self.line = resp.Line(self._on_first_input, self._on_all_input)
         self.arrived_ns = 0
         self._turn = turn
@@ -57,12 +72,15 @@ class Gathering:
         self.awaited: dict[Hashable, int] = {}
         self._usual_s = 0.0
         self._answered_ns = 0
+        self._pause = pause
+        # The usual time from one client's request to the next one's, and the present measurement of it.
+        self._pace_ns = self._paced_since_ns = self._paced_clients = 0
         self._hasty_turns = 0
         self._hasty_turns_next = 1
 
     def take(self) -> list[resp.Lane]:
         """Begin a turn: the lanes with input."""
-        self._waits = False
+        self._waits, self._paced_clients = False, 0
         if self.line.missing:
             # Clients that take their time must not cost the others theirs.
             self._hasty_turns = self._hasty_turns_next
@@ -100,7 +118,7 @@ class Gathering:
         if not self.line.missing:
             self._end_wait()
         elif self._waits:
-            self._wait(_GATHER_S)
+            self._wait_for_clients(now_ns)
 
     def _patience_s(self) -> float:
         """How long requests are waited for: about twice as long as they usually take, as turns that come
@@ -117,21 +135,40 @@ class Gathering:
     def _on_first_input(self) -> None:
         """Begin a turn, or gather more input for it."""
         self.arrived_ns = now_ns = self._clock.monotonic_ns()
-        if self.line.missing and now_ns - self._answered_ns > _PAUSE_NS:
+        if self.line.missing and now_ns - self._answered_ns > _IDLE_NS:
             self.line.forget()
         if not self._has_others():
             self._loop.call_soon(self._turn)
         elif self._awaits(now_ns):
             self._wait(self._patience_s())
         elif self.line.missing:
-            self._wait(_GATHER_S)
+            self._wait_for_clients(now_ns)
         else:
             self._loop.call_soon(self._turn)
 
     def _on_all_input(self) -> None:
         """Begin the turn: every client that it waits for has sent something."""
         self._hasty_turns_next = max(self._hasty_turns_next // 2, 1)
+        if self._paced_clients:
+            pace_ns = (self._clock.monotonic_ns() - self._paced_since_ns) // self._paced_clients
+            self._pace_ns = pace_ns if pace_ns < self._pace_ns else (3 * self._pace_ns + pace_ns) // 4
         self._end_wait()
+
+    def _wait_for_clients(self, now_ns: int) -> None:
+        self._wait(_GATHER_S)
+        missing = self.line.missing
+        if missing >= _MANY and self._pause is not None:
+            self._paced_since_ns, self._paced_clients = now_ns, missing
+            if missing * self._pace_ns // 2 >= _SHORT_NS:
+                self._loop.call_soon(self._pause_for_clients, missing + 1)
+
+    def _pause_for_clients(self, missing_before: int) -> None:
+        """Pause until about half of the missing clients have sent, unless the last pause has brought none."""
+        missing = self.line.missing
+        pause_ns = min(missing * self._pace_ns // 2, _LONG_NS)
+        if self._waits and _MANY <= missing < missing_before and pause_ns >= _SHORT_NS:
+            self._pause(pause_ns / 1e9)  # type: ignore[misc]
+            self._loop.call_soon(self._pause_for_clients, missing)
 
     def _wait(self, seconds: float) -> None:
         """Let the next turn wait from now on."""

@@ -144,6 +144,7 @@ class Calls:
         self.run_calls: RunCalls = _no_server
         self.run_write: RunWrite = _no_server
         self.keep_links_alive, self.postpone_messages = peers.keep_alive, peers.postpone
+        self.pause = peers.pause
         self._peers = peers
         self._room = asyncio.Semaphore(_CALLS_MAX)
         peers.serve(Kind.CALL, self._serve_call)

@@ -8,6 +8,7 @@ from functools import partial
 import pytest
 
 from sadik.api.resp import gathering
+from sadik.kernels import resp
 from sadik.sim.latency import Constant
 from sadik.sim.load import Load, Mixed
 from sadik.sim.testbed import Testbed, measure, steady
@@ -108,6 +109,87 @@ def test_a_turn_does_not_wait_for_a_batch_that_is_answered() -> None:
             world.holds = False
 
     asyncio.run(story())
+
+
+# Pauses.
+
+
+class Crowd:
+    """Clients that send one after the other, 20 microseconds apart, also while the node pauses."""
+
+    def __init__(self, count):
+        self.now_ns, self.pauses, self.turns, self.unsent = 1, [], [], []
+        self.gathering = gathering.Gathering(self.turn, lambda: True, self, self.pause)
+        self.lanes = [resp.Lane(1024, 1024) for _ in range(count)]
+        for lane in self.lanes:
+            lane.attach(self, self.gathering.line)
+
+    def monotonic_ns(self):
+        return self.now_ns
+
+    def turn(self):
+        self.turns.append(len(self.gathering.take()))
+
+    def send_one(self):
+        self.now_ns += 20_000
+        self.unsent.pop().enlist()
+
+    def pause(self, seconds):
+        self.pauses.append(seconds)
+        end_ns = self.now_ns + seconds * 1e9
+        while self.unsent and self.now_ns < end_ns:
+            self.send_one()
+
+    async def round(self, senders=None):
+        self.gathering.on_answered(None, self.lanes, self.now_ns, self.now_ns)
+        self.unsent = self.lanes[:senders]
+        while self.unsent:
+            self.send_one()
+            await turns(3)
+
+
+def test_a_node_pauses_for_many_clients_once_it_knows_their_pace(monkeypatch):
+    monkeypatch.setattr(gathering, "_GATHER_S", 5.0)
+
+    async def story():
+        crowd = Crowd(50)
+        await crowd.round()
+        assert not crowd.pauses
+        for _ in range(10):
+            crowd.pauses.clear()
+            await crowd.round()
+        assert 2 <= len(crowd.pauses) <= 6
+        assert max(crowd.pauses) <= 0.0003
+        assert crowd.turns == [50] * 11
+
+    run(story())
+
+
+def test_a_node_does_not_pause_for_a_few_clients(monkeypatch):
+    monkeypatch.setattr(gathering, "_GATHER_S", 5.0)
+
+    async def story():
+        crowd = Crowd(8)
+        for _ in range(10):
+            await crowd.round()
+        assert (crowd.pauses, crowd.turns) == ([], [8] * 10)
+
+    run(story())
+
+
+def test_a_pause_that_brings_no_client_is_the_last_one(monkeypatch):
+    monkeypatch.setattr(gathering, "_GATHER_S", 5.0)
+
+    async def story():
+        crowd = Crowd(50)
+        for _ in range(10):
+            await crowd.round()
+        crowd.pauses.clear()
+        await crowd.round(senders=1)
+        await turns(20)
+        assert len(crowd.pauses) == 1
+
+    run(story())
 
 
 # Between sites.

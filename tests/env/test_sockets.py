@@ -1,0 +1,69 @@
+"""A pause lasts its time, unless an urgent socket has input."""
+
+from __future__ import annotations
+
+import os
+import socket
+import threading
+import time
+from contextlib import closing
+
+import pytest
+
+from sadik.env.sockets import UrgentSockets
+
+
+@pytest.fixture
+def urgent():
+    with closing(UrgentSockets()) as sockets:
+        yield sockets
+
+
+@pytest.fixture
+def pair():
+    near, far = socket.socketpair()
+    with near, far:
+        yield near, far
+
+
+def seconds_of(urgent, seconds):
+    began = time.monotonic()
+    urgent.pause(seconds)
+    return time.monotonic() - began
+
+
+def test_a_pause_lasts_its_time_while_the_sockets_are_silent(urgent, pair):
+    urgent.add(pair[0].fileno())
+    assert seconds_of(urgent, 0.05) >= 0.05
+
+
+def test_input_ends_a_pause_and_stays_in_its_socket(urgent, pair):
+    near, far = pair
+    urgent.add(near.fileno())
+    sender = threading.Timer(0.02, far.send, [b"x"])
+    sender.start()
+    assert seconds_of(urgent, 20) < 10
+    sender.join()
+    assert near.recv(1) == b"x"
+
+
+def test_input_of_a_removed_socket_ends_no_pause(urgent, pair):
+    near, far = pair
+    urgent.add(near.fileno())
+    urgent.remove(near.fileno())
+    far.send(b"x")
+    assert seconds_of(urgent, 0.05) >= 0.05
+
+
+def test_a_socket_may_have_the_number_of_a_closed_one(urgent, pair):
+    near, far = pair
+    number = os.dup(far.fileno())
+    urgent.add(number)
+    os.dup2(near.fileno(), number)
+    try:
+        urgent.add(number)
+        far.send(b"x")
+        assert seconds_of(urgent, 20) < 10
+    finally:
+        os.close(number)
+    urgent.remove(number)
