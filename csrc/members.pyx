@@ -70,6 +70,7 @@ cdef inline bint is_within(const Element* one, const Limit* bound) noexcept nogi
 
 
 @cython.final
+@cython.no_gc
 cdef class Members:
     def __cinit__(self, bytes key not None, int kind, uint64_t floor, add_up):
         if not SET <= kind <= STREAM:
@@ -99,8 +100,7 @@ cdef class Members:
     def __len__(self):
         return self.count
 
-    @property
-    def bytes_used(self):
+    cpdef Py_ssize_t bytes_used(self) noexcept:
         return self.size + self.order.count * self.order.block_room * <Py_ssize_t>sizeof(Item)
 
     @property
@@ -826,6 +826,13 @@ cdef class Members:
 
 # ---- The collections of a node -------------------------------------------------------------------------------------
 
+cdef void release(PyObject* members) noexcept:
+    """Give up the reference of a slot. The collector does not see the cycle of a collection and its holder."""
+    if members != NULL:
+        (<Members>members).holder = None
+        Py_XDECREF(members)
+
+
 @cython.final
 cdef class Index:
     def __cinit__(self):
@@ -834,7 +841,7 @@ cdef class Index:
     def __dealloc__(self):
         cdef Py_ssize_t i
         for i in range(<Py_ssize_t>1 << self.bits if self.slots != NULL else 0):
-            Py_XDECREF(self.slots[i].members)
+            release(self.slots[i].members)
         free(self.slots)
 
     def __len__(self):

@@ -108,7 +108,7 @@ def rename_in_one_step(always: bool, call: Call) -> Reply:
     if source is destination or (destination.exists and not always):
         return OK if always else 0
     members = call.members(source.kind) if source.kind else None
-    is_large = members is not None and (len(members) >= PART_ELEMENTS or members.bytes_used >= PART_BYTES)
+    is_large = members is not None and (len(members) >= PART_ELEMENTS or members.bytes_used() >= PART_BYTES)
     if is_large and not (call.is_nested or call.replication.is_linearizable):
         raise NeedsTask
     reply = _copy(call, OK if always else 1)

@@ -8,7 +8,8 @@ from sadik.storage.engine import DIGEST_BYTES
 
 LAST_DIGEST: Final = b"\xff" * DIGEST_BYTES
 _BITS: Final = 8 * DIGEST_BYTES
-_HALF_BITS: Final = _BITS // 2
+_HALF_BYTES: Final = DIGEST_BYTES // 2
+_LAST_HALF: Final = LAST_DIGEST[_HALF_BYTES:]
 
 
 def digest_range(number: int, bits: int, stop_number: int | None = None) -> tuple[bytes, bytes]:
@@ -32,4 +33,6 @@ def range_of(digest: bytes) -> tuple[bytes, bytes]:
 
     No element has the key's own digest.
     """
-    return digest_range(int.from_bytes(digest[: DIGEST_BYTES // 2], "big"), _HALF_BITS)
+    half = digest[:_HALF_BYTES]
+    number = int.from_bytes(half)
+    return (number - 1).to_bytes(_HALF_BYTES) + _LAST_HALF if number else b"", half + _LAST_HALF

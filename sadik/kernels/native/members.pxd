@@ -22,6 +22,7 @@ cdef struct Limit:
 
 
 @cython.final
+@cython.no_gc
 cdef class Members:
     cdef readonly bytes key
     cdef readonly int kind
@@ -56,6 +57,7 @@ cdef class Members:
         Py_ssize_t value_length
     ) except -1
     cdef int drop(self, Element** place) except -1
+    cpdef Py_ssize_t bytes_used(self) noexcept
     cpdef put(self, digest, name, stored)
     cpdef uint64_t mark(self) except? 0
     cpdef remove(self, digest)

@@ -42,7 +42,6 @@ class Members:
             ``versions.fingerprint``. Replicas that show the same have the same.
         record: The key's own version set, as ``Index.update`` has met it last; None: it is not known.
         record_print: Fingerprint of that, 0 where it is not known.
-        bytes_used: Memory.
         is_whole: False while the collection is being read from disk; kept by whoever does it.
         holder: For whoever keeps the collection in memory; None at first.
     """
@@ -62,7 +61,6 @@ class Members:
     def fingerprint(self) -> int: ...
     @property
     def record_print(self) -> int: ...
-    @property
     def bytes_used(self) -> int: ...
     def __len__(self) -> int:
         """Number of elements."""

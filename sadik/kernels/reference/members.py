@@ -99,7 +99,6 @@ class Members:
     def fingerprint(self) -> int:
         return int.from_bytes(self.fingerprints(0), "little")
 
-    @property
     def bytes_used(self) -> int:
         return 512 + len(self.key) + sum(80 + len(one.name) + len(one.value) for one in self._all)
 

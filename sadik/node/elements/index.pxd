@@ -9,6 +9,7 @@ cdef class Kept:
     cdef public Members members
     cdef public object life, _record, _view
     cdef public Py_ssize_t size
+    cdef bint is_used
     cdef public dict known
 
 
@@ -25,7 +26,7 @@ cdef class MemberIndex:
     cdef public object update, _engine, _entropy, _life, _on_unreadable
     cdef Index _index
     cdef public list _listeners
-    cdef public dict _kept
+    cdef public object _kept
     cdef public Py_ssize_t bytes_used, _bytes_max
 
     @cython.locals(kept=Kept, members=Members)
@@ -43,7 +44,7 @@ cdef class MemberIndex:
     @cython.locals(made=Members)
     cdef bint _step(self, Reading reading) except -1
     cdef bint _read_record(self, key, Members found) except -1
-    @cython.locals(size=Py_ssize_t)
+    @cython.locals(size=Py_ssize_t, oldest=Kept)
     cdef _keep(self, bytes digest, Kept kept)
     cdef _check(self, bytes digest, Py_ssize_t size)
     @cython.locals(kept=Kept)

@@ -1,13 +1,15 @@
 """Collections of this node in memory, for commands that need all of one, or its order.
 
 One is read from the engine when it is first asked for, and kept up to date by each write from then on
-(``kernels.members``). Those asked for last stay, as far as there is room.
+(``kernels.members``). When room is short, the oldest one goes that was not asked for since its last turn
+(the second-chance algorithm).
 
 This module is compiled (``index.pxd``).
 """
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
@@ -38,6 +40,7 @@ class Kept:
 
     Attributes:
         size: Memory that it took when it was asked for last.
+        is_used: It was asked for again, so it stays at its next turn to go.
         life: The number of this reading of it. Marks (``Members.mark``) of another reading mean nothing.
         known: By node, the life and mark up to which all of its elements are known here, and the fingerprint
             of ours that it did not share though it had nothing new.
@@ -47,6 +50,7 @@ class Kept:
         self.members = members
         self.life = life
         self.size = 0
+        self.is_used = False
         self.known: dict[NodeId, tuple[int, int, int]] = {}
         self._record: bytes | None = None
         self._view = _NOTHING
@@ -97,8 +101,8 @@ class MemberIndex:
         self._index = kernel.Index()
         self.update: Listener = self._index.update
         self._listeners: list[Listener] = []
-        # By the first half of their elements' digests; the one asked for longest ago first.
-        self._kept: dict[bytes, Kept] = {}
+        # By the first half of their elements' digests; the next one to go comes first.
+        self._kept: OrderedDict[bytes, Kept] = OrderedDict()
         self.bytes_used = 0
 
     def __len__(self) -> int:
@@ -123,7 +127,7 @@ class MemberIndex:
         Pops need the whole list in memory. So a part of the memory stays free for pushes in a split.
         """
         limit = self._bytes_max // 4 * 3
-        size = 0 if members is None else members.bytes_used
+        size = 0 if members is None else members.bytes_used()
         if size + more > limit:
             raise LimitReached(
                 f"the collection would take more than {limit} bytes, which is three quarters of "
@@ -232,13 +236,12 @@ class MemberIndex:
                 reading.is_sound = False
                 self._report(reading.after, page.last)
             reading.after = page.last
-            self._check(digest, made.bytes_used)
+            self._check(digest, made.bytes_used())
             if reading.after >= reading.last:
                 break
         else:
             return False
         if reading.is_sound and self._index.get(digest) is made:
-            self._read_record(reading.key, made)
             made.is_whole = True
             self._life = (self._life or random_uint64(self._entropy) >> 1) + 1
             self._keep(digest, Kept(made, self._life))
@@ -259,18 +262,23 @@ class MemberIndex:
 
     def _keep(self, digest: bytes, kept: Kept) -> None:
         """Note that a collection was asked for, and forget others where there is no room for all."""
-        size = kept.members.bytes_used
+        size = kept.members.bytes_used()
         if size != kept.size:
             self._check(digest, size)
             self.bytes_used += size - kept.size
             kept.size = size
-        # The order of use matters only once room is short.
-        if kept.members.holder is None or self.bytes_used > self._bytes_max // 2:
-            half = digest[:8]
-            self._kept.pop(half, None)
-            self._kept[half] = kept.members.holder = kept
+        if kept.members.holder is None:
+            self._kept[digest[:8]] = kept.members.holder = kept
+        else:
+            kept.is_used = True
         while self.bytes_used > self._bytes_max:
-            self._forget(next(iter(self._kept)) + bytes(8))
+            half = next(iter(self._kept))
+            oldest = self._kept[half]
+            if oldest.is_used or oldest is kept:
+                oldest.is_used = False
+                self._kept.move_to_end(half)
+            else:
+                self._forget(half + bytes(8))
 
     def _check(self, digest: bytes, size: int) -> None:
         if size > self._bytes_max:

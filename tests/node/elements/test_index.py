@@ -86,6 +86,17 @@ def test_those_asked_for_longest_ago_make_room() -> None:
     assert 1 < len(vnodes.member_index) < 8
 
 
+def test_a_new_collection_stays_although_all_others_were_asked_for_again() -> None:
+    vnodes = vnodes_of(Wall(), collections_bytes_max=20_000)
+    for number in range(8):
+        for older in range(number):
+            count_of(vnodes, b"k%d" % older)
+        add(vnodes, b"k%d" % number, typed.HASH, {b"a": bytes(4000)})
+        read(vnodes, b"k%d" % number)
+        assert count_of(vnodes, b"k%d" % number) == 1
+        assert vnodes.member_index.bytes_used <= 20_000
+
+
 class Spoilt(MemoryEngine):
     """Has a record that cannot be read."""
 
