@@ -2,6 +2,8 @@
 
 A set stores a member again that it has already, so that the member survives a concurrent remove. A sorted set
 does the same for an unchanged score. As in Redis, these writes are no changes.
+
+This module is compiled (``marks.pxd``).
 """
 
 from __future__ import annotations
@@ -15,10 +17,11 @@ from sadik.kernels import members as kernel
 from sadik.kernels import typed
 from sadik.node import amounts
 from sadik.node.elements.index import MemberIndex
-from sadik.node.elements.loans import token_of, tokens_of
+from sadik.node.elements.loans import token_of
 
 MARKS_MAX: Final = 65_536
 """The most marks that a node keeps. It forgets the oldest one first, and that mark's EXEC then fails."""
+_SIEVE_BYTES: Final = 1 << 16
 
 
 class Marks:
@@ -32,6 +35,8 @@ class Marks:
         self._index = index
         self._next = count(1 + run // 4).__next__
         self._marks: OrderedDict[int, tuple[int, object]] = OrderedDict()
+        # By two bytes of a key's digest, 1 if such a key may have a mark. So most writes need no lookup.
+        self._sieve = bytearray()
 
     def __len__(self) -> int:
         return len(self._marks)
@@ -44,7 +49,9 @@ class Marks:
                 another mark.
         """
         if not self._marks:
+            self._sieve = bytearray(_SIEVE_BYTES)
             self._index.listen(self._on_stored)
+        self._sieve[digest[6] << 8 | digest[7]] = 1
         token = token_of(digest)
         known = self._marks.pop(token, None)
         mark = known[0] if known is not None and known[1] is reign else self._next()
@@ -59,10 +66,10 @@ class Marks:
             self._index.listen(self._on_stored, is_on=False)
 
     def _on_stored(self, batch: columns.Batch) -> None:
-        tokens = tokens_of(batch)
-        for i, token in enumerate(tokens) if self._marks.keys() & tokens else ():
+        for i in _sifted(batch, self._sieve):
             # A batch also has the reads that came with its writes.
-            if token in self._marks and (stored := batch.set(i)) and not self._is_same(batch, i, stored):
+            is_marked = token_of(batch.digest(i)) in self._marks
+            if is_marked and (stored := batch.set(i)) and not self._is_same(batch, i, stored):
                 self.forget(batch.digest(i))
 
     def _is_same(self, batch: columns.Batch, i: int, stored: bytes) -> bool:
@@ -75,3 +82,13 @@ class Marks:
         written.put(batch.digest(i), name, stored)
         member = name[len(known.key) + 1 :]
         return member in written and written.get(member) == known.get(member)
+
+
+def _sifted(batch: columns.Batch, sieve: bytearray) -> list[int]:
+    """The operations whose keys may have a mark."""
+    digests, found = batch.digests, []
+    for i in range(batch.count):
+        high, low = digests[16 * i + 6], digests[16 * i + 7]
+        if sieve[high << 8 | low]:
+            found.append(i)
+    return found
