@@ -799,9 +799,23 @@ cpdef bytes bulk(value):
 
 
 cpdef bytes array(items):
-    cdef unsigned char header[24]
-    cdef Py_ssize_t length = number_reply(c"*", len(items), header)
-    return b"".join([(<char*>header)[:length], *items])
+    cdef list parts = [item if type(item) is bytes else bytes(memoryview(item)) for item in items]
+    cdef Py_ssize_t size = number_reply(c"*", len(parts), NULL)
+    cdef bytes part, reply
+    for part in parts:
+        size += len(part)
+    reply = PyBytes_FromStringAndSize(NULL, size)
+    cdef unsigned char* out = <unsigned char*>PyBytes_AS_STRING(reply)
+    out += number_reply(c"*", len(parts), out)
+    for part in parts:
+        memcpy(out, PyBytes_AS_STRING(part), len(part))
+        out += len(part)
+    return reply
+
+
+cpdef bytes int_reply(int64_t number):
+    cdef unsigned char text[24]
+    return PyBytes_FromStringAndSize(<char*>text, number_reply(c":", number, text))
 
 
 cpdef bytes bulk_array(list items):

@@ -76,9 +76,9 @@ cdef inline Py_ssize_t bulk_reply(Text value, Py_ssize_t length, unsigned char* 
 
 
 cdef inline Py_ssize_t number_reply(unsigned char mark, int64_t number, unsigned char* out) noexcept nogil:
-    """A line with a number above -2**63."""
+    """A line with a number."""
     cdef bint negative = number < 0
-    cdef uint64_t size = <uint64_t>(-number if negative else number)
+    cdef uint64_t size = 0 - <uint64_t>number if negative else <uint64_t>number
     cdef int count = digits(size)
     if out != NULL:
         out[0] = mark

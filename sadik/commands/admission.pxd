@@ -5,12 +5,17 @@ from sadik.commands.session cimport Session
 from sadik.commands.job cimport Job
 
 
+cdef Py_ssize_t _WORD_BYTES_MAX
+
+
 @cython.final
 cdef class Admission:
     cdef public object commands, _queue_bytes_max
     cdef dict _by_word
+    cdef bytes _last_word
+    cdef Command _last
 
-    @cython.locals(command=Command)
+    @cython.locals(word=bytes)
     cpdef Command find(self, arguments)
     cpdef Job admit(self, Session session, Command command, arguments, bint is_new, bint loading)
     @cython.locals(arity=Py_ssize_t)

@@ -31,6 +31,8 @@ QUEUED: Final = Status("QUEUED")
 _FOR_LISTENERS: Final = frozenset(
     {"psubscribe", "punsubscribe", "subscribe", "unsubscribe", "ping", "quit", "reset"}
 )
+_WORD_BYTES_MAX: Final = 64
+"""No command has a longer name."""
 _ARGUMENT_BYTES: Final = 64
 """Memory that a queued argument takes beside its own bytes, about."""
 
@@ -55,13 +57,20 @@ class Admission:
         self._queue_bytes_max = queue_bytes_max
         simple = {name: command for name, command in commands.items() if not command.subcommands}
         self._by_word = simple | {name.upper(): command for name, command in simple.items()}
+        # Commands come in rows of one kind, and a comparison costs a tenth of a lookup.
+        self._last_word = b""
+        self._last: Command | None = None
 
     def find(self, arguments: Sequence[bytes]) -> Command | None:
         """The row of a command; None if there is none."""
         if not arguments:
             return None
-        command = self._by_word.get(arguments[0])
-        return find(self.commands, arguments) if command is None else command
+        word = arguments[0]
+        if len(word) > _WORD_BYTES_MAX:
+            return None
+        if word != self._last_word:
+            self._last_word, self._last = word, self._by_word.get(word)
+        return find(self.commands, arguments) if self._last is None else self._last
 
     def admit(
         self, session: Session, command: Command | None, arguments: list[bytes], is_new: bool, loading: bool

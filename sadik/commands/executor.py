@@ -29,6 +29,7 @@ from sadik.commands.parts import is_long, run_in_parts
 from sadik.commands.router import Router
 from sadik.commands.services import Services
 from sadik.commands.session import Session
+from sadik.commands.transactions import run_as_one_step
 from sadik.commands.values import NOT_RUN, Failure, NoArray, Reply, size_of
 from sadik.config import NodeConfig
 from sadik.env.clock import Clock
@@ -120,7 +121,7 @@ class Executor:
             job.is_awaited = pipeline.may_wait and runs_alone
             if job.is_awaited and command.tries_first and self._coordinator.takes_transactions:
                 job.is_awaited, job.then = False, _wait_if_null
-        elif not command.is_for_scripts and command.handler is transactions.run_as_one_step:
+        elif not command.is_for_scripts and command.handler is run_as_one_step:
             transactions.prepare(self._server, pipeline, job)
         elif len(job.arguments) > JOBS_MAX:
             job.is_awaited = is_long(job)

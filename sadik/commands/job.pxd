@@ -5,10 +5,7 @@ from sadik.commands.command cimport Command
 from sadik.commands.session cimport Session
 
 
-# A job is in no cycle once it has ended, so the collector need not look at it.
 @cython.final
-@cython.no_gc
-@cython.freelist(256)
 cdef class Job:
     cdef public Command command
     cdef public object options, context, reply, node, wait, handler, done, then, begun_ms, seed, result
@@ -23,15 +20,12 @@ cdef class Job:
 
 
 @cython.final
-@cython.no_gc
-@cython.freelist(64)
 cdef class Budget:
     cdef public Py_ssize_t left
     cdef public object on_spent
 
 
 @cython.final
-@cython.freelist(64)
 cdef class Pipeline:
     cdef public Session session
     cdef public object bucket, done, send, owner, sent, refusers

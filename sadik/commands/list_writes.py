@@ -63,7 +63,7 @@ def push(left: bool, creates: bool, call: Call) -> Reply:
     if not (creates or found.length):
         return 0
     count = part_of(values)
-    found.push(values[:count], left)
+    found.push(values if count == len(values) else values[:count], left)
     reply = found.length + count
     return reply if count == len(values) else Partial(reply, words[:2] + values[count:])
 

@@ -69,18 +69,17 @@ class Computation:
     """A handler that takes one step of a computation in each part. The computation gives the next handler."""
 
     def __init__(self, steps: Steps[Handler]) -> None:
-        self._steps = steps
+        self._steps = self._take(steps)
         self._rest: Handler | None = None
 
     def __call__(self, call: Call) -> Reply:
         if self._rest is None:
-            try:
-                next(self._steps)
-            except StopIteration as end:
-                self._rest = end.value
-            else:
-                return Partial(None, self)
-        return self._rest(call)
+            next(self._steps, None)
+        return Partial(None, self) if self._rest is None else self._rest(call)
+
+    def _take(self, steps: Steps[Handler]) -> Steps[None]:
+        # To catch the result in a StopIteration would cost more than a short computation.
+        self._rest = yield from steps
 
 
 def giving(reply: Reply) -> Handler:

@@ -6,8 +6,6 @@ from sadik.node.records cimport Record
 
 
 @cython.final
-@cython.no_gc
-@cython.freelist(4)
 cdef class Ordered:
     cdef Call _call
     cdef Record _owner

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Sequence
-from typing import Final
+from typing import Any, Final
 
 from sadik.commands.values import (
     OK,
@@ -20,6 +20,7 @@ from sadik.commands.values import (
     NoArray,
     Pairs,
     Reply,
+    Special,
     Status,
     Unordered,
     Verbatim,
@@ -43,38 +44,54 @@ def encode(reply: Reply, protocol: int) -> bytes:
         if not _INT64_MIN <= reply <= _INT64_MAX:
             return b":%d\r\n" % reply
         number = reply
-        return _SMALL[number] if 0 <= number < len(_SMALL) else b":" + resp.decimal(number) + b"\r\n"
-    if type(reply) is Encoded:
-        encoded: bytes = reply.value
-        return encoded
-    if isinstance(reply, Status):
-        return b"+OK\r\n" if reply is OK else b"+%b\r\n" % reply.value.encode()
-    if reply is None or isinstance(reply, NoArray):
-        return b"_\r\n" if protocol == 3 else b"$-1\r\n" if reply is None else b"*-1\r\n"
-    if isinstance(reply, (list, tuple)):
-        return resp.array([encode(one, protocol) for one in reply])
+        return _SMALL[number] if 0 <= number < len(_SMALL) else resp.int_reply(number)
+    if isinstance(reply, list):
+        return _array(reply, protocol)
+    if reply is None:
+        return b"_\r\n" if protocol == 3 else b"$-1\r\n"
+    if isinstance(reply, Special):
+        return _special(reply, protocol)
     if isinstance(reply, float):
         text = members.score_text(reply)
         return b",%b\r\n" % text if protocol == 3 else resp.bulk(text)
+    if isinstance(reply, tuple):
+        return _array(list(reply), protocol)
     if isinstance(reply, str):
         return resp.bulk(reply.encode())
-    if isinstance(reply, Failure):
-        return error(reply.value)
     if isinstance(reply, dict):
         items = [encode(part, protocol) for pair in reply.items() for part in pair]
         return b"%%%d\r\n%b" % (len(reply), b"".join(items)) if protocol == 3 else resp.array(items)
-    if isinstance(reply, Unordered):
-        return _marked(b"~", encode(reply.value, protocol), protocol)
-    if isinstance(reply, Pairs):
-        return encode(
-            reply.value if protocol == 3 else [one for pair in reply.value for one in pair], protocol
-        )
-    if isinstance(reply, Joined):
-        return join([encode(part, protocol) for part in reply.value])
-    if isinstance(reply, Verbatim):
-        text = reply.value.encode()
-        return b"=%d\r\ntxt:%b\r\n" % (len(text) + 4, text) if protocol == 3 else resp.bulk(text)
     raise TypeError(f"a {type(reply).__name__} is no reply")
+
+
+def _array(items: list[Any], protocol: int) -> bytes:
+    for item in items:
+        if type(item) is not bytes:
+            return resp.array([encode(one, protocol) for one in items])
+    return resp.bulk_array(items)
+
+
+def _special(reply: Special, protocol: int) -> bytes:
+    kind, value = type(reply), reply.value
+    if kind is Encoded:
+        encoded: bytes = value
+        return encoded
+    if kind is Status:
+        return b"+OK\r\n" if reply is OK else b"+%b\r\n" % value.encode()
+    if kind is Unordered:
+        return _marked(b"~", encode(value, protocol), protocol)
+    if kind is Pairs:
+        return encode(value if protocol == 3 else [one for pair in value for one in pair], protocol)
+    if kind is NoArray:
+        return b"_\r\n" if protocol == 3 else b"*-1\r\n"
+    if kind is Failure:
+        return error(value)
+    if kind is Joined:
+        return join([encode(part, protocol) for part in value])
+    if kind is Verbatim:
+        text = value.encode()
+        return b"=%d\r\ntxt:%b\r\n" % (len(text) + 4, text) if protocol == 3 else resp.bulk(text)
+    raise TypeError(f"a {kind.__name__} is no reply")
 
 
 def from_resp(data: bytes) -> Reply:

@@ -14,8 +14,6 @@ cdef Py_ssize_t _PLAIN_ASKS
 
 
 @cython.final
-@cython.no_gc
-@cython.freelist(4)
 cdef class Confinement:
     cdef Call _call
     cdef object _bucket, _home, _outer
@@ -29,8 +27,6 @@ cdef class Confinement:
 
 
 @cython.final
-@cython.no_gc
-@cython.freelist(4)
 cdef class ScriptRun:
     cdef Call _call
     cdef ScriptStore _scripts

@@ -10,7 +10,6 @@ from sadik.kernels.native cimport resp, typed
 
 
 @cython.final
-@cython.no_gc
 cdef class Trim:
     cdef bytes by
     cdef object threshold, limit
@@ -18,6 +17,11 @@ cdef class Trim:
     cdef list rest
 
 
+@cython.locals(first=bytes, dash=bytes, second=bytes)
+cpdef _parse_id(bytes text, sequence=*)
+cdef _part_of(bytes text)
+cpdef bytes _above(number)
+cpdef tuple _ranks(kernel.Members members, low=*, high=*)
 cdef _text_of(number)
 @cython.locals(time_ms=uint64_t, sequence=uint64_t, at=Py_ssize_t)
 cdef bytes _text_in(bytes name)

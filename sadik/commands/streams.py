@@ -12,7 +12,6 @@ This module is compiled (``streams.pxd``).
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
 from functools import partial
 from typing import Final, NamedTuple
@@ -47,7 +46,6 @@ _STREAM: Final = typed.STREAM
 _NAME_BYTES: Final = 20
 _LAST_ID: Final = b""
 """The name of the record that holds the id of a deleted newest entry."""
-_ID: Final = re.compile(rb"([0-9]{1,20})(?:-([0-9]{1,20}))?")
 _NO_ENTRIES: Final[tuple[Reply, ...]] = ([], Encoded(resp.bulk_array([])))
 _BAD_ID: Final = "ERR Invalid stream ID specified as stream command argument"
 
@@ -57,10 +55,15 @@ _BAD_ID: Final = "ERR Invalid stream ID specified as stream command argument"
 
 def _parse_id(text: bytes, sequence: int = 0) -> int:
     """An id. ``sequence`` stands for a sequence number that is left out."""
-    found = _ID.fullmatch(text)
-    if found is None or max(int(found[1]), int(found[2] or 0)) > _PART_MAX:
+    first, dash, second = text.partition(b"-")
+    return _part_of(first) << 64 | (_part_of(second) if dash else sequence)
+
+
+def _part_of(text: bytes) -> int:
+    number = int(text) if text.isdigit() and len(text) <= 20 else -1
+    if not 0 <= number <= _PART_MAX:
         raise CommandError(_BAD_ID)
-    return int(found[1]) << 64 | (sequence if found[2] is None else int(found[2]))
+    return number
 
 
 def _text_of(number: int) -> bytes:

@@ -16,7 +16,7 @@ cdef class Encoded(Special):
     pass
 
 
-@cython.locals(size=Py_ssize_t, special=Special)
+@cython.locals(size=Py_ssize_t, special=Special, text=bytes)
 cpdef Py_ssize_t size_of(reply) except -1
 cpdef _pack_special(Special reply)
 cpdef _unpack_special(Py_ssize_t code, data)

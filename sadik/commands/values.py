@@ -159,7 +159,10 @@ def size_of(reply: Reply) -> int:
     """The bytes that a reply takes on its way to the client, about."""
     if reply is None or isinstance(reply, int):
         return _ITEM_BYTES
-    if isinstance(reply, (bytes, str)):
+    if isinstance(reply, bytes):
+        text = reply
+        return len(text) + _ITEM_BYTES
+    if isinstance(reply, str):
         return len(reply) + _ITEM_BYTES
     if isinstance(reply, Special):
         special = reply

@@ -98,15 +98,19 @@ class Waiting:
             timeout_s: 0 waits for ever.
             has_tried: The keys have just had no element.
         """
-        waiter = _Waiter(self._clock.wall_ms())
-        timer = asyncio.get_running_loop().call_later(timeout_s, waiter.end) if timeout_s else None
+        since_ms, begun_ns = self._clock.wall_ms(), self._clock.monotonic_ns()
+        for place in () if has_tried else places:
+            # A key for which others wait has no element, or the element is theirs.
+            is_empty = place in self._lines and self._lines[place].watched_ms is not None
+            if not is_empty and (found := await attempt(place.key)):
+                return place.key, found
+        left_s = timeout_s - (self._clock.monotonic_ns() - begun_ns) / 1e9
+        if session.has_ended or (timeout_s and left_s <= 0):
+            return None
+        waiter = _Waiter(since_ms)
+        timer = asyncio.get_running_loop().call_later(left_s, waiter.end) if timeout_s else None
         try:
-            for place in () if has_tried else places:
-                # A key for which others wait has no element, or the element is theirs.
-                is_empty = place in self._lines and self._lines[place].watched_ms is not None
-                if not is_empty and (found := await attempt(place.key)):
-                    return place.key, found
-            return None if session.has_ended else await self._wait(session, waiter, places, attempt)
+            return await self._wait(session, waiter, places, attempt)
         finally:
             if timer is not None:
                 timer.cancel()

@@ -9,10 +9,7 @@ cdef int _TOMBSTONE, _KIND_HEAD
 cdef object _UNIT, _pack_head
 
 
-# The transaction of a record ends its cycles (`release`), so the collector need not look at it.
 @cython.final
-@cython.no_gc
-@cython.freelist(256)
 cdef class Record:
     cdef public bytes bucket, key, name, digest, stored, first, base, _payload
     cdef public object mint, journal, collection, fastest, _view

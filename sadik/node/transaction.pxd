@@ -81,6 +81,8 @@ cdef class Transaction:
     cpdef is_valid(self)
     @cython.locals(record=Record)
     cpdef list changes(self)
+    @cython.locals(record=Record, elements=Elements, change=tuple, lending=dict, is_first=bint)
+    cpdef on_commit(self)
     @cython.locals(record=Record)
     cpdef release(self)
 

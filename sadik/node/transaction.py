@@ -169,7 +169,7 @@ class Transaction:
             record = self._load(
                 owner.key, name, digest.element_digest(name, owner.digest), owner, kind, is_new
             )
-            elements.records[name] = record
+            elements.add(name, record)
         return record
 
     def _elements_of(self, owner: Record) -> Elements:
@@ -567,9 +567,10 @@ class Transaction:
             self._loans.end(place, elements.returned)
             self._loans.add(place, elements.lent)
         is_first, self._is_committed = not self._is_committed, True
-        for record, before, was_changed, _ in self.log if is_first and len(self.vnodes.marks) else ():
+        for change in self.log if is_first and self.log and len(self.vnodes.marks) else ():
             # A member that was removed and added again looks unchanged in the commit.
-            if was_changed and record.owner is not None and versions.is_dead(before):
+            record = change[0]
+            if change[2] and record.owner is not None and versions.is_dead(change[1]):
                 self.vnodes.marks.forget(record.digest)
 
     def release(self) -> None:

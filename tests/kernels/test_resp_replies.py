@@ -80,6 +80,7 @@ def test_bulk_strings_and_numbers_are_written(twin: Any) -> None:
         twin.bulk_array([b"a", None])
     for number in (0, 9, 10, -1, -10, 2**63 - 1, -(2**63)):
         assert twin.decimal(number) == str(number).encode()
+        assert twin.int_reply(number) == b":%d\r\n" % number
     assert twin.stream_id(0, 10) == b"0-10"
     assert twin.stream_id(2**64 - 1, 2**64 - 1) == b"18446744073709551615-18446744073709551615"
 

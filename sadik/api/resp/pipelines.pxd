@@ -23,7 +23,6 @@ cdef class Round:
 
 
 @cython.final
-@cython.freelist(64)
 cdef class Asker:
     cdef public object connection
     cdef Lane lane

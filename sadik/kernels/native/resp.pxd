@@ -99,5 +99,6 @@ cdef class Lane(Parser):
 cpdef bytes bulk(value)
 cpdef bytes array(items)
 cpdef bytes bulk_array(list items)
+cpdef bytes int_reply(int64_t number)
 cpdef bytes decimal(int64_t number)
 cpdef bytes stream_id(uint64_t time_ms, uint64_t sequence)

@@ -268,6 +268,9 @@ def array(items: Sequence[Buffer]) -> bytes:
 def bulk_array(items: list[bytes]) -> bytes:
     """An array of bulk strings."""
 
+def int_reply(number: int) -> bytes:
+    """The reply of an int64."""
+
 def decimal(number: int) -> bytes:
     """The digits of an int64."""
 

@@ -23,6 +23,7 @@ from sadik.kernels.reference.resp_plain import (
     commands_of,
     decimal,
     encode_run,
+    int_reply,
     integer,
     lookups,
     plain,
@@ -47,6 +48,7 @@ __all__ = [
     "commands_of",
     "decimal",
     "encode_run",
+    "int_reply",
     "stream_id",
     "take_plain",
 ]

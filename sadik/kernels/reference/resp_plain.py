@@ -464,6 +464,10 @@ def bulk_array(items: list[bytes]) -> bytes:
     return array([bulk(item) for item in items])
 
 
+def int_reply(number: int) -> bytes:
+    return b":%b\r\n" % decimal(number)
+
+
 def decimal(number: int) -> bytes:
     return b"%d" % number
 

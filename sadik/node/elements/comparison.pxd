@@ -23,8 +23,6 @@ cdef class OtherReplicas:
 
 
 @cython.final
-@cython.no_gc
-@cython.freelist(64)
 cdef class Comparison:
     cdef object whole, fingerprint, record, done, fail
     cdef bytes digest

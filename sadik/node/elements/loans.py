@@ -50,7 +50,8 @@ class Loans:
         if positions:
             token, end_ns = token_of(digest), self._now_ns() + self._length_ns
             self._lent.setdefault(token, {}).update(dict.fromkeys(positions, end_ns))
-            self._ends.append((end_ns, token, positions))
+            # The collector of cycles ignores tuples of bytes, and these stay for the whole duration.
+            self._ends.append((end_ns, token, tuple(positions)))
 
     def end(self, digest: bytes, positions: Sequence[bytes]) -> None:
         """End loans before their time."""

@@ -5,9 +5,10 @@ from sadik.kernels.native.members cimport Members
 from sadik.node.records cimport Record
 
 
+cdef dict _NONE
+
+
 @cython.final
-@cython.no_gc
-@cython.freelist(128)
 cdef class Elements:
     cdef public dict records, unshown
     cdef public Members members, seen
@@ -16,3 +17,5 @@ cdef class Elements:
     cdef public Record witness
     cdef public Py_ssize_t read_in
     cdef uint64_t seen_print
+
+    cdef add(self, bytes name, Record record)

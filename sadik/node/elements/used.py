@@ -6,9 +6,13 @@ This module is compiled (``used.pxd``).
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Any, Final
 
 from sadik.kernels import members as kernel
 from sadik.node.records import Record
+
+_NONE: Final[dict[Any, Any]] = {}
+"""Stands for both tables until the first element is used. Reads of a whole collection use none."""
 
 
 class Elements:
@@ -30,8 +34,8 @@ class Elements:
     """
 
     def __init__(self) -> None:
-        self.records: dict[bytes, Record] = {}
-        self.unshown: dict[Record, None] = {}
+        self.records: dict[bytes, Record] = _NONE
+        self.unshown: dict[Record, None] = _NONE
         self.members: kernel.Members | None = None
         self.is_shared = self.is_ended = self.is_compared = False
         self.witness: Record | None = None
@@ -42,3 +46,8 @@ class Elements:
         self.seen: kernel.Members | None = None
         self.seen_print = 0
         self.seen_loans: frozenset[bytes] | None = None
+
+    def add(self, name: bytes, record: Record) -> None:
+        if self.records is _NONE:
+            self.records, self.unshown = {}, {}
+        self.records[name] = record
