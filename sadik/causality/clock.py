@@ -16,7 +16,7 @@ This module is compiled (``clock.pxd``).
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
 
 from sadik.env.clock import Clock
 from sadik.errors import ClockError
@@ -53,6 +53,19 @@ class HybridClock:
         self._last = 0
         self._node = node
         self._offset_max_ms = clock_offset_max_ms
+
+    def __setstate__(self, state: dict[str, Any] | tuple[Any, ...]) -> None:
+        """Take the state of a pickle. That of an earlier version is a tuple (``reserving.py``)."""
+        if isinstance(state, dict):
+            vars(self).update(state)
+        elif len(state) == 2:
+            # A subclass has slots.
+            vars(self).update(state[0] or {})
+            for name, value in state[1].items():
+                setattr(self, name, value)
+        else:
+            self._clock, self._last, self._reach, others = state
+            vars(self).update(others)
 
     @property
     def last(self) -> Stamp:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import copy
 import pickle
 
@@ -164,6 +165,17 @@ def test_a_clock_can_be_copied_and_pickled_like_any_object() -> None:
     for other in (copy.deepcopy(hybrid), pickle.loads(pickle.dumps(hybrid))):
         assert other.mint() == last + 1
     assert hybrid.last == last
+
+
+def test_a_pickle_of_f6163924_loads() -> None:
+    written = base64.b64decode(
+        "gASVwgAAAAAAAACMGXNhZGlrLmNhdXNhbGl0eS5yZXNlcnZpbmeUjBhfX3B5eF91bnBpY2tsZV9SZXNlcnZpbmeUk5SMFXNh"
+        "ZGlrLmNhdXNhbGl0eS5jbG9ja5SMC0h5YnJpZENsb2NrlJOUSr8XxAxOh5RSlCiMD3NhZGlrLmVudi5jbG9ja5SMC1N5c3Rl"
+        "bUNsb2NrlJOUKYGUSgAABwBK///6AH2UKIwFX25vZGWUjAFhlIwOX29mZnNldF9tYXhfbXOUS/p1dJRiLg=="
+    )
+    hybrid = pickle.loads(written)
+    assert (type(hybrid), hybrid.last, hybrid._offset_max_ms) == (HybridClock, 7 << 16, 250)
+    assert hybrid.mint() > hybrid.wall() - (1000 << 16)
 
 
 class Counting(HybridClock):
