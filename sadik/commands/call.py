@@ -49,7 +49,7 @@ class Call:
 
     Attributes:
         record: The record of the first key.
-        others: The records of the further keys.
+        others: The records of the further keys. A write that needs no old values opens these itself.
         elements: The record of each element that the command names (``Command.elements``).
         is_nested: The command is a part of an EXEC or of a script.
     """
@@ -156,7 +156,8 @@ def _run_part(call: Call, own: Job) -> Reply:
     if command.first_key and own.inner is None:
         call.record = transaction.key(own.keys[0])
         if len(own.keys) > 1:
-            _open_other_keys(call, own)
+            if not own.is_blind:
+                _open_other_keys(call, own)
         elif command.element_at:
             _open_elements(call, own)
         elif own.need == _ANY_NODE and not call.is_nested and transaction.asks:
@@ -186,7 +187,7 @@ def _open_other_keys(call: Call, own: Job) -> None:
         call.others.append(record)
         size += len(record.stored)
         # One MGET can name the same megabyte a thousand times.
-        if size > transaction.read_bytes_max and not own.is_blind:
+        if size > transaction.read_bytes_max:
             raise transaction.vnodes.too_much()
 
 
@@ -223,6 +224,7 @@ def _check_node(call: Call, record: Record) -> None:
 def _run_rest(call: Call, own: Job, part: Partial) -> Reply:
     """Run the remaining parts of a long command in the same step."""
     rest = Job(own.command, own.arguments, own.keys)
+    rest.is_blind = own.is_blind
     reply: Reply = part
     while isinstance(reply, Partial):
         rest.go_on(reply, False)

@@ -43,4 +43,6 @@ cdef class ScriptRun:
     cpdef reply(self, name, arguments)
     @cython.locals(call=Call, session=Session, own=Job, command=Command, transaction=Transaction, blanks=Py_ssize_t)
     cpdef call(self, protocol, list words)
+    @cython.locals(transaction=Transaction)
+    cdef _check_size(self)
     cdef _call_keyless(self, Job own)

@@ -16,6 +16,7 @@ from typing import Final
 from sadik.commands.call import Call, run_command
 from sadik.commands.command import NeedsNode
 from sadik.commands.error_replies import refusal
+from sadik.commands.footprint import check_footprint
 from sadik.commands.job import Job
 from sadik.commands.lua.interpreter import LOGGER
 from sadik.commands.script_store import ScriptStore
@@ -147,7 +148,7 @@ class ScriptRun:
             self._confinement.claim(key)
         mark = len(transaction.log)
         job.begun_ms = job.begun_ms or call.now_ms
-        transaction.on_progress = self._check_time
+        transaction.on_progress = self._check_progress
         self._confinement.begin()
         try:
             reply, failed = interpreter.run(name, self._keys, arguments, self, call.session.protocol)
@@ -166,22 +167,21 @@ class ScriptRun:
             job.later = (job.later or []) + self._later
         return reply
 
-    def _check_time(self) -> None:
+    def _check_progress(self) -> None:
         if (failure := self._call.server.scripts.interpreter.overtime()) is not None:
             raise Unread(CommandError(failure))
+        self._check_size()
 
     def _check_size(self) -> None:
-        """End a script whose records hold more than a request may read. They are all in memory."""
-        transaction, size = self._call.transaction, 0
-        transaction.shorten_log(self._log_first)
-        for owner in set(transaction.used[self._used_first :]):
-            elements = () if owner.collection is None else owner.collection.records.values()
-            size += len(owner.first) + sum(len(one.first) for one in elements if not one.changed)
-        bytes_max = transaction.read_bytes_max
-        if size > bytes_max:
-            raise Unread(transaction.vnodes.too_much())
-        # The size of the transaction counts writes, too. So it only says when to look again.
-        self._size_max = transaction.size + max(bytes_max - size, bytes_max // 8)
+        transaction = self._call.transaction
+        if transaction.size > self._size_max:
+            self._size_max = check_footprint(
+                transaction,
+                self._used_first,
+                self._log_first,
+                transaction.read_bytes_max,
+                self._call.replication.is_linearizable,
+            )
 
     # For Lua (``interpreter.Host``).
 
@@ -214,8 +214,7 @@ class ScriptRun:
                 return refusal(failure)
         blanks = transaction.blanks
         reply = run_command(call.server, call.pipeline, session, transaction, call.job, own)
-        if transaction.size > self._size_max:
-            self._check_size()
+        self._check_size()
         if transaction.copies.asks >= _PLAIN_ASKS and not own.writes:
             return self._guess((command.name, protocol), reply, transaction.blanks > blanks)
         return reply

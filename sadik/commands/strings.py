@@ -11,6 +11,7 @@ This module is compiled (``strings.pxd``).
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Final
 
 from sadik.commands.arguments import (
@@ -23,7 +24,7 @@ from sadik.commands.arguments import (
     wrong_arity_error,
 )
 from sadik.commands.call import Call
-from sadik.commands.command import Command
+from sadik.commands.command import Command, Partial
 from sadik.commands.expiry import UNITS, change_expiry, getex_expiry, parse_expiry, write_expiring
 from sadik.commands.session import CommandError
 from sadik.commands.values import OK, Joined, Reply
@@ -168,12 +169,20 @@ def mget(call: Call) -> Reply:
 
 def mset(call: Call) -> Reply:
     """MSET key value [key value ...]: each key on its own, not atomic over all of them."""
-    payloads = call.arguments[2::2]
-    for payload in payloads:
+    for payload in call.arguments[2::2]:
         check_value_bytes(call.server, len(payload))
-    when = default_expiry_ms(call)
-    for record, payload in zip(call.records, payloads, strict=True):
-        record.put(payload, when)
+    return _set_pairs(1, call)
+
+
+def _set_pairs(first: int, call: Call) -> Reply:
+    """Write the pairs from one position on. The old values are loaded, so large ones end a part."""
+    words, when, size = call.arguments, default_expiry_ms(call), 0
+    for at in range(first, len(words), 2):
+        if size > call.transaction.read_bytes_max:
+            return Partial(OK, partial(_set_pairs, at), f"{at // 2} keys were written")
+        record = call.transaction.key(words[at])
+        size += len(record.first)
+        record.put(words[at + 1], when)
     return OK
 
 
@@ -199,7 +208,7 @@ def mset_options(arguments: list[bytes]) -> Options:
 
 def mset_reply(replies: Sequence[Reply]) -> Reply:
     """One reply for the parts of MSET."""
-    return OK
+    return replies[-1]
 
 
 def mget_reply(replies: Sequence[Reply]) -> Reply:

@@ -22,6 +22,7 @@ from sadik.commands import watching
 from sadik.commands.call import Call, run_command
 from sadik.commands.command import Command, NeedsTask
 from sadik.commands.error_replies import refusal
+from sadik.commands.footprint import check_footprint
 from sadik.commands.job import Job, Pipeline
 from sadik.commands.script_run import CROSSES, Confinement
 from sadik.commands.services import Services
@@ -151,14 +152,25 @@ def run_as_one_step(call: Call) -> Reply:
         return NO_ARRAY
     replies: list[Reply] = []
     left = server.limits.output_bytes_max
-    # All of a step is in memory at once, and must fit into the queue to a replica.
+    used_first, log_first = len(transaction.used), len(transaction.log)
     size_max = transaction.size + 2 * transaction.read_bytes_max
+
+    def check_size() -> None:
+        """All of a step is in memory at once, and must fit into the queue to a replica."""
+        nonlocal size_max
+        if transaction.size <= size_max:
+            return
+        if not call.replication.is_linearizable:
+            raise NeedsTask
+        server.coordinator.keep_links_alive()
+        size_max = check_footprint(transaction, used_first, log_first, 4 * transaction.read_bytes_max, True)
+
     confinement = Confinement(call, job.written[0])
     confinement.begin()
     try:
         for one in on_data(job):
-            if transaction.size > size_max and not call.replication.is_linearizable:
-                raise NeedsTask
+            check_size()
+            transaction.on_progress = check_size
             reply = run_command(server, call.pipeline, call.session, transaction, job, one)
             if isinstance(reply, Failure) and reply.code == CROSSES and call.replication.is_linearizable:
                 raise CommandError(reply.value)
@@ -170,6 +182,7 @@ def run_as_one_step(call: Call) -> Reply:
             if not len(replies) % _ALIVE_EVERY:
                 server.coordinator.keep_links_alive()
     finally:
+        transaction.on_progress = None
         confinement.end()
     return replies
 

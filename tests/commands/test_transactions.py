@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from sadik.commands import footprint
 from tests.api.resp_harness import Harness, decode
 from tests.api.resp_node import NIL, array, bulk, command
 from tests.commands.messages import served
+from tests.commands.nodes import OK, serving
 from tests.node.cluster import cluster, run
 
 
@@ -60,5 +62,82 @@ def test_a_command_in_a_transaction_keeps_its_own_quorum() -> None:
             writes = command(b"SET", key, b"v") + command(b"SADIK.PUT", key, b"", b"v", b"W", b"3")
             client.send(command(b"MULTI") + writes + command(b"EXEC"))
             assert (await client.wait(4))[-1].startswith(b"*2\r\n+OK\r\n-UNAVAILABLE")
+
+    run(story())
+
+
+def engine_reads(monkeypatch, nodes):
+    """The sizes of the values that transactions load on any node."""
+    sizes = []
+    for name in nodes.names:
+        engine = nodes.node(name).vnodes.engine
+
+        def get(digest, get=engine.get):
+            sizes.append(len(found := get(digest) or b""))
+            return found or None
+
+        monkeypatch.setattr(engine, "get", get)
+    return sizes
+
+
+@pytest.mark.parametrize("way", ["multi", "eval"])
+def test_an_exact_step_is_refused_as_soon_as_it_writes_too_much(monkeypatch, way):
+    """The values of all commands would fill the owner's memory, and keep it from its replicas for seconds."""
+    monkeypatch.setattr(footprint, "ENTRY_BYTES_MAX", 100_000)
+
+    async def story():
+        async with serving(1, "exact") as nodes:
+            nodes.node("n1").vnodes.read_bytes_max = 50_000
+            caller, keys = nodes.caller("n1"), [f"{{t}}{number}" for number in range(100)]
+            writes = [["SETRANGE", key, "9999", "x"] for key in keys]
+            loaded = engine_reads(monkeypatch, nodes)
+            assert "takes at most 100000 bytes" in str(await caller.run(way, writes, keys))
+            assert len(loaded) < 30
+            assert await caller("EXISTS", *keys) == 0
+            assert await caller.run(way, writes[:1] * 100, keys[:1]) == [10_000] * 100
+
+    run(story())
+
+
+@pytest.mark.parametrize(("bucket", "way"), [("exact", "multi"), ("exact", "eval"), ("plain", "eval")])
+def test_a_step_is_refused_as_soon_as_it_replaces_too_much(monkeypatch, bucket, way):
+    """A write needs the old version set, and the step keeps each of these for its undo."""
+
+    async def story():
+        async with serving(1, bucket) as nodes:
+            caller, keys = nodes.caller("n1"), [f"{{t}}{number}" for number in range(100)]
+            await caller.pipeline([["SET", key, "x" * 10_000] for key in keys])
+            nodes.node("n1").vnodes.read_bytes_max = 50_000
+            loaded = engine_reads(monkeypatch, nodes)
+            mset = ["MSET", *(word for key in keys for word in (key, "v"))]
+            assert "hold more than" in str(await caller.run(way, [mset], keys))
+            assert sum(loaded) < 400_000
+            assert await caller("STRLEN", keys[0]) == 10_000
+
+    run(story())
+
+
+@pytest.mark.parametrize(("bucket", "way"), [("exact", "alone"), ("plain", "alone"), ("plain", "multi")])
+def test_mset_replaces_large_values_in_several_commits(monkeypatch, bucket, way):
+    async def story():
+        async with serving(1, bucket) as nodes:
+            caller, keys = nodes.caller("n1"), [f"{{t}}{number}" for number in range(100)]
+            await caller.pipeline([["SET", key, "x" * 10_000] for key in keys])
+            nodes.node("n1").vnodes.read_bytes_max = 50_000
+            # A connection with quorums of its own uses no batch.
+            assert await caller("SADIK.QUORUM", "W", "1") == OK
+            held = []
+            mset = ["MSET", *(word for key in keys for word in (key, "v"))]
+            replication = nodes.node("n1").coordinator.replication_of(b"0")
+            commit = replication.commit
+
+            def noted(transaction, *rest):
+                held.append(transaction.size)
+                return commit(transaction, *rest)
+
+            monkeypatch.setattr(replication, "commit", noted)
+            assert await caller.run(way, [mset], keys) == [OK]
+            assert 0 < max(held) < 150_000
+            assert await caller("MGET", *keys) == ["v"] * 100
 
     run(story())

@@ -1,0 +1,35 @@
+"""The memory of a script or an EXEC. All that it reads and writes stays in memory until its end."""
+
+from __future__ import annotations
+
+from sadik.errors import LimitReached
+from sadik.node.copies import Unread
+from sadik.node.exact.upkeep import ENTRY_BYTES_MAX
+from sadik.node.transaction import Transaction
+
+
+def check_footprint(
+    transaction: Transaction, used_first: int, log_first: int, read_max: int, is_one_entry: bool
+) -> int:
+    """End a step that holds too many bytes. Otherwise return the ``Transaction.size`` for the next check.
+
+    Args:
+        used_first, log_first: The lengths of the transaction's ``used`` and ``log`` before the step.
+        read_max: The limit for the stored values that the step has read or replaced.
+        is_one_entry: The writes must fit into one entry of an exact bucket.
+    Raises:
+        Unread: With the error for the client.
+    """
+    transaction.shorten_log(log_first)
+    read, written = 0, [0]
+    for owner in set(transaction.used[used_first:]):
+        elements = () if owner.collection is None else owner.collection.records.values()
+        read += len(owner.first) + sum(len(one.first) for one in elements if not one.changed)
+        written += [len(one.stored) for one in (owner, *elements) if one.changed]
+    if read > read_max:
+        text = f"the keys of this request hold more than {read_max} bytes; ask for fewer at once"
+        raise Unread(LimitReached(text))
+    if is_one_entry and sum(written) - max(written) > ENTRY_BYTES_MAX:
+        raise Unread(LimitReached(f"one change of an exact bucket takes at most {ENTRY_BYTES_MAX} bytes"))
+    # The size of the transaction counts each state of a value. So it only says when to look again.
+    return transaction.size + min(transaction.read_bytes_max, max(read_max - read, read_max // 8))
