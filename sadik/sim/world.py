@@ -361,10 +361,11 @@ class World:
             return
         if fault.kind in REPLACED:
             self.sometimes.see("resurrection tried")
-        sound = fault.kind in ("crash", "derived") and not any(
-            node.name in one.nodes and one.kind in DAMAGE and one.until_ms >= fault.start_ms
-            for one in self.history.faults
-        )
+        damage = [one for one in self.history.faults if node.name in one.nodes and one.kind in DAMAGE]
+        sound = fault.kind in ("crash", "derived") and all(one.until_ms < fault.start_ms for one in damage)
+        if any(one.kind in ROT for one in damage) and node.node.engine.in_doubt:
+            # Rot stays on the disk, and only a sound snapshot can name the records that it has taken.
+            sound = False
         self.history.add(
             Recovery(
                 node.name,
