@@ -31,6 +31,8 @@ from sadik.errors import (
 Key = bytes | str
 """Text stands for its UTF-8 bytes."""
 
+CONDITIONS: Final = {"new": b"NX", "known": b"XX", "higher": b"GT", "lower": b"LT"}
+"""When ZADD sets a score, by the names that clients give."""
 MAYBE_APPLIED: Final = "may have been applied"
 """Every error that a write may nevertheless have survived says so."""
 

@@ -15,7 +15,7 @@ from typing import Final, Literal, TypeVar
 import msgspec
 
 from sadik.arguments import as_bytes, by_key, several
-from sadik.client.answers import MAYBE_APPLIED, Key
+from sadik.client.answers import CONDITIONS, MAYBE_APPLIED, Key
 from sadik.client.cluster import Cluster, Operation
 from sadik.client.replies import encode
 from sadik.errors import InvalidRequest, LimitReached, ProtocolError
@@ -27,8 +27,6 @@ _FIRST_CURSOR: Final = b"0"
 """It also comes with the last page."""
 _PAGE: Final = b"1000"
 """Elements that one step of an iteration asks for."""
-CONDITIONS: Final = {"new": b"NX", "known": b"XX", "higher": b"GT", "lower": b"LT"}
-"""When ZADD sets a score, by the names that clients give."""
 
 
 class Handle:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping
 from hashlib import blake2b
-from importlib import resources
+from pathlib import Path
 from typing import Final, NamedTuple
 
 POLICY: Final = (
@@ -33,7 +33,7 @@ class File(NamedTuple):
 
 def _files() -> dict[str, File]:
     found = {}
-    for path in resources.files("sadik.api.http").joinpath("dashboard").iterdir():
+    for path in Path(__file__).with_name("dashboard").iterdir():
         kind = _TYPES.get(path.name[path.name.rfind(".") :])
         if kind is not None:
             body = path.read_bytes()

@@ -19,9 +19,8 @@ import msgspec
 from sadik.api.http.bodies import decode_document
 from sadik.api.http.paths import Route, Target, escape, parse_query
 from sadik.api.http.problems import Problem, from_error
-from sadik.client.answers import failure_of
+from sadik.client.answers import CONDITIONS, failure_of
 from sadik.client.replies import ErrorReply
-from sadik.client.types import CONDITIONS
 from sadik.errors import InvalidRequest, SadikError, WrongType
 
 

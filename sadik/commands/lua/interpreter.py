@@ -13,7 +13,8 @@ from __future__ import annotations
 import hashlib
 import logging
 from collections.abc import Callable, Sequence
-from importlib import import_module, resources
+from importlib import import_module
+from pathlib import Path
 from typing import Any, Final, NoReturn, Protocol
 
 from sadik.commands.lua.bytecode import without_tail_calls
@@ -184,7 +185,7 @@ class Interpreter:
 
     def _load(self, name: str, *arguments: Any) -> Any:
         """Run a file of this folder, and return its result. Errors in the file carry its name."""
-        text = resources.files(__package__).joinpath(f"{name}.lua").read_bytes()
+        text = Path(__file__).with_name(f"{name}.lua").read_bytes()
         return self._lua.eval("assert(loadstring(...))", text, f"={name}".encode())(*arguments)
 
     def _make_room(self, size: int) -> None:
