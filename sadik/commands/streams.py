@@ -351,7 +351,7 @@ def _may_block(arguments: Sequence[bytes]) -> bool:
 def read(call: Call) -> Reply:
     """XREAD [COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]: newer entries by key."""
     wanted, found = _parse_read(call.arguments), []
-    if wanted.block_ms is not None and call.transaction.on_progress is not None:
+    if wanted.block_ms is not None and call.session is call.server.scripts.session:
         raise CommandError(
             f"ERR {call.arguments[0].decode('latin-1')} command is not allowed with BLOCK option from scripts"
         )

@@ -70,7 +70,7 @@ class Transaction:
         is_one_group: All keys of the bucket can change in one commit.
         has_loans: The commit begins or ends loans.
         is_guessed: A script has got a made-up reply, so the run only finds out what the next run needs.
-        on_progress: Called between the parts of a long command in a script. It may raise to end the script.
+        on_progress: Called between the parts of a long command in a script or an EXEC. It may raise.
         draws: The random numbers that the present step has drawn.
         hits, misses: The keys that reads have found, and have not found.
     """

@@ -28,6 +28,7 @@ xadd s 5-1 a 1|xadd s maxlen 1 6-1 a 1|xadd s maxlen = 0 7-1 a 1|xlen s|xadd s m
 xrange r - +|xadd r 18446744073709551615-18446744073709551615 a 1|xadd r * a 1|del r|xadd r 1-1 a 1|multi
 xadd r maxlen 1 2-1 a 2|xread block 0 streams r $|xrange r - +|exec|command getkeys xread streams a b 0 0
 eval "return redis.call('xadd', 'r', 'maxlen', 1, '3-*', 'f', 'v')" 1 r|xrange r - +
+eval "return redis.pcall('xread', 'block', 0, 'streams', 'r', 0).err ~= nil" 1 r
 """
 
 
