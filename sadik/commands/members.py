@@ -73,9 +73,9 @@ class Computation:
         self._rest: Handler | None = None
 
     def __call__(self, call: Call) -> Reply:
-        if self._rest is None:
-            next(self._steps, None)
-        return Partial(None, self) if self._rest is None else self._rest(call)
+        if self._rest is None and next(self._steps, True) is None:
+            return Partial(None, self)
+        return self._rest(call)  # type: ignore[misc]
 
     def _take(self, steps: Steps[Handler]) -> Steps[None]:
         # To catch the result in a StopIteration would cost more than a short computation.

@@ -7,6 +7,8 @@ import asyncio
 import pytest
 
 from sadik.commands import copying, members, sets, sorted_set_ranges, sorted_set_unions
+from sadik.commands.command import Partial
+from sadik.commands.members import Computation
 from tests.api.resp_harness import decode
 from tests.api.resp_node import command
 from tests.api.typed_replies import replies, words
@@ -126,3 +128,18 @@ def test_a_range_is_removed_whole_and_nothing_else(monkeypatch: pytest.MonkeyPat
     names = [b"m%02d" % number for number in range(50)]
     assert found[:2] == [17, names[:30] + names[47:]]
     assert found[2:] == [23, names[:3] + names[26:30] + names[47:], 1]
+
+
+def test_a_computation_that_has_failed_does_not_ask_for_further_parts() -> None:
+    """A part may run again after its error. A further part would then follow for ever."""
+
+    def steps():
+        yield
+        raise MemoryError
+
+    computation = Computation(steps())
+    assert isinstance(computation(None), Partial)
+    with pytest.raises(MemoryError):
+        computation(None)
+    with pytest.raises(TypeError):
+        computation(None)
