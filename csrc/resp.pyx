@@ -833,12 +833,8 @@ cpdef bytes bulk_array(list items):
 
 cpdef bytes decimal(int64_t number):
     cdef unsigned char text[24]
-    cdef bint negative = number < 0
-    cdef uint64_t size = 0 - <uint64_t>number if negative else <uint64_t>number
-    cdef int count = digits(size)
-    text[0] = c"-"
-    put_number(text + negative, size, count)
-    return PyBytes_FromStringAndSize(<char*>text, negative + count)
+    # The digits stand between the mark and the line end of a reply.
+    return PyBytes_FromStringAndSize(<char*>text + 1, number_reply(c":", number, text) - 3)
 
 
 cpdef bytes stream_id(uint64_t time_ms, uint64_t sequence):

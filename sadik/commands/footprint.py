@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from sadik.errors import LimitReached
 from sadik.node.copies import Unread
-from sadik.node.exact.upkeep import ENTRY_BYTES_MAX
+from sadik.node.exact.upkeep import check_entry
 from sadik.node.transaction import Transaction
 
 
@@ -21,15 +21,17 @@ def check_footprint(
         Unread: With the error for the client.
     """
     transaction.shorten_log(log_first)
-    read, written = 0, [0]
+    read, written = 0, []
     for owner in set(transaction.used[used_first:]):
         elements = () if owner.collection is None else owner.collection.records.values()
         read += len(owner.first) + sum(len(one.first) for one in elements if not one.changed)
         written += [len(one.stored) for one in (owner, *elements) if one.changed]
     if read > read_max:
-        text = f"the keys of this request hold more than {read_max} bytes; ask for fewer at once"
-        raise Unread(LimitReached(text))
-    if is_one_entry and sum(written) - max(written) > ENTRY_BYTES_MAX:
-        raise Unread(LimitReached(f"one change of an exact bucket takes at most {ENTRY_BYTES_MAX} bytes"))
+        raise Unread(transaction.vnodes.too_much(read_max))
+    if is_one_entry:
+        try:
+            check_entry(written)
+        except LimitReached as failure:
+            raise Unread(failure) from None
     # The size of the transaction counts each state of a value. So it only says when to look again.
     return transaction.size + min(transaction.read_bytes_max, max(read_max - read, read_max // 8))

@@ -24,7 +24,7 @@ from sadik.commands.counters import add_amount, add_whole, parse_amount
 from sadik.commands.keys import sum_replies
 from sadik.commands.members import last_reply, pick, scan
 from sadik.commands.session import CommandError
-from sadik.commands.strings import mget_reply, mset_reply
+from sadik.commands.strings import mget_reply
 from sadik.commands.values import OK, Encoded, Reply
 from sadik.errors import WrongType
 from sadik.kernels import members as kernel
@@ -222,7 +222,7 @@ def _whole_row(name: str, arity: int, since: str, summary: str, handler: Handler
 
 ROWS: Final = (
     _row("hset", -4, _WRITE, "2.0.0", "Writes fields.", hset, PAIRS, sum_replies, hset_options),
-    _row("hmset", -4, _WRITE, "2.0.0", "Writes fields, as HSET.", hmset, PAIRS, mset_reply, hset_options),
+    _row("hmset", -4, _WRITE, "2.0.0", "Writes fields, as HSET.", hmset, PAIRS, last_reply, hset_options),
     _row("hsetnx", 4, _WRITE, "2.0.0", "Writes a field where none is (advisory).", hsetnx, PAIRS),
     _row("hincrby", 4, _WRITE, "2.0.0", "Adds to a counter in a field.", hincrby, PAIRS),
     _row("hincrbyfloat", 4, _WRITE, "2.6.0", "Adds a decimal number to a field.", hincrbyfloat, PAIRS),

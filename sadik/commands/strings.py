@@ -26,6 +26,7 @@ from sadik.commands.arguments import (
 from sadik.commands.call import Call
 from sadik.commands.command import Command, Partial
 from sadik.commands.expiry import UNITS, change_expiry, getex_expiry, parse_expiry, write_expiring
+from sadik.commands.members import last_reply
 from sadik.commands.session import CommandError
 from sadik.commands.values import OK, Joined, Reply
 from sadik.node.options import DEFAULT, Options
@@ -206,11 +207,6 @@ def mset_options(arguments: list[bytes]) -> Options:
     return DEFAULT
 
 
-def mset_reply(replies: Sequence[Reply]) -> Reply:
-    """One reply for the parts of MSET."""
-    return replies[-1]
-
-
 def mget_reply(replies: Sequence[Reply]) -> Reply:
     """One array for the parts of MGET."""
     return Joined(replies)
@@ -292,7 +288,7 @@ ROWS: Final = (
         *("mset", -3, _WRITE, 1, -1, 2, _STRING, "1.0.1", "Writes several keys, each on its own.", mset),
         options=mset_options,
         blind=always_blind,
-        combine=mset_reply,
+        combine=last_reply,
         pairs=True,
     ),
     Command(

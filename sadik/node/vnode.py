@@ -240,11 +240,10 @@ class Vnodes(Store):
                 yield entry.name[len(start) :] if is_live else None
             after, count = page[-1].digest, _LOOK_KEYS
 
-    def too_much(self) -> LimitReached:
-        """The refusal of a request whose keys hold more than may be read at once."""
-        return LimitReached(
-            f"the keys of this request hold more than {self.read_bytes_max} bytes; ask for fewer at once"
-        )
+    def too_much(self, bytes_max: int = 0) -> LimitReached:
+        """The refusal of a request whose keys hold more than a limit, by default ``read_bytes_max``."""
+        limit = bytes_max or self.read_bytes_max
+        return LimitReached(f"the keys of this request hold more than {limit} bytes; ask for fewer at once")
 
     def commit(self, records: Iterable[Record]) -> int:
         """Store the records that changed, in one batch; returns the ticket, 0 when nothing changed.

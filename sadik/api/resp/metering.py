@@ -7,7 +7,7 @@ connection or the cluster, such as PING, AUTH and INFO, count nothing.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, Protocol
 
@@ -88,14 +88,14 @@ def requests_in(batch: columns.Batch, first: int) -> int:
     return 1 + int(np.count_nonzero(np.diff(starts))) - batch.kinds[first : batch.count].count(columns.KEY)
 
 
-def give_back(session: Session, commands: Iterable[Sequence[bytes]]) -> None:
+def give_back(session: Session, commands: Iterable[list[bytes]]) -> None:
     """Count plain commands no more of which nothing was done: they come again like new ones."""
     if session.allowance is not None:
-        counts = (table.COMMANDS[words[0].lower()].requests(list(words)) for words in commands)
+        counts = (table.COMMANDS[words[0].lower()].requests(words) for words in commands)
         session.allowance.charge(-sum(counts))
 
 
-def take_together(quotas: Quotas, session: Session, commands: Iterable[Sequence[bytes]]) -> None:
+def take_together(quotas: Quotas, session: Session, commands: Iterable[list[bytes]]) -> None:
     """Let the commands of a transaction pass, or none of them.
 
     Raises:
@@ -114,7 +114,7 @@ def take_together(quotas: Quotas, session: Session, commands: Iterable[Sequence[
             bucket = words[1]
         elif command.right.level and (allowance := quotas.allowance(session.user.name, bucket)) is not None:
             count, grows = asked.get(allowance, (0, False))
-            asked[allowance] = count + command.requests(list(words)), grows or command.grows
+            asked[allowance] = count + command.requests(words), grows or command.grows
     for allowance, (count, grows) in asked.items():
         allowance.check(count, grows=grows)
     for allowance, (count, _) in asked.items():

@@ -35,6 +35,12 @@ def packet_of(batch: columns.Batch) -> bytes:
     return packets.encode_sets(batch, made, WRITE)
 
 
+def check_entry(sizes: Sequence[int]) -> None:
+    """Raise ``LimitReached`` unless records of these sizes fit into one entry. The largest does not count."""
+    if sum(sizes) - max(sizes, default=0) > ENTRY_BYTES_MAX:
+        raise LimitReached(f"one change of an exact bucket takes at most {ENTRY_BYTES_MAX} bytes")
+
+
 def write_records(term: Term, records: Sequence[Record], removed: Sequence[bytes] = ()) -> None:
     """Store changed records as one entry.
 
@@ -45,9 +51,7 @@ def write_records(term: Term, records: Sequence[Record], removed: Sequence[bytes
         if removed:
             term.write(None, b"", removed)
         return
-    sizes = [len(record.stored) + len(record.name) for record in records]
-    if sum(sizes) - max(sizes) > ENTRY_BYTES_MAX:
-        raise LimitReached(f"one change of an exact bucket takes at most {ENTRY_BYTES_MAX} bytes")
+    check_entry([len(record.stored) + len(record.name) for record in records])
     batch = term.ledger.vnodes.batch_of(records)
     stamp = max([versions.stamp_max(record.stored) for record in records])
     term.write(batch, packet_of(batch), removed, stamp=stamp)
