@@ -32,7 +32,7 @@ _FOR_LISTENERS: Final = frozenset(
     {"psubscribe", "punsubscribe", "subscribe", "unsubscribe", "ping", "quit", "reset"}
 )
 _WORD_BYTES_MAX: Final = 64
-"""No command has a longer name."""
+"""No command has a longer name. The limit keeps a huge first word out of ``Admission``'s cache."""
 _ARGUMENT_BYTES: Final = 64
 """Memory that a queued argument takes beside its own bytes, about."""
 
@@ -57,7 +57,7 @@ class Admission:
         self._queue_bytes_max = queue_bytes_max
         simple = {name: command for name, command in commands.items() if not command.subcommands}
         self._by_word = simple | {name.upper(): command for name, command in simple.items()}
-        # Commands come in rows of one kind, and a comparison costs a tenth of a lookup.
+        # The cache of ``find``. Clients often repeat a command, and a comparison costs less than a lookup.
         self._last_word = b""
         self._last: Command | None = None
 

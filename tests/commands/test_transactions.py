@@ -101,7 +101,7 @@ def test_an_exact_step_is_refused_as_soon_as_it_writes_too_much(monkeypatch, way
 
 @pytest.mark.parametrize(("bucket", "way"), [("exact", "multi"), ("exact", "eval"), ("plain", "eval")])
 def test_a_step_is_refused_as_soon_as_it_replaces_too_much(monkeypatch, bucket, way):
-    """A write needs the old version set, and the step keeps each of these for its undo."""
+    """A write loads the old value. MULTI and scripts keep it in memory, because they may undo the write."""
 
     async def story():
         async with serving(1, bucket) as nodes:

@@ -29,10 +29,11 @@ _GATHER_MAX_S: Final = 0.02
 _IDLE_NS: Final = 10_000_000
 """Clients idle longer than this do not delay the next turn."""
 _MANY: Final = 8
-"""The node pauses only while a turn waits for so many clients."""
+"""The node pauses only while a turn waits for at least this number of clients."""
 _SHORT_NS: Final = 60_000
 """A shorter pause is not worth its timer, which Linux lets fire 50 microseconds late."""
 _LONG_NS: Final = 300_000
+"""The longest pause."""
 _HASTY_MAX: Final = 255
 """Turns that wait for no client, after one waited in vain: twice as many each time, up to this."""
 
@@ -73,8 +74,10 @@ class Gathering:
         self._usual_s = 0.0
         self._answered_ns = 0
         self._pause = pause
-        # The usual time from one client's request to the next one's, and the present measurement of it.
-        self._pace_ns = self._paced_since_ns = self._paced_clients = 0
+        # The usual gap between the requests of two clients.
+        self._pace_ns = 0
+        # The start of the present wait, and the number of its clients. These give the next sample of the gap.
+        self._paced_since_ns = self._paced_clients = 0
         self._hasty_turns = 0
         self._hasty_turns_next = 1
 

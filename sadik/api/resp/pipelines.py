@@ -288,7 +288,7 @@ def _unanswered(pipelines: list[Pipeline]) -> list[Pipeline]:
 
 
 def _may_change_session(pipeline: Pipeline) -> bool:
-    """Whether the last command of a pipeline may have changed what a lane knows of its session."""
+    """False if a pipeline ends with a blocking command. Such a command changes no login or bucket."""
     job = pipeline.jobs[-1] if pipeline.jobs else None
     return job is None or job.command is None or not job.command.blocks
 

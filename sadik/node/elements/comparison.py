@@ -94,7 +94,7 @@ class OtherReplicas:
         return found
 
     def is_enough(self, place: bytes, node: NodeId) -> bool:
-        """Whether a read needs one other replica, and this node and another one are its primaries."""
+        """True if this node and ``node`` are primaries of a key, and together make its read quorum."""
         need, others = self.of(place)
         return need == 1 and node in others
 

@@ -1,8 +1,7 @@
 """Collections of this node in memory, for commands that need all of one, or its order.
 
 One is read from the engine when it is first asked for, and kept up to date by each write from then on
-(``kernels.members``). When room is short, the oldest one goes that was not asked for since its last turn
-(the second-chance algorithm).
+(``kernels.members``). When memory is short, the index evicts collections by the second-chance algorithm.
 
 This module is compiled (``index.pxd``).
 """
@@ -40,7 +39,7 @@ class Kept:
 
     Attributes:
         size: Memory that it took when it was asked for last.
-        is_used: It was asked for again, so it stays at its next turn to go.
+        is_used: A command has used the collection again, so the next eviction skips it.
         life: The number of this reading of it. Marks (``Members.mark``) of another reading mean nothing.
         known: By node, the life and mark up to which all of its elements are known here, and the fingerprint
             of ours that it did not share though it had nothing new.
