@@ -184,13 +184,19 @@ class Executor:
                     elsewhere[node].append((pipeline, jobs))
                 else:
                     elsewhere[node] = [(pipeline, jobs)]
-        for node, runs in elsewhere.items():
-            self.forwarding.send(node, runs)
-        if elsewhere:
-            # Tasks send the commands in the next turn, and the questions of the loops can share their frames.
-            self._coordinator.postpone_messages()
-        for loop in loops.values():
-            loop.start()
+        if not elsewhere:
+            for loop in loops.values():
+                loop.start()
+            return
+        # The questions of the loops share their frames with the forwarded commands.
+        self._coordinator.hold_messages()
+        try:
+            for node, runs in elsewhere.items():
+                self.forwarding.send(node, runs)
+            for loop in loops.values():
+                loop.start()
+        finally:
+            self._coordinator.flush_messages()
 
     def _stage(self, router: Router, pipeline: Pipeline) -> dict[NodeId | None, list[Job]]:
         """The next commands of a pipeline by node; none if the pipeline goes on in another way."""
@@ -329,6 +335,7 @@ class Executor:
 
     async def stop(self) -> None:
         """Cancel all tasks, because their clients are gone."""
+        self.forwarding.stop()
         tasks = list(self._tasks)
         for task in tasks:
             task.cancel()

@@ -12,7 +12,7 @@ cdef Py_ssize_t _PRINTED_KEYS_MAX
 
 @cython.final
 cdef class Message:
-    cdef object answered, _answer
+    cdef object _payload_of, _answer
     cdef list jobs
     cdef Py_ssize_t left
 
@@ -21,10 +21,13 @@ cdef class Message:
 
 @cython.final
 cdef class Forwarding:
-    cdef object _server, _coordinator, _executor, _timeout_ms, _loop
+    cdef object _server, _coordinator, _executor, _timeout_ms, _loop, _now_ns
+    cdef bint _is_stopped
 
     @cython.locals(job=Job, messages=dict, is_shared=bint)
     cpdef send(self, node, list runs)
+    cdef _send(self, node, list runs)
+    cpdef _request(self, node, list clients, timeout_ms, prints, done)
     @cython.locals(pipeline=Pipeline, job=Job, jobs=list, session=Session, commands=list, clients=list)
     cdef list _clients_of(self, list runs)
     @cython.locals(pipeline=Pipeline, job=Job, jobs=list, answers=list, first=Py_ssize_t, at=Py_ssize_t)
@@ -32,11 +35,13 @@ cdef class Forwarding:
     @cython.locals(pipeline=Pipeline, job=Job, jobs=list, keys=dict, by_bucket=dict, prints=list)
     cdef list _prints_of(self, node, list runs)
     cdef _words_of(self, Job job, set scripts)
-    @cython.locals(message=Message, pipeline=Pipeline, pipelines=list, sessions=dict)
-    cdef _run(self, clients, answer, sent=*)
+    @cython.locals(pipeline=Pipeline, pipelines=list, sessions=dict)
+    cdef _run(self, list clients, Message message, sent)
     cdef _add(self, Pipeline pipeline, words)
 
 
 @cython.locals(job=Job, replies=list)
 cpdef bytes _packed(list jobs)
+@cython.locals(replies=list)
+cdef list _replies_in(node, Py_ssize_t count, payload)
 cdef _taken(node, reply)

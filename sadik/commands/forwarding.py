@@ -15,8 +15,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from contextlib import suppress
-from typing import Any, Final, Protocol
+from functools import partial
+from typing import Any, Final, Protocol, TypeAlias
 
 from sadik.commands import native, transactions, watching
 from sadik.commands.admission import job_of
@@ -28,6 +28,8 @@ from sadik.commands.session import Session
 from sadik.commands.values import NOT_RUN, Encoded, Failure, NotRun, Raised, Reply, pack, size_of, unpack
 from sadik.comms.failure import decode_failure, encode_failure
 from sadik.comms.messages import decoded
+from sadik.comms.peers import Answer
+from sadik.env.awaiting import result_of, settle
 from sadik.errors import ProtocolError, SadikError, Unavailable
 from sadik.ids import NodeId
 from sadik.node.coordinator.calls import CallsOfClient, WriteRequest
@@ -39,6 +41,9 @@ _INNER: Final = {row.word.upper(): row for row in (native.WRITE, watching.MARK)}
 """Commands that only nodes send."""
 _PRINTED_KEYS_MAX: Final = 16
 """A command with more keys travels without fingerprints, because a script may read few of its keys."""
+
+Replied: TypeAlias = "Callable[[list[Reply] | Exception], None]"
+"""Takes the replies of another node, or an error. ``Unavailable`` says if the commands may have run."""
 
 
 class Pipelines(Protocol):
@@ -56,23 +61,27 @@ class Pipelines(Protocol):
 class Message:
     """The commands that another node has sent, until all have their replies.
 
+    Args:
+        payload_of: Makes the payload for ``answer``.
+
     Attributes:
         left: The pipelines that have not ended, and one more until all have begun.
     """
 
-    def __init__(self, answered: asyncio.Future[bytes], answer: Callable[[list[Job]], bytes]) -> None:
-        self.answered = answered
+    def __init__(self, payload_of: Callable[[list[Job]], bytes], answer: Answer) -> None:
         self.jobs: list[Job] = []
         self.left = 1
-        self._answer = answer
+        self._payload_of, self._answer = payload_of, answer
 
     def count(self, pipeline: Pipeline | None) -> None:
         self.left -= 1
-        if not self.left and not self.answered.done():
+        if not self.left:
             try:
-                self.answered.set_result(self._answer(self.jobs))
+                payload = self._payload_of(self.jobs)
             except Exception as failure:  # noqa: BLE001  The sender gets the error.
-                self.answered.set_exception(failure)
+                self._answer(failure)
+            else:
+                self._answer(payload)
 
 
 class Forwarding:
@@ -88,9 +97,15 @@ class Forwarding:
         self._executor = executor
         self._timeout_ms = timeout_ms
         self._loop = asyncio.get_running_loop()
+        self._now_ns = coordinator.batches.now_ns
+        self._is_stopped = False
         coordinator.run_calls = self._run_calls
         coordinator.run_command = self._run_command
         coordinator.run_write = self._run_write
+
+    def stop(self) -> None:
+        """Drop the replies to the messages under way, because their clients are gone."""
+        self._is_stopped = True
 
     # The sender.
 
@@ -107,20 +122,27 @@ class Forwarding:
                 kind = None if job.options is DEFAULT else (job.options.r, job.options.w)
             messages.setdefault(kind, []).append(run)
         for part in messages.values():
-            self._executor.spawn(self._send(node, part))
+            self._send(node, part)
 
-    async def _send(self, node: NodeId, runs: list[Run]) -> None:
+    def _send(self, node: NodeId, runs: list[Run]) -> None:
         timeout_ms = runs[0][1][0].options.timeout_ms or self._timeout_ms
-        began_ns, is_lost = self._coordinator.batches.now_ns(), False
+        done = partial(self._on_replies, node, runs, self._now_ns() + timeout_ms * 500_000)
         try:
-            replies = await self._replies(
-                node, self._clients_of(runs), timeout_ms, self._prints_of(node, runs)
-            )
+            self._request(node, self._clients_of(runs), timeout_ms, self._prints_of(node, runs), done)
         except Exception as failure:  # noqa: BLE001  A bug must not leave clients without an answer.
-            replies = [reply_of("a message with commands", failure)] * sum([len(jobs) for _, jobs in runs])
-            is_lost = isinstance(failure, SadikError)
-        is_in_time = self._coordinator.batches.now_ns() - began_ns <= timeout_ms * 1_000_000 // 2
-        self._take_replies(node, runs, replies, is_in_time, is_lost)
+            done(failure)
+
+    def _on_replies(
+        self, node: NodeId, runs: list[Run], halfway_ns: int, outcome: list[Reply] | Exception
+    ) -> None:
+        """End a message. Another node may get its commands only in the first half of their time."""
+        if self._is_stopped:
+            return
+        if isinstance(outcome, list):
+            replies = outcome
+        else:
+            replies = [reply_of("a message with commands", outcome)] * sum([len(jobs) for _, jobs in runs])
+        self._take_replies(node, runs, replies, self._now_ns() <= halfway_ns, isinstance(outcome, SadikError))
 
     def _clients_of(self, runs: list[Run]) -> list[CallsOfClient]:
         scripts: set[bytes] = set()
@@ -216,22 +238,37 @@ class Forwarding:
             for job, _ in writes
         )
 
-    async def _replies(
-        self, node: NodeId, clients: list[CallsOfClient], timeout_ms: int, prints: Sequence[KeyPrint] = ()
-    ) -> list[Reply]:
-        """The replies of another node. Raises ``Unavailable``, which says if the commands may have run."""
-        coordinator, client = self._coordinator, clients[0]
-        if not coordinator.takes_transactions and _INNER.get(client.commands[0][0]) is native.WRITE:
-            request = decoded(client.commands[0][2], WriteRequest)
-            return [await coordinator.forward_write(node, request, timeout_ms)]
-        if not coordinator.takes_calls:
-            return [await self._reply_in_resp(node, client, words, timeout_ms) for words in client.commands]
-        payload = await coordinator.forward_calls(node, clients, timeout_ms, prints)
-        with suppress(ProtocolError):
-            replies = unpack(payload)
-            if len(replies) == sum([len(client.commands) for client in clients]):
-                return [_taken(node, reply) for reply in replies]
-        raise Unavailable(f"node {node} has not answered each command", maybe_applied=True)
+    def _request(
+        self,
+        node: NodeId,
+        clients: list[CallsOfClient],
+        timeout_ms: int,
+        prints: Sequence[KeyPrint],
+        done: Replied,
+    ) -> None:
+        """Send commands in the form that all members take."""
+        coordinator = self._coordinator
+        if coordinator.takes_transactions or (coordinator.takes_calls and not _is_write(clients[0])):
+            count = sum([len(client.commands) for client in clients])
+            coordinator.forward_calls(node, clients, timeout_ms, prints, partial(_unpack, node, count, done))
+        else:
+            self._executor.spawn(self._ask_earlier_version(node, clients[0], timeout_ms, done))
+
+    async def _ask_earlier_version(
+        self, node: NodeId, client: CallsOfClient, timeout_ms: int, done: Replied
+    ) -> None:
+        replies: list[Reply] = []
+        try:
+            if _is_write(client):
+                request = decoded(client.commands[0][2], WriteRequest)
+                replies.append(await self._coordinator.forward_write(node, request, timeout_ms))
+            else:
+                for words in client.commands:
+                    replies.append(await self._reply_in_resp(node, client, words, timeout_ms))
+        except Exception as failure:  # noqa: BLE001  The clients get the error.
+            done(failure)
+        else:
+            done(replies)
 
     async def _reply_in_resp(
         self, node: NodeId, client: CallsOfClient, words: list[bytes], timeout_ms: int
@@ -245,34 +282,35 @@ class Forwarding:
         return from_resp(data) if is_reply(data) else checked(Encoded(data))
 
     async def ask(self, node: NodeId, words: list[bytes], timeout_ms: int) -> Reply:
-        """The reply of another node to a command without keys. Raises like ``_replies``."""
-        return (await self._replies(node, [CallsOfClient(b"0", 3, [words])], timeout_ms))[0]
+        """The reply of another node to a command without keys. Raises the errors of ``Replied``."""
+        clients = [CallsOfClient(b"0", 3, [words])]
+        replies: list[Reply] = await result_of(partial(self._request, node, clients, timeout_ms, ()))
+        return replies[0]
 
     # The receiver.
 
-    def _run_calls(self, clients: list[CallsOfClient], sent: SentPrints | None) -> Awaitable[bytes]:
-        """Run the commands of a message, and give their packed replies."""
-        return self._run(clients, _packed, sent)
+    def _run_calls(self, clients: list[CallsOfClient], sent: SentPrints | None, answer: Answer) -> None:
+        """Run the commands of a message, and answer their packed replies."""
+        self._run(clients, Message(_packed, answer), sent)
 
     def _run_command(
         self, bucket: bytes, protocol: int, arguments: list[bytes], quorums: Options | None = None
     ) -> Awaitable[bytes]:
         """Run a command of an earlier version's node, and give its reply in RESP."""
         client = CallsOfClient(bucket, protocol, [arguments], quorums)
-        return self._run([client], lambda jobs: encode(jobs[0].reply, protocol))
+        return self._run_one(client, lambda jobs: encode(jobs[0].reply, protocol))
 
     def _run_write(self, request: WriteRequest) -> Awaitable[bytes]:
         """Run an HTTP write of an earlier version's node."""
         client = CallsOfClient(request.bucket, 3, [native.words_of_write(request)])
-        return self._run([client], lambda jobs: native.raised_or(jobs[0].reply))
+        return self._run_one(client, lambda jobs: native.raised_or(jobs[0].reply))
 
-    def _run(
-        self,
-        clients: list[CallsOfClient],
-        answer: Callable[[list[Job]], bytes],
-        sent: SentPrints | None = None,
-    ) -> Awaitable[bytes]:
-        message = Message(self._loop.create_future(), answer)
+    def _run_one(self, client: CallsOfClient, payload_of: Callable[[list[Job]], bytes]) -> Awaitable[bytes]:
+        payload: asyncio.Future[bytes] = self._loop.create_future()
+        self._run([client], Message(payload_of, partial(settle, payload)), None)
+        return payload
+
+    def _run(self, clients: list[CallsOfClient], message: Message, sent: SentPrints | None) -> None:
         count, pipelines, sessions = message.count, [], {}
         # The replies must fit into one message. The sender repeats the commands that have not run.
         budget = Budget(REPLIES_BYTES, count)
@@ -292,7 +330,6 @@ class Forwarding:
         # The commands run in the next turn, and their questions can share a frame with this turn's answers.
         self._coordinator.postpone_messages()
         message.count(None)
-        return message.answered
 
     def _add(self, pipeline: Pipeline, words: list[bytes]) -> None:
         if not words:
@@ -301,6 +338,29 @@ class Forwarding:
             pipeline.jobs.append(job_of(pipeline.session, inner, words))
         elif not self._executor.add(pipeline, words):
             raise ProtocolError("a command without keys stands behind other commands")
+
+
+def _is_write(client: CallsOfClient) -> bool:
+    return _INNER.get(client.commands[0][0]) is native.WRITE
+
+
+def _unpack(node: NodeId, count: int, done: Replied, outcome: bytes | Exception) -> None:
+    """Hand on the replies to some commands, or the error of their message."""
+    try:
+        replies = _replies_in(node, count, outcome) if isinstance(outcome, bytes) else outcome
+    except Exception as failure:  # noqa: BLE001  A bug must not leave clients without an answer.
+        replies = failure
+    done(replies)
+
+
+def _replies_in(node: NodeId, count: int, payload: bytes) -> list[Reply]:
+    try:
+        replies = unpack(payload)
+        if len(replies) == count:
+            return [_taken(node, reply) for reply in replies]
+    except ProtocolError:
+        pass
+    raise Unavailable(f"node {node} has not answered each command", maybe_applied=True)
 
 
 def _packed(jobs: list[Job]) -> bytes:

@@ -1,8 +1,8 @@
 """Requests, replies and events between nodes, on top of their links.
 
 On the data path one call of a handler gets all messages of one kind that a turn of the event loop has brought
-(``on_batch``). On the control path each request has a coroutine or a call of its own (``call`` and
-``serve``).
+(``on_batch``). Any other request is a *call*, which has a time limit and a reply of its own. A call and its
+answer end by callbacks (``ask``, ``serve_later``), or as coroutines (``call``, ``serve``).
 
 Nothing is retried. A call ends with the peer's reply, with the peer's error, or with ``Unavailable``, which
 says whether the request may have been carried out.
@@ -12,23 +12,28 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass
 from functools import partial
 from itertools import count
-from typing import Final
+from typing import Final, NamedTuple, cast
 
 from sadik.comms.failure import decode_failure, encode_failure
 from sadik.comms.links import Links
 from sadik.comms.messages import BULK, DATA, REPLY, Kind
 from sadik.comms.post import BatchHandler, Delivery
 from sadik.comms.transport import Frame, Identity
+from sadik.env.awaiting import settle
 from sadik.errors import InternalError, InvalidRequest, Overloaded, SadikError, Unavailable
 from sadik.ids import NodeId
 
 log = logging.getLogger("sadik.comms")
 
+Answer = Callable[[bytes | Exception], None]
+"""Takes the end of a call: the payload of its reply, or its error."""
 CallHandler = Callable[[NodeId, bytes], bytes | Awaitable[bytes]]
+LaterHandler = Callable[[NodeId, bytes, Answer], None]
 
 CALLS_MAX: Final = 1024
 """The most calls that are answered at once, and the most that are waited for. Control requests are short."""
@@ -58,16 +63,15 @@ class PeersStatistics:
     unasked: int
 
 
-class _Call:
-    """A call that waits for its reply."""
+class _Call(NamedTuple):
+    """A call that waits for its reply. ``due_s`` is the end of its time, by the event loop's clock."""
 
-    __slots__ = ("future", "kind", "lane", "node")
-
-    def __init__(self, node: NodeId, lane: int, kind: int, future: asyncio.Future[bytes]) -> None:
-        self.node = node
-        self.lane = lane
-        self.kind = kind
-        self.future = future
+    node: NodeId
+    lane: int
+    kind: int
+    timeout_ms: int
+    due_s: float
+    done: Answer
 
 
 class Peers:
@@ -85,24 +89,30 @@ class Peers:
 
     def __init__(self, links: Links, *, calls_max: int = CALLS_MAX) -> None:
         self.admission: Callable[[Identity], str] = _admit_all
-        # The method is looked up once, because each request for the running loop costs a system call.
-        self._delivery = Delivery(links.outbox, asyncio.get_running_loop().call_soon, self._take)
+        # Each request for the running loop costs a system call.
+        self._loop = asyncio.get_running_loop()
+        self._delivery = Delivery(links.outbox, self._loop.call_soon, self._take)
         self.inbox = self._delivery.inbox
         # The bound methods save a call for each message.
         self.keep_alive, self.pause = links.keep_alive, links.pause
         self.send = links.outbox.send
         self.hold = links.outbox.hold
         self.flush = links.outbox.flush
-        self.postpone = partial(links.outbox.postpone, asyncio.get_running_loop().call_soon)
+        self.postpone = partial(links.outbox.postpone, self._loop.call_soon)
         self._links = links
         self._calls_max = calls_max
         # Replies to an earlier run of this node must not pass for replies to this one.
         self.next_request = count(links.identity.actor % _FIRST_REQUEST_MAX + 1).__next__
-        self._served_kinds: dict[int, CallHandler] = {}
+        self._served_kinds: dict[int, LaterHandler] = {}
         self._watchers: list[tuple[Callable[[Identity], None], Callable[[NodeId, str], None]]] = []
         self._bulk_watchers: list[Callable[[NodeId, str], None]] = []
         self._waiting: dict[int, _Call] = {}
-        self._serving: set[asyncio.Future[bytes]] = set()
+        # One timer serves all calls, because most of them end long before their time.
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_s = math.inf
+        # The calls of other nodes without an answer, by their numbers, and the tasks of some of them.
+        self._serving: dict[int, tuple[NodeId, int, int, int]] = {}
+        self._tasks: set[asyncio.Future[bytes]] = set()
         self._stopped = False
         self._calls = 0
         self._failed = 0
@@ -114,9 +124,12 @@ class Peers:
     async def stop(self) -> None:
         """Stop answering calls. Answers under way are cancelled, and own calls under way fail."""
         self._stopped = True
-        for call in list(self._waiting.values()):
-            _fail(call, Unavailable("this node stops", maybe_applied=True))
-        tasks = list(self._serving)
+        self._set_timer(math.inf)
+        for request in list(self._waiting):
+            self._end(request, Unavailable("this node stops", maybe_applied=True))
+        # The callers learn of the stop from the end of their links.
+        self._serving.clear()
+        tasks = list(self._tasks)
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
@@ -145,6 +158,10 @@ class Peers:
         Args:
             handler: Takes the sender and the payload; returns the reply's payload, or an awaitable of it.
         """
+        self.serve_later(kind, partial(self._run_handler, handler))
+
+    def serve_later(self, kind: int, handler: LaterHandler) -> None:
+        """Hand requests of a kind to ``handler``, which answers each by a callback, or raises its error."""
         self._check_free(kind)
         self._served_kinds[kind] = handler
 
@@ -162,32 +179,70 @@ class Peers:
                 time was up after sending (True).
             SadikError: The node's answer instead of a reply, as the class it had there.
         """
+        ended: asyncio.Future[bytes] = self._loop.create_future()
+        request = self.ask(node, kind, payload, timeout_ms, partial(settle, ended), lane)
+        try:
+            return await ended
+        finally:
+            self._waiting.pop(request, None)
+
+    def ask(
+        self, node: NodeId, kind: int, payload: bytes, timeout_ms: int, done: Answer, lane: int = DATA
+    ) -> int:
+        """Begin a call, and return its request id. ``done`` gets its end, never before this returns.
+
+        Raises:
+            Overloaded, Unavailable: Nothing was sent, and ``done`` is not called.
+        """
         self._calls += 1
         try:
-            return await self._call(node, kind, payload, timeout_ms, lane)
+            request = self._send_request(node, kind, payload, lane)
         except SadikError:
             self._failed += 1
             raise
+        due_s = self._loop.time() + timeout_ms / 1000
+        self._waiting[request] = _Call(node, lane, kind, timeout_ms, due_s, done)
+        if due_s < self._timer_s:
+            self._set_timer(due_s)
+        return request
 
-    async def _call(self, node: NodeId, kind: int, payload: bytes, timeout_ms: int, lane: int) -> bytes:
+    def _send_request(self, node: NodeId, kind: int, payload: bytes, lane: int) -> int:
         if len(self._waiting) >= self._calls_max:
             raise Overloaded(f"{self._calls_max} calls to other nodes wait for their replies")
         if self._stopped:
             raise Unavailable("this node stops")
         request = self.next_request()
-        if not self.send(node, kind, request, (payload,), lane):
-            if self._links.is_up(node, lane):
-                raise Overloaded(f"the queue to node {node} is full")
-            raise Unavailable(f"node {node} cannot be reached")
-        loop = asyncio.get_running_loop()
-        call = _Call(node, lane, kind, loop.create_future())
-        self._waiting[request] = call
-        timer = loop.call_later(timeout_ms / 1000, _fail_late, call, timeout_ms)
+        if self.send(node, kind, request, (payload,), lane):
+            return request
+        if self._links.is_up(node, lane):
+            raise Overloaded(f"the queue to node {node} is full")
+        raise Unavailable(f"node {node} cannot be reached")
+
+    def _end(self, request: int, outcome: bytes | SadikError) -> None:
+        if (call := self._waiting.pop(request, None)) is None:
+            return
+        self._failed += isinstance(outcome, SadikError)
         try:
-            return await call.future
-        finally:
-            timer.cancel()
-            del self._waiting[request]
+            call.done(outcome)
+        except Exception:
+            # Other calls end in the same turn, and must not be lost.
+            log.exception("the end of a call of kind %d was not taken", call.kind)
+
+    def _set_timer(self, due_s: float) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer_s = due_s
+        self._timer = None if due_s == math.inf else self._loop.call_at(due_s, self._end_overdue)
+
+    def _end_overdue(self) -> None:
+        # The event loop rounds its timers, so its clock may read a little less than the timer's time.
+        now_s = max(self._timer_s, self._loop.time())
+        calls = list(self._waiting.items())
+        self._set_timer(min((call.due_s for _, call in calls if call.due_s > now_s), default=math.inf))
+        for request, call in calls:
+            if call.due_s <= now_s:
+                late = f"node {call.node} did not answer within {call.timeout_ms} ms"
+                self._end(request, Unavailable(late, maybe_applied=True))
 
     # Links.
 
@@ -245,84 +300,77 @@ class Peers:
 
     def _take(self, peer: NodeId, lane: int, frame: Frame) -> None:
         """Serve a request, or end the call that a reply belongs to."""
-        handler = self._served_kinds.get(frame.kind)
+        kind, request, payload = frame
+        handler = self._served_kinds.get(kind)
         if handler is not None:
             self._serve(handler, peer, lane, frame)
             return
-        call = self._waiting.get(frame.request)
-        if call is not None and call.node == peer and not call.future.done():
-            if frame.kind == call.kind | REPLY:
-                call.future.set_result(frame.payload)
+        call = self._waiting.get(request)
+        if call is not None and call.node == peer:
+            if kind == call.kind | REPLY:
+                self._end(request, payload)
                 return
-            if frame.kind == Kind.ERROR:
-                call.future.set_exception(decode_failure(frame.payload, peer))
+            if kind == Kind.ERROR:
+                self._end(request, decode_failure(payload, peer))
                 return
         self._unasked += 1
-        if call is None and frame.kind < REPLY and frame.kind != Kind.ERROR:
-            error = InvalidRequest(f"there is no request of kind {frame.kind} here")
-            self._answer_error(peer, lane, frame.request, error)
+        if call is None and kind < REPLY and kind != Kind.ERROR:
+            self._answer_error(
+                peer, lane, request, InvalidRequest(f"there is no request of kind {kind} here")
+            )
 
-    def _serve(self, handler: CallHandler, peer: NodeId, lane: int, frame: Frame) -> None:
+    def _serve(self, handler: LaterHandler, peer: NodeId, lane: int, frame: Frame) -> None:
+        kind, request, payload = frame
         self._served += 1
         if len(self._serving) >= self._calls_max or self._stopped:
             self._overloaded += 1
             error = Overloaded(f"node {self._links.identity.node} answers as many calls as it may")
-            self._answer_error(peer, lane, frame.request, error)
+            self._answer_error(peer, lane, request, error)
             return
+        self._serving[self._served] = peer, lane, kind, request
+        answer = partial(self._answer, self._served)
         try:
-            answer = handler(peer, frame.payload)
-        except SadikError as error:
-            self._answer_error(peer, lane, frame.request, error)
-            return
-        except Exception as error:  # noqa: BLE001 - it is logged
-            self._answer_bug(peer, lane, frame, error)
-            return
-        if isinstance(answer, bytes):
-            self._answer(peer, lane, frame, answer)
-            return
-        task = asyncio.ensure_future(answer)
-        self._serving.add(task)
-        task.add_done_callback(partial(self._served_one, peer, lane, frame))
+            handler(peer, payload, answer)
+        except Exception as error:  # noqa: BLE001  The caller gets the error, and a bug is logged.
+            answer(error)
 
-    def _served_one(self, peer: NodeId, lane: int, frame: Frame, task: asyncio.Future[bytes]) -> None:
-        self._serving.discard(task)
+    def _run_handler(self, handler: CallHandler, peer: NodeId, payload: bytes, answer: Answer) -> None:
+        result = handler(peer, payload)
+        if isinstance(result, bytes):
+            answer(result)
+            return
+        task = asyncio.ensure_future(result)
+        self._tasks.add(task)
+        task.add_done_callback(partial(self._on_task_done, self._served, answer))
+
+    def _on_task_done(self, number: int, answer: Answer, task: asyncio.Future[bytes]) -> None:
+        self._tasks.discard(task)
         if task.cancelled():
-            # This node stops. The caller learns that from the end of the link.
-            return
-        error = task.exception()
-        if error is None:
-            self._answer(peer, lane, frame, task.result())
-        elif isinstance(error, SadikError):
-            self._answer_error(peer, lane, frame.request, error)
+            self._serving.pop(number, None)
         else:
-            self._answer_bug(peer, lane, frame, error)
+            answer(cast("Exception | None", task.exception()) or task.result())
 
-    def _answer(self, peer: NodeId, lane: int, frame: Frame, payload: bytes) -> None:
-        # A reply may be lost with its link. The caller has a deadline.
-        self.send(peer, frame.kind | REPLY, frame.request, (payload,), lane)
-
-    def _answer_bug(self, peer: NodeId, lane: int, frame: Frame, error: BaseException) -> None:
-        log.error("the handler of requests of kind %d failed", frame.kind, exc_info=error)
-        self._answer_error(peer, lane, frame.request, InternalError(_BUG))
+    def _answer(self, number: int, outcome: bytes | Exception) -> None:
+        """Answer a call once. A reply may be lost with its link, so the caller has a deadline."""
+        if number not in self._serving:
+            return
+        peer, lane, kind, request = self._serving.pop(number)
+        if isinstance(outcome, bytes):
+            self.send(peer, kind | REPLY, request, (outcome,), lane)
+        elif isinstance(outcome, SadikError):
+            self._answer_error(peer, lane, request, outcome)
+        else:
+            log.error("the handler of requests of kind %d failed", kind, exc_info=outcome)
+            self._answer_error(peer, lane, request, InternalError(_BUG))
 
     def _answer_error(self, peer: NodeId, lane: int, request: int, error: SadikError) -> None:
         self.send(peer, Kind.ERROR, request, (encode_failure(error),), lane)
 
     def _fail_calls(self, peer: NodeId, lane: int, reason: str) -> None:
         error = f"the link to node {peer} broke: {reason}"
-        for call in list(self._waiting.values()):
+        for request, call in list(self._waiting.items()):
             if call.node == peer and call.lane == lane:
-                _fail(call, Unavailable(error, maybe_applied=True))
-
-
-def _fail(call: _Call, error: SadikError) -> None:
-    if not call.future.done():
-        call.future.set_exception(error)
-
-
-def _fail_late(call: _Call, timeout_ms: int) -> None:
-    error = f"node {call.node} did not answer within {timeout_ms} ms"
-    _fail(call, Unavailable(error, maybe_applied=True))
+                self._end(request, Unavailable(error, maybe_applied=True))
 
 
 def _admit_all(identity: Identity) -> str:

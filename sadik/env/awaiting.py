@@ -4,9 +4,20 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 from typing import TypeVar
 
 _Result = TypeVar("_Result")
+
+
+def settle(future: asyncio.Future[_Result], outcome: _Result | Exception) -> None:
+    """Give a future its result or its error, unless its task was cancelled."""
+    if future.done():
+        return
+    if isinstance(outcome, Exception):
+        future.set_exception(outcome)
+    else:
+        future.set_result(outcome)
 
 
 async def result_of(start: Callable[[Callable[[_Result | Exception], None]], object]) -> _Result:
@@ -16,17 +27,7 @@ async def result_of(start: Callable[[Callable[[_Result | Exception], None]], obj
         Exception: The callback got it.
     """
     result: asyncio.Future[_Result] = asyncio.get_running_loop().create_future()
-
-    def done(found: _Result | Exception) -> None:
-        # The waiting task may have been cancelled.
-        if result.done():
-            return
-        if isinstance(found, Exception):
-            result.set_exception(found)
-        else:
-            result.set_result(found)
-
-    start(done)
+    start(partial(settle, result))
     return await result
 
 

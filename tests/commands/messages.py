@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
+from collections.abc import Awaitable
 from functools import partial
 from typing import Any, NamedTuple
 
 from sadik.commands.values import Reply, pack
+from sadik.comms.peers import Answer
+from sadik.env.awaiting import result_of
 from sadik.errors import CorruptRecord, StorageFull
 from sadik.ids import NodeId
 from sadik.node.coordinator.calls import CallsOfClient
@@ -105,19 +108,35 @@ class Forwarded:
         coordinator: Any = one.node(name).coordinator
         coordinator.forward_calls = partial(self._forward, coordinator.forward_calls)
 
-    async def _forward(
-        self, send: Any, node: NodeId, clients: list[CallsOfClient], timeout_ms: int, prints: Any
-    ) -> bytes:
+    def _forward(
+        self,
+        send: Any,
+        node: NodeId,
+        clients: list[CallsOfClient],
+        timeout_ms: int,
+        prints: Any,
+        done: Answer,
+    ) -> None:
         sent = [
             Sent(node, client.bucket, client.protocol, words, timeout_ms)
             for client in clients
             for words in client.commands
         ]
         self.sent += sent
-        if self.gate is not None:
-            await self.gate.wait()
-        if node not in self.instead:
-            return await send(node, clients, timeout_ms, prints)
-        if isinstance(outcome := self.instead[node], Exception):
-            raise outcome
-        return pack([outcome] * len(sent))
+
+        async def outcome() -> bytes:
+            if self.gate is not None:
+                await self.gate.wait()
+            if node not in self.instead:
+                return await result_of(partial(send, node, clients, timeout_ms, prints))
+            if isinstance(instead := self.instead[node], Exception):
+                raise instead
+            return pack([instead] * len(sent))
+
+        answer_by(outcome(), done)
+
+
+def answer_by(work: Awaitable[bytes], answer: Answer) -> None:
+    """End a call with the result of a task, or with its error."""
+    task = asyncio.ensure_future(work)
+    task.add_done_callback(lambda _: task.cancelled() or answer(task.exception() or task.result()))

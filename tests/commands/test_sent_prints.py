@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 
+from sadik.env.awaiting import result_of
+from tests.commands.messages import answer_by
 from tests.commands.nodes import OK, Nodes, serving
 from tests.commands.test_round_trips import ROUND_TRIP_S, SETUP, cases_in, round_trips, slow_links
 from tests.node.cluster import run
@@ -125,13 +129,13 @@ def test_fingerprints_do_not_count_for_a_command_that_began_later() -> None:
             assert await later("PING")
             run_calls, arrive = coordinator.run_calls, nodes.loop.create_future()
 
-            async def late(*arguments: object) -> bytes:
+            async def late(clients: object, sent: object) -> bytes:
                 await arrive
                 # The turn of this command is due first, and takes the forwarded command along.
                 await later.send(["GETEX", "k", "PERSIST"])
-                return await run_calls(*arguments)
+                return await result_of(partial(run_calls, clients, sent))
 
-            coordinator.run_calls = late
+            coordinator.run_calls = lambda clients, sent, answer: answer_by(late(clients, sent), answer)
             await early.send(["PERSIST", "k"])
             await nodes.pass_s(0.1)
             listen = nodes.deafen(first)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from functools import partial
 
 import pytest
 
@@ -275,6 +276,48 @@ def test_call_without_an_answer_in_time_may_have_been_carried_out() -> None:
         release.set_result(None)
         await until(lambda: two.a.statistics().unasked == 1)
         assert two.a.statistics().waiting == 0
+
+    run(story)
+
+
+def test_each_call_ends_at_its_own_time() -> None:
+    async def story(two: Two) -> None:
+        loop, ended = asyncio.get_running_loop(), []
+        begun_s = loop.time()
+        two.b.serve_later(Kind.WRITE, lambda node, payload, answer: None)
+
+        def note(timeout_ms: int, outcome: object) -> None:
+            is_due = loop.time() - begun_s > timeout_ms / 1000 - 0.002
+            ended.append((timeout_ms, is_due, f"within {timeout_ms} ms" in str(outcome)))
+
+        for timeout_ms in (60_000, 40, 5, 80):
+            two.a.ask(B, Kind.WRITE, b"", timeout_ms, partial(note, timeout_ms))
+        await until(lambda: len(ended) == 3)
+        assert sorted(ended) == [(5, True, True), (40, True, True), (80, True, True)]
+        assert (two.a.statistics().waiting, two.a.statistics().failed) == (1, 3)
+
+    run(story)
+
+
+def test_call_is_answered_once_by_a_handler_that_answers_and_then_fails() -> None:
+    def handler(node: NodeId, payload: bytes, answer: Callable[[bytes], None]) -> None:
+        answer(b"first")
+        raise Unavailable("second")
+
+    async def story(two: Two) -> None:
+        two.b.serve_later(Kind.WRITE, handler)
+        for _ in range(2):
+            assert await two.a.call(B, Kind.WRITE, b"", timeout_ms=5000) == b"first"
+        assert (two.a.statistics().unasked, two.b.statistics().serving) == (0, 0)
+
+    run(story)
+
+
+def test_callback_that_fails_does_not_keep_other_calls_from_their_replies() -> None:
+    async def story(two: Two) -> None:
+        two.b.serve(Kind.WRITE, lambda node, payload: payload)
+        two.a.ask(B, Kind.WRITE, b"one", 5000, lambda reply: 1 / 0)
+        assert await two.a.call(B, Kind.WRITE, b"two", timeout_ms=5000) == b"two"
 
     run(story)
 

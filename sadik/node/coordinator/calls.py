@@ -7,13 +7,16 @@ hold up the reads beside it.
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Annotated, Final, TypeAlias, TypeVar
+from functools import partial
+from typing import Annotated, Final, NamedTuple, NoReturn, TypeAlias
 
 import msgspec
 
 from sadik.comms.messages import Kind, Packed, decoded, encode
-from sadik.comms.peers import Peers
+from sadik.comms.peers import Answer, Peers
+from sadik.env.awaiting import result_of
 from sadik.errors import Misrouted, Unavailable
 from sadik.ids import NodeId
 from sadik.node.coordinator.batches import Batches
@@ -28,8 +31,6 @@ TICK_MS: Final = 50
 
 _CALLS_MAX: Final = 512
 """Messages with commands that are under way. Further ones wait, because calls to other nodes are limited."""
-
-T = TypeVar("T")
 
 
 class CallRequest(Packed, array_like=True, frozen=True):
@@ -102,30 +103,23 @@ class WriteReply(Packed, array_like=True, frozen=True):
 
 RunCommand: TypeAlias = Callable[[bytes, int, list[bytes], Options | None], Awaitable[bytes]]
 """(bucket, protocol, arguments, options of the connection) -> the encoded reply."""
-RunCalls: TypeAlias = Callable[[list[CallsOfClient], SentPrints | None], Awaitable[bytes]]
-"""(commands of several clients, the sender's fingerprints) -> their packed replies."""
+RunCalls: TypeAlias = Callable[[list[CallsOfClient], SentPrints | None, Answer], None]
+"""(commands of several clients, the sender's fingerprints, the taker of their packed replies)."""
 RunWrite: TypeAlias = Callable[[WriteRequest], Awaitable[bytes]]
 """(write) -> its encoded ``WriteReply``."""
 
 
-async def until_routed(
-    attempt: Callable[[int], Awaitable[T]], now_ns: Callable[[], int], deadline_ns: int
-) -> T:
-    """Repeat ``attempt`` at each tick while it is misrouted, and return its result.
+class _Message(NamedTuple):
+    """A message with commands. ``payload`` takes the layout's mark and the milliseconds that are left."""
 
-    Args:
-        attempt: Gets the milliseconds that are left.
-    """
-    while True:
-        try:
-            return await attempt(max(-((now_ns() - deadline_ns) // 1_000_000), 1))
-        except Misrouted:
-            if now_ns() + TICK_MS * 1_000_000 >= deadline_ns:
-                raise
-        await asyncio.sleep(TICK_MS / 1000)
+    node: NodeId
+    kind: int
+    payload: Callable[[int, int], bytes]
+    timeout_ms: int
+    done: Answer
 
 
-async def _no_server(*arguments: object) -> bytes:
+def _no_server(*arguments: object) -> NoReturn:
     raise Unavailable("this node does not serve commands yet; nothing was done")
 
 
@@ -135,6 +129,7 @@ class Calls:
     Attributes:
         run_command, run_calls, run_write: Run the commands of CALL, CALLS and WRITE. The executor sets them.
         keep_links_alive, postpone_messages: ``Peers.keep_alive`` and ``Peers.postpone``.
+        hold_messages, flush_messages: ``Peers.hold`` and ``Peers.flush``.
         pause: ``Links.pause``.
     """
 
@@ -144,11 +139,13 @@ class Calls:
         self.run_calls: RunCalls = _no_server
         self.run_write: RunWrite = _no_server
         self.keep_links_alive, self.postpone_messages = peers.keep_alive, peers.postpone
+        self.hold_messages, self.flush_messages = peers.hold, peers.flush
         self.pause = peers.pause
         self._peers = peers
-        self._room = asyncio.Semaphore(_CALLS_MAX)
+        self._under_way = 0
+        self._waiting: deque[_Message] = deque()
         peers.serve(Kind.CALL, self._serve_call)
-        peers.serve(Kind.CALLS, self._serve_calls)
+        peers.serve_later(Kind.CALLS, self._serve_calls)
         peers.serve(Kind.WRITE, self._serve_write)
         peers.watch(lambda peer: batches.fitness.forget_refusal(peer.node), lambda node, reason: None)
 
@@ -169,57 +166,81 @@ class Calls:
             Unavailable: See ``Peers.call``. The error says whether the command may have been applied.
         """
 
-        async def call(left_ms: int) -> bytes:
-            request = CallRequest(
-                bucket, protocol, list(arguments), left_ms, self.batches.view.layout.mark, options
-            )
-            return await self._peers.call(node, Kind.CALL, encode(request), timeout_ms=left_ms)
+        def payload(layout: int, left_ms: int) -> bytes:
+            return encode(CallRequest(bucket, protocol, list(arguments), left_ms, layout, options))
 
-        return await self._until_routed(call, timeout_ms)
+        return await self._reply(node, Kind.CALL, payload, timeout_ms)
 
-    async def forward_calls(
-        self, node: NodeId, clients: list[CallsOfClient], timeout_ms: int, prints: Sequence[KeyPrint] = ()
-    ) -> bytes:
-        """Have another node run commands, and return their packed replies.
+    def forward_calls(
+        self,
+        node: NodeId,
+        clients: list[CallsOfClient],
+        timeout_ms: int,
+        prints: Sequence[KeyPrint],
+        done: Answer,
+    ) -> None:
+        """Have another node run commands.
 
         Args:
             prints: Of this moment. They are left out of a later attempt in another layout.
-        Raises:
-            Unavailable: See ``forward_command``.
+            done: Gets their packed replies, or an error of ``forward_command``. It is not called at once.
         """
         first = self.batches.view.layout.mark
 
-        async def call(left_ms: int) -> bytes:
-            layout = self.batches.view.layout.mark
-            request = CallsRequest(clients, layout, False, tuple(prints) if layout == first else ())
-            return await self._peers.call(node, Kind.CALLS, encode(request), timeout_ms=left_ms)
+        def payload(layout: int, left_ms: int) -> bytes:
+            return encode(CallsRequest(clients, layout, False, tuple(prints) if layout == first else ()))
 
-        return await self._until_routed(call, timeout_ms)
+        self._send(_Message(node, Kind.CALLS, payload, timeout_ms, done))
 
     async def forward_write(self, node: NodeId, request: WriteRequest, timeout_ms: int) -> bytes:
         """Have a node of any version run a write with a context. Raises like ``forward_command``."""
 
-        async def call(left_ms: int) -> bytes:
-            sent = msgspec.structs.replace(request, timeout_ms=left_ms, layout=self.batches.view.layout.mark)
-            return await self._peers.call(node, Kind.WRITE, encode(sent), timeout_ms=left_ms)
+        def payload(layout: int, left_ms: int) -> bytes:
+            return encode(msgspec.structs.replace(request, timeout_ms=left_ms, layout=layout))
 
-        return await self._until_routed(call, timeout_ms)
+        return await self._reply(node, Kind.WRITE, payload, timeout_ms)
 
-    async def _until_routed(self, attempt: Callable[[int], Awaitable[T]], timeout_ms: int) -> T:
-        now_ns = self.batches.now_ns
-        async with self._room:
-            return await until_routed(attempt, now_ns, now_ns() + timeout_ms * 1_000_000)
+    async def _reply(
+        self, node: NodeId, kind: int, payload: Callable[[int, int], bytes], timeout_ms: int
+    ) -> bytes:
+        return await result_of(lambda done: self._send(_Message(node, kind, payload, timeout_ms, done)))
+
+    def _send(self, message: _Message) -> None:
+        if self._under_way == _CALLS_MAX:
+            self._waiting.append(message)
+            return
+        self._under_way += 1
+        self._attempt(message, self.batches.now_ns() + message.timeout_ms * 1_000_000)
+
+    def _attempt(self, message: _Message, deadline_ns: int) -> None:
+        node, kind, payload, _, _ = message
+        left_ms = max(-((self.batches.now_ns() - deadline_ns) // 1_000_000), 1)
+        done = partial(self._on_answer, message, deadline_ns)
+        try:
+            self._peers.ask(node, kind, payload(self.batches.view.layout.mark, left_ms), left_ms, done)
+        except Exception as failure:  # noqa: BLE001  The sender of the message gets the error.
+            asyncio.get_running_loop().call_soon(done, failure)
+
+    def _on_answer(self, message: _Message, deadline_ns: int, outcome: bytes | Exception) -> None:
+        """End a message. A misrouted one is repeated after a tick, if that much time is left."""
+        if isinstance(outcome, Misrouted) and self.batches.now_ns() + TICK_MS * 1_000_000 < deadline_ns:
+            asyncio.get_running_loop().call_later(TICK_MS / 1000, self._attempt, message, deadline_ns)
+            return
+        self._under_way -= 1
+        if self._waiting:
+            self._send(self._waiting.popleft())
+        message.done(outcome)
 
     def _serve_call(self, peer: NodeId, payload: bytes) -> Awaitable[bytes]:
         request = decoded(payload, CallRequest)
         self.batches.check_layout(peer, request.layout)
         return self.run_command(request.bucket, request.protocol, request.arguments, request.options)
 
-    def _serve_calls(self, peer: NodeId, payload: bytes) -> Awaitable[bytes]:
+    def _serve_calls(self, peer: NodeId, payload: bytes, answer: Answer) -> None:
         request = decoded(payload, CallsRequest)
         self.batches.check_layout(peer, request.layout)
         sent = SentPrints(peer, request.layout, request.prints) if request.prints else None
-        return self.run_calls(request.clients, sent)
+        self.run_calls(request.clients, sent, answer)
 
     def _serve_write(self, peer: NodeId, payload: bytes) -> Awaitable[bytes]:
         request = decoded(payload, WriteRequest)

@@ -8,7 +8,6 @@ import pytest
 
 from sadik.commands.values import Encoded, pack
 from sadik.errors import Misrouted, Unavailable
-from sadik.node.coordinator.calls import until_routed
 from tests.api.resp_node import bulk
 from tests.node.cluster import cluster, run
 
@@ -16,7 +15,7 @@ from tests.node.cluster import cluster, run
 def test_a_read_goes_to_a_holder_and_stays_if_that_fails() -> None:
     calls = []
 
-    async def fail(*arguments):
+    def fail(*arguments):
         calls.append(arguments)
         raise Unavailable("busy")
 
@@ -34,14 +33,11 @@ def test_a_read_goes_to_a_holder_and_stays_if_that_fails() -> None:
 
 @pytest.mark.parametrize("payload", [pack([]), pack([1, 2]), b"garbage", pack([Encoded(b":1")])])
 def test_a_wrong_answer_leaves_the_outcome_unknown(payload: bytes) -> None:
-    async def answer(clients, sent):
-        return payload
-
     async def story() -> None:
         async with cluster(3) as one:
             (key,), client = one.keys_of(["n2"]), one.connect("n1")
             await one.wait_until(lambda: one.node("n1").coordinator.takes_calls)
-            one.node("n2").coordinator.run_calls = answer
+            one.node("n2").coordinator.run_calls = lambda clients, sent, answer: answer(payload)
             reply = await client.call(b"EXPIRE", key, b"5")
             assert reply.startswith(b"-UNAVAILABLE ")
             assert reply.endswith(b"may have been applied\r\n")
@@ -50,19 +46,40 @@ def test_a_wrong_answer_leaves_the_outcome_unknown(payload: bytes) -> None:
 
 
 def test_a_misrouted_attempt_is_repeated_while_a_tick_is_left() -> None:
-    left: list[int] = []
+    left, end_s = [], 0.0
 
-    async def attempt(left_ms: int) -> None:
-        left.append(left_ms)
+    def refuse(bucket, protocol, arguments, options):
+        left.append(round(1000 * (end_s - asyncio.get_running_loop().time())))
         raise Misrouted("not here")
 
     async def story() -> None:
-        loop = asyncio.get_running_loop()
-        with pytest.raises(Misrouted):
-            await until_routed(attempt, lambda: round(loop.time() * 1e9), round((loop.time() + 0.12) * 1e9))
+        nonlocal end_s
+        async with cluster(2) as one:
+            one.node("n2").coordinator.run_command = refuse
+            end_s = asyncio.get_running_loop().time() + 0.12
+            with pytest.raises(Misrouted):
+                await one.node("n1").coordinator.forward_command("n2", b"0", 2, [b"GET", b"k"], 120)
 
     run(story())
     assert left == [120, 70, 20]
+
+
+def test_messages_beyond_the_limit_wait_for_their_turn() -> None:
+    async def story() -> None:
+        async with cluster(2) as one:
+            answers, replies = [], []
+            one.node("n2").coordinator.run_calls = lambda clients, sent, answer: answers.append(answer)
+            for _ in range(1500):
+                one.node("n1").coordinator.forward_calls("n2", [], 5000, (), replies.append)
+            for count in (512, 512, 476):
+                await one.pass_s(0.1)
+                assert len(answers) == count
+                while answers:
+                    answers.pop()(b"done")
+            await one.pass_s(0.1)
+            assert replies == [b"done"] * 1500
+
+    run(story())
 
 
 COMMANDS = """

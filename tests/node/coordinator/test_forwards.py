@@ -355,7 +355,7 @@ def test_whole_collections_are_read_where_they_are() -> None:
             assert (await client.call(b"HLEN", KEY)).startswith(b"-WRONGTYPE")
             assert not looks
 
-            async def fail(*asked: Any) -> bytes:
+            def fail(*asked: Any) -> None:
                 raise Unavailable("the node stops")
 
             for name in one.preference(KEY)[:3]:

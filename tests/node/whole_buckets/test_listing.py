@@ -179,7 +179,8 @@ def test_nodes_of_the_version_before_list_all_partitions_and_look_at_all_buckets
                         last = (int.from_bytes(page[-1].digest) | ((1 << 65) - 1)).to_bytes(16)
                     return encode(ScanReply([entry.name[len(bucket.prefix) + 2 :] for entry in found], last))
 
-                node.peers._served_kinds[Kind.SCAN] = serve
+                del node.peers._served_kinds[Kind.SCAN]
+                node.peers.serve(Kind.SCAN, serve)
             for name in ("n1", "n2"):
                 assert keys_of(await pages(one, name, b"0", 20)) == keys
             # And what such a node asks for is answered.
@@ -343,7 +344,8 @@ def test_a_node_whose_page_ends_where_it_began_fails_the_listing() -> None:
         async with cluster(4, spares=1) as one:
             await fill(one, b"0", 10)
             for name in ("n1", "n2", "n3"):
-                one.node(name).peers._served_kinds[Kind.SCAN] = stand_still
+                del one.node(name).peers._served_kinds[Kind.SCAN]
+                one.node(name).peers.serve(Kind.SCAN, stand_still)
             with pytest.raises((ProtocolError, Unavailable), match="was not asked for"):
                 await one.node("n4").coordinator.scan(b"0", 1000, 10)
 
