@@ -82,8 +82,11 @@ class Router:
             if places is not None and not _bind(pipeline, taken, job, places):
                 break
             taken.append(job)
+        if not taken:
+            return {}
         if len(taken) < 2 or places is None or not (places.bound or places.loose):
-            return {taken[0].node: taken} if taken else {}
+            job = taken[0]
+            return {job.node: taken}
         stage: dict[NodeId | None, list[Job]] = {}
         for job in taken:
             if job.keys and not pipeline.is_ordered:

@@ -1,24 +1,25 @@
 cimport cython
 from libc.stdint cimport uint64_t
 
+from sadik.kernels.native cimport typed
 from sadik.kernels.native.members cimport Members
-from sadik.node.elements.index cimport Kept, MemberIndex
+from sadik.node.elements.index cimport Kept, Known, MemberIndex
 from sadik.node.records cimport Record
 
 
 cdef int _UNLIKE, _SAME, _NEWS
-cdef tuple _UNKNOWN
 
 
 @cython.final
 cdef class OtherReplicas:
     cdef object _view, _targets, _needs
     cdef int _shift
-    cdef dict _by_partition
+    cdef list _by_partition
+    cdef dict _distinct
 
-    @cython.locals(found=tuple)
+    @cython.locals(found=tuple, partition=Py_ssize_t)
     cpdef tuple of(self, bytes place)
-    @cython.locals(need=Py_ssize_t, others=list)
+    @cython.locals(need=Py_ssize_t, others=tuple)
     cpdef bint is_enough(self, bytes place, node) except -1
 
 
@@ -36,17 +37,17 @@ cdef class MemberComparison:
     cdef MemberIndex _index
     cdef dict _asked, _known
 
-    @cython.locals(owner=Record, kept=Kept, covered=set, by_node=dict, replicas=OtherReplicas, others=list, need=Py_ssize_t, asked=list)
+    @cython.locals(owner=Record, kept=Kept, covered=set, by_node=dict, replicas=OtherReplicas, others=tuple, need=Py_ssize_t, asked=list)
     cpdef set compare(self, view, bucket, dict wanted, needs, done, fail)
-    @cython.locals(one=Comparison, questions=list)
+    @cython.locals(one=Comparison, known=Known, questions=list)
     cpdef ask(self, node, list asked)
     cdef _count(self, Comparison one, bint is_known)
     cdef _give_up(self, list asked)
     @cython.locals(asked=list, known=list, answers=tuple, at=Py_ssize_t)
     cpdef _on_answers(self, replies)
-    @cython.locals(state=object)
+    @cython.locals(state=int, unshared=uint64_t, is_repeated=bint)
     cdef bint _take(self, node, Comparison asked, answer) except -1
     @cython.locals(kept=Kept, is_same=bint, found=Members, record=uint64_t, fingerprint=uint64_t)
     cdef _answer(self, question)
-    @cython.locals(index=MemberIndex)
+    @cython.locals(index=MemberIndex, kept=Kept, kind=int, floor=uint64_t)
     cdef Kept _refreshed(self, question)

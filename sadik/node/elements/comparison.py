@@ -38,10 +38,9 @@ _UNLIKE, _SAME, _NEWS = range(3)
 """The answers. UNLIKE asks for a comparison by parts. SAME says that the receiver shows the same elements.
 NEWS brings all elements that the asker does not know yet.
 """
-_UNKNOWN: Final = (0, 0, 0)
 
 Done = Callable[[Whole, bool], None]
-Replicas = tuple[int, list[NodeId]]
+Replicas = tuple[int, tuple[NodeId, ...]]
 """The answers that a partition needs of others, and its other live primaries if this node is a primary."""
 
 
@@ -83,14 +82,16 @@ class OtherReplicas:
     def __init__(self, view: View, targets: Targets, needs: Needs) -> None:
         self._view, self._targets, self._needs = view, targets, needs
         self._shift = 16 - view.partition_bits
-        self._by_partition: dict[int, Replicas] = {}
+        self._by_partition: list[Replicas | None] = [None] * (1 << view.partition_bits)
+        # Most partitions have the same replicas as others, and then share one object.
+        self._distinct: dict[Replicas, Replicas] = {}
 
     def of(self, place: bytes) -> Replicas:
         partition = (place[0] << 8 | place[1]) >> self._shift
-        found = self._by_partition.get(partition)
+        found = self._by_partition[partition]
         if found is None:
             found = _replicas_of(self._view, self._targets, partition, self._needs)
-            self._by_partition[partition] = found
+            found = self._by_partition[partition] = self._distinct.setdefault(found, found)
         return found
 
     def is_enough(self, place: bytes, node: NodeId) -> bool:
@@ -189,9 +190,11 @@ class MemberComparison:
         """Send some questions to a node in one message."""
         request, questions = self._peers.next_request(), []
         for one in asked:
-            life, mark, _ = one.kept.known.get(node, _UNKNOWN)
+            known = one.kept.known_of(node)
             questions.append(
-                Question(one.digest, one.kept.members.kind, one.record, one.fingerprint, life, mark)
+                Question(
+                    one.digest, one.kept.members.kind, one.record, one.fingerprint, known.life, known.mark
+                )
             )
         if self._peers.send(node, Kind.NEWS, request, (encode(Questions(tuple(questions))),)):
             self._asked[request] = node, asked, self._vnodes.clock.monotonic_ns() + _PATIENCE_NS
@@ -256,10 +259,10 @@ class MemberComparison:
                 return False
         elif state == _NEWS:
             unshared = asked.fingerprint
-        before = asked.kept.known.get(node) if unshared else None
-        asked.kept.known[node] = (answer.life, answer.mark, unshared)
         # The same difference twice is no write on its way. The comparison by parts mends it.
-        return before is None or before[2] != unshared
+        is_repeated = unshared != 0 and asked.kept.known_of(node).unshared == unshared
+        asked.kept.note(node, answer.life, answer.mark, unshared)
+        return not is_repeated
 
     def _on_questions(self, messages: Sequence[tuple[NodeId, Frame]]) -> None:
         for node, (_, request, payload) in messages:
@@ -296,19 +299,24 @@ class MemberComparison:
 
     def _refreshed(self, question: Question) -> Kept | None:
         """The collection of a question above its present floor. A small one is read into memory."""
-        vnodes, index = self._vnodes, self._index
-        entries = vnodes.engine.entries(question.digest)
-        if not entries or (entry := entries[0]).value is None:
+        vnodes, index, place = self._vnodes, self._index, question.digest
+        entries = vnodes.engine.entries(place)
+        if not entries or (record := entries[0].value) is None:
             return None
-        bucket, now_ms = vnodes.buckets.of(entry.name), vnodes.clock.wall_ms()
-        key = Named(bucket, entry.name[len(bucket.prefix) + 2 :], entry.name, entry.digest)
-        view = typed.look(entry.value, bucket.floor, now_ms)
+        name = entries[0].name
+        bucket = vnodes.buckets.of(name)
+        kind, _, floor, _, _, _, _ = typed.glance(record, bucket.floor, vnodes.clock.wall_ms(), False)
+        if kind != question.kind:
+            return None
         try:
-            if view.kind == question.kind and index.get(key.digest) is None:
-                index.read_small(key, view.kind, view.bottom)
-            return index.current(key, question.kind, now_ms)
+            if index.get(place) is None:
+                index.read_small(Named(bucket, name[len(bucket.prefix) + 2 :], name, place), kind, floor)
+            kept = index.find(name, place, kind, floor)
         except LimitReached:
             return None
+        if kept is not None:
+            kept.members.record = record
+        return kept
 
 
 def is_element(key: bytes, place: bytes, name: bytes) -> bool:
@@ -323,7 +331,7 @@ def _replicas_of(view: View, targets: Targets, partition: int, needs: Needs) -> 
     if need < 0:
         need, among = replies_of(need, view, targets, partition)
         others = [one for one in others if one in among]
-    return max(need, needs.pr) - 1, [view.nodes[one] for one in others]
+    return max(need, needs.pr) - 1, tuple([view.nodes[one] for one in others])
 
 
 def _ignore(peer: Identity) -> None:

@@ -5,12 +5,25 @@ from sadik.kernels.native.members cimport Index, Members
 
 
 @cython.final
+cdef class Known:
+    cdef readonly object node
+    cdef readonly Known other
+    cdef readonly uint64_t life, mark, unshared
+
+
+@cython.final
 cdef class Kept:
     cdef public Members members
-    cdef public object life, _record, _view
+    cdef public object _record, _view
+    cdef readonly uint64_t life
     cdef public Py_ssize_t size
     cdef bint is_used
-    cdef public dict known
+    cdef public Known known
+
+    @cython.locals(known=Known)
+    cdef Known known_of(self, node)
+    @cython.locals(known=Known)
+    cpdef note(self, node, uint64_t life, uint64_t mark, uint64_t unshared)
 
 
 @cython.final

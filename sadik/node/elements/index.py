@@ -34,6 +34,20 @@ Listener = Callable[[columns.Batch], None]
 _NOTHING: Final = typed.View(0, -1, -1, None, None)
 
 
+class Known:
+    """How far this node knows another node's elements of a collection.
+
+    Attributes:
+        life, mark: All of its elements up to this place in its changes are known here.
+        unshared: A fingerprint of ours that it did not share, though it had nothing new; or 0.
+        other: The same for a further node. A chain takes less memory than a table, and has few links.
+    """
+
+    def __init__(self, node: NodeId, other: Known | None) -> None:
+        self.node, self.other = node, other
+        self.life = self.mark = self.unshared = 0
+
+
 class Kept:
     """A collection in memory.
 
@@ -41,8 +55,7 @@ class Kept:
         size: Memory that it took when it was asked for last.
         is_used: A command has used the collection again, so the next eviction skips it.
         life: The number of this reading of it. Marks (``Members.mark``) of another reading mean nothing.
-        known: By node, the life and mark up to which all of its elements are known here, and the fingerprint
-            of ours that it did not share though it had nothing new.
+        known: None while nothing is known of other nodes.
     """
 
     def __init__(self, members: kernel.Members, life: int) -> None:
@@ -50,9 +63,22 @@ class Kept:
         self.life = life
         self.size = 0
         self.is_used = False
-        self.known: dict[NodeId, tuple[int, int, int]] = {}
+        self.known: Known | None = None
         self._record: bytes | None = None
         self._view = _NOTHING
+
+    def known_of(self, node: NodeId) -> Known:
+        known = self.known
+        while known is not None and known.node != node:
+            known = known.other
+        if known is None:
+            known = self.known = Known(node, self.known)
+        return known
+
+    def note(self, node: NodeId, life: int, mark: int, unshared: int) -> None:
+        """Remember how far another node's elements are known."""
+        known = self.known_of(node)
+        known.life, known.mark, known.unshared = life, mark, unshared
 
     def view(self, floor: int, now_ms: int) -> typed.View:
         """The key as its record shows it; ``members`` has one."""
@@ -144,7 +170,7 @@ class MemberIndex:
                 found.record = None
             elif (kept := self._kept.get(digest[:8])) is not None:
                 # Others have what this node knew, and will not tell it again by themselves.
-                kept.known.clear()
+                kept.known = None
 
     def clear(self) -> None:
         """Forget all collections, because records have gone in another way than by ``remove``."""

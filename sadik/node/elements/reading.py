@@ -296,7 +296,7 @@ class MemberRequests:
             return False
         kept = self._vnodes.member_index.get(named.digest)
         if kept is not None and kept.members is found and reply.life:
-            kept.known[node] = (reply.life, reply.mark, 0)
+            kept.note(node, reply.life, reply.mark, 0)
         return True
 
     async def _differ(

@@ -64,7 +64,7 @@ def confirm(transaction: Transaction, replicas: OtherReplicas, sent: SentPrints)
         if theirs is None or kept is None or theirs.kind != whole[1]:
             continue
         if theirs.elements == kept.members.fingerprint and _has_same(record, replicas, sent):
-            kept.known[sent.node] = theirs.life, theirs.mark, 0
+            kept.note(sent.node, theirs.life, theirs.mark, 0)
             copies.compared.add(whole)
             del transaction.uncompared[whole]
 

@@ -16,7 +16,8 @@ from sadik.errors import SadikError, Unavailable
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import versions
-from sadik.node.buckets import Bucket, BucketProperties
+from sadik.members.view import View
+from sadik.node.buckets import Bucket
 from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.flight import Flight
 from sadik.node.coordinator.read_repair import repair_own
@@ -42,6 +43,25 @@ from sadik.node.replication.interface import (
 from sadik.node.replication.routes import Routes
 from sadik.node.transaction import Transaction
 from sadik.node.vnode import Vnodes
+
+
+class Rules:
+    """The facts that follow from the properties of a bucket in one view.
+
+    Attributes:
+        is_one_group: All nodes hold all keys.
+        holds_all: This node holds all keys.
+        needs, replicas: For requests without options.
+    """
+
+    def __init__(self, bucket: Bucket, view: View, collections: MemberRequests) -> None:
+        self.name, self.properties, self.view = bucket.name, bucket.properties, view
+        targets = view.targets(bucket.properties.n, bucket.name)
+        self.n = targets.n
+        self.is_one_group = view.alone or targets.everywhere
+        self.holds_all = self.is_one_group and view.me >= 0
+        self.needs = needs_of(bucket.properties, DEFAULT, targets.n)
+        self.replicas = collections.replicas(view, bucket, self.needs)
 
 
 class QuorumReplication:
@@ -70,8 +90,7 @@ class QuorumReplication:
         self._peers = peers
         self._loans = loans
         self._limits = limits
-        # The properties and N of the bucket that was read last, and its quorums.
-        self._usual: tuple[BucketProperties, int, Needs] | None = None
+        self._last_rules: Rules | None = None
         self.route = Routes(batches, routing).route
 
     # Routes.
@@ -93,8 +112,18 @@ class QuorumReplication:
         )
 
     def is_one_group(self, bucket: Bucket) -> bool:
-        view = self._batches.view
-        return view.alone or view.targets(bucket.properties.n, bucket.name).everywhere
+        return self._rules(bucket).is_one_group
+
+    def _rules(self, bucket: Bucket) -> Rules:
+        rules, view = self._last_rules, self._batches.view
+        if (
+            rules is None
+            or rules.view is not view
+            or rules.properties is not bucket.properties
+            or rules.name != bucket.name
+        ):
+            rules = self._last_rules = Rules(bucket, view, self._collections)
+        return rules
 
     def options_of_write(
         self, bucket: Bucket, key: bytes, others: Sequence[bytes] | None, options: Options
@@ -108,20 +137,18 @@ class QuorumReplication:
     # Runs.
 
     def begin(self, bucket: Bucket, options: Options, copies: Copies) -> Transaction:
-        view, limits = self._batches.view, self._limits
-        holds_all = view.alone or (view.me >= 0 and view.targets(bucket.properties.n, bucket.name).everywhere)
-        prepare = None if holds_all else self._prepare
+        rules, limits = self._rules(bucket), self._limits
         transaction = Transaction(
             self._vnodes,
             self._loans,
             bucket,
             copies,
-            not view.alone,
-            prepare,
+            not rules.view.alone,
+            None if rules.holds_all else self._prepare,
             limits.set_bytes_max,
             limits.siblings_max,
         )
-        transaction.is_one_group = self.is_one_group(bucket)
+        transaction.is_one_group = rules.is_one_group
         return transaction
 
     def _prepare(self, transaction: Transaction, record: Record) -> None:
@@ -164,16 +191,13 @@ class QuorumReplication:
             prints.confirm(transaction, self._other_replicas(transaction.bucket, options), sent)
 
     def _other_replicas(self, bucket: Bucket, options: Options) -> OtherReplicas:
+        if options is DEFAULT:
+            return self._rules(bucket).replicas
         return self._collections.replicas(self._batches.view, bucket, self._needs(bucket, options))
 
     def _needs(self, bucket: Bucket, options: Options) -> Needs:
-        properties = bucket.properties
-        n = self._batches.view.targets(properties.n, bucket.name).n
-        if options is not DEFAULT:
-            return needs_of(properties, options, n)
-        if self._usual is None or self._usual[0] is not properties or self._usual[1] != n:
-            self._usual = properties, n, needs_of(properties, options, n)
-        return self._usual[2]
+        rules = self._rules(bucket)
+        return rules.needs if options is DEFAULT else needs_of(bucket.properties, options, rules.n)
 
     def ask(
         self, transaction: Transaction, options: Options, deadline_ns: int, done: Callable[[bool], None]

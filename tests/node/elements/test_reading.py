@@ -91,7 +91,7 @@ def test_what_collection_takes_away_is_no_loss():
             assert kept is not None
             assert kept is node.vnodes.member_index.get(digest)
             assert kept.members.record is not None
-            assert kept.known
+            assert kept.known.life
 
     run(story())
 
