@@ -44,10 +44,13 @@ MODULE_DIRECTIVES = {
     "language_level": 3,
     "auto_pickle": False,
     "annotation_typing": False,
+    # Built-in functions take less memory than Cython's own, and are called faster.
+    "binding": False,
     "nonecheck": True,
     "overflowcheck": True,
 }
-COMPILE = ["-O0", "-g", "-UNDEBUG"] if DEBUG else ["-O3", "-g0", "-DNDEBUG"]
+# Without the linker's table of stubs each call of the interpreter's library saves a jump.
+COMPILE = ["-O0", "-g", "-UNDEBUG"] if DEBUG else ["-O3", "-g0", "-DNDEBUG", "-fno-plt"]
 # As fast at -O1, which compiles in half the time: memory, checksums, objects or the system hold them up.
 FAST_ENOUGH = [] if DEBUG else ["agenda", "frames", "mapping", "merkle", "segment", "wire"]
 
