@@ -93,10 +93,7 @@ def _set(pattern: bytes, at: int, ignore_case: bool) -> tuple[bytes, int]:
 
 def _folded(members: set[int], ignore_case: bool) -> set[int]:
     """The members, and where case is ignored the same letters in the other case."""
-    if not ignore_case:
-        return members
-    lower = {_LOWER[byte] for byte in members}
-    return {byte for byte, folded in enumerate(_LOWER) if folded in lower}
+    return members.union(bytes(members).swapcase()) if ignore_case else members
 
 
 def _one_of(members: set[int]) -> bytes:
