@@ -176,7 +176,9 @@ cdef class Batch:
             for i in range(batch.count):
                 total += len(<bytes>sets[i])
                 offsets[i + 1] = total
-            batch.sets = bytearray(b"").join(sets)
+            batch.sets = column(total)
+            for i in range(batch.count):
+                memcpy(PyByteArray_AS_STRING(batch.sets) + offsets[i], PyBytes_AS_STRING(sets[i]), offsets[i + 1] - offsets[i])
         return batch
 
     cdef bytes slice_of(self, bytearray starts, bytearray lengths, Py_ssize_t index):

@@ -8,9 +8,9 @@ from libc.string cimport memcpy
 
 from buffers cimport PyBuffer_Release, acquire
 from type_view cimport (
-    KIND_EXPIRED, FOLD as FOLD_ACTOR, View as SetView, increment_room, int128, is_head, is_total, put_increment, series_name, since_of, view_set,
+    HEAD_PAYLOAD, KIND_EXPIRED, FOLD as FOLD_ACTOR, View as SetView, increment_room, int128, is_head, is_total, put_increment, series_name, since_of, view_set,
 )
-from version_set cimport ENTRY_BYTES, FAULT_NONE, HEAD_BYTES, KIND_HEAD, KIND_TOTAL, Set, actor_of, body_bytes, ephemeral_of, load64, metadata_bytes, open_checked, stamp_of
+from version_set cimport ENTRY_BYTES, FAULT_NONE, HEAD_BYTES, KIND_HEAD, KIND_TOTAL, Set, actor_of, body_bytes, ephemeral_of, load64, metadata_bytes, open_checked, stamp_of, store64
 from version_value cimport make_value, new_named, number_of, put_field
 from version_walk cimport greatest_stamp, has_types, seen_by
 
@@ -75,6 +75,14 @@ cpdef (int, int64_t, uint64_t, Py_ssize_t, Py_ssize_t, Py_ssize_t, bint) glance(
         start = source.bodies - source.base + found.body_start
         middle, stop = start + metadata_bytes(found.value), start + body_bytes(found.value)
     return found.kind, found.expires, found.bottom, start, middle, stop, found.counts
+
+
+cpdef bytes head_payload(uint64_t floor, uint64_t created, unsigned char kind):
+    cdef uint8_t payload[HEAD_PAYLOAD]
+    store64(payload, floor)
+    store64(payload + 8, created)
+    payload[16] = kind
+    return PyBytes_FromStringAndSize(<const char*>payload, HEAD_PAYLOAD)
 
 
 cpdef uint64_t created(bytes data, int kind) except? 0:

@@ -23,7 +23,7 @@ def check_footprint(
     transaction.shorten_log(log_first)
     read, written = 0, []
     for owner in set(transaction.used[used_first:]):
-        elements = () if owner.collection is None else owner.collection.records.values()
+        elements = () if owner.collection is None else owner.collection.records
         read += len(owner.first) + sum(len(one.first) for one in elements if not one.changed)
         written += [len(one.stored) for one in (owner, *elements) if one.changed]
     if read > read_max:

@@ -35,7 +35,7 @@ def between(low: bytes, high: bytes, actor: int, stamp: int) -> bytes:
     Args:
         actor, stamp: Name the write, and no other write uses them.
     """
-    mark = mark_of(actor, stamp)
+    mark = _pack_mark(mark_of(actor, stamp))
     if not high:
         return _right_of(low, stamp) + mark
     shared = 0
@@ -54,7 +54,7 @@ def pushed(end: bytes, count: int, actor: int, stamp: int, left: bool) -> list[b
         end: The position at that end; ``b""`` if the list is empty.
         actor, stamp: See ``between``.
     """
-    side, mark, positions = _LEFT if left and end else _RIGHT, _mark(actor, stamp), []
+    side, mark, positions = _LEFT if left and end else _RIGHT, mark_of(actor, stamp), []
     time = max(stamp, _stamp_of(end) + 1) if end and end[0] == side else stamp
     for _ in range(count):
         positions.append(_pack_step(side, _STAMP_MAX - time if side == _LEFT else time, mark))
@@ -63,12 +63,8 @@ def pushed(end: bytes, count: int, actor: int, stamp: int, left: bool) -> list[b
     return positions
 
 
-def mark_of(actor: int, stamp: int) -> bytes:
-    """Four bytes that differ for different writes, nearly always."""
-    return _pack_mark(_mark(actor, stamp))
-
-
-def _mark(actor: int, stamp: int) -> int:
+def mark_of(actor: int, stamp: int) -> int:
+    """A number of 32 bits that differs for different writes, nearly always."""
     return (actor ^ stamp) % _PRIME
 
 

@@ -347,10 +347,11 @@ class TransactionLoop:
     def _end(self) -> None:
         self._is_ended = True
         self._release()
-        if self._transaction is not None:
-            self._transaction.release()
         for pipeline, _ in self.runs:
             self._resume(pipeline)
+        # The replies have left, so no client waits for this.
+        if self._transaction is not None:
+            self._transaction.release()
 
 
 def retry(pipeline: Pipeline, job: Job, cause: Misrouted, now_ns: int) -> None:

@@ -288,16 +288,16 @@ def _end_oldest(call: Call, members: kernel.Members, first: int, stop: int) -> i
 
 def zpop(reverse: bool, call: Call) -> Reply:
     """ZPOPMIN and ZPOPMAX key [count]: removes the members with the lowest or highest scores."""
-    options = call.arguments[2:]
-    if len(options) > 1:
+    if len(call.arguments) == 2:
+        taken, _ = pop_members(call, call.record, 1, reverse)
+        return [taken[0][0], taken[0][1]] if taken else []
+    if len(call.arguments) > 3:
         raise CommandError(SYNTAX_ERROR)
     refusal = "ERR value is out of range, must be positive"
-    count = parse_integer(options[0], refusal) if options else 1
+    count = parse_integer(call.arguments[2], refusal)
     if count < 0:
         raise CommandError(refusal)
     taken, left = pop_members(call, call.record, count, reverse)
-    if not options:
-        return list(taken[0]) if taken else []
     return Partial(Pairs(taken), [*call.arguments[:2], b"%d" % left]) if left else Pairs(taken)
 
 

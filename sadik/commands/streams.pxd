@@ -7,6 +7,12 @@ from sadik.commands.list_positions cimport mark_of
 from sadik.commands.ordered cimport Ordered
 from sadik.kernels.native cimport members as kernel
 from sadik.kernels.native cimport resp, typed
+from sadik.node.records cimport Mint
+
+
+cdef uint64_t _PART_MAX
+cdef int _STREAM
+cdef object _pack_name
 
 
 @cython.final
@@ -23,19 +29,20 @@ cdef _part_of(bytes text)
 cpdef bytes _above(number)
 cpdef tuple _ranks(kernel.Members members, low=*, high=*)
 cdef _text_of(number)
-@cython.locals(time_ms=uint64_t, sequence=uint64_t, at=Py_ssize_t)
+@cython.locals(number=uint64_t, at=Py_ssize_t)
+cdef uint64_t _number_at(bytes name, Py_ssize_t first) except? 0
 cdef bytes _text_in(bytes name)
-cdef _id_in(bytes name)
 cdef Py_ssize_t _first_rank(Ordered stream) except -1
-cdef _last_id(Ordered stream)
-cdef _new_id(bytes wanted, last, now_ms)
+cdef bytes _last_name(Ordered stream)
+@cython.locals(time_ms=uint64_t, sequence=uint64_t)
+cdef bytes _new_name(bytes wanted, bytes last, uint64_t now_ms, uint64_t mark)
 @cython.locals(trim=Trim, at=Py_ssize_t, word=bytes, has_more=bint, is_rough=bint, has_limit=bint)
 cdef Trim _parse_trim(list words, bint adds)
 cdef _not_negative(bytes word, bytes text)
 cdef _remove(Ordered stream, entries)
 @cython.locals(stream=Ordered)
 cdef tuple _trim(Call call, Trim trim)
-@cython.locals(stream=Ordered, trim=Trim, words=list, name=bytes, value=bytes)
+@cython.locals(stream=Ordered, trim=Trim, mint=Mint, words=list, name=bytes, value=bytes)
 cpdef add(Call call)
 cpdef trim_entries(Call call)
 @cython.locals(stream=Ordered)

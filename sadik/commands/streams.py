@@ -12,6 +12,7 @@ This module is compiled (``streams.pxd``).
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Sequence
 from functools import partial
 from typing import Final, NamedTuple
@@ -41,9 +42,11 @@ from sadik.node.replication.interface import REPLICA
 _PART_MAX: Final = (1 << 64) - 1
 _ID_MAX: Final = (1 << 128) - 1
 _ID_BYTES: Final = 16
-_from_bytes: Final = int.from_bytes
+_SEQUENCES: Final = 1 << 64
+_pack_name: Final = struct.Struct(">QQI").pack
 _STREAM: Final = typed.STREAM
 _NAME_BYTES: Final = 20
+_NO_NAME: Final = bytes(_NAME_BYTES)
 _LAST_ID: Final = b""
 """The name of the record that holds the id of a deleted newest entry."""
 _NO_ENTRIES: Final[tuple[Reply, ...]] = ([], Encoded(resp.bulk_array([])))
@@ -70,16 +73,17 @@ def _text_of(number: int) -> bytes:
     return resp.stream_id(number >> 64, number & _PART_MAX)
 
 
-def _id_in(name: bytes) -> int:
-    return _from_bytes(name) >> 32
+def _number_at(name: bytes, first: int) -> int:
+    """One of the two numbers of the id in an entry's name."""
+    number = 0
+    for at in range(first, first + 8):
+        number = number << 8 | name[at]
+    return number
 
 
 def _text_in(name: bytes) -> bytes:
     """The text of the id in an entry's name."""
-    time_ms = sequence = 0
-    for at in range(8):
-        time_ms, sequence = time_ms << 8 | name[at], sequence << 8 | name[8 + at]
-    return resp.stream_id(time_ms, sequence)
+    return resp.stream_id(_number_at(name, 0), _number_at(name, 8))
 
 
 def _above(number: int) -> bytes:
@@ -97,25 +101,33 @@ def _first_rank(stream: Ordered) -> int:
     return 1 if stream.members is not None and not stream.end(True) else 0
 
 
-def _last_id(stream: Ordered) -> int:
-    """The greatest id that the stream has had; 0 for a new stream."""
-    last = _id_in(stream.end(False))
+def _last_name(stream: Ordered) -> bytes:
+    """A name with the greatest id that the stream has had; with 0-0 for a new stream."""
+    last = stream.end(False) or _NO_NAME
     for text in texts_of(stream.entries(0, 1)[0][1]) if _first_rank(stream) else ():
-        last = max(last, _parse_id(text))
+        last = max(last, _above(_parse_id(text)))
     return last
 
 
-def _new_id(wanted: bytes, last: int, now_ms: int) -> int:
-    if last == _ID_MAX:
+def _new_name(wanted: bytes, last: bytes, now_ms: int, mark: int) -> bytes:
+    """The name of an entry that follows the name ``last``. ``wanted`` is the id as XADD has it."""
+    time_ms, sequence = _number_at(last, 0), _number_at(last, 8)
+    if wanted == b"*" and now_ms > time_ms:
+        return _pack_name(now_ms, 0, mark)
+    if sequence < _PART_MAX:
+        sequence += 1
+    elif time_ms < _PART_MAX:
+        time_ms, sequence = time_ms + 1, 0
+    else:
         raise CommandError("ERR The stream has exhausted the last possible ID, unable to add more items")
     if wanted == b"*":
-        return max(now_ms << 64, last + 1)
-    number = _parse_id(wanted.removesuffix(b"-*"))
-    if wanted.endswith(b"-*") and number >> 64 == (last + 1) >> 64:
-        number = last + 1
-    if number <= last:
+        return _pack_name(time_ms, sequence, mark)
+    given = divmod(_parse_id(wanted.removesuffix(b"-*")), _SEQUENCES)
+    if wanted.endswith(b"-*") and given[0] == time_ms:
+        given = time_ms, sequence
+    if given < (time_ms, sequence):
         raise CommandError("ERR The ID specified in XADD is equal or smaller than the target stream top item")
-    return number
+    return _pack_name(*given, mark)
 
 
 # Writes.
@@ -182,7 +194,7 @@ def _remove(stream: Ordered, entries: Sequence[Entry]) -> None:
     newest = stream.end(False) if entries else None
     for entry in entries:
         if entry[0] == newest:
-            stream.write([(_LAST_ID, resp.bulk_array([_text_of(_last_id(stream))]))])
+            stream.write([(_LAST_ID, resp.bulk_array([_text_in(_last_name(stream))]))])
     stream.remove(entries, True)
 
 
@@ -229,9 +241,9 @@ def add(call: Call) -> Reply:
     stream = Ordered(call, call.record, _STREAM)
     if not (trim.creates or stream.length):
         return None
-    number, mint = _new_id(words[0], _last_id(stream), call.now_ms), call.record.mint
+    mint = call.record.mint
+    name = _new_name(words[0], _last_name(stream), call.now_ms, mark_of(mint.actor, mint.stamp_above(0)))
     stream.open([value])
-    name = number.to_bytes(_ID_BYTES) + mark_of(mint.actor, mint.stamp_above(0))
     stream.add(name, value)
     is_short = trim.by == b"MAXLEN" and stream.length < trim.threshold
     rest = _trim(call, trim)[1] if trim.by and not is_short else None

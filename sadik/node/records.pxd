@@ -6,13 +6,26 @@ from sadik.kernels.native cimport typed, versions
 
 cdef uint64_t _HIDDEN, _HOUR
 cdef int _TOMBSTONE, _KIND_HEAD
-cdef object _UNIT, _pack_head
+cdef object _UNIT
+
+
+cdef class Mint:
+    cdef public object actor, horizon
+
+    cpdef uint64_t stamp_above(self, uint64_t stamp) except? 0
+
+
+cdef class Journal(Mint):
+    cpdef bint has_elements(self, Record record) except -1
+    cpdef before_change(self, Record record, bint ends_key)
 
 
 @cython.final
 cdef class Record:
     cdef public bytes bucket, key, name, digest, stored, first, base, _payload
-    cdef public object mint, journal, collection, fastest, _view
+    cdef public Mint mint
+    cdef public Journal journal
+    cdef public object collection, fastest, _view
     cdef public Record owner
     cdef public uint64_t floor, bottom, _seen_above
     cdef public int64_t now_ms
@@ -20,7 +33,7 @@ cdef class Record:
     cdef Py_ssize_t _metadata_at, _payload_at, _value_stop
     cdef public int seen_kind, element_kind
     cdef public bint readable, changed, is_current, is_foreign, _is_seen
-    cdef bint _has_total
+    cdef bint _has_total, _was_readable
 
     cdef _whole_view(self)
     @cython.locals(bottom=uint64_t, is_shown=bint)
@@ -41,7 +54,7 @@ cdef class Record:
     cpdef delete(self, covers=*)
     @cython.locals(stamp=uint64_t, current=bytes)
     cdef _write_head(self, int kind, uint64_t created, expires_at_ms, uint64_t floor=*)
-    cpdef restore(self, tuple state)
+    cpdef restore(self, bytes earlier)
     @cython.locals(stored=uint64_t, stamp=uint64_t, gone_at_ms=int64_t, current=bytes)
     cdef _write(self, covers, int flags, payload, expires_at_ms, metadata, bint gives_way=*)
     cdef uint64_t _stamp_above(self, uint64_t stored, uint64_t known=*) except? 0

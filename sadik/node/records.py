@@ -7,9 +7,8 @@ This module is compiled (``records.pxd``).
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Sequence
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 from sadik.env.entropy import Entropy, random_uint64
 from sadik.errors import ClockError, CorruptRecord, LimitReached, WrongType
@@ -17,8 +16,6 @@ from sadik.ids import NodeId
 from sadik.kernels import typed, versions
 from sadik.node import amounts
 
-_pack_head: Final = struct.Struct("<QQB").pack
-"""Makes the payload of a head (``typed``): floor, creation, kind."""
 _HIDDEN: Final = (1 << 64) - 1
 _HOUR: Final = 3_600_000 << 16
 """In stamps. It is far below the least horizon, which would let a replica forget what was replaced."""
@@ -34,16 +31,16 @@ _KIND_HEAD: Final = typed.HEAD
 _UNIT: Final = amounts.UNIT
 
 
-class Mint(Protocol):
-    """Gives new dots: this run's actor, and stamps that only rise."""
+class Mint:
+    """The base of all that gives new dots: an actor, and stamps that only rise.
 
-    @property
-    def actor(self) -> int: ...
+    Attributes:
+        horizon: Entries without values may be forgotten below this stamp: nobody holds what they cover.
+    """
 
-    @property
-    def horizon(self) -> int:
-        """Entries without values and with smaller stamps may be forgotten: nobody holds what they cover."""
-        ...
+    def __init__(self, actor: int, horizon: int) -> None:
+        self.actor = actor
+        self.horizon = horizon
 
     def stamp_above(self, stamp: int) -> int:
         """A stamp greater than ``stamp`` and than every stamp given before.
@@ -51,7 +48,7 @@ class Mint(Protocol):
         Raises:
             ClockError: It would lie further ahead of the wall clock than allowed.
         """
-        ...
+        raise NotImplementedError
 
 
 def draw_actor(entropy: Entropy) -> int:
@@ -62,10 +59,12 @@ def draw_actor(entropy: Entropy) -> int:
     return actor
 
 
-class Journal(Protocol):
+class Journal(Mint):
     """The owner of some records. It knows the elements of their collections, and hears of each change."""
 
-    def has_elements(self, record: Record) -> bool: ...
+    def has_elements(self, record: Record) -> bool:
+        """Whether a collection has a live element."""
+        raise NotImplementedError
 
     def before_change(self, record: Record, ends_key: bool) -> None:
         """Called before a record changes. ``ends_key`` says that the change ends the key's elements."""
@@ -112,7 +111,7 @@ class Record:
         self.digest = digest
         self.stored = self.first = stored
         self.base = base
-        self.readable = readable
+        self.readable = self._was_readable = readable
         self.floor = floor
         self.now_ms = now_ms
         self.mint = mint
@@ -360,7 +359,7 @@ class Record:
         # The stamp right above a delete is that of ``reduction.reopen``.
         stamp = self._stamp_above(max(versions.stamp_max(current), floor) + 1)
         actor = self.mint.actor
-        payload = _pack_head(floor, created or stamp, kind)
+        payload = typed.head_payload(floor, created or stamp, kind)
         if not (self._value_stop or self._has_total):
             head = versions.replace(current, actor, stamp, 0, _KIND_HEAD, expires_at_ms, b"", payload)
             self._take(head, False)
@@ -381,9 +380,16 @@ class Record:
         """A tombstone: a value with a dot of its own that competes with the others. Raises as ``put``."""
         self._write(covers, _TOMBSTONE, b"", -1, b"")
 
-    def restore(self, state: tuple[bytes, bool, bool]) -> None:
-        """Undo changes: set ``stored``, ``changed`` and ``readable`` to earlier values."""
-        self.stored, self.changed, self.readable = state
+    def begin_with(self, stored: bytes) -> None:
+        """Take another version set as that before the first change."""
+        self.first, self._was_readable = stored, True
+        self.restore(None)
+
+    def restore(self, earlier: bytes | None) -> None:
+        """Undo changes: go back to an earlier changed set, or with None to the state before all changes."""
+        self.changed = earlier is not None
+        self.stored = self.first if earlier is None else earlier
+        self.readable = self.changed or self._was_readable
         self._is_seen = False
 
     def _write(

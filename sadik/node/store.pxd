@@ -3,7 +3,7 @@ from libc.stdint cimport uint64_t
 
 from sadik.kernels.native cimport versions
 from sadik.kernels.native.batch cimport Batch
-from sadik.node.records cimport Record
+from sadik.node.records cimport Journal, Record
 
 
 @cython.final
@@ -12,9 +12,9 @@ cdef class Span:
     cdef readonly bint writes
 
 
-cdef class Store:
+cdef class Store(Journal):
     cdef public object engine, bound, buckets, hybrid, trees, deadlines, member_index
-    cdef public object actor, applied_at, ticket_last, refusal, _entropy, _losses_known, _value_bytes_max
+    cdef public object applied_at, ticket_last, refusal, _entropy, _losses_known, _value_bytes_max
     cdef public Py_ssize_t read_bytes_max
 
     @cython.locals(spans=list)
@@ -24,7 +24,8 @@ cdef class Store:
     cpdef _read(self, count, digests)
     cpdef check_losses(self)
     cpdef compare(self, count, digests, prints)
-    @cython.locals(record=Record, batch=Batch, items=list, met=list, newest_only=bint)
+    cpdef uint64_t stamp_above(self, uint64_t stamp) except? 0
+    @cython.locals(record=Record, batch=Batch, digests=list, names=list, sets=list, met=list, newest_only=bint)
     cpdef batch_of(self, records)
     @cython.locals(record=Record, stamp_last=uint64_t)
     cpdef store(self, Batch batch, records)

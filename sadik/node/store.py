@@ -19,7 +19,7 @@ from sadik.kernels import deadlines, replica, versions
 from sadik.kernels.buffers import Buffer
 from sadik.node.buckets import Bucket, BucketRegistry
 from sadik.node.elements.index import MemberIndex
-from sadik.node.records import Record, draw_actor
+from sadik.node.records import Journal, Record, draw_actor
 from sadik.node.repair.trees import Trees
 from sadik.node.stamps import StampBound
 from sadik.storage.engine import DIGEST_BYTES, ERROR, Engine, ReadBatch
@@ -38,7 +38,7 @@ class Span:
         self.writes = writes
 
 
-class Store:
+class Store(Journal):
     """Runs batches on an engine, and keeps indexes and Merkle trees in step with it.
 
     Attributes:
@@ -76,7 +76,7 @@ class Store:
         self.deadlines = deadlines.Deadlines()
         self.member_index = MemberIndex(engine, collections_bytes_max, entropy, self._note_unreadable)
         self._losses_known = engine.losses
-        self.actor = draw_actor(entropy)
+        Journal.__init__(self, draw_actor(entropy), 0)
 
     def lay_out(self, batch: columns.Batch, merging: bool = False) -> None:
         """Tell a batch of its buckets.
@@ -208,7 +208,7 @@ class Store:
 
     def batch_of(self, records: Sequence[Record]) -> columns.Batch:
         """Changed records as a batch of writes with finished sets, for ``store``. Raises like ``lay_out``."""
-        items, met = [], []
+        digests, names, sets, met = [], [], [], []
         name, newest_only = b"", False
         for record in records:
             if record.bucket is not name:
@@ -216,9 +216,11 @@ class Store:
                 newest_only = self.buckets.get(name).properties.lww
             if newest_only:
                 record.stored = versions.keep_newest(record.stored)
-            items.append((record.digest, record.name, record.stored))
+            digests.append(record.digest)
+            names.append(record.name)
+            sets.append(record.stored)
             met.append(record.base)
-        batch = columns.Batch.of_sets(items)
+        batch = columns.Batch.of_sets(zip(digests, names, sets, strict=True))
         self.lay_out(batch)
         replica.describe(batch, met, self.hybrid.look()[1])
         return batch

@@ -6,7 +6,7 @@ from sadik.kernels.native.members cimport Members
 from sadik.node.copies cimport Copies
 from sadik.node.elements.index cimport Kept, MemberIndex
 from sadik.node.elements.used cimport Elements
-from sadik.node.records cimport Record
+from sadik.node.records cimport Journal, Record
 from sadik.node.store cimport Store
 
 
@@ -15,22 +15,21 @@ cdef Py_ssize_t _NAME_BYTES_MAX
 cdef frozenset _NO_LOANS
 
 
-@cython.final
-cdef class Transaction:
-    cdef public object vnodes, bucket, now_ms, default_expiry_ms, horizon, on_key, on_progress, loaded
+cdef class Transaction(Journal):
+    cdef public object vnodes, bucket, now_ms, default_expiry_ms, on_key, on_progress, loaded
     cdef public Copies copies
     cdef public bint asks, is_blind, is_fragile, has_loans, is_guessed, is_one_group
     cdef public list unasked, used, log
     cdef public dict uncompared
     cdef public Py_ssize_t size, read_bytes_max, blanks, draws, hits, misses
-    cdef object _actor, _loans, _prepare, _get, _floor, _ticket, _name, _rule
+    cdef object _first_actor, _loans, _prepare, _get, _floor, _ticket, _name, _rule
     cdef uint64_t _stamp, _stamp_limit
     cdef Store _store
     cdef readonly MemberIndex index
     cdef Py_ssize_t _set_bytes_max, _siblings_max, _step
     cdef bint _any_loans, _keeps_newest, _limits_siblings, _is_stored, _is_committed
-    cdef dict _keys, _shown, _lending
-    cdef list _records
+    cdef dict _keys, _elements, _shown, _lending
+    cdef list _records, _earlier
 
     @cython.locals(record=Record)
     cpdef Record key(self, bytes key)
@@ -61,7 +60,7 @@ cdef class Transaction:
     @cython.locals(kept=Kept)
     cdef bint _is_unchanged(self, Record owner, Elements elements) except -1
     @cython.locals(record=Record, elements=Elements)
-    cpdef has_elements(self, Record owner)
+    cpdef bint has_elements(self, Record owner) except -1
     @cython.locals(record=Record)
     cdef bint _search(self, Record owner, Elements elements) except -1
     @cython.locals(elements=Elements)
@@ -71,7 +70,7 @@ cdef class Transaction:
     @cython.locals(elements=Elements)
     cpdef bint is_found(self, Record owner) except -1
     cpdef Py_ssize_t begin_step(self) except -1
-    @cython.locals(record=Record, at=Py_ssize_t, stored=bytes, change=tuple)
+    @cython.locals(record=Record, at=Py_ssize_t, stored=bytes)
     cpdef check_changes(self, Py_ssize_t mark)
     @cython.locals(record=Record, at=Py_ssize_t, found=dict)
     cpdef dict keys_written(self, Py_ssize_t first, Py_ssize_t stop)
@@ -81,7 +80,7 @@ cdef class Transaction:
     cpdef is_valid(self)
     @cython.locals(record=Record)
     cpdef list changes(self)
-    @cython.locals(record=Record, elements=Elements, change=tuple, lending=dict, is_first=bint)
+    @cython.locals(record=Record, elements=Elements, at=Py_ssize_t, lending=dict, is_first=bint)
     cpdef on_commit(self)
     @cython.locals(record=Record)
     cpdef release(self)

@@ -28,7 +28,7 @@ from sadik.node.copies import Copies, Unloaded, Unread, Whole
 from sadik.node.elements.loans import Loans
 from sadik.node.elements.used import Elements
 from sadik.node.items import Named
-from sadik.node.records import Record
+from sadik.node.records import Journal, Record
 from sadik.node.vnode import Vnodes
 from sadik.storage.engine import NAME_BYTES_MAX
 
@@ -43,11 +43,8 @@ _LONG_NAME: Final = (
 )
 _NO_LOANS: Final[frozenset[bytes]] = frozenset()
 
-Change = tuple[Record, bytes, bool, bool]
-"""A record, and its ``stored``, ``changed`` and ``readable`` before a change."""
 
-
-class Transaction:
+class Transaction(Journal):
     """One run of some commands. A *step* is a command of a client, with all commands inside of it.
 
     Args:
@@ -60,7 +57,7 @@ class Transaction:
         default_expiry_ms: The expiry of a value without a time to live of its own; -1 for none.
         unasked, uncompared: The records and collections that other nodes must be asked for.
         used: The record of a key, for each use of the key.
-        log: The changes, in their order.
+        log: The record of each change, in their order.
         size: The bytes that commands have read and written.
         is_blind: The present command does not depend on what it reads.
         is_fragile: Any write to this node's data makes the run invalid.
@@ -95,7 +92,9 @@ class Transaction:
         self.unasked: list[Record] = []
         self.uncompared: dict[Whole, Record] = {}
         self.used: list[Record] = []
-        self.log: list[Change] = []
+        self.log: list[Record] = []
+        # For each change, the argument of ``Record.restore`` that undoes it.
+        self._earlier: list[bytes | None] = []
         self.size = self.blanks = self.draws = self.hits = self.misses = 0
         self.is_blind = self.is_fragile = self.has_loans = self.is_guessed = self.is_one_group = False
         self.on_progress: Callable[[], None] | None = None
@@ -113,11 +112,13 @@ class Transaction:
         ttl_ms = bucket.properties.ttl_ms
         self.default_expiry_ms = -1 if ttl_ms is None else self.now_ms + ttl_ms
         self._keys: dict[bytes, Record] = {}
+        self._elements: dict[bytes, Record] = {}
         self._records: list[Record] = []
         self._step = 0
         self._is_committed = False
-        vnodes.check_losses()
-        self._actor, self.horizon, self._ticket = vnodes.actor, vnodes.horizon, vnodes.ticket_last
+        self._store.check_losses()
+        Journal.__init__(self, self._store.actor, self._store.horizon)
+        self._first_actor, self._ticket = self.actor, self._store.ticket_last
         self._stamp = self._stamp_limit = 0
         self._name, self._rule = bucket.name, bucket.rule
         self._is_stored = bucket.stored
@@ -161,15 +162,15 @@ class Transaction:
         return record
 
     def _element(self, owner: Record, kind: int, element: bytes, is_new: bool = False) -> Record:
-        elements, name = self._elements_of(owner), digest.name_under(owner.name, kind, element)
-        record = elements.records.get(name)
+        name = digest.name_under(owner.name, kind, element)
+        record = self._elements.get(name)
         if record is None:
             if len(name) > _NAME_BYTES_MAX:
                 raise LimitReached(_LONG_NAME)
-            record = self._load(
+            record = self._elements[name] = self._load(
                 owner.key, name, digest.element_digest(name, owner.digest), owner, kind, is_new
             )
-            elements.add(name, record)
+            self._elements_of(owner).add(record)
         return record
 
     def _elements_of(self, owner: Record) -> Elements:
@@ -188,6 +189,8 @@ class Transaction:
             stored = base = b""
             readable = False
             self.vnodes.check_losses()
+        # The node draws a new actor when it meets a record that cannot be read.
+        self.actor = self._store.actor
         if self.copies.sets and place in self.copies.sets:
             # If the record cannot be read here, the answer of the other replicas counts, even an empty one.
             stored, readable = versions.merge(base, self.copies.sets[place]), True
@@ -214,11 +217,6 @@ class Transaction:
         if failure is not None:
             raise Unread(failure)
 
-    @property
-    def actor(self) -> int:
-        """The node's actor (``records.Mint``). It changes when the run meets a record that cannot be read."""
-        return self._store.actor
-
     def stamp_above(self, stamp: int) -> int:
         """A new stamp of this node (``records.Mint``). Only the first stamp of a run reads the clock."""
         if self._stamp < self._stamp_limit and stamp < self._stamp_limit:
@@ -231,11 +229,12 @@ class Transaction:
 
     def before_change(self, record: Record, ends_key: bool) -> None:
         """Remember how to undo a change (``records.Journal``)."""
-        self.log.append((record, record.stored, record.changed, record.readable))
+        self.log.append(record)
+        self._earlier.append(record.stored if record.changed else None)
         if record.owner is not None:
             elements = record.owner.collection
             if elements.members is not None:
-                elements.unshown[record] = None
+                elements.note_change(record)
         elif ends_key and record.readable and _kind_of(record):
             # The stamp of this write must be above all elements that are stored before the commit.
             self.is_fragile = True
@@ -270,9 +269,9 @@ class Transaction:
             elements.is_shared = members is not None
             if members is None:
                 members = kernel.Members(owner.name, kind, owner.bottom, amounts.add_up)
-            for record in elements.records.values():
+            for record in elements.records:
                 if record.changed:
-                    elements.unshown[record] = None
+                    elements.note_change(record)
             elements.members = members
             if kind == _LIST and (self._is_lent(owner) or elements.lent):
                 self._hide(owner, self.lent(owner))
@@ -338,7 +337,7 @@ class Transaction:
             return len(self._show(owner)) > 0
         if elements.witness is not None and elements.witness.exists:
             return True
-        for record in islice(reversed(elements.records.values()), _SEARCHED_MAX):
+        for record in islice(reversed(elements.records), _SEARCHED_MAX):
             if (record.is_current or record.changed) and record.readable and record.exists:
                 elements.witness = record
                 return True
@@ -454,8 +453,7 @@ class Transaction:
         if not self._is_stored:
             self.vnodes.buckets.check_room(self.bucket.name)
         for at in range(mark, len(self.log)):
-            change = self.log[at]
-            record = change[0]
+            record = self.log[at]
             stored = record.stored
             self.size += len(stored)
             if len(stored) > self._set_bytes_max:
@@ -477,42 +475,43 @@ class Transaction:
         """The keys that the changes between two marks belong to."""
         found: dict[Record, None] = {}
         for at in range(first, stop):
-            record = self.log[at][0]
+            record = self.log[at]
             found[record if record.owner is None else record.owner] = None
         return found
 
     def undo(self, mark: int, only: Collection[Record] | None = None) -> None:
         """Take back the changes since a mark. With ``only``, other keys keep their changes."""
-        undone, kept = self.log[mark:], []
-        del self.log[mark:]
-        for entry in reversed(undone):
-            record = entry[0]
+        undone, kept = list(zip(self.log[mark:], self._earlier[mark:], strict=True)), []
+        del self.log[mark:], self._earlier[mark:]
+        for record, earlier in reversed(undone):
             if only is not None and (record if record.owner is None else record.owner) not in only:
-                kept.append(entry)
+                kept.append((record, earlier))
                 continue
-            record.restore(entry[1:])
+            record.restore(earlier)
             if record.owner is not None:
                 elements = record.owner.collection
-                elements.unshown[record] = None
+                elements.note_change(record)
             elif record.collection is not None:
                 elements = record.collection
                 elements.members = None
                 if elements.is_ended:
                     first = typed.look(record.first, record.floor, record.now_ms)
                     elements.is_ended = record.readable and record.view.bottom > first.bottom
-                for one in elements.records.values():
+                for one in elements.records:
                     if one in self._shown:
-                        elements.unshown[one] = None
-        self.log += reversed(kept)
+                        elements.note_change(one)
+        for record, earlier in reversed(kept):
+            self.log.append(record)
+            self._earlier.append(earlier)
 
     def shorten_log(self, mark: int) -> None:
         """Drop the large states between the changes since a mark. ``undo`` can still go back to the mark."""
-        oldest: dict[Record, Change] = {}
+        oldest: dict[Record, bytes | None] = {}
         for at in range(mark, len(self.log)):
-            entry = self.log[at]
-            first = oldest.setdefault(entry[0], entry)
-            if len(entry[1]) > _SMALL_BYTES:
-                self.log[at] = first
+            earlier = self._earlier[at]
+            first = oldest.setdefault(self.log[at], earlier)
+            if earlier is not None and len(earlier) > _SMALL_BYTES:
+                self._earlier[at] = first
 
     # The end.
 
@@ -532,7 +531,7 @@ class Transaction:
         except CorruptRecord:
             return False
         vnodes.check_losses()
-        if vnodes.actor != self._actor or vnodes.buckets.get(self.bucket.name).floor != self._floor:
+        if vnodes.actor != self._first_actor or vnodes.buckets.get(self.bucket.name).floor != self._floor:
             return False
         if self.is_fragile and vnodes.ticket_last != self._ticket:
             return False
@@ -567,18 +566,18 @@ class Transaction:
             self._loans.end(place, elements.returned)
             self._loans.add(place, elements.lent)
         is_first, self._is_committed = not self._is_committed, True
-        for change in self.log if is_first and self.log and len(self.vnodes.marks) else ():
+        for at in range(len(self.log) if is_first and self.log and len(self.vnodes.marks) else 0):
             # A member that was removed and added again looks unchanged in the commit.
-            record = change[0]
-            if change[2] and record.owner is not None and versions.is_dead(change[1]):
+            record, earlier = self.log[at], self._earlier[at]
+            if earlier is not None and record.owner is not None and versions.is_dead(earlier):
                 self.vnodes.marks.forget(record.digest)
 
     def release(self) -> None:
         """Drop the records, which refer to each other. Large copies must not wait for the cycle collector."""
         for record in self._records:
             record.journal = record.collection = None
-        self._keys, self._records, self._lending = {}, [], {}
-        self.unasked, self.uncompared, self.used, self.log = [], {}, [], []
+        self._keys, self._elements, self._records, self._lending = {}, {}, [], {}
+        self.unasked, self.uncompared, self.used, self.log, self._earlier = [], {}, [], [], []
 
 
 def _kind_of(record: Record) -> int:

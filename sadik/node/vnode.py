@@ -222,9 +222,6 @@ class Vnodes(Store):
                 return len(kept.members) > 0
         return any(name is not None for name in self.search_elements(bucket, record))
 
-    def before_change(self, record: Record, ends_key: bool) -> None:
-        """Do nothing, because a record outside of a transaction is never undone (``records.Journal``)."""
-
     def search_elements(self, bucket: Bucket, record: Record) -> Iterator[bytes | None]:
         """For each stored element of a collection, its name if the element is live, and else None."""
         view, now_ms = record.view, self.clock.wall_ms()

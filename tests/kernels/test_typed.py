@@ -207,6 +207,12 @@ def test_a_glance_sees_what_a_look_sees(twin: Any, data: bytes, floor: int, elem
 
 
 @TWINS
+@given(st.integers(0, 2**64 - 1), st.integers(0, 2**64 - 1), st.integers(0, 255))
+def test_a_head_has_floor_creation_and_kind(twin: Any, floor: int, created: int, kind: int) -> None:
+    assert twin.head_payload(floor, created, kind) == struct.pack("<QQB", floor, created, kind)
+
+
+@TWINS
 @given(typed_sets(), st.integers(0, 3))
 def test_a_key_is_as_old_as_its_latest_head_of_that_kind(twin: Any, data: bytes, kind: int) -> None:
     values = versions.decode(data)[1]

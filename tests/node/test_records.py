@@ -46,7 +46,7 @@ def test_failed_command_leaves_the_record_as_it_was(record: Record) -> None:
     state = state_of(record)
     record.add(UNIT)
     record.delete()
-    record.restore(state)
+    record.restore(state[0])
     assert (record.payload, state_of(record)) == (b"one", state)
 
 

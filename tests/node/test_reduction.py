@@ -5,7 +5,6 @@ from __future__ import annotations
 import random
 import struct
 from contextlib import suppress
-from types import SimpleNamespace
 
 import pytest
 from hypothesis import assume, given
@@ -13,7 +12,7 @@ from hypothesis import strategies as st
 
 from sadik.errors import WrongType
 from sadik.kernels import typed, versions
-from sadik.node.records import Record
+from sadik.node.records import Journal, Mint, Record
 from sadik.node.reduction import reduce_element, reduce_key, reopen
 from tests.kernels.test_typed import NOW, stamp, typed_sets
 
@@ -152,17 +151,25 @@ def test_a_delete_is_forgotten_once_it_is_older_than_the_horizon() -> None:
         assert len(versions.decode(left)[1]) == kept
 
 
-class Moment:
+class Moment(Mint):
     """Gives the stamp of a moment to the one write that is made in it."""
 
-    horizon = 0
-
     def __init__(self, actor: int, at: int) -> None:
-        self.actor = actor
+        super().__init__(actor, 0)
         self.at = at
 
     def stamp_above(self, stored: int) -> int:
         return max(self.at, stored + 1)
+
+
+class Elements(Journal):
+    """Says of every collection that it is empty, or that it is not."""
+
+    def __init__(self, *, is_empty: bool) -> None:
+        self.is_empty = is_empty
+
+    def has_elements(self, record: Record) -> bool:
+        return not self.is_empty
 
 
 def key_of(stored: bytes, node: int, at: int) -> Record:
@@ -175,7 +182,7 @@ def key_of(stored: bytes, node: int, at: int) -> Record:
 def change(record: Record, choice: int, amount: int) -> None:
     """One command of a client, which may be refused."""
     soon_ms = NOW + 100 * amount
-    record.journal = SimpleNamespace(has_elements=lambda _: amount > 2, before_change=lambda *_: None)
+    record.journal = Elements(is_empty=amount <= 2)
     with suppress(WrongType):
         match choice:
             case 0:

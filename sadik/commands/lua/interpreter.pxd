@@ -17,8 +17,8 @@ cdef class Interpreter:
     @cython.locals(size=Py_ssize_t, words=list)
     cpdef run(self, name, list keys, list arguments, host, protocol)
     cdef _for_lua(self, reply)
-    @cython.locals(size=Py_ssize_t)
-    cdef list _items(self, list reply)
+    @cython.locals(size=Py_ssize_t, items=list)
+    cdef tuple _items(self, list reply)
     @cython.locals(used=Py_ssize_t, wanted=Py_ssize_t)
     cdef _make_room(self, Py_ssize_t size)
 

@@ -224,23 +224,24 @@ class Interpreter:
             self._make_room(len(reply))
             return reply if len(reply) <= _LONG_BYTES else (reply, _AS_IS)
         if isinstance(reply, list) and (items := self._items(reply)) is not None:
-            return (None, _ITEMS, *items)
+            return items
         text = encode(reply, self._protocol)
         self._make_room(len(text))
         return text, _RESP
 
-    def _items(self, reply: list[Reply]) -> list[bytes] | None:
-        """The items of a short array of strings; None for any other array."""
+    def _items(self, reply: list[Reply]) -> tuple[object, ...] | None:
+        """A short array of strings in the form ITEMS; None for any other array."""
         if len(reply) > _DIRECT_MAX:
             return None
-        items, size = [], 0
+        size = 0
+        items: list[object] = [None, _ITEMS]
         for item in reply:
             text = members.score_text(item) if isinstance(item, float) and self._protocol == 2 else item
             if not isinstance(text, bytes) or (size := size + len(text)) > _LONG_BYTES:
                 return None
             items.append(text)
         self._make_room(size)
-        return items
+        return tuple(items)
 
     def _set_protocol(self, protocol: int) -> None:
         self._protocol = protocol

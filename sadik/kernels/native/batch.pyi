@@ -6,7 +6,7 @@ byte order, so engines take them as buffers; nobody may change their length.
 A batch is filled (``append``, the parser, or a packet), then *linked* once, and then worked on.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable
 from typing import Any, Final
 
 from sadik.errors import SadikError
@@ -180,7 +180,7 @@ class Batch:
         """
 
     @staticmethod
-    def of_sets(items: Sequence[tuple[bytes, bytes, bytes]], merging: bool = False) -> Batch:
+    def of_sets(items: Iterable[tuple[bytes, bytes, bytes]], merging: bool = False) -> Batch:
         """A linked batch of (digest, name, version set) of each: writes whose ``sets`` these are, or, with
         ``merging``, sets to merge.
         """

@@ -72,6 +72,9 @@ def glance(data: bytes, floor: int, now_ms: int, element: bool) -> tuple[int, in
         payload, and of the payload's end; all are 0 without a value. Then whether the view has a total.
     """
 
+def head_payload(floor: int, created: int, kind: int) -> bytes:
+    """The payload of a head."""
+
 def created(data: bytes, kind: int) -> int:
     """The latest creation among the heads of one kind; 0 without such a head."""
 

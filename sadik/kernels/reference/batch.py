@@ -143,10 +143,11 @@ class Batch:
         self.longest = max(self.longest, payload[1])
 
     @staticmethod
-    def of_sets(items: Sequence[tuple[bytes, bytes, bytes]], merging: bool = False) -> Batch:
+    def of_sets(items: Iterable[tuple[bytes, bytes, bytes]], merging: bool = False) -> Batch:
         batch = Batch()
-        data = bytearray()
+        data, sets = bytearray(), []
         for digest, name, one in items:
+            sets.append(one)
             if len(digest) != 16:
                 raise ValueError("a digest has 16 bytes")
             payload = one if merging else b""
@@ -156,7 +157,7 @@ class Batch:
         batch.data = data
         batch.link()
         if not merging:
-            batch.keep_sets([one for _, _, one in items])
+            batch.keep_sets(sets)
         return batch
 
     def digest(self, index: int) -> bytes:

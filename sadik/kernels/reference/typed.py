@@ -130,6 +130,10 @@ def glance(data: bytes, floor: int, now_ms: int, element: bool) -> tuple[int, in
     return view.kind, view.expires_at_ms, view.bottom, start, middle, stop, view.total is not None
 
 
+def head_payload(floor: int, created: int, kind: int) -> bytes:
+    return floor.to_bytes(8, "little") + created.to_bytes(8, "little") + kind.to_bytes()
+
+
 def created(data: bytes, kind: int) -> int:
     heads = [head for value in decode(data)[1] if (head := _head(value))]
     return max([head[1] for head in heads if head[2] == kind], default=0)

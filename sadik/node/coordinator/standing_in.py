@@ -22,7 +22,7 @@ from sadik.metrics.instruments import CounterChild
 from sadik.node.coordinator.flight import Flight
 from sadik.node.coordinator.refusals import end, leave
 from sadik.node.items import Item
-from sadik.node.records import Record, draw_actor
+from sadik.node.records import Mint, Record, draw_actor
 from sadik.node.repair.hints import HintStore
 from sadik.node.vnode import Vnodes
 from sadik.storage.engine import ABSENT, ERROR, STORED, ReadBatch
@@ -31,7 +31,7 @@ from sadik.storage.service import SyncService
 log = logging.getLogger("sadik.coordinator")
 
 
-class StandIn:
+class StandIn(Mint):
     """Coordinates on the hints that this node keeps.
 
     Attributes:
@@ -41,7 +41,7 @@ class StandIn:
     """
 
     def __init__(self, vnodes: Vnodes, hints: HintStore, sync: SyncService, entropy: Entropy) -> None:
-        self.actor = draw_actor(entropy)
+        super().__init__(draw_actor(entropy), vnodes.horizon)
         self.sync = sync
         self._vnodes = vnodes
         self._hints = hints
@@ -51,10 +51,6 @@ class StandIn:
 
     def _redraw_actor(self) -> None:
         self.actor = draw_actor(self._entropy)
-
-    @property
-    def horizon(self) -> int:
-        return self._vnodes.horizon
 
     def stamp_above(self, stamp: int) -> int:
         """A new stamp above ``stamp`` (``records.Mint``)."""
@@ -104,14 +100,13 @@ class StandIn:
         Otherwise a write would drop these hints as seen. The actor of the stand-in mints such a write,
         because that actor has minted the hints.
         """
-        record.mint = self
+        record.mint, self.horizon = self, self._vnodes.horizon
         if self._hints.has_sets and (
             kept := self._hints.sets_for([record.digest], self._vnodes.read_bytes_max)[0]
         ):
-            record.first = versions.merge(record.stored, kept)
-            if self._vnodes.buckets.get(record.bucket).properties.lww:
-                record.first = versions.keep_newest(record.first)
-            record.restore((record.first, False, True))
+            merged = versions.merge(record.stored, kept)
+            is_lww = self._vnodes.buckets.get(record.bucket).properties.lww
+            record.begin_with(versions.keep_newest(merged) if is_lww else merged)
 
     def is_involved(self, batch: columns.Batch) -> bool:
         """True if the own data alone may not be this node's answer to a routed batch of reads."""

@@ -5,12 +5,14 @@ from sadik.kernels.native.members cimport Members
 from sadik.node.records cimport Record
 
 
-cdef dict _NONE
+cdef list _NO_RECORDS
+cdef dict _NO_CHANGES
 
 
 @cython.final
 cdef class Elements:
-    cdef public dict records, unshown
+    cdef public list records
+    cdef public dict unshown
     cdef public Members members, seen
     cdef public object exists, lent, returned, seen_loans
     cdef public bint is_shared, is_ended, is_compared
@@ -18,4 +20,5 @@ cdef class Elements:
     cdef public Py_ssize_t read_in
     cdef uint64_t seen_print
 
-    cdef add(self, bytes name, Record record)
+    cdef add(self, Record record)
+    cpdef note_change(self, Record record)

@@ -6,20 +6,21 @@ This module is compiled (``used.pxd``).
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Final
 
 from sadik.kernels import members as kernel
 from sadik.node.records import Record
 
-_NONE: Final[dict[Any, Any]] = {}
-"""Stands for both tables until the first element is used. Reads of a whole collection use none."""
+# These stand in until the first element is used or changed. Reads of a whole collection use none.
+_NO_RECORDS: Final[list[Record]] = []
+_NO_CHANGES: Final[dict[Record, None]] = {}
 
 
 class Elements:
     """The elements of one key in a transaction.
 
     Attributes:
-        records: The elements that commands have used, by the names of their records.
+        records: The elements that commands have used.
         unshown: The elements that have changed since ``members`` was shown.
         members: The collection with the transaction's changes; None until a command looks at it.
         is_shared: ``members`` is the node's own collection.
@@ -34,8 +35,8 @@ class Elements:
     """
 
     def __init__(self) -> None:
-        self.records: dict[bytes, Record] = _NONE
-        self.unshown: dict[Record, None] = _NONE
+        self.records = _NO_RECORDS
+        self.unshown = _NO_CHANGES
         self.members: kernel.Members | None = None
         self.is_shared = self.is_ended = self.is_compared = False
         self.witness: Record | None = None
@@ -47,7 +48,13 @@ class Elements:
         self.seen_print = 0
         self.seen_loans: frozenset[bytes] | None = None
 
-    def add(self, name: bytes, record: Record) -> None:
-        if self.records is _NONE:
-            self.records, self.unshown = {}, {}
-        self.records[name] = record
+    def add(self, record: Record) -> None:
+        if self.records is _NO_RECORDS:
+            self.records = [record]
+        else:
+            self.records.append(record)
+
+    def note_change(self, record: Record) -> None:
+        if self.unshown is _NO_CHANGES:
+            self.unshown = {}
+        self.unshown[record] = None

@@ -37,7 +37,7 @@ from sadik.node.exact.term import Term, outcome_of
 from sadik.node.items import BucketName, Item, Named
 from sadik.node.options import Options
 from sadik.node.ranges import digest_range, range_of
-from sadik.node.records import EXACT_ACTOR, Record
+from sadik.node.records import EXACT_ACTOR, Mint, Record
 from sadik.node.vnode import Address, Vnodes, Wanted
 
 Found = dict[Address, Record]
@@ -50,17 +50,14 @@ _AT_ONCE: Final = 32
 """Partitions whose owners one request asks at the same time."""
 
 
-class _Copied:
+class _Copied(Mint):
     """The ``Mint`` of records that cannot be committed."""
-
-    actor: Final = EXACT_ACTOR
-    horizon: Final = 0
 
     def stamp_above(self, stamp: int) -> int:
         return stamp + 1
 
 
-COPIED: Final = _Copied()
+COPIED: Final = _Copied(EXACT_ACTOR, 0)
 
 
 class _Request(Packed, array_like=True, frozen=True):
@@ -307,7 +304,7 @@ class ExactRecords:
         """The owner's record of a key. A salvaged term takes an unreadable record for a missing one."""
         (record,) = self._records(term, [(name, key)]).values()
         if not record.readable:
-            record.restore((b"", False, True))
+            record.begin_with(b"")
         return record
 
     def _elements(self, named: Named) -> list[Item]:

@@ -25,7 +25,7 @@ from sadik.node.exact.ledger import Ledger
 from sadik.node.exact.messages import Compare, Confirm, Differences, End, Entry, Join, Message, Origin, Round
 from sadik.node.exact.talks import Talk, Talks
 from sadik.node.exact.voting import Position, Voter, Voters, is_majority, nodes_of
-from sadik.node.records import EXACT_ACTOR
+from sadik.node.records import EXACT_ACTOR, Mint
 
 log = logging.getLogger("sadik.exact")
 
@@ -85,7 +85,7 @@ class _Waiter(NamedTuple):
     done: Confirmed
 
 
-class Term:
+class Term(Mint):
     """Owns some partitions. The term also gives the stamps of their records (``records.Mint``).
 
     Args:
@@ -98,9 +98,6 @@ class Term:
         is_open: Requests may run, because a majority follows.
     """
 
-    actor: Final = EXACT_ACTOR
-    horizon: Final = 0
-
     def __init__(
         self,
         keeper: Keeper,
@@ -110,6 +107,7 @@ class Term:
         *,
         is_salvaged: bool,
     ) -> None:
+        super().__init__(EXACT_ACTOR, 0)
         self.partitions = sorted(bases)
         self.wanted = wanted
         self.is_salvaged = is_salvaged

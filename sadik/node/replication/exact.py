@@ -159,8 +159,8 @@ class ExactReplication:
             self._owners.doubt(term, record.bucket, record.digest)
         elif term and record.owner is None and upkeep.has_expired(record.stored, record.now_ms):
             upkeep.delete(term, [(record.digest, record.name, record.stored)])
-            record.base = record.first = self._vnodes.engine.get(record.digest) or b""
-            record.restore((record.base, False, True))
+            record.base = self._vnodes.engine.get(record.digest) or b""
+            record.begin_with(record.base)
 
     def mark(self, record: Record, is_marked: bool) -> str:
         return repr(self._vnodes.marks.of(record.digest, record.mint) if isinstance(record.mint, Term) else 0)
@@ -311,8 +311,7 @@ def _make_copy(transaction: Transaction, record: Record) -> None:
     """Give a record the set of its owner, or no set until the owner was asked."""
     copies = transaction.copies
     record.is_current = record.digest in copies.asked
-    record.first = copies.sets.get(record.digest, b"")
-    record.restore((record.first, False, True))
+    record.begin_with(copies.sets.get(record.digest, b""))
     if record.owner is None and isinstance(facts := copies.facts.get(record.digest), tuple):
         record.now_ms, exists = facts
         transaction.trust(record, exists)
