@@ -101,6 +101,8 @@ async def first_difference(nodes: Nodes, parts: Parts, way: str, rng: random.Ran
     walker, names = Walker(nodes, way, rng), nodes.names
     await walker.go(before, names, "healthy")
     if behind:
+        # A write that is still on its way would be lost, and its replica could make a quorum with a fallback.
+        await nodes.pass_s(0.01)
         await nodes.cut_off(behind)
         await walker.go(meanwhile, [name for name in names if name != behind], f"{behind} is cut off")
         await nodes.heal_behind(behind)
