@@ -31,7 +31,7 @@ def positions_have_no_time() -> Iterator[None]:
     both sides stand in turns, whenever they were pushed."""
 
     def marked(end: bytes, count: int, actor: int, stamp: int, left: bool) -> list[bytes]:
-        mark = list_positions.mark_of(actor, stamp)
+        mark = list_positions.mark_of(actor, stamp).to_bytes(4)
         return [one[:-4] + mark for one in list_positions.pushed(end, count, 0, 1, left)]
 
     with replaced(ordered, "pushed", marked):
