@@ -7,7 +7,6 @@ all up to a stamp below which nobody can have anything new.
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Sequence
 from typing import Final
 
@@ -17,7 +16,6 @@ _FOLD_STEP: Final = 1 << 42
 """Folds end at multiples of it, 18.6 hours."""
 _QUIET: Final = 864_000_000 << 16
 """Ten days in stamps: so long after its last increment a series may go on."""
-_HEAD: Final = struct.Struct("<QQB")
 
 
 def reduce_key(
@@ -87,7 +85,7 @@ def reopen(stored: bytes, bottom: int, kind: int) -> bytes:
 
     Each node makes the same of it. It counts as created right after the DEL: any real creation is later.
     """
-    payload = _HEAD.pack(bottom, bottom + 1, kind)
+    payload = typed.head_payload(bottom, bottom + 1, kind)
     head = versions.Value(kind, bottom + 1, 0, typed.HEAD, -1, b"", payload)
     return versions.merge(stored, versions.encode([(kind, bottom + 1)], [head]))
 
