@@ -63,7 +63,7 @@ class Journal(Mint):
     """The owner of some records. It knows the elements of their collections, and hears of each change."""
 
     def has_elements(self, record: Record) -> bool:
-        """Whether a collection has a live element."""
+        """Return True if the collection of the key ``record`` has a live element."""
         raise NotImplementedError
 
     def before_change(self, record: Record, ends_key: bool) -> None:
@@ -381,7 +381,7 @@ class Record:
         self._write(covers, _TOMBSTONE, b"", -1, b"")
 
     def begin_with(self, stored: bytes) -> None:
-        """Take another version set as that before the first change."""
+        """Replace the version set that the record starts from. ``restore(None)`` then returns to this set."""
         self.first, self._was_readable = stored, True
         self.restore(None)
 

@@ -55,7 +55,7 @@ class Kept:
         size: Memory that it took when it was asked for last.
         is_used: A command has used the collection again, so the next eviction skips it.
         life: The number of this reading of it. Marks (``Members.mark``) of another reading mean nothing.
-        known: None while nothing is known of other nodes.
+        known: The first link of a chain that has one link for each other node; None for an empty chain.
     """
 
     def __init__(self, members: kernel.Members, life: int) -> None:

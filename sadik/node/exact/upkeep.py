@@ -36,7 +36,10 @@ def packet_of(batch: columns.Batch) -> bytes:
 
 
 def check_entry(sizes: Sequence[int]) -> None:
-    """Raise ``LimitReached`` unless records of these sizes fit into one entry. The largest does not count."""
+    """Raise ``LimitReached`` if records of these sizes exceed the limit of one entry.
+
+    The limit leaves out the largest record, so a single record of any size fits.
+    """
     if sum(sizes) - max(sizes, default=0) > ENTRY_BYTES_MAX:
         raise LimitReached(f"one change of an exact bucket takes at most {ENTRY_BYTES_MAX} bytes")
 
