@@ -320,8 +320,10 @@ class KeyStory:
                 perhaps |= 1 << other
             elif all(held.get(actor, 0) >= stamp for actor, stamp in dots):
                 certain |= 1 << other
-            elif self.rewritten and any(held.get(actor, 0) >= stamp for actor, stamp in dots):
-                # What was held is the value under the event of who set its expiry anew.
+            elif (self.rewritten or len(dots) > self.writes[other].attempts) and any(
+                held.get(actor, 0) >= stamp for actor, stamp in dots
+            ):
+                # Nodes have given the value a further event: for a new expiry, or after a disk has failed.
                 perhaps |= 1 << other
         return certain, perhaps
 

@@ -53,6 +53,20 @@ def test_a_blind_write_is_above_what_its_coordinator_held() -> None:
     assert below(story_of(store), blind) == [first.number]
 
 
+def test_a_blind_write_may_be_above_a_write_of_which_it_held_one_event() -> None:
+    """A coordinator whose disk fails leaves its write to another one, so the write has two events."""
+    store = ModelStore()
+    first = store.write()
+    blind = store.blind()
+    blind.covered = first.dots
+    first.dots = ((first.dots[0][0] + 1, 1), *first.dots)
+    story = story_of(store)
+    assert below(story, blind) == []
+    assert story.maybe_below[story.bit[blind.number]] == 1 << story.bit[first.number]
+    blind.covered = ()
+    assert story_of(store).maybe_below[story.bit[blind.number]] == 0
+
+
 def test_a_blind_write_that_tells_nothing_may_be_above_all_before_its_end() -> None:
     """Absence is judged by what may be, presence by what is certain."""
     store = ModelStore()
