@@ -321,10 +321,9 @@ class Transaction(Journal):
             copy = self.loaded.get(owner.digest)
         if copy is not None and copy.kind == kind and copy.floor == floor:
             return copy
-        key = Named(self.bucket, owner.key, owner.name, owner.digest)
-        members = self.index.read_small(key, kind, floor)
+        members = self.index.read_small(owner.name, owner.digest, kind, floor)
         if members is None:
-            raise Unloaded(key, kind, floor)
+            raise Unloaded(Named(self.bucket, owner.key, owner.name, owner.digest), kind, floor)
         return members
 
     def has_elements(self, owner: Record) -> bool:

@@ -17,6 +17,7 @@ CASES = [
     pytest.param(["DEL", "k"], ["SET", "k", "new"], ["GETDEL", "k"], "new", id="new key"),
     pytest.param(["SET", "k", "old"], ["DEL", "k"], ["EXPIRE", "k", 100], 0, id="deleted key"),
     pytest.param(["SADD", "k", "a", "b"], ["SREM", "k", "a"], ["SPOP", "k", 5], ["b"], id="set"),
+    pytest.param(["GET", "k"], ["HSET", "k", "f", "new"], ["HSETNX", "k", "f", "v"], 0, id="new hash"),
     pytest.param(["RPUSH", "k", "a"], ["RPUSH", "k", "b"], ["RPOP", "k"], "b", id="list"),
     pytest.param(["RPUSH", "k", "a"], ["RPUSH", "k", "b"], ["LLEN", "k"], 2, id="read of a list"),
 ]
@@ -42,6 +43,9 @@ async def write_everywhere(nodes: Nodes, words: list[str]) -> None:
         ("RPUSH $new a", 2),
         ("XADD $x * f v", 2),
         ("LMOVE $q $new LEFT LEFT", 2),
+        ("ZPOPMIN $z", 2),
+        ("HSETNX $new f v", 2),
+        ("ZADD $new NX 1 a", 2),
     ],
 )
 def test_forwarding_takes_the_place_of_the_question(
@@ -55,11 +59,8 @@ def test_forwarding_takes_the_place_of_the_question(
             slow_links(monkeypatch)
             for name in nodes.names:
                 caller, prefix = nodes.caller(name), f"{{t}}{name}:"
-                for one in [*cases_in(SETUP), "LLEN $q", "XLEN $x"]:
+                for one in cases_in(SETUP):
                     await caller(*one.replace("$", prefix).split())
-                await nodes.caller(nodes.preference(b"{t}")[0]).pipeline(
-                    [["LLEN", f"{prefix}q"], ["XLEN", f"{prefix}x"]]
-                )
                 await nodes.pass_s(2 * ROUND_TRIP_S)
                 counts.append(await round_trips(nodes, caller, "alone", case, prefix))
             monkeypatch.undo()

@@ -22,7 +22,7 @@ from sadik.members.view import NOBODY, Targets, View
 from sadik.node.buckets import Bucket
 from sadik.node.copies import Whole
 from sadik.node.elements.index import Kept
-from sadik.node.items import CollectionKind, Digest, Item, Named
+from sadik.node.items import CollectionKind, Digest, Item
 from sadik.node.needs import Needs, replies_of
 from sadik.node.records import Record
 from sadik.node.vnode import Vnodes
@@ -310,7 +310,7 @@ class MemberComparison:
             return None
         try:
             if index.get(place) is None:
-                index.read_small(Named(bucket, name[len(bucket.prefix) + 2 :], name, place), kind, floor)
+                index.read_small(name, place, kind, floor)
             kept = index.find(name, place, kind, floor)
         except LimitReached:
             return None

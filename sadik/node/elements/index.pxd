@@ -28,9 +28,8 @@ cdef class Kept:
 
 @cython.final
 cdef class Reading:
-    cdef object key
     cdef Members members
-    cdef bytes after, last
+    cdef bytes digest, after, last
     cdef bint is_sound
 
 
@@ -48,14 +47,14 @@ cdef class MemberIndex:
     cpdef Kept current(self, key, int kind, now_ms)
     @cython.locals(kept=Kept)
     cpdef Kept find(self, bytes name, bytes digest, int kind, uint64_t floor)
-    @cython.locals(reading=Reading)
-    cpdef Members read_small(self, key, kind, floor)
+    @cython.locals(reading=Reading, found=Members)
+    cpdef Members read_small(self, bytes name, bytes digest, kind, floor, bint first_page_only=*)
     @cython.locals(limit=Py_ssize_t, size=Py_ssize_t)
     cpdef check_room(self, Members members, Py_ssize_t more)
     cdef bint _raise(self, Members found, uint64_t floor) except -1
-    cdef Reading _begin(self, key, kind, floor)
+    cdef Reading _begin(self, bytes name, bytes digest, kind, floor)
     @cython.locals(made=Members)
-    cdef bint _step(self, Reading reading) except -1
+    cdef bint _read_page(self, Reading reading, count) except -1
     cdef bint _read_record(self, key, Members found) except -1
     @cython.locals(size=Py_ssize_t, oldest=Kept)
     cdef _keep(self, bytes digest, Kept kept)

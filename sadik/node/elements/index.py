@@ -97,10 +97,10 @@ class Reading:
         is_sound: All records so far could be read.
     """
 
-    def __init__(self, key: Named, members: kernel.Members, is_sound: bool) -> None:
-        self.key = key
+    def __init__(self, digest: bytes, members: kernel.Members, is_sound: bool) -> None:
+        self.digest = digest
         self.members = members
-        self.after, self.last = range_of(key.digest)
+        self.after, self.last = range_of(digest)
         self.is_sound = is_sound
 
 
@@ -217,15 +217,20 @@ class MemberIndex:
         self._keep(digest, kept)
         return kept
 
-    def read_small(self, key: Named, kind: int, floor: int) -> kernel.Members | None:
+    def read_small(
+        self, name: bytes, digest: bytes, kind: int, floor: int, first_page_only: bool = False
+    ) -> kernel.Members | None:
         """Read a collection in one step; None if it is too large for that. Raises as ``current``."""
-        if self._index.get(key.digest) is not None and self.get(key.digest) is None:
+        found = self._index.get(digest)
+        if found is not None and found.holder is None:
             # Another reader has begun.
             return None
-        reading = self._begin(key, kind, floor)
-        if self._step(reading):
+        reading = self._begin(name, digest, kind, floor)
+        if self._read_page(reading, _FIRST_KEYS) or (
+            not first_page_only and self._read_page(reading, _PAGE_KEYS)
+        ):
             return reading.members
-        self._forget(key.digest)
+        self._forget(digest)
         return None
 
     def _raise(self, found: kernel.Members, floor: int) -> bool:
@@ -237,34 +242,33 @@ class MemberIndex:
         It is not ``is_whole`` then where some record cannot be read, or another reader has taken its place.
         Raises as ``current``.
         """
-        reading = self._begin(key, kind, floor)
-        while not self._step(reading):
+        reading = self._begin(key.name, key.digest, kind, floor)
+        is_done = self._read_page(reading, _FIRST_KEYS)
+        while not (is_done or self._read_page(reading, _PAGE_KEYS)):
             yield reading.members, False
         yield reading.members, True
 
-    def _begin(self, key: Named, kind: int, floor: int) -> Reading:
-        made = kernel.Members(key.name, kind, floor, amounts.add_up)
-        self._forget(key.digest)
+    def _begin(self, name: bytes, digest: bytes, kind: int, floor: int) -> Reading:
+        made = kernel.Members(name, kind, floor, amounts.add_up)
+        if self._index.get(digest) is not None:
+            self._forget(digest)
         # Before the first page: writes that come in between must not be missed.
-        self._index.add(key.digest, made)
-        return Reading(key, made, not self._engine.in_doubt)
+        self._index.add(digest, made)
+        return Reading(digest, made, not self._engine.in_doubt)
 
-    def _step(self, reading: Reading) -> bool:
+    def _read_page(self, reading: Reading, count: int) -> bool:
         """Read some more elements; True if they were the last ones."""
-        made, digest = reading.members, reading.key.digest
-        for count in (_FIRST_KEYS, _PAGE_KEYS):
-            page = self._engine.scan_packed(reading.after, reading.last, count, _PAGE_BYTES)
-            made.load(
-                page.taken, page.digests, page.names, page.name_lengths, page.values, page.value_lengths
-            )
-            if page.unreadable:
-                reading.is_sound = False
-                self._report(reading.after, page.last)
-            reading.after = page.last
-            self._check(digest, made.bytes_used())
-            if reading.after >= reading.last:
-                break
-        else:
+        made, digest = reading.members, reading.digest
+        taken, digests, name_lengths, value_lengths, names, values, last, unreadable = (
+            self._engine.scan_packed(reading.after, reading.last, count, _PAGE_BYTES)
+        )
+        made.load(taken, digests, names, name_lengths, values, value_lengths)
+        if unreadable:
+            reading.is_sound = False
+            self._report(reading.after, last)
+        reading.after = last
+        self._check(digest, made.bytes_used())
+        if last < reading.last:
             return False
         if reading.is_sound and self._index.get(digest) is made:
             made.is_whole = True

@@ -1,6 +1,6 @@
 cimport cython
 
-from sadik.kernels.native cimport digest, versions
+from sadik.kernels.native cimport digest, typed, versions
 from sadik.kernels.native.members cimport Members
 from sadik.node.copies cimport Copies, SentPrints
 from sadik.node.elements.comparison cimport OtherReplicas
@@ -13,4 +13,7 @@ from sadik.node.transaction cimport Transaction
 cpdef list prints_of(vnodes, bucket, list keys, OtherReplicas replicas, node)
 @cython.locals(copies=Copies, record=Record, kept=Kept, whole=tuple, unasked=list)
 cpdef confirm(Transaction transaction, OtherReplicas replicas, SentPrints sent)
+cdef Kept _read_if_short(MemberIndex index, bytes name, bytes place, tuple seen)
+@cython.locals(owner=Record)
+cdef bint _is_of_new_key(Record record, OtherReplicas replicas, SentPrints sent) except -1
 cdef bint _has_same(Record record, OtherReplicas replicas, SentPrints sent) except -1

@@ -9,15 +9,21 @@ This module is compiled (``prints.pxd``).
 
 from __future__ import annotations
 
-from sadik.errors import CorruptRecord
+from typing import Final
+
+from sadik.errors import CorruptRecord, LimitReached
 from sadik.ids import NodeId
-from sadik.kernels import digest, versions
+from sadik.kernels import digest, typed, versions
 from sadik.node.buckets import Bucket
 from sadik.node.copies import KeyPrint, SentPrints
 from sadik.node.elements.comparison import OtherReplicas
+from sadik.node.elements.index import Kept, MemberIndex
 from sadik.node.records import Record
 from sadik.node.transaction import Transaction
 from sadik.node.vnode import Vnodes
+
+_ORDERED: Final = frozenset((typed.SORTED, typed.LIST, typed.STREAM))
+"""Most commands on such collections need their order, and so all of their elements."""
 
 
 def prints_of(
@@ -26,6 +32,7 @@ def prints_of(
     """This node's fingerprints of the keys for which it makes a quorum with another node."""
     index, get, bytes_left = vnodes.member_index, vnodes.engine.get, vnodes.read_bytes_max
     bucket_name, rule, prints = bucket.name, bucket.rule, []
+    floor, now_ms = bucket.floor, vnodes.clock.wall_ms()
     for key in keys:
         name = digest.address_name(bucket_name, key)
         place = digest.name_digest(name, rule)
@@ -37,6 +44,8 @@ def prints_of(
             vnodes.check_losses()
             continue
         record, kept = versions.fingerprint(place, stored), index.get(place)
+        if kept is None and stored:
+            kept = _read_if_short(index, name, place, typed.glance(stored, floor, now_ms, False))
         if kept is None or kept.members.key != name:
             prints.append(KeyPrint(place, record))
         else:
@@ -50,11 +59,22 @@ def prints_of(
     return prints
 
 
+def _read_if_short(index: MemberIndex, name: bytes, place: bytes, seen: tuple[int, ...]) -> Kept | None:
+    """Read a short collection into memory. Otherwise the coordinator's question would have it read."""
+    if seen[0] not in _ORDERED:
+        return None
+    try:
+        index.read_small(name, place, seen[0], seen[2], True)
+    except LimitReached:
+        return None
+    return index.get(place)
+
+
 def confirm(transaction: Transaction, replicas: OtherReplicas, sent: SentPrints) -> None:
     """Take from a run's questions the records and collections that the sender has, too."""
     copies, unasked = transaction.copies, []
     for record in transaction.unasked:
-        if _has_same(record, replicas, sent):
+        if _has_same(record, replicas, sent) or _is_of_new_key(record, replicas, sent):
             copies.asked.add(record.digest)
         else:
             unasked.append(record)
@@ -67,6 +87,14 @@ def confirm(transaction: Transaction, replicas: OtherReplicas, sent: SentPrints)
             kept.note(sent.node, theirs.life, theirs.mark, 0)
             copies.compared.add(whole)
             del transaction.uncompared[whole]
+
+
+def _is_of_new_key(record: Record, replicas: OtherReplicas, sent: SentPrints) -> bool:
+    """Whether a record is an element of a key that a quorum has no record of. Such a key has no elements."""
+    owner = record.owner
+    if owner is None or owner.first or record.first or not record.readable:
+        return False
+    return _has_same(owner, replicas, sent)
 
 
 def _has_same(record: Record, replicas: OtherReplicas, sent: SentPrints) -> bool:
