@@ -214,7 +214,7 @@ cdef class Batch:
 
     # ---- once it is filled ----
 
-    def link(self):
+    cpdef link(self):
         global room_hint, bytes_hint
         cdef Py_ssize_t count = self.count
         if self.previous is not None:
@@ -267,7 +267,7 @@ cdef class Batch:
             PyMem_Free(table)
         return 0
 
-    def buckets(self):
+    cpdef list buckets(self):
         self.check()
         cdef const uint8_t* text = self.text()
         cdef const uint8_t* kinds = <const uint8_t*>PyByteArray_AS_STRING(self.kinds)
@@ -294,7 +294,7 @@ cdef class Batch:
             found.append((PyBytes_FromStringAndSize(<const char*>first_name + 1, first_name[0]), first, self.count, writes))
         return found
 
-    def set_bucket(
+    cpdef set_bucket(
         self, Py_ssize_t first, Py_ssize_t stop, uint32_t space, uint64_t floor, bint newest_only=False, int64_t ttl_ms=-1
     ):
         cdef Py_ssize_t i, length = len(self.data)

@@ -73,7 +73,7 @@ cdef object new_frame(object kind, object request, object payload):
 
 
 cdef class Traffic:
-    cdef public int64_t frames_out, frames_in, bytes_out, bytes_in
+    pass
 
 
 cdef Py_ssize_t length_of(parts) except -1:
@@ -116,15 +116,6 @@ cdef int copy_parts(parts, uint8_t* out, Py_ssize_t total) except -1:
 cdef class Writer:
     """The frame under way begins at `start` and has no length and no checksum yet; those before it are whole."""
 
-    cdef readonly object payload_bytes_max
-    cdef public Traffic traffic
-    cdef readonly int64_t messages
-    cdef uint64_t limit
-    cdef Py_ssize_t joined_max
-    cdef PyObject* data            # its size is the room so far
-    cdef Py_ssize_t start, filled
-    cdef int64_t frames
-
     def __cinit__(self, uint64_t payload_bytes_max):
         if payload_bytes_max > LENGTH_MAX:
             raise ValueError(f"a payload has 0 to {LENGTH_MAX} bytes")
@@ -140,7 +131,7 @@ cdef class Writer:
     def held_bytes(self):
         return self.filled
 
-    def add(self, int kind, uint64_t request, parts not None, Py_ssize_t room):
+    cpdef bint add(self, int kind, uint64_t request, parts, Py_ssize_t room) except -1:
         cdef Py_ssize_t length, body
         cdef uint32_t size
         cdef uint8_t* out
@@ -174,7 +165,7 @@ cdef class Writer:
         self.messages += 1
         return True
 
-    def take(self):
+    cpdef bytes take(self):
         cdef PyObject* data
         if not self.filled:
             return b""
@@ -397,12 +388,6 @@ cdef int cut(const uint8_t* data, Py_ssize_t size, list messages) except -1:
 
 
 cdef class Inbox:
-    cdef object wake
-    cdef list batches              # by kind: a list for one that is gathered, else None
-    cdef list kinds                # whose batches are not empty
-    cdef list others
-    cdef readonly bint awake
-
     def __init__(self, wake):
         self.wake = wake
         self.batches = [None] * 256
@@ -431,7 +416,7 @@ cdef class Inbox:
             self.awake = True
             self.wake()
 
-    def take(self):
+    cpdef tuple take(self):
         cdef list others = self.others
         cdef list taken = []
         self.awake = False

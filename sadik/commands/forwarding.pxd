@@ -22,6 +22,7 @@ cdef class Message:
 @cython.final
 cdef class Forwarding:
     cdef object _server, _coordinator, _executor, _timeout_ms, _loop, _now_ns
+    cdef object _add_command, _submit, _resume
     cdef bint _is_stopped
 
     @cython.locals(job=Job, messages=dict, is_shared=bint)

@@ -95,6 +95,7 @@ class Forwarding:
         self._server = server
         self._coordinator = coordinator = server.coordinator
         self._executor = executor
+        self._add_command, self._submit, self._resume = executor.add, executor.submit, executor.resume
         self._timeout_ms = timeout_ms
         self._loop = asyncio.get_running_loop()
         self._now_ns = coordinator.batches.now_ns
@@ -187,7 +188,7 @@ class Forwarding:
                     if answers[at] is not NOT_RUN:
                         pipeline.budget.left -= size_of(answers[at])
                         job.finish(answers[at])
-            self._executor.resume(pipeline)
+            self._resume(pipeline)
 
     def _words_of(self, job: Job, scripts: set[bytes]) -> list[bytes]:
         """A command for another node. That node may lack a script, so each message has its text once.
@@ -326,7 +327,7 @@ class Forwarding:
             message.jobs += pipeline.jobs
         message.left += len(pipelines)
         for pipeline in pipelines:
-            self._executor.submit(pipeline)
+            self._submit(pipeline)
         # The commands run in the next turn, and their questions can share a frame with this turn's answers.
         self._coordinator.postpone_messages()
         message.count(None)
@@ -336,7 +337,7 @@ class Forwarding:
             raise ProtocolError("a command has no name")
         if (inner := _INNER.get(words[0])) is not None and inner.arity_fits(len(words)):
             pipeline.jobs.append(job_of(pipeline.session, inner, words))
-        elif not self._executor.add(pipeline, words):
+        elif not self._add_command(pipeline, words):
             raise ProtocolError("a command without keys stands behind other commands")
 
 

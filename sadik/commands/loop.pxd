@@ -6,6 +6,8 @@ from sadik.commands.command cimport Command
 from sadik.commands.session cimport Session
 from sadik.commands.job cimport Job, Pipeline
 from sadik.commands.values cimport size_of
+from sadik.node.coordinator.batches cimport Batches
+from sadik.node.store cimport Store
 from sadik.node.records cimport Record
 from sadik.node.copies cimport Copies
 from sadik.node.transaction cimport Transaction
@@ -18,6 +20,8 @@ cdef Py_ssize_t _CHANGES_MAX
 cdef class TransactionLoop:
     cdef public list runs
     cdef object _server, _coordinator, _now_ns, _bucket, _options, _resume, _replication, _state, _sent
+    cdef Batches _batches
+    cdef Store _store
     cdef int64_t _deadline_ns
     cdef dict _holders
     cdef Copies _copies
@@ -53,3 +57,6 @@ cdef class TransactionLoop:
     @cython.locals(mark=Py_ssize_t)
     cdef _step(self, Transaction transaction, Pipeline pipeline, Job job)
     cdef _answer(self, Pipeline pipeline, Job job, result)
+    @cython.locals(other=TransactionLoop)
+    cdef _release(self)
+    cdef _end(self)

@@ -62,13 +62,14 @@ class TransactionLoop:
         self.runs: list[Run] = []
         self._server = server
         self._coordinator = coordinator = server.coordinator
-        self._now_ns = coordinator.batches.now_ns
+        self._batches, self._store = coordinator.batches, coordinator.vnodes
+        self._now_ns = self._batches.now_ns
         self._bucket = bucket
         self._options = options
         self._holders = holders
         self._resume = resume
         self._replication = coordinator.replication_of(bucket)
-        self._state = self._replication.state(coordinator.vnodes.buckets.get(bucket))
+        self._state = self._replication.state(self._store.bucket(bucket))
         self._copies = Copies()
         self._sent: SentPrints | None = None
         self._transaction: Transaction = None  # type: ignore[assignment]
@@ -81,7 +82,7 @@ class TransactionLoop:
         self._is_renewed = self._is_ended = False
 
     def start(self) -> None:
-        deadline_ns = self._coordinator.deadline_ns(self._options)
+        deadline_ns = self._batches.deadline_ns(self._options)
         pipeline = self.runs[0][0]
         self._sent = pipeline.sent
         for pipeline, _ in self.runs:
@@ -133,10 +134,9 @@ class TransactionLoop:
 
     def _is_routed(self) -> bool:
         """Whether this node is still the right one for the commands."""
-        coordinator = self._coordinator
-        if coordinator.replication_of(self._bucket) is not self._replication:
+        if self._coordinator.replication_of(self._bucket) is not self._replication:
             return False
-        state = self._replication.state(coordinator.vnodes.buckets.get(self._bucket))
+        state = self._replication.state(self._store.bucket(self._bucket))
         return state is self._state or state == self._state
 
     # Run.
@@ -144,7 +144,7 @@ class TransactionLoop:
     def _run(self) -> None:
         if self._transaction is not None:
             self._transaction.release()
-        bucket = self._coordinator.vnodes.buckets.get(self._bucket)
+        bucket = self._store.bucket(self._bucket)
         transaction = self._transaction = self._replication.begin(bucket, self._options, self._copies)
         self._ran = []
         try:
@@ -232,7 +232,7 @@ class TransactionLoop:
         if self._now_ns() >= self._deadline_ns:
             if copies.failed and (copies.asked or copies.compared) and not self._is_renewed:
                 # The silent replicas of some keys have taken the time of the other keys.
-                self._is_renewed, self._deadline_ns = True, self._coordinator.deadline_ns(self._options)
+                self._is_renewed, self._deadline_ns = True, self._batches.deadline_ns(self._options)
             elif copies.late is None:
                 copies.late = Unavailable(_LATE)
         if copies.asks > 2:
@@ -272,10 +272,11 @@ class TransactionLoop:
 
     def _on_told(self, outcome: Outcome) -> None:
         try:
-            transaction, instruments = self._transaction, self._server.instruments
+            transaction = self._transaction
             transaction.on_commit()
-            instruments.hits.value += transaction.hits
-            instruments.misses.value += transaction.misses
+            if transaction.hits or transaction.misses:
+                self._server.instruments.hits.value += transaction.hits
+                self._server.instruments.misses.value += transaction.misses
             has_failures = bool(outcome.of_writes)
             for pipeline, job in self._ran:
                 failure = self._failure_of(job, outcome) if has_failures else None

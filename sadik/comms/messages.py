@@ -10,6 +10,7 @@ Kinds and fields are for ever within one protocol version: new fields have defau
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from enum import IntEnum
 from typing import Annotated, Final, TypeVar
 
@@ -236,8 +237,7 @@ class Failure(Packed, frozen=True):
 _Message = TypeVar("_Message")
 
 
-def encode(message: msgspec.Struct) -> bytes:
-    return _ENCODER.encode(message)
+encode: Callable[[msgspec.Struct], bytes] = msgspec.msgpack.Encoder().encode
 
 
 def decoded(payload: Buffer, kind: type[_Message]) -> _Message:
@@ -250,6 +250,3 @@ def decoded(payload: Buffer, kind: type[_Message]) -> _Message:
         return msgspec.msgpack.decode(payload, type=kind)
     except DECODE_ERRORS as error:
         raise ProtocolError(f"a {kind.__name__} cannot be read: {error}") from None
-
-
-_ENCODER: Final = msgspec.msgpack.Encoder()

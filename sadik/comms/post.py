@@ -63,7 +63,8 @@ class Outbox:
             False if the link is down or its queue is full; nothing is queued then. A queued message may
             still be lost with the link.
         """
-        link = self._up[lane].get(node)
+        links = self._up[lane]
+        link = links.get(node)
         if link is None:
             return False
         writer = link.writer
@@ -99,7 +100,8 @@ class Outbox:
     def _write(self) -> None:
         writing, self._writing = self._writing, []
         for link in writing:
-            if data := link.writer.take():
+            writer = link.writer
+            if data := writer.take():
                 if self.far and link.counters.round_trip_ns > SLOW_NS and link.identity.node in self.far:
                     data = link.compression.pack(data, self._payload_bytes_max)
                 link.wire.write(data)

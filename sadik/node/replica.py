@@ -63,7 +63,7 @@ class Replica:
         self._sync = sync
         self._hint_sync = hint_sync
         self._hints = hints
-        self._instruments = instruments
+        self._received, self._reads_served = instruments.received, instruments.reads_served
         peers.on_batch(Kind.SETS, partial(self._on_sets, Kind.SETS | REPLY))
         peers.on_batch(Kind.REPAIRS, partial(self._on_sets, _REPAIRS_REPLY))
         peers.on_batch(Kind.READS, self._on_reads)
@@ -84,7 +84,7 @@ class Replica:
             log.warning("version sets from other nodes are not stored: %s", error)
         replies: Replies = []
         handed_over: Replies = []
-        received, status, first = self._instruments.received, batch.status, 0
+        status, first = batch.status, 0
         for number, (node, frame) in enumerate(messages):
             stop, reason, worst = stops[number], reasons[number], _MERGED
             for index in range(first, stop):
@@ -92,7 +92,8 @@ class Replica:
                 if status[index] == _KNOWN:
                     # A set that is known here may not be durable yet.
                     ticket = self._vnodes.ticket_last
-            received[min(reason, _LAST_REASON)].value += stop - first
+            received = self._received[min(reason, _LAST_REASON)]
+            received.value += stop - first
             reply = node, frame.request, bytes(status[first:stop]) if worst > _KNOWN else b""
             if reason == _HINT:
                 handed_over.append(reply)
@@ -126,7 +127,7 @@ class Replica:
                 log.warning("node %s sent a malformed packet of hints: %s", node, error)
                 self._peers.send(node, Kind.HINTED | REPLY, frame.request, (bytes((replica.INVALID,)),))
                 continue
-            self._instruments.received[_HINT].value += batch.count
+            self._received[_HINT].value += batch.count
             payload, ticket = b"", 0
             try:
                 sets = [(batch.digest(i), batch.name(i), batch.payload(i)) for i in range(batch.count)]
@@ -144,7 +145,7 @@ class Replica:
         except ProtocolError as error:
             self._on_malformed_reads(messages, error)
             return
-        self._instruments.reads_served.value += count
+        self._reads_served.value += count
         if self._hints.has_sets:
             compared = compare_with_hints(self._vnodes, self._hints, digests, prints)
         else:

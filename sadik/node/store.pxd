@@ -3,6 +3,7 @@ from libc.stdint cimport uint64_t
 
 from sadik.kernels.native cimport versions
 from sadik.kernels.native.batch cimport Batch
+from sadik.node.elements.index cimport MemberIndex
 from sadik.node.records cimport Journal, Record
 
 
@@ -13,12 +14,14 @@ cdef class Span:
 
 
 cdef class Store(Journal):
-    cdef public object engine, bound, buckets, hybrid, trees, deadlines, member_index
+    cdef public object engine, bound, buckets, hybrid, trees, deadlines
+    cdef public MemberIndex member_index
     cdef public object applied_at, ticket_last, refusal, _entropy, _losses_known, _value_bytes_max
     cdef public Py_ssize_t read_bytes_max
 
     @cython.locals(spans=list)
     cpdef lay_out(self, Batch batch, bint merging=*)
+    cpdef bucket(self, name)
     cpdef read(self, Batch batch)
     cdef bint _reads_own_writes(self, Batch batch) except -1
     cpdef _read(self, count, digests)

@@ -102,6 +102,11 @@ class Store(Journal):
             spans.append(Span(first, stop, bucket, writes))
         batch.spans = spans
 
+    def bucket(self, name: bytes) -> Bucket:
+        """``BucketRegistry.get``, for compiled callers."""
+        bucket = self.buckets.by_name.get(name)
+        return self.buckets.get(name) if bucket is None else bucket
+
     def _new_bucket(self, name: bytes, writes: bool, merging: bool) -> Bucket:
         buckets = self.buckets
         find: Callable[[bytes], Bucket] = (
@@ -213,7 +218,7 @@ class Store(Journal):
         for record in records:
             if record.bucket is not name:
                 name = record.bucket
-                newest_only = self.buckets.get(name).properties.lww
+                newest_only = self.bucket(name).properties.lww
             if newest_only:
                 record.stored = versions.keep_newest(record.stored)
             digests.append(record.digest)

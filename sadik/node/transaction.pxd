@@ -11,7 +11,7 @@ from sadik.node.store cimport Store
 
 
 cdef int _LIST
-cdef Py_ssize_t _NAME_BYTES_MAX
+cdef Py_ssize_t _NAME_BYTES_MAX, _SIBLINGS_MAX
 cdef frozenset _NO_LOANS
 
 
@@ -76,7 +76,7 @@ cdef class Transaction(Journal):
     cpdef dict keys_written(self, Py_ssize_t first, Py_ssize_t stop)
     @cython.locals(record=Record, members=Members)
     cpdef close(self)
-    @cython.locals(record=Record, at=Py_ssize_t, found=list)
+    @cython.locals(record=Record, at=Py_ssize_t, found=list, store=Store)
     cpdef is_valid(self)
     @cython.locals(record=Record)
     cpdef list changes(self)

@@ -36,6 +36,7 @@ _SEARCHED_MAX: Final = 256
 """A search for one live element gives up after so many others, and reads the whole collection."""
 _REMOVED_SINGLY_MAX: Final = 65_536
 _SMALL_BYTES: Final = 256
+_SIBLINGS_MAX: Final = versions.SIBLINGS_MAX
 _LIST: Final = typed.LIST
 _NAME_BYTES_MAX: Final = NAME_BYTES_MAX
 _LONG_NAME: Final = (
@@ -84,7 +85,7 @@ class Transaction(Journal):
         siblings_max: int,
     ) -> None:
         self.vnodes = self._store = vnodes
-        self.read_bytes_max = vnodes.read_bytes_max
+        self.read_bytes_max = self._store.read_bytes_max
         self.bucket = bucket
         self.copies = copies
         self.asks = asks
@@ -102,14 +103,15 @@ class Transaction(Journal):
         self.loaded: dict[bytes, kernel.Members] | None = None
         self._loans, self._any_loans = loans, not loans.is_empty
         self._prepare = prepare
-        self._get = vnodes.engine.get
-        self.index = vnodes.member_index
+        self._get = self._store.engine.get
+        self.index = self._store.member_index
         self._set_bytes_max = set_bytes_max
-        self._siblings_max = min(siblings_max, bucket.properties.siblings_max)
-        self._limits_siblings = self._siblings_max < versions.SIBLINGS_MAX
-        self._keeps_newest = bucket.properties.lww
+        properties = bucket.properties
+        self._siblings_max = min(siblings_max, properties.siblings_max)
+        self._limits_siblings = self._siblings_max < _SIBLINGS_MAX
+        self._keeps_newest = properties.lww
         self._floor = bucket.floor
-        ttl_ms = bucket.properties.ttl_ms
+        ttl_ms = properties.ttl_ms
         self.default_expiry_ms = -1 if ttl_ms is None else self.now_ms + ttl_ms
         self._keys: dict[bytes, Record] = {}
         self._elements: dict[bytes, Record] = {}
@@ -222,7 +224,7 @@ class Transaction(Journal):
         if self._stamp < self._stamp_limit and stamp < self._stamp_limit:
             self._stamp = max(self._stamp, stamp) + 1
         else:
-            hybrid = self.vnodes.hybrid
+            hybrid = self._store.hybrid
             hybrid.advance(self._stamp)
             self._stamp, self._stamp_limit = hybrid.mint(stamp), hybrid.limit()
         return self._stamp
@@ -520,21 +522,22 @@ class Transaction(Journal):
         for record, members in reversed(self._shown.items()):
             members.put(record.digest, record.name, record.first)
         self._shown = {}
-        self.vnodes.hybrid.advance(self._stamp)
+        if self._stamp:
+            self._store.hybrid.advance(self._stamp)
 
     def is_valid(self) -> bool:
         """Whether the run would do the same now, so that its changes may be stored."""
-        vnodes = self.vnodes
+        store = self._store
         try:
-            found = vnodes.engine.get_many([record.digest for record in self._records])
+            found = store.engine.get_many([record.digest for record in self._records])
         except CorruptRecord:
             return False
-        vnodes.check_losses()
-        if vnodes.actor != self._first_actor or vnodes.buckets.get(self.bucket.name).floor != self._floor:
+        store.check_losses()
+        if store.actor != self._first_actor or store.bucket(self._name).floor != self._floor:
             return False
-        if self.is_fragile and vnodes.ticket_last != self._ticket:
+        if self.is_fragile and store.ticket_last != self._ticket:
             return False
-        now_ms = vnodes.clock.wall_ms()
+        now_ms = self.vnodes.clock.wall_ms()
         for at, record in enumerate(self._records):
             if record.collection is not None and not self._is_unchanged(record, record.collection):
                 return False

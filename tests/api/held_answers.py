@@ -15,6 +15,7 @@ from typing import Any
 from sadik.config import NodeConfig, StorageConfig
 from sadik.kernels import batch as columns
 from tests.api.resp_node import World, configuration, running
+from tests.node.cluster import replace_steps
 
 Done = Callable[[columns.Batch, Sequence[int]], None]
 
@@ -39,7 +40,7 @@ class HeldWorld(World):
         self.coordinator: Any = world.node.coordinator
         replication = self.coordinator.replication_of(b"0")
         self.coordinator.submit = partial(self._submit, self.coordinator.submit)
-        replication.commit = partial(self._commit, replication.commit)
+        replace_steps(self.coordinator, commit=partial(self._commit, replication.commit))
 
     def release(self, number: int = 0) -> None:
         """Hand over one answer that is held."""

@@ -15,7 +15,7 @@ from sadik.errors import CorruptRecord, StorageFull
 from sadik.ids import NodeId
 from sadik.node.coordinator.calls import CallsOfClient
 from sadik.node.node import Node
-from tests.node.cluster import Cluster, NodeClient
+from tests.node.cluster import Cluster, NodeClient, replace_steps
 
 
 def counted(one: Cluster) -> Counter[int]:
@@ -78,8 +78,7 @@ def spoil(one: Cluster, name: str, digest: bytes) -> None:
 
 def stay_with_the_coordinator(one: Cluster) -> None:
     """After a refusal n1 tries no other node, so that its client gets the refusal."""
-    replication: Any = one.node("n1").coordinator.replication_of(b"0")
-    replication.pass_over = lambda node: False
+    replace_steps(one.node("n1").coordinator, pass_over=lambda node: False)
 
 
 class Sent(NamedTuple):

@@ -6,7 +6,6 @@ import itertools
 import random
 import sys
 from collections import Counter
-from dataclasses import replace
 
 import pytest
 
@@ -199,8 +198,7 @@ def test_failed_command_gives_a_collection_back_to_its_script() -> None:
             send = sender(one, "n1")
             await send("SADD", "s", "a", "b")
             await send("HSET", "source", "c", 1, "large", bytes(300_000))
-            replication = one.node("n1").coordinator.replication_of(b"0")
-            replication._limits = replace(replication._limits, value_bytes_max=500, set_bytes_max=1 << 18)
+            one.node("n1").coordinator.replication_of(b"0").set_bytes_max = 1 << 18
             script = """
                 redis.call('sadd', 's', 'd')
                 redis.call('srem', 's', 'a')

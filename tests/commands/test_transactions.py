@@ -9,7 +9,7 @@ from tests.api.resp_harness import Harness, decode
 from tests.api.resp_node import NIL, array, bulk, command
 from tests.commands.messages import served
 from tests.commands.nodes import OK, serving
-from tests.node.cluster import cluster, run
+from tests.node.cluster import cluster, replace_steps, run
 
 
 def test_errors_inside_a_batch_do_not_stop_it(sadik: Harness) -> None:
@@ -118,7 +118,7 @@ def test_a_step_is_refused_as_soon_as_it_replaces_too_much(monkeypatch, bucket, 
 
 
 @pytest.mark.parametrize(("bucket", "way"), [("exact", "alone"), ("plain", "alone"), ("plain", "multi")])
-def test_mset_replaces_large_values_in_several_commits(monkeypatch, bucket, way):
+def test_mset_replaces_large_values_in_several_commits(bucket, way):
     async def story():
         async with serving(1, bucket) as nodes:
             caller, keys = nodes.caller("n1"), [f"{{t}}{number}" for number in range(100)]
@@ -128,14 +128,14 @@ def test_mset_replaces_large_values_in_several_commits(monkeypatch, bucket, way)
             assert await caller("SADIK.QUORUM", "W", "1") == OK
             held = []
             mset = ["MSET", *(word for key in keys for word in (key, "v"))]
-            replication = nodes.node("n1").coordinator.replication_of(b"0")
-            commit = replication.commit
+            coordinator = nodes.node("n1").coordinator
+            replication = coordinator.replication_of(b"0")
 
             def noted(transaction, *rest):
                 held.append(transaction.size)
-                return commit(transaction, *rest)
+                return replication.commit(transaction, *rest)
 
-            monkeypatch.setattr(replication, "commit", noted)
+            replace_steps(coordinator, commit=noted)
             assert await caller.run(way, [mset], keys) == [OK]
             assert 0 < max(held) < 150_000
             assert await caller("MGET", *keys) == ["v"] * 100

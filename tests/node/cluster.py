@@ -17,6 +17,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
+from types import SimpleNamespace
 from typing import Any, NamedTuple, TypeVar
 
 from sadik.api.process import open_engine, open_hint_engine
@@ -936,6 +937,26 @@ async def cluster(count: int, **options: Any) -> AsyncIterator[Cluster]:
     await made.start()
     yield made
     await made.close()
+
+
+def replace_steps(coordinator: Any, **steps: Any) -> Callable[[], None]:
+    """Replace methods of the default bucket's replication, whose compiled class takes no attributes.
+
+    Returns:
+        A function that puts the methods back.
+    """
+    replication_of = coordinator.replication_of
+    replication = replication_of(b"0")
+
+    class Replaced(SimpleNamespace):
+        def __getattr__(self, name: str) -> Any:
+            return getattr(replication, name)
+
+    replaced = Replaced(**steps)
+    coordinator.replication_of = lambda name: (
+        replaced if (found := replication_of(name)) is replication else found
+    )
+    return partial(setattr, coordinator, "replication_of", replication_of)
 
 
 def shuffled(rng: random.Random, items: Sequence[T]) -> list[T]:

@@ -18,7 +18,7 @@ from sadik.node.buckets import BucketProperties
 from sadik.sim.files import UNLIMITED
 from tests.api.random_scripts import RandomScripts
 from tests.api.resp_node import command
-from tests.node.cluster import BUCKET, Cluster, NodeClient, cluster, run
+from tests.node.cluster import BUCKET, Cluster, NodeClient, cluster, replace_steps, run
 from tests.node.test_histories_behind import KEYS, MEMBERS, a_change
 
 pytest.importorskip("lupa.lua51")
@@ -59,19 +59,21 @@ def full(one: Cluster) -> Callable[[], None]:
 
 def too_late(one: Cluster) -> Callable[[], None]:
     """The deadline passes between the last command and the commit."""
-    all_updates: list[Any] = [life.node.coordinator.batches.updates for life in one.lives.values()]
-    for updates in all_updates:
-        updates.commit = partial(_late, updates.commit)
+    restores = []
+    for life in one.lives.values():
+        coordinator = life.node.coordinator
+        commit = coordinator.replication_of(BUCKET).commit
+        restores.append(replace_steps(coordinator, commit=partial(_late, commit)))
 
     def end() -> None:
-        for updates in all_updates:
-            del updates.commit
+        for restore in restores:
+            restore()
 
     return end
 
 
-def _late(commit: Any, records: Any, options: Any, deadline_ns: int, done: Any) -> Any:
-    return commit(records, options, 0, done)
+def _late(commit: Any, transaction: Any, options: Any, deadline_ns: int, done: Any) -> Any:
+    return commit(transaction, options, 0, done)
 
 
 async def seen(one: Cluster) -> dict[str, list[bytes]]:

@@ -64,6 +64,11 @@ cdef class Batch:
     cdef public list spans
     cdef public dict errors
 
+    cpdef link(self)
+    cpdef list buckets(self)
+    cpdef set_bucket(
+        self, Py_ssize_t first, Py_ssize_t stop, uint32_t space, uint64_t floor, bint newest_only=*, int64_t ttl_ms=*
+    )
     cdef const uint8_t* text(self) except NULL
     cdef int allocate(self, Py_ssize_t room) except -1
     cdef uint8_t* reserve(self, Py_ssize_t length) except NULL

@@ -1,6 +1,7 @@
 cimport cython
 
 from sadik.kernels.native.batch cimport Batch
+from sadik.metrics.children cimport CounterChild, HistogramChild
 from sadik.node.coordinator.flight cimport Flight, Request
 
 cdef int _FORWARD, _WRITE, _HINT, _READ, _MISSING, _DISK, _SPARE
@@ -17,13 +18,17 @@ cdef class Quorums:
     cdef public list misrouted
     cdef public object hedge, near_hedge
     cdef object _node, _now_ns, _peers, _sync, _hint_sync, _missed, _exact, _fitness, _instruments, _due_ns
+    cdef object _next_request, _nodes, _view_number, _layout
+    cdef dict _replica_seconds
+    cdef CounterChild _done
+    cdef HistogramChild _read_seconds, _write_seconds
     cdef bint _has_sites
 
     @cython.locals(batch=Batch, held=Py_ssize_t)
     cpdef ask(self, Flight flight, ticket)
     @cython.locals(at=Py_ssize_t, what=int, last_what=int, place=int, index=bytes, last_index=bytes, spares=bint)
     cdef _send(self, Flight flight, nodes, list shares, ticket)
-    @cython.locals(request=Request)
+    @cython.locals(request=Request, seconds=HistogramChild)
     cdef Request _answered(self, node, number)
     @cython.locals(request=Request)
     cpdef _on_sets(self, replies)

@@ -126,6 +126,9 @@ class Quorums:
         self._exact = exact
         self._fitness = fitness
         self._instruments = instruments
+        self._next_request, self._replica_seconds = peers.next_request, instruments.replica_seconds
+        self._done, self._read_seconds = instruments.done, instruments.read_seconds
+        self._write_seconds = instruments.write_seconds
         # No batch reaches its deadline before this time.
         self._due_ns = NEVER_NS
         peers.on_batch(Kind.SETS | REPLY, self._on_sets)
@@ -134,7 +137,12 @@ class Quorums:
         peers.on_batch(Kind.FORWARD | REPLY, self._on_answers)
 
     def on_view(self, view: View) -> None:
-        self.view = view
+        self.view, self._nodes, self._view_number, self._layout = (
+            view,
+            view.nodes,
+            view.number,
+            view.layout.mark,
+        )
         self._has_sites = len(view.site_names) > 1
 
     def on_tick(self, now_ns: int) -> None:
@@ -153,12 +161,12 @@ class Quorums:
         sync = self._hint_sync if flight.stands_in else self._sync
         shares = flight.tally.ask(sync.is_awaited and ticket > 0 and sync.pending(ticket))
         if shares:
-            self._send(flight, self.view.nodes, shares, ticket)
+            self._send(flight, self._nodes, shares, ticket)
         if runs := flight.tally.take():
             self._answer(flight, runs)
         if not self._waits(flight):
             return
-        self.flying[flight] = self.view.number
+        self.flying[flight] = self._view_number
         batch = flight.batch
         if batch.writes == batch.count:
             flight.stored = None
@@ -188,7 +196,7 @@ class Quorums:
                 self._exact.run(flight, index, self.view)
                 flight.open -= 1
                 continue
-            request = peers.next_request()
+            request = self._next_request()
             flight.open += 1
             if what == _DISK:
                 self.asked[request] = Request(flight, what, self._node, None, sets, index, now_ns)
@@ -198,7 +206,7 @@ class Quorums:
             node, owner = nodes[number], None if place < 0 else nodes[place]
             # If all nodes hold all keys, each node gets the same payload.
             if what != last_what or index != last_index or owner is not None:
-                payload = encode_share(flight, what, index, owner, self._now_ns(), self.view.layout.mark)
+                payload = encode_share(flight, what, index, owner, self._now_ns(), self._layout)
                 last_what, last_index = what, index
             self.asked[request] = Request(flight, what, node, owner, sets, index, now_ns)
             if what == _FORWARD:
@@ -241,7 +249,7 @@ class Quorums:
         if request is None or request.node != node:
             return None
         del self.asked[number]
-        seconds = self._instruments.replica_seconds.get(request.what)
+        seconds = self._replica_seconds.get(request.what)
         if seconds is not None:
             seconds.observe((self._now_ns() - request.sent_ns) / 1e9, len(request.index) // 4)
         return request
@@ -364,7 +372,7 @@ class Quorums:
         return flight.open > 0 or (flight.spared is not None and self._ask_spared(flight))
 
     def _answer(self, flight: Flight, runs: list[int]) -> None:
-        tally, instruments = flight.tally, self._instruments
+        tally = flight.tally
         missed = tally.missed
         if missed:
             refusals.name_misses(flight, self.view, runs)
@@ -373,13 +381,13 @@ class Quorums:
         if not tally.waiting and flight.started_ns:
             seconds = (self._now_ns() - flight.started_ns) / 1e9
             reads, writes = tally.reads, tally.writes
-            instruments.done.value += reads + writes - missed
+            self._done.value += reads + writes - missed
             if missed:
-                instruments.missed.value += missed
+                self._instruments.missed.value += missed
             if reads:
-                instruments.read_seconds.observe(seconds, reads)
+                self._read_seconds.observe(seconds, reads)
             if writes:
-                instruments.write_seconds.observe(seconds, writes)
+                self._write_seconds.observe(seconds, writes)
             # Other nodes coordinate, and count, the operations that are still open.
             flight.started_ns = 0
         try:

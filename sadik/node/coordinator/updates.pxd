@@ -1,9 +1,46 @@
 cimport cython
 
+from sadik.kernels.native.batch cimport Batch
+from sadik.node.coordinator.batches cimport Batches
+from sadik.node.coordinator.flight cimport Flight
 from sadik.node.records cimport Record
+from sadik.node.store cimport Store
+
+cdef object _PEER, _READER
+cdef int _STRANGE, _SHORT
+
+
+@cython.final
+cdef class Commit:
+    cdef dict failures
+    cdef Py_ssize_t open
+    cdef object _done
+
+    cpdef on_answered(self, list records, Batch batch, runs)
+    cdef count(self)
+
+
+@cython.final
+cdef class Updates:
+    cdef Batches _batches
+    cdef Store _vnodes
+    cdef object _refused, _stand_in
+
+    @cython.locals(batches=Batches, flight=Flight)
+    cdef _ask(self, Batch batch, deadline_ns, options, then)
+    @cython.locals(news=dict, has_moved=bint)
+    cpdef _on_read(self, Flight flight, view, then, batch, runs)
+    cpdef run(self, Flight part, Batch question)
+    @cython.locals(batches=Batches, batch=Batch)
+    cpdef _run(self, Flight part, view, Flight question, dict news)
+    cpdef read(self, list records, options, deadline_ns, then, refuse)
+    @cython.locals(batches=Batches, commit=Commit, flight=Flight, batch=Batch, part=list, flights=list, found=int, number=Py_ssize_t)
+    cpdef commit(self, list records, options, deadline_ns, done)
+    @cython.locals(batch=Batch)
+    cdef _write(self, Flight flight, records)
 
 
 @cython.locals(record=Record)
 cdef list _chosen(list records, bint is_foreign)
-@cython.locals(record=Record)
-cdef _reads_of(list records)
+@cython.locals(record=Record, batch=Batch)
+cdef Batch _reads_of(list records)

@@ -22,7 +22,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from sadik.errors import LimitReached, Misrouted, SadikError, StorageError, Unavailable
 from sadik.kernels import batch as columns
@@ -46,6 +46,35 @@ if TYPE_CHECKING:
 News = dict[int, bytes]
 """By read, a set that the own replica may lack. An empty set stands in for a record that cannot be read."""
 
+# The compiled module keeps these numbers where no lookup is needed.
+_PEER: Final = quorum.PEER
+_READER: Final = quorum.READER
+_STRANGE: Final = quorum.STRANGE
+_SHORT: Final = quorum.SHORT
+
+
+class Commit:
+    """Counts the batches of one commit until each has its quorum, or has failed.
+
+    Attributes:
+        open: The batches without an answer, and one more until all are sent.
+    """
+
+    def __init__(self, done: Callable[[Failures], None]) -> None:
+        self.failures: Failures = {}
+        self.open = 1
+        self._done = done
+
+    def on_answered(self, records: list[Record], batch: columns.Batch, runs: Sequence[int]) -> None:
+        for i, error in batch.errors.items():
+            self.failures.update(by_key([records[i]], error))
+        self.count()
+
+    def count(self) -> None:
+        self.open -= 1
+        if not self.open:
+            self._done(self.failures)
+
 
 class Updates:
     """Takes both steps of updates. ``refused`` counts the reads that an overloaded node refuses."""
@@ -64,31 +93,41 @@ class Updates:
         then: Callable[[Flight, News], None],
     ) -> bool:
         """Take the first step with a batch of GETs; True if the batch waits for another site."""
-        batches, view = self._batches, self._batches.view
-
-        def answered(batch: columns.Batch, runs: Sequence[int]) -> None:
-            # This ends a cycle of references, so the memory of the requests is free at once.
-            flight.done = _ignore
-            news = dict(flight.merged)
-            # Replicas have compared with the sets that were here then. A hint may have been delivered since.
-            has_moved = is_strange or batches.view is not view
-            for i in range(stored.taken) if has_moved or ERROR in stored.status else ():
-                if has_moved or stored.status[i] == ERROR:
-                    news.setdefault(i, flight.before(i))
-            then(flight, news)
-
+        batches = self._batches
         batch.link()
         self._vnodes.lay_out(batch)
-        flight = Flight(batch, [batch.count], answered, batches.now_ns(), deadline_ns, options)
+        flight = Flight(batch, [batch.count], _ignore, batches.now_ns(), deadline_ns, options)
         flight.is_internal = True
-        batches.route(flight, quorum.READER)
+        batches.route(flight, _READER)
         is_strange = self._stand_in.is_involved(batch)
+        flight.done = partial(self._on_read, flight, None if is_strange else batches.view, then)
         stored = flight.stored = self._stand_in.held(batch) if is_strange else self._vnodes.read(batch)
         if stored.taken < batch.count:
             refusals.leave(batch, stored.taken)
         replica.look(batch, stored)
         batches.ask(flight, 0)
         return flight.is_far
+
+    def _on_read(
+        self,
+        flight: Flight,
+        view: View | None,
+        then: Callable[[Flight, News], None],
+        batch: columns.Batch,
+        runs: Sequence[int],
+    ) -> None:
+        """End the first step. ``view`` is that of the read, or None if hints had a part in it."""
+        # This ends a cycle of references, so the memory of the requests is free at once.
+        flight.done = _ignore
+        news, stored = dict(flight.merged), flight.stored
+        assert stored is not None
+        # Replicas have compared with the sets that were here then. A hint may have been delivered since.
+        has_moved = self._batches.view is not view
+        if has_moved or ERROR in stored.status:
+            for i in range(stored.taken):
+                if has_moved or stored.status[i] == ERROR:
+                    news.setdefault(i, flight.before(i))
+        then(flight, news)
 
     # Kernels.
 
@@ -176,34 +215,28 @@ class Updates:
             return by_key(records, late)
         if (overload := batches.overload()) is not None:
             return by_key(records, overload)
-        failures: Failures = {}
         foreign = _chosen(records, True)
         parts = [_chosen(records, False), foreign] if foreign else [records]
-        waiting = 1
-
-        def count(part: Sequence[Record], batch: columns.Batch | None, runs: Sequence[int] = ()) -> None:
-            nonlocal waiting
-            for i, error in batch.errors.items() if batch is not None else ():
-                failures.update(by_key([part[i]], error))
-            waiting -= 1
-            if not waiting:
-                done(failures)
-
+        commit = Commit(done)
         flights: list[tuple[Flight, list[Record]]] = []
-        for part in filter(None, parts):
+        for part in parts:
+            if not part:
+                continue
             try:
                 batch = self._vnodes.batch_of(part)
             except SadikError as error:
                 # The disk may have refused a new bucket.
                 batches.fitness.look()
                 return by_key(records, error)
-            flight = Flight(batch, [batch.count], partial(count, part), now_ns, deadline_ns, options)
+            flight = Flight(
+                batch, [batch.count], partial(commit.on_answered, part), now_ns, deadline_ns, options
+            )
             flight.stands_in = part is foreign
-            found = batches.route(flight, quorum.PEER)
-            if found & quorum.STRANGE:
+            found = batches.route(flight, _PEER)
+            if found & _STRANGE:
                 text = "the layout, or who is up, has just changed; nothing was done, try again"
                 return by_key([part[i] for i in batch.errors], batches.fitness.trouble or Misrouted(text))
-            if found & quorum.SHORT:
+            if found & _SHORT:
                 return {(part[i].owner or part[i]).digest: error for i, error in batch.errors.items()}
             flights.append((flight, part))
         for number, (flight, part) in enumerate(flights):
@@ -216,11 +249,12 @@ class Updates:
                 # Earlier parts stay written, and a command may have records in both.
                 unknown = error if isinstance(error, StorageError) else StorageError(str(error))
                 unknown.maybe_applied = True
-                failures.update(by_key([one for _, rest in flights[number:] for one in rest], unknown))
+                for _, rest in flights[number:]:
+                    commit.failures.update(by_key(rest, unknown))
                 break
-            waiting += 1
+            commit.open += 1
             batches.ask(flight, ticket)
-        count((), None)
+        commit.count()
         return None
 
     def _write(self, flight: Flight, records: Sequence[Record]) -> int:

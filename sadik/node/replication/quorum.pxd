@@ -1,8 +1,18 @@
 cimport cython
 
+from sadik.kernels.native.batch cimport Batch
+from sadik.node.coordinator.batches cimport Batches
+from sadik.node.coordinator.flight cimport Flight
+from sadik.node.coordinator.updates cimport Updates
 from sadik.node.records cimport Record
 from sadik.node.copies cimport Copies
 from sadik.node.transaction cimport Transaction
+
+
+@cython.final
+cdef class BucketFacts:
+    cdef object name, properties, view, n, needs, replicas
+    cdef bint is_alone, is_one_group, holds_all
 
 
 @cython.final
@@ -18,5 +28,29 @@ cdef class Asking:
     cpdef count(self)
 
 
+@cython.final
+cdef class QuorumReplication:
+    cdef readonly object route
+    cdef Batches _batches
+    cdef Updates _updates
+    cdef BucketFacts _last_facts
+    cdef object _fitness, _collections, _stand_in, _vnodes, _hints, _loans, _hold, _flush
+    cdef public object set_bytes_max
+    cdef object _siblings_max
+
+    @cython.locals(facts=BucketFacts)
+    cdef BucketFacts _facts(self, bucket)
+    @cython.locals(facts=BucketFacts, transaction=Transaction)
+    cpdef begin(self, bucket, options, copies)
+    cdef _other_replicas(self, bucket, options)
+    @cython.locals(facts=BucketFacts)
+    cdef _needs(self, bucket, options)
+    @cython.locals(asking=Asking)
+    cpdef ask(self, Transaction transaction, options, deadline_ns, done)
+    cpdef commit(self, Transaction transaction, options, deadline_ns, done)
+
+
 @cython.locals(record=Record)
 cdef _note_asked(Copies copies, list records)
+@cython.locals(record=Record)
+cdef list _uncovered(list records, covered)

@@ -45,7 +45,7 @@ from sadik.node.transaction import Transaction
 from sadik.node.vnode import Vnodes
 
 
-class Rules:
+class BucketFacts:
     """The facts that follow from the properties of a bucket in one view.
 
     Attributes:
@@ -57,7 +57,7 @@ class Rules:
     def __init__(self, bucket: Bucket, view: View, collections: MemberRequests) -> None:
         self.name, self.properties, self.view = bucket.name, bucket.properties, view
         targets = view.targets(bucket.properties.n, bucket.name)
-        self.n = targets.n
+        self.n, self.is_alone = targets.n, view.alone
         self.is_one_group = view.alone or targets.everywhere
         self.holds_all = self.is_one_group and view.me >= 0
         self.needs = needs_of(bucket.properties, DEFAULT, targets.n)
@@ -87,10 +87,11 @@ class QuorumReplication:
         self._stand_in = stand_in
         self._vnodes = vnodes
         self._hints = hints
-        self._peers = peers
         self._loans = loans
-        self._limits = limits
-        self._last_rules: Rules | None = None
+        self.set_bytes_max, self._siblings_max = limits.set_bytes_max, limits.siblings_max
+        self._updates = batches.updates
+        self._hold, self._flush = peers.hold, peers.flush
+        self._last_facts: BucketFacts | None = None
         self.route = Routes(batches, routing).route
 
     # Routes.
@@ -112,18 +113,18 @@ class QuorumReplication:
         )
 
     def is_one_group(self, bucket: Bucket) -> bool:
-        return self._rules(bucket).is_one_group
+        return self._facts(bucket).is_one_group
 
-    def _rules(self, bucket: Bucket) -> Rules:
-        rules, view = self._last_rules, self._batches.view
+    def _facts(self, bucket: Bucket) -> BucketFacts:
+        facts, view = self._last_facts, self._batches.view
         if (
-            rules is None
-            or rules.view is not view
-            or rules.properties is not bucket.properties
-            or rules.name != bucket.name
+            facts is None
+            or facts.view is not view
+            or facts.properties is not bucket.properties
+            or facts.name != bucket.name
         ):
-            rules = self._last_rules = Rules(bucket, view, self._collections)
-        return rules
+            facts = self._last_facts = BucketFacts(bucket, view, self._collections)
+        return facts
 
     def options_of_write(
         self, bucket: Bucket, key: bytes, others: Sequence[bytes] | None, options: Options
@@ -137,18 +138,18 @@ class QuorumReplication:
     # Runs.
 
     def begin(self, bucket: Bucket, options: Options, copies: Copies) -> Transaction:
-        rules, limits = self._rules(bucket), self._limits
+        facts = self._facts(bucket)
         transaction = Transaction(
             self._vnodes,
             self._loans,
             bucket,
             copies,
-            not rules.view.alone,
-            None if rules.holds_all else self._prepare,
-            limits.set_bytes_max,
-            limits.siblings_max,
+            not facts.is_alone,
+            None if facts.holds_all else self._prepare,
+            self.set_bytes_max,
+            self._siblings_max,
         )
-        transaction.is_one_group = rules.is_one_group
+        transaction.is_one_group = facts.is_one_group
         return transaction
 
     def _prepare(self, transaction: Transaction, record: Record) -> None:
@@ -192,18 +193,18 @@ class QuorumReplication:
 
     def _other_replicas(self, bucket: Bucket, options: Options) -> OtherReplicas:
         if options is DEFAULT:
-            return self._rules(bucket).replicas
+            return self._facts(bucket).replicas
         return self._collections.replicas(self._batches.view, bucket, self._needs(bucket, options))
 
     def _needs(self, bucket: Bucket, options: Options) -> Needs:
-        rules = self._rules(bucket)
-        return rules.needs if options is DEFAULT else needs_of(bucket.properties, options, rules.n)
+        facts = self._facts(bucket)
+        return facts.needs if options is DEFAULT else needs_of(bucket.properties, options, facts.n)
 
     def ask(
         self, transaction: Transaction, options: Options, deadline_ns: int, done: Callable[[bool], None]
     ) -> None:
         asking, given = Asking(transaction, done), None if options is DEFAULT else options
-        self._peers.hold()
+        self._hold()
         try:
             if transaction.uncompared:
                 asking.open += len(transaction.uncompared)
@@ -214,13 +215,13 @@ class QuorumReplication:
                 )
                 # A comparison that fails may have met another record, so later questions ask for the records.
                 if transaction.copies.asks == 1:
-                    asking.records = [record for record in asking.records if record.digest not in covered]
+                    asking.records = _uncovered(asking.records, covered)
             if asking.records:
                 asking.open += 1
                 then = partial(self._take_records, asking, deadline_ns)
-                self._batches.updates.read(asking.records, given, deadline_ns, then, asking.refuse)
+                self._updates.read(asking.records, given, deadline_ns, then, asking.refuse)
         finally:
-            self._peers.flush()
+            self._flush()
         asking.count()
 
     def _take_records(self, asking: Asking, deadline_ns: int, flight: Flight, news: News) -> None:
@@ -264,12 +265,16 @@ class QuorumReplication:
             done(SUCCESS)
             return None
         given = None if options is DEFAULT else options
-        return self._batches.updates.commit(records, given, deadline_ns, partial(_tell, done))
+        return self._updates.commit(records, given, deadline_ns, partial(_tell, done))
 
 
 def _note_asked(copies: Copies, records: list[Record]) -> None:
     for record in records:
         copies.asked.add(record.digest)
+
+
+def _uncovered(records: list[Record], covered: set[bytes]) -> list[Record]:
+    return [record for record in records if record.digest not in covered]
 
 
 def _tell(done: Callable[[Outcome], None], failures: Failures) -> None:
