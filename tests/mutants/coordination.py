@@ -15,7 +15,6 @@ from sadik.kernels.buffers import Buffer
 from sadik.node.coordinator import batches, coordinator, flight, refusals
 from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.flight import Flight, Request
-from sadik.node.coordinator.updates import Updates
 from sadik.node.needs import Needs
 from sadik.node.store import Span
 from tests.mutants.mutant import Shim, mutant, overridden, replaced
@@ -203,7 +202,7 @@ def the_first_of_several_coordinators_answers_for_all() -> Iterator[None]:
 def an_update_asks_and_does_not_listen() -> Iterator[None]:
     """The coordinator of an APPEND or SETNX waits for R replicas, and does not merge their answers. It writes
     on its own older value."""
-    with replaced(Updates, "_learn", lambda self, question, news: {}):
+    with overridden(batches, "Updates", _learn=lambda self, question, news: {}):
         yield
 
 

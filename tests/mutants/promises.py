@@ -114,7 +114,7 @@ def a_delete_is_acknowledged_too_early() -> Iterator[None]:
             options = replace(options or Options(), w=1)
         return commit(self, records, options, *rest)
 
-    with replaced(Updates, "commit", early):
+    with overridden(batches, "Updates", commit=early):
         yield
 
 
@@ -159,7 +159,7 @@ def a_node_that_was_away_takes_no_more_writes() -> Iterator[None]:
             return by_key(records, Overloaded("the node is not ready yet; nothing was done"))
         return commit(self, records, *rest)
 
-    with replaced(Coordinator, "start", begin), replaced(Updates, "commit", refuse):
+    with replaced(Coordinator, "start", begin), overridden(batches, "Updates", commit=refuse):
         yield
 
 

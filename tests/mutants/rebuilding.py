@@ -13,13 +13,13 @@ from sadik.ids import stamp_ms
 from sadik.kernels import batch as columns
 from sadik.kernels import replica, typed, versions
 from sadik.node import collection, records, reduction, store
-from sadik.node.coordinator import merged_reads, refusals
+from sadik.node.coordinator import coordinator, merged_reads, refusals
 from sadik.node.coordinator.coordinator import Coordinator
 from sadik.node.records import Record
 from sadik.node.replication.quorum import QuorumReplication
 from sadik.node.transaction import Transaction
 from sadik.node.vnode import Vnodes
-from tests.mutants.mutant import Shim, mutant, replaced, wrapped_handlers
+from tests.mutants.mutant import Shim, mutant, overridden, replaced, wrapped_handlers
 
 _BEHIND = "test_a_node_that_has_missed_the_end_of_a_history_answers_as_one_that_knows_it"
 _ANEW = "test_a_collection_that_was_made_anew_has_no_old_element_at_a_node_that_has_missed_this"
@@ -152,7 +152,7 @@ def a_refused_script_leaves_new_elements_in_memory() -> Iterator[None]:
             members.put(*element)
         return commit(self, transaction, *rest)
 
-    with replaced(QuorumReplication, "commit", leaving):
+    with overridden(coordinator, "QuorumReplication", commit=leaving):
         yield
 
 

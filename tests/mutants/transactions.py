@@ -7,10 +7,11 @@ from typing import Any
 
 from sadik.commands.call import Call
 from sadik.commands.command import Handler
+from sadik.node.coordinator import coordinator
 from sadik.node.elements.loans import Loans
 from sadik.node.replication.quorum import QuorumReplication
 from sadik.node.transaction import Transaction
-from tests.mutants.mutant import mutant, replaced, wrapped_handlers
+from tests.mutants.mutant import mutant, overridden, replaced, wrapped_handlers
 
 _BEHIND = "test_an_update_through_a_node_that_is_behind_is_made_of_the_newest_value"
 
@@ -37,7 +38,7 @@ def _asking_until(asks_max: int) -> Any:
         transaction.asks &= transaction.copies.asks < asks_max
         return transaction
 
-    return replaced(QuorumReplication, "begin", content)
+    return overridden(coordinator, "QuorumReplication", begin=content)
 
 
 @mutant("Q1", "D2", caught_by=("Q1", "D2"), profiles=("updates",), claims=(_BEHIND,))
@@ -48,7 +49,7 @@ def a_transaction_asks_and_does_not_listen() -> Iterator[None]:
     def deaf(self: QuorumReplication, asking: Any, deadline_ns: int, flight: Any, news: Any) -> None:
         take(self, asking, deadline_ns, flight, {})
 
-    with replaced(QuorumReplication, "_take_records", deaf):
+    with overridden(coordinator, "QuorumReplication", _take_records=deaf):
         yield
 
 
@@ -72,7 +73,7 @@ def a_transaction_is_not_validated() -> Iterator[None]:
 
         ask(self, transaction, options, deadline_ns, answered)
 
-    with replaced(QuorumReplication, "ask", trusting):
+    with overridden(coordinator, "QuorumReplication", ask=trusting):
         yield
 
 

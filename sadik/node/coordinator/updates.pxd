@@ -20,7 +20,6 @@ cdef class Commit:
     cdef count(self)
 
 
-@cython.final
 cdef class Updates:
     cdef Batches _batches
     cdef Store _vnodes

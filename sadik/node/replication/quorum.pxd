@@ -28,7 +28,6 @@ cdef class Asking:
     cpdef count(self)
 
 
-@cython.final
 cdef class QuorumReplication:
     cdef readonly object route
     cdef Batches _batches
