@@ -846,6 +846,17 @@ cpdef bytes stream_id(uint64_t time_ms, uint64_t sequence):
     return PyBytes_FromStringAndSize(<char*>text, first + 1 + second)
 
 
+cpdef bytes stream_name(uint64_t time_ms, uint64_t sequence, unsigned int mark):
+    cdef unsigned char name[20]
+    cdef int at
+    for at in range(8):
+        name[at] = <unsigned char>(time_ms >> 56 - 8 * at)
+        name[8 + at] = <unsigned char>(sequence >> 56 - 8 * at)
+    for at in range(4):
+        name[16 + at] = <unsigned char>(mark >> 24 - 8 * at)
+    return PyBytes_FromStringAndSize(<char*>name, 20)
+
+
 # ---- many connections ----
 
 cdef class Line:

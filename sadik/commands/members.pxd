@@ -27,8 +27,7 @@ cdef class Replacement:
     cdef list _next_part(self)
 
 
-@cython.locals(kind=int)
-cpdef take(Call call, Record owner, names)
+cpdef take(Call call, Record owner, int kind, list names)
 @cython.locals(members=kernel.Members, found=list, with_values=bint)
 cpdef scan(Call call, int kind, bytes names_only=*)
 @cython.locals(members=kernel.Members)

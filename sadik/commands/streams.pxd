@@ -12,15 +12,15 @@ from sadik.node.records cimport Mint
 
 cdef uint64_t _PART_MAX
 cdef int _STREAM
-cdef object _pack_name
 
 
 @cython.final
+@cython.no_gc
 cdef class Trim:
     cdef bytes by
     cdef object threshold, limit
     cdef bint creates
-    cdef list rest
+    cdef Py_ssize_t stop
 
 
 @cython.locals(first=bytes, dash=bytes, second=bytes)
@@ -29,20 +29,20 @@ cdef _part_of(bytes text)
 cpdef bytes _above(number)
 cpdef tuple _ranks(kernel.Members members, low=*, high=*)
 cdef _text_of(number)
-@cython.locals(number=uint64_t, at=Py_ssize_t)
+@cython.locals(number=uint64_t, at=Py_ssize_t, text=cython.p_uchar)
 cdef uint64_t _number_at(bytes name, Py_ssize_t first) except? 0
 cdef bytes _text_in(bytes name)
 cdef Py_ssize_t _first_rank(Ordered stream) except -1
 cdef bytes _last_name(Ordered stream)
 @cython.locals(time_ms=uint64_t, sequence=uint64_t)
-cdef bytes _new_name(bytes wanted, bytes last, uint64_t now_ms, uint64_t mark)
+cdef bytes _new_name(bytes wanted, bytes last, uint64_t now_ms, unsigned int mark)
 @cython.locals(trim=Trim, at=Py_ssize_t, word=bytes, has_more=bint, is_rough=bint, has_limit=bint)
 cdef Trim _parse_trim(list words, bint adds)
 cdef _not_negative(bytes word, bytes text)
 cdef _remove(Ordered stream, entries)
 @cython.locals(stream=Ordered)
 cdef tuple _trim(Call call, Trim trim)
-@cython.locals(stream=Ordered, trim=Trim, mint=Mint, words=list, name=bytes, value=bytes)
+@cython.locals(stream=Ordered, trim=Trim, mint=Mint, given=bytes, fields=list, is_zero=bint, name=bytes, value=bytes)
 cpdef add(Call call)
 cpdef trim_entries(Call call)
 @cython.locals(stream=Ordered)

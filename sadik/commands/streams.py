@@ -12,7 +12,6 @@ This module is compiled (``streams.pxd``).
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Sequence
 from functools import partial
 from typing import Final, NamedTuple
@@ -43,7 +42,6 @@ _PART_MAX: Final = (1 << 64) - 1
 _ID_MAX: Final = (1 << 128) - 1
 _ID_BYTES: Final = 16
 _SEQUENCES: Final = 1 << 64
-_pack_name: Final = struct.Struct(">QQI").pack
 _STREAM: Final = typed.STREAM
 _NAME_BYTES: Final = 20
 _NO_NAME: Final = bytes(_NAME_BYTES)
@@ -75,9 +73,11 @@ def _text_of(number: int) -> bytes:
 
 def _number_at(name: bytes, first: int) -> int:
     """One of the two numbers of the id in an entry's name."""
-    number = 0
+    if len(name) < first + 8:
+        raise IndexError("the name has no id")
+    number, text = 0, name
     for at in range(first, first + 8):
-        number = number << 8 | name[at]
+        number = number << 8 | text[at]
     return number
 
 
@@ -113,7 +113,7 @@ def _new_name(wanted: bytes, last: bytes, now_ms: int, mark: int) -> bytes:
     """The name of an entry that follows the name ``last``. ``wanted`` is the id as XADD has it."""
     time_ms, sequence = _number_at(last, 0), _number_at(last, 8)
     if wanted == b"*" and now_ms > time_ms:
-        return _pack_name(now_ms, 0, mark)
+        return resp.stream_name(now_ms, 0, mark)
     if sequence < _PART_MAX:
         sequence += 1
     elif time_ms < _PART_MAX:
@@ -121,13 +121,13 @@ def _new_name(wanted: bytes, last: bytes, now_ms: int, mark: int) -> bytes:
     else:
         raise CommandError("ERR The stream has exhausted the last possible ID, unable to add more items")
     if wanted == b"*":
-        return _pack_name(time_ms, sequence, mark)
+        return resp.stream_name(time_ms, sequence, mark)
     given = divmod(_parse_id(wanted.removesuffix(b"-*")), _SEQUENCES)
     if wanted.endswith(b"-*") and given[0] == time_ms:
         given = time_ms, sequence
     if given < (time_ms, sequence):
         raise CommandError("ERR The ID specified in XADD is equal or smaller than the target stream top item")
-    return _pack_name(*given, mark)
+    return resp.stream_name(given[0], given[1], mark)
 
 
 # Writes.
@@ -139,14 +139,14 @@ class Trim:
     Attributes:
         by: ``MAXLEN``, ``MINID``, or empty for no trimming.
         limit: The most entries to remove; 0 for all.
-        rest: The words behind the options.
+        stop: The position of the first word behind the options.
     """
 
     def __init__(self) -> None:
         self.by = b""
         self.threshold = self.limit = 0
         self.creates = True
-        self.rest: list[bytes] = []
+        self.stop = 2
 
 
 def _parse_trim(words: list[bytes], adds: bool) -> Trim:
@@ -179,7 +179,7 @@ def _parse_trim(words: list[bytes], adds: bool) -> Trim:
         raise CommandError(f"{SYNTAX_ERROR}, XTRIM must be called with a trimming strategy")
     if has_limit and not is_rough:
         raise CommandError(f"{SYNTAX_ERROR}, LIMIT cannot be used without the special ~ option")
-    trim.rest = words[at:]
+    trim.stop = at
     return trim
 
 
@@ -228,21 +228,22 @@ def add(call: Call) -> Reply:
         # This is the rest of a long trim.
         return trim_entries(call)
     trim = _parse_trim(call.arguments, True)
-    words, wanted = trim.rest, 0
-    if words and words[0] != b"*":
-        is_open = words[0].endswith(b"-*") and words[0].count(b"-") == 1
-        wanted = _parse_id(words[0][:-2] if is_open else words[0], sequence=is_open)
-    if len(words) < 3 or not len(words) % 2:
+    given = call.arguments[trim.stop] if trim.stop < len(call.arguments) else b"*"
+    fields, is_zero = call.arguments[trim.stop + 1 :], False
+    if given != b"*":
+        is_open = given.endswith(b"-*") and given.count(b"-") == 1
+        is_zero = not _parse_id(given[:-2] if is_open else given, sequence=is_open)
+    if not fields or len(fields) % 2:
         raise wrong_arity_error("xadd")
-    if words[0] != b"*" and not wanted:
+    if is_zero:
         raise CommandError("ERR The ID specified in XADD must be greater than 0-0")
-    value = resp.bulk_array(words[1:])
+    value = resp.bulk_array(fields)
     check_value_bytes(call.server, len(value))
     stream = Ordered(call, call.record, _STREAM)
     if not (trim.creates or stream.length):
         return None
     mint = call.record.mint
-    name = _new_name(words[0], _last_name(stream), call.now_ms, mark_of(mint.actor, mint.stamp_above(0)))
+    name = _new_name(given, _last_name(stream), call.now_ms, mark_of(mint.actor, mint.stamp_above(0)))
     stream.open([value])
     stream.add(name, value)
     is_short = trim.by == b"MAXLEN" and stream.length < trim.threshold

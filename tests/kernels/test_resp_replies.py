@@ -83,6 +83,8 @@ def test_bulk_strings_and_numbers_are_written(twin: Any) -> None:
         assert twin.int_reply(number) == b":%d\r\n" % number
     assert twin.stream_id(0, 10) == b"0-10"
     assert twin.stream_id(2**64 - 1, 2**64 - 1) == b"18446744073709551615-18446744073709551615"
+    assert twin.stream_name(0x0102030405060708, 0x090A0B0C0D0E0F10, 0x11121314) == bytes(range(1, 21))
+    assert twin.stream_name(2**64 - 1, 2**64 - 1, 2**32 - 1) == b"\xff" * 20
 
 
 @TWINS

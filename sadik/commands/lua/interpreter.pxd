@@ -23,5 +23,5 @@ cdef class Interpreter:
     cdef _make_room(self, Py_ssize_t size)
 
 
-@cython.locals(texts=list)
+@cython.locals(texts=list, at=Py_ssize_t)
 cdef list _texts(tuple words)

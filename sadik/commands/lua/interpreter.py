@@ -272,14 +272,13 @@ class Interpreter:
 
 def _texts(words: tuple[object, ...]) -> list[bytes] | None:
     """The words of a command; None unless all are strings and whole numbers. Lua writes numbers slowly."""
-    texts = []
-    for word in words:
-        if isinstance(word, bytes):
-            texts.append(word)
-        elif type(word) is int and _WHOLE_MIN <= word <= _WHOLE_MAX:
-            texts.append(resp.decimal(word))
-        else:
-            return None
+    texts: list[Any] = list(words)
+    for at in range(len(texts)):
+        word = texts[at]
+        if not isinstance(word, bytes):
+            if type(word) is not int or not _WHOLE_MIN <= word <= _WHOLE_MAX:
+                return None
+            texts[at] = resp.decimal(word)
     return texts or None
 
 

@@ -276,3 +276,6 @@ def decimal(number: int) -> bytes:
 
 def stream_id(time_ms: int, sequence: int) -> bytes:
     """The text of a stream's id. Both parts are uint64."""
+
+def stream_name(time_ms: int, sequence: int, mark: int) -> bytes:
+    """The name of a stream's entry: the two parts of its id and a uint32, all big-endian."""

@@ -29,6 +29,7 @@ from sadik.kernels.reference.resp_plain import (
     plain,
     replies_to,
     stream_id,
+    stream_name,
 )
 
 __all__ = [
@@ -50,6 +51,7 @@ __all__ = [
     "encode_run",
     "int_reply",
     "stream_id",
+    "stream_name",
     "take_plain",
 ]
 

@@ -474,3 +474,7 @@ def decimal(number: int) -> bytes:
 
 def stream_id(time_ms: int, sequence: int) -> bytes:
     return b"%d-%d" % (time_ms, sequence)
+
+
+def stream_name(time_ms: int, sequence: int, mark: int) -> bytes:
+    return time_ms.to_bytes(8, "big") + sequence.to_bytes(8, "big") + mark.to_bytes(4, "big")
