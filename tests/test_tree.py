@@ -64,6 +64,7 @@ EVENT_LOOP_FILES = (
     "members/commits.py",
     "members/membership.py",
     "node/background.py",
+    "node/handing_over.py",
     "node/backups/checkpoints.py",
     "node/backups/restoring.py",
     "node/whole_buckets/changes.py",

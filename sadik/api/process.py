@@ -1,8 +1,9 @@
 """The node process: clock, files and network, the node, its listeners, and signals.
 
 Start order: birth record (a new directory with seed nodes gets its cluster from one of them), engines, links
-to other nodes, RESP, HTTP, ready line. Stop order: listeners close, requests in progress are answered,
-background work ends, everything is synced, the directory is unlocked.
+to other nodes, RESP, HTTP, ready line. Stop order: the node leaves the map of Redis Cluster and hands over,
+listeners close, requests in progress are answered, background work ends, everything is synced, the directory
+is unlocked.
 """
 
 from __future__ import annotations
@@ -344,8 +345,6 @@ async def assemble(
         kept=shared_state,
     )
     cleanup.push_async_callback(node.close)
-    if drained is not None:
-        cleanup.push_async_callback(drained)
     export_node(registry, node)
     export_disk(registry, partial(disk_of, config, files))
     registry.gauge_function(
@@ -385,8 +384,11 @@ async def assemble(
     )
     resp.pubsub.connect(node.peers)
     resp.cluster.connect(node.birth.cluster_id, node.peers, node.transport.statistics)
-    # Requests of HTTP are commands, too, so the executor ends after both servers.
+    # Requests of HTTP and of other nodes are commands, too, so the executor ends after all of them.
     cleanup.push_async_callback(resp.executor.stop)
+    cleanup.push_async_callback(node.hand_over.finish)
+    if drained is not None:
+        cleanup.push_async_callback(drained)
     http: HttpServer | None = None
     if with_http:
         overview = Overview(
@@ -435,6 +437,8 @@ async def assemble(
         http=advertised_at(http_address, advertised) if http_address else "",
     )
     quotas.start()
+    cleanup.push_async_callback(node.hand_over.begin)
+    cleanup.push_async_callback(resp.cluster.withdraw)
     probe_address = http.probe_address if http is not None else None
     return Serving(
         node, registry, resp, resp_address, http_address, peer_address, probe_address, cluster_address, http

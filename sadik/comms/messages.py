@@ -123,6 +123,9 @@ class Kind(IntEnum):
     """Question of a node without a birth record to its seed: the facts of the cluster."""
     VOTE = 50
     """Agreement to a commit of a layout."""
+    STOPPING = 55
+    """The sender is about to close its links. The reply says that no request of the receiver waits for it
+    (``node/handing_over.py``)."""
     PROCESS = 56
     """An operator's order for another process of the sender's node (``node/siblings.py``)."""
 

@@ -206,6 +206,11 @@ class Peers:
             self._set_timer(due_s)
         return request
 
+    def calls_to(self, node: NodeId) -> dict[int, int]:
+        """The kinds of the calls that wait for a node's reply in the data lane, by their request ids."""
+        calls = self._waiting.items()
+        return {request: call.kind for request, call in calls if call.node == node and call.lane == DATA}
+
     def _send_request(self, node: NodeId, kind: int, payload: bytes, lane: int) -> int:
         if len(self._waiting) >= self._calls_max:
             raise Overloaded(f"{self._calls_max} calls to other nodes wait for their replies")

@@ -135,6 +135,7 @@ class Members:
         self._alive_stored_ms: int | None = None
         self._links: dict[NodeId, Identity] = {}
         self._heard: dict[NodeId, None] = {}
+        self._stopping: set[NodeId] = set()
         # The last run of each node that has told of a level below ``level_needed``.
         self._outdated: dict[NodeId, int] = {}
         self._since: dict[NodeId, tuple[int, int]] = {}
@@ -189,7 +190,7 @@ class Members:
                 self._transport.introduce(seed)
         self._apply_changes()
         self._spawn(self._rounds)
-        for node in self._live():
+        for node in self.linked():
             self._spawn(partial(self._gossip_with, node))
 
     async def stop(self) -> None:
@@ -294,6 +295,17 @@ class Members:
             self.health.is_unfit = is_unfit
             self.local_change()
 
+    async def tell_stop(self, timeout_ms: int) -> None:
+        """Tell all nodes at once that others should coordinate in the place of this one, because it stops."""
+        self.health.is_unfit = True
+        await asyncio.gather(*(self._gossip_with(node, timeout_ms=timeout_ms) for node in self.linked()))
+
+    def note_stop(self, node: NodeId) -> None:
+        """Count a node as down in the view, because it is about to close its link."""
+        if node in self._links:
+            self._stopping.add(node)
+            self._update_view()
+
     def check_level(self, level: int, what: str, *, told_only: bool = False) -> None:
         """Raise ``Unavailable`` unless all members have a feature level; see ``Gossip.check_level``."""
         nodes = self.present() & self._gossip.levels.keys() if told_only else self.present()
@@ -376,6 +388,7 @@ class Members:
             return
         self._links[identity.node] = identity
         self._heard.pop(identity.node, None)
+        self._stopping.discard(identity.node)
         self._since[identity.node] = self._now()
         self._gossip.forget(identity.node)
         log.info("node %s is up", identity.node, extra={"subject": identity.node})
@@ -387,6 +400,7 @@ class Members:
         if self._links.pop(node, None) is None:
             return
         self._heard.pop(node, None)
+        self._stopping.discard(node)
         self.health.forget(node)
         self._since[node] = self._now()
         log.info("node %s is down: %s", node, reason, extra={"subject": node})
@@ -443,7 +457,7 @@ class Members:
         try:
             while self._unspread:
                 self._unspread = False
-                own = [node for node in self._live() if node_of(node) == node_of(self.me)]
+                own = [node for node in self.linked() if node_of(node) == node_of(self.me)]
                 await asyncio.gather(
                     *map(self._gossip_with, own + self._choose(self._others(), SPREAD_PEERS))
                 )
@@ -467,12 +481,12 @@ class Members:
         self._drop_links()
         self._store_changes()
         self._update_view()
-        live = self._live()
+        live = self.linked()
         self._counts["rounds"] += 1
         if self._counts["rounds"] % SEED_ROUNDS == 0:
             addresses = {str(seed) for seed in self._seeds}
             live = [node for node in live if self._peer_of(node) in addresses] or live
-        unheard = [node for node in self._live() if node not in self._heard]
+        unheard = [node for node in self.linked() if node not in self._heard]
         chosen = dict.fromkeys(self._choose(live, 1) + self._choose(unheard, 1))
         if len(chosen) == 1:
             await self._gossip_with(*chosen)
@@ -522,13 +536,13 @@ class Members:
             self._apply_changes()
         return learned
 
-    def _live(self) -> list[NodeId]:
+    def linked(self) -> list[NodeId]:
         """Other nodes with a link, sorted."""
         return sorted(self._links)
 
     def _others(self) -> list[NodeId]:
         """The same without the processes of this node."""
-        return [node for node in self._live() if node_of(node) != node_of(self.me)]
+        return [node for node in self.linked() if node_of(node) != node_of(self.me)]
 
     def _choose(self, nodes: Sequence[NodeId], count: int) -> list[NodeId]:
         """Up to ``count`` of the nodes, at random."""
@@ -606,7 +620,7 @@ class Members:
         if layout is not self.view.layout and not self._ordering.is_usable(layout):
             # Until then this node goes on by the one in use, and says so.
             layout = self.view.layout
-        heard = {*self._heard}
+        heard = self._heard.keys() - self._stopping
         if layout is not self.state.layout:
             # Others may be steps ahead by now: nobody who comes back is asked by this one.
             heard &= {node for node, is_up in zip(self.view.nodes, self.view.up, strict=True) if is_up}

@@ -1,4 +1,5 @@
-"""Unfit nodes leave the coordination to other replicas. Their disk takes no writes, or their clock is off.
+"""Unfit nodes leave the coordination to other replicas. Their disk takes no writes, their clock is off, or
+they are about to stop (``handing_over.py``).
 
 An unfit node still works as a replica as far as it can, and the other replicas make the quorum. But the
 writes that it coordinates fail, and any node may forward writes to it. So the node says by gossip that it is
@@ -45,6 +46,7 @@ class Fitness:
     Attributes:
         unfit: The unfit nodes. Each change makes a new set.
         trouble: The error with which this node refuses writes, if it is unfit itself.
+        is_stopping: This node is unfit for good. It refuses writes as misrouted.
         node: This node.
         health: The health of the members, by gossip.
         tell: Tells the members whether this node is unfit.
@@ -53,6 +55,7 @@ class Fitness:
     def __init__(self, node: NodeId, vnodes: Vnodes, clock_offset_max_ms: int) -> None:
         self.unfit: frozenset[NodeId] = frozenset()
         self.trouble: SadikError | None = None
+        self.is_stopping = False
         self.health = Health(vnodes.clock)
         self.tell: Callable[[bool], None] = lambda is_unfit: None
         self.node = node
@@ -69,10 +72,17 @@ class Fitness:
         self.trouble = self._clock_trouble() or self._disk_trouble(now_ns)
         if self._refused:
             self._refused = {node: until_ns for node, until_ns in self._refused.items() if until_ns > now_ns}
-        unfit = self.health.unfit.union(self._refused, (self.node,) if self.trouble is not None else ())
+        is_unfit = self.trouble is not None or self.is_stopping
+        unfit = self.health.unfit.union(self._refused, (self.node,) if is_unfit else ())
         if unfit != self.unfit:
             self.unfit = unfit
-            self.tell(self.trouble is not None)
+            if not self.is_stopping:
+                self.tell(is_unfit)
+
+    def note_stop(self) -> None:
+        """This node is about to stop. The caller tells the other nodes."""
+        self.is_stopping = True
+        self.look()
 
     def note_refusal(self, node: NodeId) -> None:
         """A node has refused to coordinate, and has done nothing."""

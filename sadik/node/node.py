@@ -45,6 +45,7 @@ from sadik.node.birth import (
 from sadik.node.buckets import BucketRegistry
 from sadik.node.collection import Collector, Horizon
 from sadik.node.coordinator.coordinator import Coordinator
+from sadik.node.handing_over import HandOver
 from sadik.node.instruments import CoordinatorInstruments
 from sadik.node.items import Item
 from sadik.node.key_placement import KeyPlacement
@@ -97,6 +98,7 @@ class Node:
         birth: Who this node is.
         coordinator: What the APIs call.
         administration: What operators call.
+        hand_over: The steps before an orderly ``close``.
         admission: How much of the time background work gets.
         moves_pace: The rests of whoever moves partitions between nodes.
     """
@@ -222,6 +224,7 @@ class Node:
             collector=self.collector,
         )
         self.coordinator.join(self.members)
+        self.hand_over = HandOver(self.coordinator, self.members, self.peers, config)
         self.replica = Replica(
             peers=self.peers,
             view=lambda: self.members.view,

@@ -413,7 +413,9 @@ class Transaction(Journal):
         return known
 
     def lend(self, owner: Record, positions: Sequence[bytes]) -> None:
-        """Begin loans at the commit."""
+        """Begin loans at the commit. Raises ``Misrouted`` on a node that stops."""
+        if positions and self._loans.check_new is not None:
+            self._loans.check_new(owner.bucket, owner.key)
         elements = self._elements_of(owner)
         elements.lent = [*elements.lent, *positions]
         if positions:

@@ -432,6 +432,16 @@ class Cluster:
         """An orderly end."""
         await self.lives.pop(name).node.close()
 
+    async def terminate(self, name: str, grace_s: float = 1.0) -> None:
+        """The end after SIGTERM, in the order of ``api/process.py``."""
+        node, server = self.node(name), self.server(name)
+        await server.cluster.withdraw()
+        await node.hand_over.begin()
+        await server.drain(grace_s)
+        await node.hand_over.finish()
+        await server.executor.stop()
+        await self.stop(name)
+
     async def close(self) -> None:
         """The end of all; nothing must have failed unseen."""
         self.delay = None

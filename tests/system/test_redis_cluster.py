@@ -14,11 +14,13 @@ from pathlib import Path
 import pytest
 import redis
 import redis.asyncio
+from redis.backoff import NoBackoff
 from redis.cluster import LoadBalancingStrategy, RedisCluster
+from redis.retry import Retry
 
 from sadik import testing
 from sadik.client import SyncClient
-from tests.system.cluster_harness import Cluster
+from tests.system.cluster_harness import Cluster, wait_until
 from tests.system.conftest import needs
 from tests.system.slot_harness import (
     HOST,
@@ -201,3 +203,40 @@ def test_client_follows_nodes_that_join_die_and_return(tmp_path: Path) -> None:
             is_over.set()
             pause_s = worker.result()
     print(f"longest pause {pause_s:.2f} s; the new node was found in {joined_s:.1f} s")
+
+
+@pytest.mark.timeout(600)
+def test_node_hands_over_and_leaves_the_map_before_it_waits_for_a_subscriber(tmp_path: Path) -> None:
+    is_over = threading.Event()
+
+    def work(port: int) -> list[int]:
+        lengths: list[int] = []
+        with redis.Redis(HOST, port, retry=Retry(NoBackoff(), 0)) as client:
+            while not is_over.is_set():
+                lengths.append(client.rpush(key, "job"))
+        return lengths
+
+    with slot_nodes(tmp_path, 3) as cluster, ThreadPoolExecutor(5) as pool, cluster[0].connect() as behind:
+        stopping, *others = cluster.nodes
+        key = next(key for key in KEYS if cluster.owners(key.encode())[0] is stopping)
+        behind.sendall(b"SUBSCRIBE news\r\n")
+        assert behind.recv(1000)
+        for _ in range(12):
+            assert stopping.command(b"PUBLISH", b"news", bytes(1_000_000)) == b":1"
+        workers = [pool.submit(work, node.resp_port) for node in others * 2]
+        try:
+            stopped = pool.submit(stopping.stop)
+            wait_until(lambda: is_closed(port_of(stopping)), 60, "the port is closed")
+            assert [masters_at(node) for node in others] == [set(map(port_of, others))] * 2
+            assert not stopped.done()
+            behind.close()
+            assert stopped.result() == 0
+        finally:
+            is_over.set()
+        lengths = sorted(length for worker in workers for length in worker.result())
+        assert lengths == list(range(1, len(lengths) + 1))
+
+
+def is_closed(port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex((HOST, port)) != 0

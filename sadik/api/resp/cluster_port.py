@@ -2,6 +2,8 @@
 
 A node with such a port asks each other node for its address when their link comes up. The address is no part
 of the member table: nodes of earlier versions would drop it there, and their tables would never agree.
+
+A node that stops withdraws its address before it closes the port.
 """
 
 from __future__ import annotations
@@ -22,6 +24,9 @@ from sadik.node.coordinator.coordinator import Coordinator
 from sadik.settings import Address
 
 _ASK_MS: Final = 1000
+_TELL_MS: Final = 500
+_WITHDRAWN: Final = b"withdrawn"
+"""The payload of a request that tells of the end of the sender's port. An empty one asks for the address."""
 _CALM_NS: Final = 1_000_000_000
 """Time after a change in which other nodes may still have the earlier map."""
 _MAPS_MAX: Final = 32
@@ -58,6 +63,7 @@ class ClusterPort:
         self._view: View | None = None
         self._unfit: frozenset[NodeId] = frozenset()
         self._changed_ns = 0
+        self._is_withdrawn = False
 
     # Maps.
 
@@ -111,8 +117,22 @@ class ClusterPort:
     def connect(self, cluster_id: str, peers: Peers, statistics: Callable[[], list[LinkStatistics]]) -> None:
         """Exchange addresses with the other nodes. Call this before there are any links."""
         self._cluster_id, self._peers, self._statistics = cluster_id, peers, statistics
-        peers.serve(Kind.CLUSTER_PORT, lambda node, payload: str(self.address or "").encode())
+        peers.serve(Kind.CLUSTER_PORT, self._answer)
         peers.watch(self._on_link_up, self._on_link_down)
+
+    def _answer(self, node: NodeId, payload: bytes) -> bytes:
+        if payload == _WITHDRAWN:
+            self._forget(node)
+        return b"" if self._is_withdrawn else str(self.address or "").encode()
+
+    async def withdraw(self) -> None:
+        """Leave the maps of all other nodes. A node that hangs is not waited for long."""
+        self._is_withdrawn = True
+        if (peers := self._peers) is not None:
+            calls = (
+                peers.call(n, Kind.CLUSTER_PORT, _WITHDRAWN, timeout_ms=_TELL_MS) for n in self._linked_ms
+            )
+            await asyncio.gather(*calls, return_exceptions=True)
 
     def stop(self) -> None:
         """Ask other nodes nothing more."""
@@ -131,6 +151,10 @@ class ClusterPort:
 
     def _on_link_down(self, node: NodeId, reason: str) -> None:
         self._linked_ms.pop(node, None)
+        self._forget(node)
+
+    def _forget(self, node: NodeId) -> None:
+        """Take a node out of the maps."""
         if (task := self._asking.pop(node, None)) is not None:
             task.cancel()
         if self._others.pop(node, None) is not None:

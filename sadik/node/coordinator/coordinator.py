@@ -208,7 +208,7 @@ class Coordinator(Calls):
         The default quorums must be reachable for every key. An unfit node is not ready while a fit one is up.
         """
         unfit, view = self.fitness.unfit, self.view
-        is_worse = self.fitness.trouble is not None and any(
+        is_worse = self.node_id in unfit and any(
             is_up and node not in unfit for node, is_up in zip(view.nodes, view.up, strict=True)
         )
         return not is_worse and self._has_quorums()
@@ -240,7 +240,7 @@ class Coordinator(Calls):
     @property
     def trouble(self) -> str:
         """Why other nodes should coordinate in the place of this one; empty if there is no reason."""
-        return "" if self.fitness.trouble is None else str(self.fitness.trouble)
+        return str(self.fitness.trouble or ("the node stops" if self.fitness.is_stopping else ""))
 
     def on_view(self, view: View) -> None:
         """The layout, or who is up, has changed."""

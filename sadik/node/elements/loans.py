@@ -29,9 +29,12 @@ class Loans:
     Args:
         now_ns: Gives the monotonic time.
         length_ms: The duration of a loan.
+    Attributes:
+        check_new: Takes a bucket and a key, and raises ``Misrouted`` if this node must not begin a loan.
     """
 
     def __init__(self, now_ns: Callable[[], int], length_ms: int) -> None:
+        self.check_new: Callable[[bytes, bytes], None] | None = None
         self._now_ns = now_ns
         self._length_ns = length_ms * 1_000_000
         # By the token of the key and by position, the end of the loan.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import Counter
 
 from tests.api.cluster_port import slot_cluster
@@ -75,5 +76,24 @@ def test_address_for_all_hosts_becomes_the_host_that_the_client_has_reached() ->
             server.cluster.address = server.cluster.address._replace(host="0.0.0.0")
             assert server.cluster.map_of(b"0", "::1").master_of(0).endpoint == "::1:6001"
             assert (await one.client("n1").ask(b"CLUSTER", b"SLOTS"))[0][2][0] == b"127.0.0.1"
+
+    run(story())
+
+
+def test_node_that_stops_leaves_the_maps_while_it_waits_for_a_subscriber() -> None:
+    async def story() -> None:
+        async with slot_cluster(3) as one:
+            subscriber = one.client("n1")
+            await subscriber.call(b"SUBSCRIBE", b"news")
+            subscriber.transport.taking = False
+            assert await one.client("n1").ask(b"PUBLISH", b"news", bytes(100_000)) == 1
+            stopping = asyncio.ensure_future(one.terminate("n1", 10))
+            await one.wait_until(lambda: subscriber.connection.closing)
+            for name in ("n2", "n3"):
+                client = one.client(name)
+                assert set(await client.owners()) == {"n2", "n3"}
+                assert len(await client.ask(b"CLUSTER", b"SHARDS")) == 2
+            assert not stopping.done()
+            await stopping
 
     run(story())

@@ -1,0 +1,102 @@
+"""The steps by which a node that is told to stop leaves its work to the others, so that no request fails.
+
+``begin`` comes before the node closes its ports for clients:
+
+1. The node begins no further loans, and waits for the end of those that it has. Only its memory has them.
+2. It counts itself as unfit, and so commits no further write that another replica can coordinate. It refuses
+   such a write as misrouted, and the write is repeated at the next coordinator.
+3. It waits until the replicas have its last writes, and then tells all nodes that it is unfit. So a key never
+   has two coordinators.
+
+``finish`` comes before the node closes its links. Each other node takes this one out of its view, and answers
+when none of its requests waits for this one any more.
+
+Each wait has a time limit, because another node may hang.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+from sadik.comms.messages import Kind
+from sadik.comms.peers import Peers
+from sadik.config import NodeConfig
+from sadik.errors import InvalidRequest, Misrouted, SadikError
+from sadik.ids import NodeId
+from sadik.members.membership import Members
+from sadik.node.coordinator.calls import TICK_MS
+from sadik.node.coordinator.coordinator import Coordinator
+
+_LOOK_S: Final = 0.002
+_PATIENCE_MS: Final = 500
+"""The longest wait of each step of ``begin``."""
+
+
+class HandOver:
+    """Hands this node's work over, and answers other nodes that stop."""
+
+    def __init__(self, coordinator: Coordinator, members: Members, peers: Peers, config: NodeConfig) -> None:
+        self._coordinator = coordinator
+        self._members = members
+        self._peers = peers
+        self._asked = coordinator.batches.quorums.asked
+        self._request_ms = config.limits.request_timeout_ms
+        self._finish_ms = min(config.drain_timeout_ms, self._request_ms)
+        # Requests wait during all three steps, and must have time left for the next coordinator.
+        self._step_ms = min(config.drain_timeout_ms, self._request_ms // 6, _PATIENCE_MS)
+        self._has_lent_its_last = False
+        peers.serve(Kind.STOPPING, self._on_stopping)
+
+    async def begin(self) -> None:
+        """Let other nodes coordinate in the place of this one. It goes on as a replica."""
+        coordinator = self._coordinator
+        if not self._members.linked():
+            return
+        coordinator.loans.check_new = self._check_loan
+        await _until(lambda: coordinator.loans.is_empty, self._step_ms)
+        coordinator.fitness.note_stop()
+        self._has_lent_its_last = True
+        under_way = set(self._asked)
+        await _until(lambda: under_way.isdisjoint(self._asked), self._step_ms)
+        await self._members.tell_stop(self._step_ms)
+
+    def _check_loan(self, bucket: bytes, key: bytes) -> None:
+        """Refuse a new loan, unless the key has no other coordinator."""
+        if not self._has_lent_its_last or self._coordinator.route(bucket, key, single=True) is not None:
+            raise Misrouted(f"node {self._coordinator.node_id} stops; nothing was done, try again")
+
+    async def finish(self) -> None:
+        """Wait until no request of another node needs this one."""
+        await asyncio.gather(*map(self._sign_off, self._members.linked()))
+
+    async def _sign_off(self, node: NodeId) -> None:
+        with suppress(SadikError):
+            try:
+                await self._peers.call(node, Kind.STOPPING, b"", timeout_ms=self._finish_ms)
+            except InvalidRequest:
+                # An earlier version passes over an unfit node from its next tick on, and does not say when.
+                await asyncio.sleep(2 * TICK_MS / 1000)
+                batches, peers = self._coordinator.batches, self._peers
+                await _until(lambda: not (len(batches) or peers.statistics().serving), self._step_ms)
+
+    async def _on_stopping(self, node: NodeId, payload: bytes) -> bytes:
+        self._members.note_stop(node)
+        # Two nodes that stop at the same time must not wait for each other's answer.
+        calls = {number for number, kind in self._peers.calls_to(node).items() if kind != Kind.STOPPING}
+        shares = {number for number, one in self._asked.items() if node in (one.node, one.relay)}
+        await _until(
+            lambda: shares.isdisjoint(self._asked) and calls.isdisjoint(self._peers.calls_to(node)),
+            self._request_ms,
+        )
+        return b""
+
+
+async def _until(condition: Callable[[], bool], timeout_ms: int) -> None:
+    """Return when a condition holds, or the time is over."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(timeout_ms / 1000):
+            while not condition():  # noqa: ASYNC110  An event would cost each request something.
+                await asyncio.sleep(_LOOK_S)
