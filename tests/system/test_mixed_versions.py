@@ -10,11 +10,10 @@ import redis
 
 from sadik.client import SyncClient
 from tests.system.cluster_harness import Cluster, ClusterNode
-from tests.system.versions import built, replace_version
+from tests.system.versions import RELEASED, built, replace_version
 
 pytestmark = pytest.mark.deep
 
-RELEASED = "f6163924"
 LIMITER = "local n = redis.call('INCR', KEYS[1]) redis.call('PEXPIRE', KEYS[1], 600000) return n"
 KEYS = 6
 """So many keys of each type give each node some to coordinate."""
@@ -72,9 +71,7 @@ def use_all_nodes(cluster: Cluster, databases: list[int], done: int) -> int:
 
 @pytest.mark.timeout(1200)
 def test_nodes_of_the_last_release_are_upgraded_one_after_another(tmp_path: Path) -> None:
-    tree = tmp_path / "released"
-    tree.mkdir()
-    built(RELEASED, tree)
+    tree = built(RELEASED)
     cluster = Cluster(tmp_path / "cluster", 3)
     for node in cluster.nodes:
         node.tree = tree

@@ -24,8 +24,8 @@ EARLIER = "6a0322e"
 
 
 @pytest.fixture(scope="module")
-def earlier(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return built(EARLIER, tmp_path_factory.mktemp("earlier"))
+def earlier() -> Path:
+    return built(EARLIER)
 
 
 def try_a_limit(node: ClusterNode, *, later: list[str]) -> None:

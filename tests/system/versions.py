@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import fcntl
 import io
-import shutil
+import os
 import subprocess
 import sys
 import tarfile
@@ -15,26 +16,40 @@ import pytest
 from tests.system.cluster_harness import Cluster, ClusterNode, HttpProblem, wait_until
 
 ROOT = Path(__file__).parents[2]
+RELEASED = "f6163924"
+"""The last released commit."""
 
 
 def git(*arguments: str) -> subprocess.CompletedProcess[bytes]:
     return subprocess.run(["git", "-C", str(ROOT), *arguments], capture_output=True, check=False)
 
 
-def built(commit: str, tree: Path) -> Path:
-    """Put the sources and the kernels of a commit into a folder."""
-    archive = git("archive", commit, "sadik", "csrc", "setup.py", "pyproject.toml", "README.md")
+def unpack(commit: str, tree: Path, *paths: str) -> None:
+    """Put some files of a commit into a folder."""
+    archive = git("archive", commit, *paths)
     if archive.returncode:
         pytest.skip(f"commit {commit} is not in this copy of the repository")
     with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
         files.extractall(tree, filter="data")
-    native = Path("sadik/kernels/native")
-    if git("diff", "--quiet", commit, "--", "csrc", "setup.py", str(native)).returncode:
-        build = [sys.executable, "setup.py", "--quiet", "build_ext", "--inplace"]
-        subprocess.run(build, cwd=tree, check=True, capture_output=True)
-    else:
-        for library in (ROOT / native).glob("*.so"):
-            shutil.copy(library, tree / native)
+
+
+def built(commit: str) -> Path:
+    """The folder with the sources and the kernels of a commit. It is built once, and stays in ``build``.
+
+    The other compiled modules run from their sources, because they take longest to build.
+    """
+    tree = ROOT / "build" / "versions" / f"{commit}-{sys.implementation.cache_tag}"
+    tree.mkdir(parents=True, exist_ok=True)
+    with (tree / "built").open("a+") as mark:
+        # Tests in other processes may want the same commit.
+        fcntl.flock(mark, fcntl.LOCK_EX)
+        if not os.fstat(mark.fileno()).st_size:
+            unpack(commit, tree, "sadik", "csrc", "setup.py", "pyproject.toml", "README.md")
+            kernels = ",".join(path.stem for path in (tree / "csrc").glob("*.pyx"))
+            build = [sys.executable, "setup.py", "--quiet", "build_ext", "--inplace"]
+            environment = os.environ | {"SADIK_BUILD": kernels, "PYTHONPATH": str(tree)}
+            subprocess.run(build, cwd=tree, env=environment, check=True, capture_output=True)
+            mark.write(commit)
     return tree
 
 
