@@ -36,6 +36,8 @@ def _half(option: str, unit: int) -> int:
 
 
 _NODE: Final = "{{ $labels.instance }}"
+_CODE: Final = "{{ $labels.code }}"
+_FAILURES: Final = 'sadik_client_errors_total{cause="cluster"}'
 
 ALERTS: Final = (
     Alert(
@@ -47,12 +49,31 @@ ALERTS: Final = (
         "sadik doctor",
     ),
     Alert(
-        "SadikQuorumsFail",
+        "SadikRequestsFail",
         "critical",
-        'sum by (instance, outcome) (rate(sadik_quorum_operations_total{outcome!="done"}[5m])) > 0',
+        f"sum by (instance, code) (rate({_FAILURES}[2m])) > 0",
         "5m",
-        f"Requests through {_NODE} get no quorum ({{{{ $labels.outcome }}}})",
+        f"Requests through {_NODE} keep failing with {_CODE}",
         "Look for nodes that are down or slow: sadik doctor",
+    ),
+    Alert(
+        "SadikRequestsHaveFailed",
+        "warning",
+        f"sum by (instance, code) (increase({_FAILURES}[10m])) > 0"
+        ' unless on (instance, code) ALERTS{alertname="SadikRequestsFail", alertstate="firing"}',
+        "0m",
+        f"Some requests through {_NODE} have failed with {_CODE}",
+        "The dashboard shows when, and which nodes went down. A write that failed may have been applied",
+    ),
+    Alert(
+        "SadikRequestsAreRefused",
+        "warning",
+        # SadikLimitsReached is about the other two codes.
+        "sum by (instance, code)"
+        ' (rate(sadik_client_errors_total{cause="request", code!~"QUOTA|THROTTLED"}[10m])) > 0',
+        "30m",
+        f"Clients of {_NODE} have got {_CODE} for half an hour",
+        "Some program sends requests that are wrong or forbidden. Its log has the text of the error",
     ),
     Alert(
         "SadikExactWithoutMajority",
@@ -270,6 +291,18 @@ ROWS: Final[dict[str, tuple[Panel, ...]]] = {
                 "{{instance}} Redis": _p99("sadik_resp_request_seconds", "instance"),
                 "{{instance}} HTTP": _p99("sadik_http_request_seconds", "instance"),
             },
+        ),
+        *(
+            Panel(
+                title,
+                "ops",
+                {
+                    "{{instance}} {{code}}": _rate(
+                        "sadik_client_errors_total", "instance", "code", where=where
+                    )
+                },
+            )
+            for title, where in (("Failed requests", 'cause="cluster"'), ("Other errors", 'cause!="cluster"'))
         ),
         Panel(
             "Operations without a quorum",

@@ -24,11 +24,14 @@ EXPRESSIONS: Final = [
     *(query for row in monitoring.ROWS.values() for panel in row for query in panel.queries.values()),
 ]
 
+FAILED: Final = 'sadik_client_errors_total{cause="cluster", code="UNAVAILABLE"}'
+REFUSED: Final = 'sadik_client_errors_total{cause="request", code="CROSSSLOT"}'
 # Samples a minute apart, in the notation of promtool: start, step, how many more.
 HEALTHY: Final = {
     "sadik_ready": "1x180",
-    'sadik_quorum_operations_total{outcome="done"}': "0+60x180",
-    'sadik_quorum_operations_total{outcome="missed"}': "0x180",
+    FAILED: "0+1x100 100x80",
+    REFUSED: "0x170 0+1x10",
+    'sadik_client_errors_total{cause="protocol", code="MOVED"}': "0+60x180",
     "sadik_storage_writable": "1x180",
     "sadik_disk_free_bytes": "60000000000x180",
     "sadik_disk_size_bytes": "100000000000x180",
@@ -54,7 +57,9 @@ HEALTHY: Final = {
 }
 FAULTS: Final = {
     "SadikCannotServe": {"sadik_ready": "0x180"},
-    "SadikQuorumsFail": {'sadik_quorum_operations_total{outcome="missed"}': "0+1x180"},
+    "SadikRequestsFail": {FAILED: "0+1x180"},
+    "SadikRequestsHaveFailed": {FAILED: "0x175 1x5"},
+    "SadikRequestsAreRefused": {REFUSED: "0+1x180"},
     "SadikExactWithoutMajority": {"sadik_exact_partitions_without_majority": "5x180"},
     "SadikExactSalvaged": {"sadik_exact_salvaged_partitions_total": "_x170 4x10"},
     "SadikRefusesWrites": {"sadik_storage_writable": "0x180"},
@@ -70,7 +75,10 @@ FAULTS: Final = {
     "SadikDiskFull": {"sadik_disk_free_bytes": "9000000000x180"},
     "SadikDiskFills": {"sadik_disk_free_bytes": "49000000000-60000000x180"},
     "SadikOverloaded": {"sadik_flights_bytes": "900000x180"},
-    "SadikLimitsReached": {'sadik_quota_refusals_total{of="user", limit="requests"}': "5+60x180"},
+    "SadikLimitsReached": {
+        'sadik_quota_refusals_total{of="user", limit="requests"}': "5+60x180",
+        'sadik_client_errors_total{cause="request", code="THROTTLED"}': "5+60x180",
+    },
     "SadikSiblingsGrow": {"sadik_sibling_keys": "10+100x180"},
 }
 

@@ -9,13 +9,27 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot read or write some keys: too few replicas are up"
           description: "sadik doctor"
-      - alert: SadikQuorumsFail
-        expr: "sum by (instance, outcome) (rate(sadik_quorum_operations_total{outcome!=\"done\"}[5m])) > 0"
+      - alert: SadikRequestsFail
+        expr: "sum by (instance, code) (rate(sadik_client_errors_total{cause=\"cluster\"}[2m])) > 0"
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "Requests through {{ $labels.instance }} get no quorum ({{ $labels.outcome }})"
+          summary: "Requests through {{ $labels.instance }} keep failing with {{ $labels.code }}"
           description: "Look for nodes that are down or slow: sadik doctor"
+      - alert: SadikRequestsHaveFailed
+        expr: "sum by (instance, code) (increase(sadik_client_errors_total{cause=\"cluster\"}[10m])) > 0 unless on (instance, code) ALERTS{alertname=\"SadikRequestsFail\", alertstate=\"firing\"}"
+        for: 0m
+        labels: {severity: warning}
+        annotations:
+          summary: "Some requests through {{ $labels.instance }} have failed with {{ $labels.code }}"
+          description: "The dashboard shows when, and which nodes went down. A write that failed may have been applied"
+      - alert: SadikRequestsAreRefused
+        expr: "sum by (instance, code) (rate(sadik_client_errors_total{cause=\"request\", code!~\"QUOTA|THROTTLED\"}[10m])) > 0"
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "Clients of {{ $labels.instance }} have got {{ $labels.code }} for half an hour"
+          description: "Some program sends requests that are wrong or forbidden. Its log has the text of the error"
       - alert: SadikExactWithoutMajority
         expr: "sum by (instance) (sadik_exact_partitions_without_majority) > 0"
         for: 2m

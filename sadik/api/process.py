@@ -395,6 +395,7 @@ async def assemble(
             node,
             clock=clock,
             requests=lambda: [resp.instruments.latency, *(http.instruments.key_seconds() if http else ())],
+            errors=resp.instruments.client_errors.counts,
             disk=partial(disk_of, config, files),
             events=events,
             certificate_ends_ms=lambda: certificates.expires_s * 1000 if certificates else None,
@@ -420,6 +421,7 @@ async def assemble(
             logins=logins,
             quotas=quotas,
             tracer=tracer,
+            client_errors=resp.instruments.client_errors,
         )
         cleanup.push_async_callback(http.stop, grace_s)
     cleanup.push_async_callback(resp.drain, grace_s)

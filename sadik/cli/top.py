@@ -231,7 +231,7 @@ def curves(history: Document, levels: str = _LEVELS) -> list[RenderableType]:
     for name, values, shown in (
         ("requests/s", requests, "{:,.0f}".format),
         ("p99", history["p99_ms"], _milliseconds),
-        ("without quorum", history["failed"], "{:,.0f}".format),
+        ("failed", history["failed"], "{:,.0f}".format),
     ):
         found = values[-steps:]
         most = max((one for one in found if one is not None), default=0)

@@ -101,7 +101,7 @@ class Executor:
         pipeline.jobs.append(job)
         if job.command is None:
             if isinstance(job.reply, Failure):
-                self._instruments.rejected(session.last_command.decode(), job.reply)
+                self._instruments.rejected(session.last_command.decode(), job.reply, is_sent=bool(session.id))
         else:
             self._prepare(pipeline, job)
         if len(pipeline.jobs) == JOBS_MAX:
@@ -261,7 +261,7 @@ class Executor:
                 last, count = command, 0
             count += 1
             if type(job.reply) is Failure:
-                self._instruments.failed(command.name, job.reply)
+                self._instruments.failed(command.name, job.reply, is_sent=bool(pipeline.session.id))
             else:
                 good += 1
             if job.inner is not None:

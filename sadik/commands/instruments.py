@@ -5,9 +5,11 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from sadik.commands.client_errors import ClientErrors
 from sadik.commands.statistics import CommandFigures, SlowLog
 from sadik.commands.values import Failure
 from sadik.env.on_demand import OnDemand
+from sadik.errors import Overloaded
 from sadik.metrics.instruments import COUNTS, SECONDS, CounterChild
 from sadik.metrics.registry import Registry
 
@@ -28,6 +30,7 @@ class RespInstruments:
     """The instruments of one RESP server; the batcher adds a whole batch to them at once.
 
     Attributes:
+        client_errors: The HTTP server counts its errors there, too.
         figures: By command, since the start or since CONFIG RESETSTAT.
         slow_log: The commands that took longest, for SLOWLOG.
         operations_s, input_s, output_s: Commands, and bytes from and to clients, in the last whole second.
@@ -43,6 +46,7 @@ class RespInstruments:
             "Scripts may add 128 words of their own; `ERR` counts all others.",
             labels=("code",),
         )
+        self.client_errors = ClientErrors(registry)
         outcomes = registry.counter(
             "sadik_resp_replies_total", "Replies to commands, by outcome: ok or error.", labels=("outcome",)
         )
@@ -90,21 +94,34 @@ class RespInstruments:
 
     # Counting.
 
-    def failed(self, name: str, reply: Failure, count: int = 1) -> None:
-        """Count an error reply to ``count`` commands that ran."""
-        self.figures[name].failed += count
-        self.error(reply, count)
+    def failed(self, name: str, reply: Failure, *, is_sent: bool = True) -> None:
+        """Count an error reply to a command that ran."""
+        self.figures[name].failed += 1
+        self.error(reply, is_sent=is_sent)
 
-    def rejected(self, name: str, reply: Failure) -> None:
+    def rejected(self, name: str, reply: Failure, *, is_sent: bool = True) -> None:
         """Count an error reply to a command that did not run; ``name`` is empty for an unknown one."""
         if name:
             self.figures[name].rejected += 1
-        self.error(reply)
+        self.error(reply, is_sent=is_sent)
 
-    def error(self, reply: Failure, count: int = 1) -> None:
-        """Count an error reply, whatever it is to, that was given ``count`` times."""
+    def error(self, reply: Failure, count: int = 1, *, is_sent: bool = True) -> None:
+        """Count an error reply, whatever it is to, that was given ``count`` times.
+
+        Args:
+            is_sent: False for a command of an HTTP request. Its client gets an answer that HTTP counts.
+        """
+        kind = self._kind_of(reply)
         self.error_replies.value += count
-        self._errors.labels(self._kind_of(reply)).value += count
+        self._errors.labels(kind).value += count
+        if is_sent:
+            self.client_errors.add(kind, count)
+
+    def refuse_connection(self, reply: Failure) -> None:
+        """Count a connection for which there is no room. Its error has the code of Redis, which is ERR."""
+        self.refused.value += 1
+        self.error(reply, is_sent=False)
+        self.client_errors.add(Overloaded.code)
 
     def _kind_of(self, reply: Failure) -> str:
         """The first word of an error, or ERR where it has none or there are too many others."""

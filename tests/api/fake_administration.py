@@ -39,6 +39,7 @@ class FakeAdministration:
     async def overview(self) -> dict[str, Any]:
         rates = {"per_second": 12.5, "p50_ms": 0.2, "p99_ms": 1.5, "p999_ms": None}
         quorums, siblings = {"missed": 1, "refused": 0}, {"keys": 2, "most": 3}
+        errors = [{"code": "UNAVAILABLE", "cause": "cluster", "count": 1}]
         report = {
             "version": "1",
             "started_ms": 1_700_000_000_000,
@@ -54,6 +55,7 @@ class FakeAdministration:
             "certificate_ends_ms": None,
             "requests": rates,
             "quorums": quorums,
+            "errors": errors,
             "siblings": siblings,
             "health": {
                 "with_all": 0,
@@ -77,6 +79,7 @@ class FakeAdministration:
             "total": {
                 "requests": {**rates, "history": [12.5]},
                 "quorums": quorums,
+                "errors": errors,
                 "keys": 5,
                 "keys_are_all": True,
                 "stored_bytes": 99,

@@ -104,6 +104,14 @@ def test_any_node_shows_all_and_names_the_one_that_is_down(cluster: Cluster, pag
     assert "/v1/" not in page.text(".events")
 
 
+def test_errors_of_clients_are_shown_with_their_cause(cluster: Cluster, page: Browser) -> None:
+    page.open(address(cluster[1]))
+    assert cluster[0].pipeline([(b"SET", b"text", b"x"), (b"LPOP", b"text")])[1].startswith(b"-WRONGTYPE")
+    says(page, "WRONGTYPE", ".errors")
+    assert "WRONGTYPE 1 the request was refused n1" in " ".join(page.text(".errors").split())
+    assert cluster[0].command(b"DEL", b"text") == b":1"
+
+
 def test_last_hour_outlives_the_page_and_the_node_that_it_is_of(cluster: Cluster, page: Browser) -> None:
     """Another node shows it, with what happened; and its figures can be read by keyboard."""
     wait_until(lambda: "down" in json.dumps(cluster[0].document("GET", "/v1/history")["marks"]), 60, "a mark")

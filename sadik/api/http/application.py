@@ -133,7 +133,9 @@ class Application:
                     if large and not reservation.take(body_bytes(response)):
                         raise problems.busy("too many bytes of bodies are in transfer; try again")
                 except Exception as error:  # noqa: BLE001  Whatever a request meets, its client gets an answer.
-                    response = problems.render(self._problem(request, error))
+                    problem = self._problem(request, error)
+                    self._instruments.count_problem(problem, route)
+                    response = problems.render(problem)
                 if "Expect" in request.headers and request.can_read_body:
                     # Answered without the 100: the body may come or not, so no request can follow.
                     response.force_close()

@@ -272,6 +272,19 @@ class Quorums(TypedDict):
     refused: int
 
 
+class ErrorCount(TypedDict):
+    """The errors with one code that clients got in the last minute.
+
+    Attributes:
+        cause: `cluster` if it could not serve a right request. `request` if that was wrong, forbidden or
+            beyond a limit. `protocol` if clients expect the error, such as `MOVED`.
+    """
+
+    code: str
+    cause: str
+    count: int
+
+
 class SiblingKeys(TypedDict):
     """Keys with more than one value.
 
@@ -352,6 +365,7 @@ class Report(TypedDict):
     disk_size_bytes: int | None
     requests: Rates
     quorums: Quorums
+    errors: list[ErrorCount]
     siblings: SiblingKeys
     health: Health | None
     read_repairs: int
@@ -416,6 +430,7 @@ class OverviewTotal(TypedDict):
 
     requests: TotalRates
     quorums: Quorums
+    errors: list[ErrorCount]
     keys: int
     keys_are_all: bool
     stored_bytes: int
@@ -525,7 +540,7 @@ class History(TypedDict):
         per_second: Requests a second.
         p50_ms: Half of the requests were faster.
         p99_ms: 99 of 100 requests were faster.
-        failed: Operations without their quorum.
+        failed: Requests that the cluster could not serve.
         hints: Hints that waited.
         marks: The oldest first.
     """

@@ -20,10 +20,10 @@ from aiohttp import HttpVersion11, web
 from aiohttp.http_exceptions import LineTooLong
 from aiohttp.streams import EMPTY_PAYLOAD, StreamReader
 
+from sadik.api.http.instruments import HttpInstruments
 from sadik.api.http.limits import HEADERS_MAX, PIPELINE_MAX, HttpLimits
 from sadik.api.http.probes import ProbeConnection, Probes
 from sadik.api.http.problems import Problem, answer_of, render
-from sadik.metrics import CounterChild
 
 _READ_BYTES: Final = 64 << 10
 """Buffered bytes of a body at which aiohttp stops reading from the socket (it allows twice that)."""
@@ -44,8 +44,7 @@ class ConnectionSet:
 
     limits: HttpLimits
     probes: Probes
-    late: CounterChild
-    malformed: CounterChild
+    instruments: HttpInstruments
     open: dict[HttpConnection, None] = field(default_factory=dict)
     lingering: int = 0
 
@@ -54,7 +53,7 @@ class ConnectionSet:
         oldest = now_s - self.limits.request_timeout_s
         for connection in list(self.open):
             if not connection.active and not connection.refused and 0.0 < connection.head_since_s <= oldest:
-                self.late.add()
+                self.instruments.late.add()
                 connection.refuse(Problem(408, "TIMEOUT", "the head of the request came too slowly"))
 
 
@@ -157,6 +156,7 @@ class HttpConnection(web.RequestHandler):
         transport = self._socket
         if transport is None or transport.is_closing():
             return
+        self._connections.instruments.count_problem(problem)
         transport.write(answer_of(problem))
         if self._connections.lingering >= _LINGERING_MAX:
             transport.close()
@@ -177,7 +177,9 @@ class HttpConnection(web.RequestHandler):
         """The answer to a request that aiohttp could not parse; the connection closes after it."""
         # aiohttp takes what it could not parse for HTTP/1.0, and would name itself as the server.
         request._version = HttpVersion11
-        response = render(self._refusal(status, exc, message))
+        problem = self._refusal(status, exc, message)
+        self._connections.instruments.count_problem(problem)
+        response = render(problem)
         response.headers["Server"] = "sadik"
         return response
 
@@ -185,7 +187,7 @@ class HttpConnection(web.RequestHandler):
         if status >= 500:
             _log.error("a request handler failed", exc_info=error)
             return Problem(500, "INTERNAL", "an internal error; the node's log has more", close=True)
-        self._connections.malformed.add()
+        self._connections.instruments.malformed.add()
         if isinstance(error, LineTooLong):
             line = len(error.args) > 1 and error.args[1] == self._connections.limits.line_bytes_max
             what, code = ("request line", 414) if line else ("header field", 431)

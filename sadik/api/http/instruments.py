@@ -7,24 +7,34 @@ from typing import Final
 
 from aiohttp import web
 
-from sadik.api.http.paths import Route
+from sadik.api.http.paths import OF_DATA, Route
+from sadik.api.http.problems import Problem
 from sadik.api.http.transfers import body_bytes
+from sadik.commands.client_errors import ClientErrors
+from sadik.errors import Overloaded
 from sadik.metrics import SECONDS, HistogramChild, Registry
 
 _METHODS: Final = ("GET", "HEAD", "PUT", "PATCH", "POST", "DELETE")
 _CLASSES: Final = ("1xx", "2xx", "3xx", "4xx", "5xx")
+_OF_CLIENTS: Final = (None, *OF_DATA, Route.BUCKETS, Route.BUCKET)
 
 
 class HttpInstruments:
     """Declares the instruments of one HTTP server in a node's registry.
 
     Args:
+        client_errors: The node's counter, which the RESP server has made.
         connections, transfer_bytes: Current values, read at every scrape.
     """
 
     def __init__(
-        self, registry: Registry, connections: Callable[[], int], transfer_bytes: Callable[[], int]
+        self,
+        registry: Registry,
+        client_errors: ClientErrors,
+        connections: Callable[[], int],
+        transfer_bytes: Callable[[], int],
     ) -> None:
+        self._client_errors = client_errors
         self._requests = registry.counter(
             "sadik_http_requests_total", "HTTP requests answered.", ("route", "method", "status")
         )
@@ -40,7 +50,7 @@ class HttpInstruments:
         self.sent_bytes = registry.counter(
             "sadik_http_sent_bytes_total", "Bytes of response bodies sent."
         ).child
-        self.refused = registry.counter(
+        self._refused = registry.counter(
             "sadik_http_connections_refused_total", "Connections closed at once because there were too many."
         ).child
         self.late = registry.counter(
@@ -63,6 +73,19 @@ class HttpInstruments:
     def key_seconds(self) -> list[HistogramChild]:
         """Durations of requests for keys, route by route."""
         return [self._seconds.labels(route.name.lower()) for route in Route if "{key}" in route.template]
+
+    def refuse_connection(self) -> None:
+        """Count a connection for which there is no room."""
+        self._refused.add()
+        self._client_errors.add(Overloaded.code)
+
+    def count_problem(self, problem: Problem, route: Route | None = None) -> None:
+        """Count an error that a client gets. A missing key is no error.
+
+        Probes, the dashboard and the commands of operators are no clients.
+        """
+        if route in _OF_CLIENTS and problem.code != "NOTFOUND":
+            self._client_errors.add(problem.code)
 
     def count(self, route: Route | None, method: str, response: web.Response, seconds: float) -> None:
         """Count one answer."""

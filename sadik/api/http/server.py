@@ -18,6 +18,7 @@ from sadik.api.http.typed_routes import Run
 from sadik.api.listening import Listener, listen
 from sadik.api.logins import Logins
 from sadik.api.traces import Tracer
+from sadik.commands.client_errors import ClientErrors
 from sadik.commands.plain_values import PlainValues
 from sadik.config import NodeConfig
 from sadik.env.certificates import Certificates
@@ -49,6 +50,7 @@ class HttpServer:
         logins: Tells who a client is.
         quotas: Limits of users and buckets; without it there are none.
         tracer: Records requests; without it its route answers 404.
+        client_errors: Counts the errors that clients get; without it no metric shows them.
     Attributes:
         probe_address: Where nothing but probes is answered, once it listens there.
     """
@@ -69,22 +71,24 @@ class HttpServer:
         logins: Logins,
         quotas: Quotas | None = None,
         tracer: Tracer | None = None,
+        client_errors: ClientErrors | None = None,
     ) -> None:
         self._listen, self._listen_to_probes = config.http.listen, config.http.probe
         self._ipv6_only = config.ipv6_only(config.http.listen)
         self._certificates = certificates
         self._limits = limits or HttpLimits.of(config)
         self.instruments = HttpInstruments(
-            registry, lambda: len(self.connections.open), lambda: self.application.budget.used
+            registry,
+            client_errors or ClientErrors(Registry(process=False)),
+            lambda: len(self.connections.open),
+            lambda: self.application.budget.used,
         )
         full = busy(f"all {self._limits.connections_max} connections are in use")
         only_probes = Problem(404, "NOROUTE", "only /health and /ready are answered at this address")
-        probes = Probes(coordinator.ready, full, self.instruments.refused.add, self._limits.linger_s)
+        probes = Probes(coordinator.ready, full, self.instruments.refuse_connection, self._limits.linger_s)
         # The metric counts those for whom there was no room.
         self._probes = Probes(coordinator.ready, only_probes, lambda: None, self._limits.linger_s)
-        self.connections = ConnectionSet(
-            self._limits, probes, self.instruments.late, self.instruments.malformed
-        )
+        self.connections = ConnectionSet(self._limits, probes, self.instruments)
         self.probe_address: Address | None = None
         self.application = Application(
             coordinator,

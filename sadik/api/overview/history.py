@@ -49,8 +49,8 @@ _Number = Annotated[int, msgspec.Meta(ge=0, lt=1 << 48)]
 Rows = npt.NDArray[np.int64]
 
 _NODES, _FAILED, _HINTS, _TIMES = range(4)
-"""Columns of a step: nodes that have told of it, operations without their quorum, hints that wait, and from
-there on requests by the ranges of ``SECONDS``.
+"""Columns of a step: nodes that have told of it, requests that the cluster could not serve, hints that wait,
+and from there on requests by the ranges of ``SECONDS``.
 """
 _COLUMNS: Final = _TIMES + len(SECONDS) + 1
 

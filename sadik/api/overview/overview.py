@@ -7,7 +7,7 @@ report: many people may look at the cluster at once.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
@@ -55,7 +55,7 @@ class Overview:
         history: The last hour of the cluster.
 
     Args:
-        requests: Durations of clients' requests, for the ``Recorder``.
+        requests, errors: For the ``Recorder``.
         disk: Looks at the disk of the data directory; None without one.
         events: What this node has logged, the oldest first.
         certificate_ends_ms: Tells when the node's certificate ends; None without TLS.
@@ -68,6 +68,7 @@ class Overview:
         clock: Clock,
         requests: Callable[[], Sequence[HistogramChild]],
         disk: Callable[[], Disk | None],
+        errors: Callable[[], Mapping[str, int]] = dict,
         events: Sequence[Event] = (),
         certificate_ends_ms: Callable[[], int | None] = lambda: None,
     ) -> None:
@@ -76,7 +77,7 @@ class Overview:
         self._disk = disk
         self._events = events
         self._certificate_ends_ms = certificate_ends_ms
-        self._recorder = Recorder(clock, node.instruments, requests)
+        self._recorder = Recorder(clock, node.instruments, requests, errors)
         self.history = History(node, clock, self._recorder)
         self._recorder.on_look = self.history.look
         node.administration.history = self.history.document

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections import deque
-from collections.abc import Callable, Sequence
+from collections import Counter, deque
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 import msgspec
 
+from sadik.commands.client_errors import CLUSTER, cause_of
 from sadik.env.clock import Clock
 from sadik.metrics.instruments import SECONDS, HistogramChild
 from sadik.node.instruments import CoordinatorInstruments
@@ -21,7 +22,7 @@ LOOKS_MAX: Final = 60
 
 
 class Recent(msgspec.Struct, frozen=True):
-    """Load and quorum failures of one node in the last minute.
+    """Load and failures of one node in the last minute.
 
     Attributes:
         cpu: Share of one core that the process uses.
@@ -30,6 +31,7 @@ class Recent(msgspec.Struct, frozen=True):
         history: Requests in each second of the last minute, the oldest first.
         missed: Operations in the last minute whose quorum did not answer in time.
         refused: Operations in the last minute that were refused, because their quorum could not be reached.
+        errors: Errors that the node's clients got in the last minute, by code.
     """
 
     cpu: float = 0.0
@@ -38,6 +40,7 @@ class Recent(msgspec.Struct, frozen=True):
     history: list[float] = []
     missed: int = 0
     refused: int = 0
+    errors: dict[str, int] = {}
 
 
 class _Look(NamedTuple):
@@ -50,6 +53,7 @@ class _Look(NamedTuple):
     per_second: float
     missed: int
     refused: int
+    errors: Mapping[str, int]
 
 
 class Recorder:
@@ -57,17 +61,23 @@ class Recorder:
 
     Args:
         requests: Durations of clients' requests, all with the ranges of ``SECONDS``.
+        errors: Gives ``ClientErrors.counts``.
 
     Attributes:
         on_look: Called after each look.
     """
 
     def __init__(
-        self, clock: Clock, quorums: CoordinatorInstruments, requests: Callable[[], Sequence[HistogramChild]]
+        self,
+        clock: Clock,
+        quorums: CoordinatorInstruments,
+        requests: Callable[[], Sequence[HistogramChild]],
+        errors: Callable[[], Mapping[str, int]] = dict,
     ) -> None:
         self._clock = clock
         self._quorums = quorums
         self._requests = requests
+        self._errors = errors
         self._looks: deque[_Look] = deque(maxlen=LOOKS_MAX + 1)
         self._timer: asyncio.TimerHandle | None = None
         self.on_look: Callable[[], None] = lambda: None
@@ -100,15 +110,16 @@ class Recorder:
                 (requests - before.requests) * 1e9 / max(now_ns - before.at_ns, 1) if before else 0.0,
                 self._quorums.missed.value,
                 self._quorums.refused.value,
+                self._errors(),
             )
         )
 
     def counts(self) -> tuple[Sequence[int], int]:
-        """By the last look: requests since the start by the ranges of ``SECONDS``, and operations without
-        their quorum.
+        """By the last look: requests since the start by the ranges of ``SECONDS``, and those that the
+        cluster could not serve.
         """
         look = self._looks[-1]
-        return look.latencies, look.missed + look.refused
+        return look.latencies, sum(count for code, count in look.errors.items() if cause_of(code) == CLUSTER)
 
     def recent(self) -> Recent:
         """The last minute up to the last look."""
@@ -126,4 +137,5 @@ class Recorder:
             history=[look.per_second for look in looks[1:]],
             missed=now.missed - first.missed,
             refused=now.refused - first.refused,
+            errors=dict(Counter(now.errors) - Counter(first.errors)),
         )

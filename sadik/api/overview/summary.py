@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import zip_longest
 from statistics import median
@@ -13,6 +14,7 @@ import numpy as np
 
 from sadik.api.overview.keys import Keys
 from sadik.api.overview.report import Report
+from sadik.commands.client_errors import CLUSTER, cause_of
 from sadik.env.clock import Clock
 from sadik.ids import NodeId
 from sadik.metrics.instruments import SECONDS
@@ -48,6 +50,7 @@ def shown(ahead_ms: int, one: Report) -> dict[str, Any]:
         "certificate_ends_ms": one.certificate_ends_ms,
         "requests": {"per_second": one.recent.requests_s, **percentiles([one.recent.latencies])},
         "quorums": {"missed": one.recent.missed, "refused": one.recent.refused},
+        "errors": errors_of([one.recent.errors]),
         "siblings": {"keys": one.sibling_keys, "most": one.siblings_max},
         "health": one.health and one.health._asdict(),
         "read_repairs": one.read_repairs,
@@ -57,6 +60,13 @@ def shown(ahead_ms: int, one: Report) -> dict[str, Any]:
         **({"processes_wait": one.processes_wait} if one.processes_wait else {}),
         **({"exact": _exact(one)} if one.exact else {}),
     }
+
+
+def errors_of(counts: Iterable[Mapping[str, int]]) -> list[dict[str, Any]]:
+    """The sums of errors by code. Those of the cluster come first, and then the most frequent."""
+    sums: Counter[str] = sum(map(Counter, counts), Counter())
+    codes = sorted(sums, key=lambda code: (cause_of(code) != CLUSTER, -sums[code], code))
+    return [{"code": code, "cause": cause_of(code), "count": sums[code]} for code in codes]
 
 
 def _exact(one: Report) -> dict[str, int]:
@@ -70,7 +80,7 @@ def exact_buckets(reports: Sequence[Report], partitions: int) -> list[dict[str, 
 
 
 def total(reports: Sequence[Report], keys: Keys) -> dict[str, Any]:
-    """Requests, quorums, keys, hints and siblings of all nodes."""
+    """Requests, quorums, errors, keys, hints and siblings of all nodes."""
     # The newest second is the last of each, however long a node has been recording.
     newest_first = zip_longest(*(reversed(one.recent.history) for one in reports), fillvalue=0.0)
     return {
@@ -83,6 +93,7 @@ def total(reports: Sequence[Report], keys: Keys) -> dict[str, Any]:
             "missed": sum(one.recent.missed for one in reports),
             "refused": sum(one.recent.refused for one in reports),
         },
+        "errors": errors_of(one.recent.errors for one in reports),
         "keys": keys.total,
         "keys_are_all": keys.are_all,
         "stored_bytes": sum(one.status["stored_bytes"] for one in reports),

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from sadik.api.disk import Disk
+from sadik.commands.client_errors import CLUSTER
 
 OPEN_FILES_MIN: Final = 4096
 """Limit on open files below which connections run out before anything else does."""
@@ -50,6 +52,7 @@ def troubles(
     found = [
         *_majorities(exact),
         *_quorums(nodes, reports),
+        *_failures(reports),
         *_absent(nodes, limits.horizon_ms, now_ms),
         *_processes(nodes, reports),
         *_hosts(nodes, replicas),
@@ -120,13 +123,25 @@ def _quorums(nodes: Sequence[Mapping[str, Any]], reports: Mapping[str, Any]) -> 
                 f"Node {name} has others coordinate its writes: {trouble.partition('; ')[0]}",
                 "Make room on its disk, or set its clock by NTP. Then it coordinates again by itself",
             )
+
+
+def _failures(reports: Mapping[str, Any]) -> Findings:
+    """The requests that the cluster could not serve. Nodes of earlier versions report only missed quorums."""
+    codes: Counter[str] = Counter()
+    through: dict[str, None] = {}
+    for name, report in reports.items():
+        for one in report["errors"]:
+            # Clients wait for a node that starts. ``_quorums`` names a node that still cannot serve.
+            if one["cause"] == CLUSTER and one["code"] != "LOADING":
+                codes[one["code"]] += one["count"]
+                through[name] = None
+    advice = "Look for nodes that are down or slow, and read the logs. The clients got errors"
     missed = sum(one["quorums"]["missed"] + one["quorums"]["refused"] for one in reports.values())
-    if missed:
-        yield (
-            "error",
-            f"{missed} request{'s' * (missed > 1)} of the last minute got no quorum",
-            "Look for nodes that are down or slow, and read the logs. The clients got errors",
-        )
+    if failed := codes.total():
+        text = f"{failed} request{'s' * (failed > 1)} of the last minute failed at {_listed([*through])}"
+        yield "error", f"{text}, with {_listed([code for code, _ in codes.most_common()])}", advice
+    elif missed:
+        yield "error", f"{missed} request{'s' * (missed > 1)} of the last minute got no quorum", advice
 
 
 def _refused(report: Mapping[str, Any]) -> tuple[float, float]:

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from sadik.api.overview.report import Report
-from sadik.api.overview.summary import EXACT_SUMS, percentiles
+from sadik.api.overview.summary import EXACT_SUMS, errors_of, percentiles
 from sadik.ids import NodeId
 from sadik.node import whole_nodes
 from sadik.node.whole_nodes import Document, Parts, sums
@@ -54,6 +54,7 @@ def _report(parts: Parts, latencies: Sequence[Sequence[int]]) -> Document:
         "open_files_max": fullest["open_files_max"],
         "requests": {"per_second": per_second, **percentiles(latencies)},
         "quorums": sums(all_of("quorums"), ("missed", "refused")),
+        "errors": errors_of({one["code"]: one["count"]} for errors in all_of("errors") for one in errors),
         "siblings": {
             **sums(all_of("siblings"), ["keys"]),
             "most": max(it["most"] for it in all_of("siblings")),

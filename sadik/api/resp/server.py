@@ -192,9 +192,8 @@ class RespServer:
         self.instruments.accepted.value += 1
         connection.active_ns = self._clock.monotonic_ns()
         if len(self._connections) > self.limits.connections_max or self._stopping:
-            self.instruments.refused.value += 1
             reply = Failure("ERR max number of clients reached")
-            self.instruments.error(reply)
+            self.instruments.refuse_connection(reply)
             connection.send(error(reply.value))
             connection.close_after_replies()
 

@@ -65,6 +65,7 @@ def _server(one, name):
             administration=node.administration,
             backups=Backups(None, None, lines, node.administration.siblings),
             logins=resp.logins,
+            client_errors=resp.instruments.client_errors,
         )
     return _servers[life]
 

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from sadik.api.overview.summary import errors_of
 from sadik.api.overview.troubles import Limits, troubles
 
 HOUR_MS = 3_600_000
@@ -37,6 +38,7 @@ def well() -> Nodes:
                 "disk_free_bytes": 50 << 30,
                 "disk_size_bytes": 100 << 30,
                 "quorums": {"missed": 0, "refused": 0},
+                "errors": [],
                 "hints": {"owners": []},
                 "status": {
                     "ready": True,
@@ -68,6 +70,11 @@ def test_nothing_is_said_where_all_is_well() -> None:
         (("status", "writable"), False, "error: Node n2 takes no writes, because a disk has failed"),
         (("quorums", "missed"), 1, "error: 1 request of the last minute got no quorum"),
         (("quorums", "refused"), 7, "error: 7 requests of the last minute got no quorum"),
+        (
+            ("errors",),
+            errors_of([{"OOM": 1, "UNAVAILABLE": 2, "WRONGTYPE": 9, "MOVED": 9, "LOADING": 9}]),
+            "error: 3 requests of the last minute failed at n2, with UNAVAILABLE and OOM",
+        ),
         (
             ("status", "live_members"),
             1,

@@ -5,7 +5,7 @@ import { health } from "./health.js";
 import { history } from "./history.js";
 import { moves } from "./moves.js";
 import { pageOf } from "./node.js";
-import { head, row } from "./tables.js";
+import { head, row, table } from "./tables.js";
 import { bytes, count, counted, duration, listed, milliseconds, rate, share, time } from "./units.js";
 
 export function clusterView(cluster) {
@@ -24,7 +24,7 @@ export function clusterView(cluster) {
       "div",
       { class: "columns" },
       health(overview, layout),
-      h("div", { class: "stack" }, nodes(overview), underWay(overview)),
+      h("div", { class: "stack" }, nodes(overview), errors(overview), underWay(overview)),
     ),
     h("div", { class: "columns even" }, events(overview), staleness(overview)),
   ];
@@ -72,8 +72,8 @@ function figure(label, value, note, type) {
 }
 
 function figures(total) {
-  const { requests, quorums, siblings, hints } = total;
-  const failed = quorums.missed + quorums.refused;
+  const { requests, siblings, hints } = total;
+  const failed = total.errors.reduce((sum, one) => sum + (one.cause === "cluster" ? one.count : 0), 0);
   const seconds = requests.history;
   return h(
     "dl",
@@ -90,9 +90,9 @@ function figures(total) {
     figure("p99", milliseconds(requests.p99_ms), "1 in 100 is slower"),
     figure("p99.9", milliseconds(requests.p999_ms), "1 in 1000 is slower"),
     figure(
-      "Without quorum",
+      "Failed",
       count(failed),
-      failed ? "in the last minute" : "none in a minute",
+      failed ? "requests in the last minute" : "none in a minute",
       failed && "error",
     ),
     figure("Hints", count(hints), hints ? "wait for their nodes" : "no hints wait"),
@@ -124,6 +124,27 @@ function lastMinute(seconds) {
       h("polyline", { points }),
     ],
   );
+}
+
+const CAUSES = {
+  cluster: "the cluster could not serve it",
+  request: "the request was refused",
+  protocol: "clients expect it",
+};
+
+/** Every error that a client got in the last minute; nothing if there is none. */
+function errors({ total, nodes }) {
+  if (!total.errors.length) return null;
+  const at = ({ code }) =>
+    nodes.filter(({ report }) => report?.errors.some((one) => one.code === code)).map((one) => one.node);
+  const columns = [
+    ["Error", "", ({ code, cause }) => h("span", { class: cause === "cluster" ? "error" : null }, code)],
+    ["Requests", "number", (one) => count(one.count)],
+    ["Cause", "", ({ cause }) => CAUSES[cause]],
+    ["Clients of", "", (one) => listed(at(one))],
+  ];
+  const rows = total.errors.map((one) => ({ ...one, name: one.code }));
+  return h("section", { class: "errors" }, h("h2", {}, "Errors of the last minute"), table(columns, rows));
 }
 
 function nodes(overview) {

@@ -65,7 +65,7 @@ export function history(cluster) {
   const plots = [
     ["Requests a second", told(requests, rate), 56, area(requests, most(requests))],
     ["p50 and p99", times, 56, latencies(p50, p99)],
-    ["Without quorum", told(failed, count), 26, area(failed, most(failed), "failed")],
+    ["Failed requests", told(failed, count), 26, area(failed, most(failed), "failed")],
     ["Hints that wait", told(hints, count), 26, area(hints, most(hints), "hints")],
   ];
   let top = HEAD;
@@ -93,7 +93,7 @@ export function history(cluster) {
       {
         height: top + 14,
         role: "img",
-        "aria-label": `Requests, response times, missed quorums and hints. ${title}`,
+        "aria-label": `Requests, response times, failed requests and hints. ${title}`,
         onpointermove: (event) => {
           const { left, width } = event.currentTarget.getBoundingClientRect();
           look(steps - 1 - Math.floor((steps * (event.clientX - left)) / width));

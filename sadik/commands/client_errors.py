@@ -1,0 +1,53 @@
+"""Counts every error that a node gives its clients, by the Redis protocol or by HTTP.
+
+An error is counted at the node that the client talks to, wherever it has arisen. Alerts and the dashboard
+read this count, so no kind of failure needs a metric of its own to be seen.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sadik.metrics.registry import Registry
+
+CLUSTER: Final = "cluster"
+"""The cause of an error if the request was right, and the cluster could not serve it."""
+REQUEST: Final = "request"
+"""The cause of an error that the request gets from a healthy cluster, too."""
+PROTOCOL: Final = "protocol"
+"""The cause of an error that clients expect, and answer with a next step."""
+
+_CAUSES: Final = {
+    **dict.fromkeys(("BUSY", "CLOCK", "CORRUPT", "INTERNAL"), CLUSTER),
+    **dict.fromkeys(("LOADING", "OOM", "STORAGE", "UNAVAILABLE"), CLUSTER),
+    **dict.fromkeys(("BUSYGROUP", "CONDITION", "MOVED", "NOSCRIPT"), PROTOCOL),
+}
+
+
+def cause_of(code: str) -> str:
+    """The cause of the errors with a code."""
+    return _CAUSES.get(code, REQUEST)
+
+
+class ClientErrors:
+    """The counter of one node."""
+
+    def __init__(self, registry: Registry) -> None:
+        self._counter = registry.counter(
+            "sadik_client_errors_total",
+            "Errors that clients got by the Redis protocol or HTTP, by code and cause: cluster (it could not "
+            "serve a right request), request (it was wrong, forbidden or beyond a limit), protocol (clients "
+            "expect it, such as `MOVED`).",
+            labels=("cause", "code"),
+        )
+        # Prometheus sees no increase in a series that begins at 1.
+        for code, cause in _CAUSES.items():
+            if cause == CLUSTER:
+                self._counter.labels(cause, code)
+
+    def add(self, code: str, count: int = 1) -> None:
+        self._counter.labels(cause_of(code), code).value += count
+
+    def counts(self) -> dict[str, int]:
+        """The errors since the start, by code."""
+        return {code: child.value for (_, code), child in self._counter.children() if child.value}
