@@ -17,6 +17,19 @@ log = logging.getLogger("sadik.tls")
 _FILE_BYTES_MAX: Final = 16 << 20
 _MARKS: Final = (b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff")
 _LABEL: Final = re.compile(rb"^-----BEGIN ([A-Z0-9 ]+)-----[ \t]*\r?$", re.MULTILINE)
+_FLAWS: Final = (
+    (
+        rb"-----END [A-Z0-9 ]+-----[ \t]*(?!\\n)[^\s]",
+        "goes on behind its END mark, as where files were joined without a line end: break the line there",
+    ),
+    (
+        rb"-----BEGIN [A-Z0-9 ]+-----[ \t]*[^\s]",
+        "goes on behind its BEGIN mark: the line ends are lost, or are written as \\n",
+    ),
+    (rb"[^\n]-----(?:BEGIN|END) ", "has blanks or other text before its mark: begin the line with the mark"),
+)
+"""Mistakes in a line of PEM. OpenSSL passes over them, or says only "PEM lib"."""
+_DER: Final = (b"\x30\x81", b"\x30\x82")
 _CERTIFICATES: Final = (b"CERTIFICATE", b"X509 CERTIFICATE", b"TRUSTED CERTIFICATE")
 _TURNS_MAX: Final = 4
 """Of either side in a handshake."""
@@ -156,7 +169,7 @@ class Certificates:
                     continue
         except ssl.SSLCertVerificationError as error:
             kind = _TooEarly if error.verify_code == _NOT_YET_VALID else InvalidRequest
-            raise kind(f"{self._cert} {self._objection(error)}") from None
+            raise kind(f"{self._cert} {self._objection(error)}{_flaw_in(self._cert, self._ca)}") from None
         except ssl.SSLError as error:
             raise InvalidRequest(f"{self._cert} cannot be used: {reason_of(error)}") from None
         found = ours.getpeercert()
@@ -208,9 +221,9 @@ def _context(protocol: ssl._SSLMethod, cert: str | None, key: str | None) -> ssl
     if not any(label in _CERTIFICATES for label in labels):
         swapped = any(label.endswith(b"PRIVATE KEY") for label in labels)
         hint = "; are the files of certificate and key swapped?" if swapped and key else ""
-        raise InvalidRequest(f"{cert} has no certificate in PEM{hint}")
+        raise InvalidRequest(f"{cert} has no certificate in PEM{_flaw_in(cert) or hint}")
     if not any(label.endswith(b"PRIVATE KEY") for label in key_labels):
-        raise InvalidRequest(f"{key or cert} has no private key in PEM")
+        raise InvalidRequest(f"{key or cert} has no private key in PEM{_flaw_in(key or cert)}")
 
     def refuse() -> str:
         raise InvalidRequest(
@@ -226,7 +239,9 @@ def _context(protocol: ssl._SSLMethod, cert: str | None, key: str | None) -> ssl
                 f"the key in {key or cert} does not belong to the first certificate in {cert}"
             ) from None
         files = cert if key is None else f"{cert} or {key}"
-        raise InvalidRequest(f"{files} is damaged: {reason_of(error)}") from None
+        raise InvalidRequest(
+            f"{files} is damaged{_flaw_in(cert, key or cert) or f': {reason_of(error)}'}"
+        ) from None
     except OSError as error:
         raise InvalidRequest(f"{cert} or {key} cannot be read: {error.strerror}") from None
     return context
@@ -234,15 +249,34 @@ def _context(protocol: ssl._SSLMethod, cert: str | None, key: str | None) -> ssl
 
 def _trust(context: ssl.SSLContext, ca: str) -> None:
     if not any(label in _CERTIFICATES for label in _labels(ca)):
-        raise InvalidRequest(f"{ca} has no certificate in PEM")
+        raise InvalidRequest(f"{ca} has no certificate in PEM{_flaw_in(ca)}")
     try:
         context.load_verify_locations(ca)
     except ssl.SSLError as error:
-        raise InvalidRequest(f"{ca} is damaged: {reason_of(error)}") from None
+        raise InvalidRequest(f"{ca} is damaged{_flaw_in(ca) or f': {reason_of(error)}'}") from None
+    # The CA that issues the certificates is enough, also if another one has signed it.
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
 
 
 def _labels(path: str) -> list[bytes]:
     """What a file in PEM holds."""
+    return _LABEL.findall(_read(path))
+
+
+def _flaw_in(*paths: str) -> str:
+    """The end of a message that names a usual mistake in one of some files, or nothing."""
+    for path in paths:
+        data = _read(path)
+        if data.startswith(_DER):
+            return f". {path} is binary (DER or PKCS #12): convert it to PEM with `openssl`"
+        for pattern, text in _FLAWS:
+            if found := re.search(pattern, data):
+                line = data.count(b"\n", 0, found.start()) + 1
+                return f". Line {line} of {path} {text}"
+    return ""
+
+
+def _read(path: str) -> bytes:
     try:
         with open(path, "rb") as file:
             data = file.read(_FILE_BYTES_MAX)
@@ -251,4 +285,4 @@ def _labels(path: str) -> list[bytes]:
     if data.startswith(_MARKS):
         # OpenSSL would pass over what stands first.
         raise InvalidRequest(f"{path} begins with a byte order mark: save it as ASCII")
-    return _LABEL.findall(data)
+    return data

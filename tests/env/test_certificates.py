@@ -5,9 +5,11 @@ from __future__ import annotations
 import errno
 import logging
 import os
+import re
 import ssl
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import NoReturn
 
@@ -78,6 +80,53 @@ def test_chain_with_a_ca_in_the_middle(authority: Authority, tmp_path: Path) -> 
         load(files, authority)
 
 
+def test_the_issuing_ca_is_enough(authority: Authority, tmp_path: Path) -> None:
+    """Nodes and clients then trust it alone, and not the other CAs of its root."""
+    middle, beside = (Authority(tmp_path, name, authority, days=(-1, 0.5)) for name in ("middle", "beside"))
+    files = middle.issue()
+    certificates = load(files, middle)
+    assert certificates.expires_s == pytest.approx(time.time() + 43_200, abs=600)
+    shake_hands(client_context(middle.files.cert), certificates.contexts.clients)
+    stranger = beside.issue("stranger")
+    rewrite(stranger.cert, lambda text: text + Path(beside.files.cert).read_bytes())
+    with pytest.raises(ssl.SSLCertVerificationError):
+        shake_hands(
+            client_context(middle.files.cert, stranger.cert, stranger.key), certificates.contexts.nodes
+        )
+    with pytest.raises(InvalidRequest, match="does not lead to a CA"):
+        load(stranger, middle)
+    rewrite(files.cert, lambda text: text + Path(middle.files.cert).read_bytes())
+    assert load(files, middle)
+
+
+def shake_hands(client: ssl.SSLContext, server: ssl.SSLContext) -> None:
+    here, there = ssl.MemoryBIO(), ssl.MemoryBIO()
+    sides = client.wrap_bio(here, there, server_hostname="localhost"), server.wrap_bio(there, here, True)
+    for side in sides * 3:
+        with suppress(ssl.SSLWantReadError):
+            side.do_handshake()
+    assert all(side.version() for side in sides)
+
+
+@pytest.mark.parametrize("joined", ["chain", "CAs", "key behind", "key in front", "words behind"])
+def test_files_that_are_joined_without_a_line_end(authority: Authority, tmp_path: Path, joined: str) -> None:
+    files, ca = authority.issue(), authority.files.cert
+    own, key, other = (Path(one).read_bytes() for one in (files.cert, files.key, ca))
+    path, first, second = {
+        "chain": (files.cert, own, other),
+        "CAs": (ca, Path(Authority(tmp_path, "old").files.cert).read_bytes(), other),
+        "key behind": (files.cert, own, key),
+        "key in front": (files.cert, key, own),
+        "words behind": (ca, other, b"subject=CN = ca\n" + other),
+    }[joined]
+    Path(path).write_bytes(first.rstrip() + second)
+    message = f"Line {len(first.splitlines())} of {re.escape(path)} .* joined without a line end"
+    with pytest.raises(InvalidRequest, match=message):
+        Certificates(files.cert, None if "key" in joined else files.key, ca, "no")
+    with pytest.raises(InvalidRequest, match=message):
+        client_context(ca, files.cert, None if "key" in joined else files.key)
+
+
 def with_passphrase(text: bytes) -> bytes:
     key = serialization.load_pem_private_key(text, None)
     return key.private_bytes(
@@ -99,6 +148,10 @@ def with_passphrase(text: bytes) -> bytes:
         ("cert", lambda text: text[:300] + text[400:], r"node\.pem.* is damaged"),
         ("key", lambda text: text[:60] + text[80:], r"node\.key is damaged"),
         ("ca", lambda text: text[:300] + text[400:], r"ca\.pem is damaged"),
+        ("ca", lambda text: text.replace(b"\n", b"\\n"), r"Line 1 of .*ca\.pem .* written as \\n"),
+        ("ca", lambda text: b"  " + text.replace(b"\n", b"\n  "), r"Line 1 of .*ca\.pem has blanks"),
+        ("key", lambda text: b"# key" + text, r"Line 1 of .*node\.key has blanks or other text"),
+        ("cert", lambda text: ssl.PEM_cert_to_DER_cert(text.decode()), r"node\.pem is binary"),
         ("ca", lambda text: b"no PEM", r"ca\.pem has no certificate"),
     ],
 )
