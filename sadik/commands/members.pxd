@@ -27,7 +27,7 @@ cdef class Replacement:
     cdef list _next_part(self)
 
 
-cpdef take(Call call, Record owner, int kind, list names)
+cpdef take(Call call, Record owner, list names)
 @cython.locals(members=kernel.Members, found=list, with_values=bint)
 cpdef scan(Call call, int kind, bytes names_only=*)
 @cython.locals(members=kernel.Members)

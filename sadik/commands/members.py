@@ -132,8 +132,9 @@ def stored_items(members: kernel.Members) -> Iterator[tuple[bytes, bytes]]:
 # Writes.
 
 
-def take(call: Call, owner: Record, kind: int, names: list[bytes]) -> None:
+def take(call: Call, owner: Record, names: list[bytes]) -> None:
     """Remove elements of a collection. The expiry goes with the last one."""
+    kind = owner.kind
     for name in names:
         call.transaction.element(owner, kind, name).delete()
     owner.forget_expiry()

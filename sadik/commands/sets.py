@@ -113,7 +113,7 @@ def spop(call: Call) -> Reply:
         return Unordered([]) if options else None
     count = min(count, len(members))
     taken = members.random(min(count, PART_ELEMENTS), call.random())
-    take(call, call.record, typed.SET, taken)
+    take(call, call.record, taken)
     if not options:
         return taken[0]
     if len(taken) == count:
@@ -135,7 +135,7 @@ def smove(call: Call) -> Reply:
         return member.exists
     if not (call.is_nested or call.is_one_commit()):
         raise NeedsTask
-    take(call, source, typed.SET, [name])
+    take(call, source, [name])
     destination.open(typed.SET, default_expiry_ms(call))
     call.transaction.element(destination, typed.SET, name).put(b"")
     return 1

@@ -255,7 +255,7 @@ def _remove_range(span: Span, removed: int, call: Call) -> Reply:
     count = 0 if removed else _end_oldest(call, members, first, stop)
     if not count:
         names = [name for name, _ in members.range(first, min(stop, first + PART_ELEMENTS))]
-        take(call, owner, typed.SORTED, names)
+        take(call, owner, names)
         count = len(names)
     if count == stop - first:
         return count
@@ -313,7 +313,7 @@ def pop_members(
     part = min(count, PART_ELEMENTS)
     first = len(members) - part if reverse else 0
     taken = members.range(first, first + part, reverse)
-    take(call, owner, typed.SORTED, [member[0] for member in taken])
+    take(call, owner, [member[0] for member in taken])
     return taken, count - part
 
 
