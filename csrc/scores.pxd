@@ -2,9 +2,10 @@
 
 cimport cython
 from cpython.mem cimport PyMem_Free
+from libc.math cimport INFINITY, fabs, signbit
 from libc.stdint cimport INT64_MAX, int64_t
-from libc.stdlib cimport strtod
-from libc.string cimport memcpy, strlen
+from libc.stdlib cimport atoi, strtod
+from libc.string cimport memcpy, memset
 
 from resp_text cimport Text
 from type_view cimport UNIT, int128
@@ -82,16 +83,76 @@ cdef inline double of_units(int128 units) noexcept nogil:
     return strtod(<const char*>text, NULL)
 
 
+cdef inline Py_ssize_t shortest_digits(double size, unsigned char* digits, int* power) except -1 nogil:
+    """Write the fewest digits that give a finite number above 0, 24 bytes at most; returns how many.
+
+    `power` gets the power of ten of the first digit.
+    """
+    cdef char* text
+    cdef char* at
+    cdef Py_ssize_t count = 0
+    cdef bint is_fraction = False
+    power[0] = -1
+    with gil:
+        at = text = PyOS_double_to_string(size, c'r', 0, 0, NULL)
+        while at[0] and at[0] != c'e':
+            if at[0] == c'.':
+                is_fraction = True
+            elif count or at[0] != c'0':
+                digits[count] = at[0]
+                count += 1
+                power[0] += not is_fraction
+            else:
+                power[0] -= is_fraction
+            at += 1
+        if at[0]:
+            power[0] += atoi(at + 1)
+        PyMem_Free(text)
+    while digits[count - 1] == c'0':
+        count -= 1
+    return count
+
+
+cdef inline Py_ssize_t put_size(unsigned char* out, double size) except -1 nogil:
+    """Write a finite number above 0 in the forms of Redis 7.2; returns how many bytes."""
+    cdef unsigned char digits[24]
+    cdef int power
+    cdef Py_ssize_t count = shortest_digits(size, digits, &power), last = power + 1 - count, at
+    if 0 <= last < 8:
+        memcpy(out, digits, count)
+        memset(out + count, c'0', last)
+        return count + last
+    if last < 0 and (last > -7 or -4 < power < 4):
+        if power < 0:
+            memset(out, c'0', 1 - power)
+            out[1] = c'.'
+            memcpy(out + 1 - power, digits, count)
+            return 1 - power + count
+        memcpy(out, digits, power + 1)
+        out[power + 1] = c'.'
+        memcpy(out + power + 2, digits + power + 1, -last)
+        return count + 1
+    out[0] = digits[0]
+    out[1] = c'.'
+    memcpy(out + 2, digits + 1, count - 1)
+    at = count + (count > 1)
+    out[at] = c'e'
+    out[at + 1] = c'-' if power < 0 else c'+'
+    return at + 2 + put_digits(out + at + 2, -power if power < 0 else power)
+
+
 cdef inline Py_ssize_t put_score(unsigned char* out, double score) except -1 nogil:
     """Write a score's text, at most SCORE_MAX bytes; returns how many."""
-    cdef char* text
-    cdef Py_ssize_t length
-    # As Redis: whole numbers of up to 17 digits have no exponent.
-    if score != 0 and -1e17 < score < 1e17 and score == <double><int64_t>score:
-        return put_digits(out, <int64_t>score)
-    with gil:
-        text = PyOS_double_to_string(score, c'r', 0, 0, NULL)
-        length = <Py_ssize_t>strlen(text)
-        memcpy(out, text, length)
-        PyMem_Free(text)
-    return length
+    cdef bint negative = signbit(score) != 0
+    cdef double size = fabs(score)
+    if score != score:
+        memcpy(out, b"nan", 3)
+        return 3
+    out[0] = c'-'
+    # Whole numbers up to 2 ** 62 have all their digits.
+    if size <= 4611686018427387904.0 and size == <double><int64_t>size:
+        return negative + put_digits(out + negative, <int64_t>size)
+    if size == INFINITY:
+        memcpy(out + negative, b"inf", 3)
+        return negative + 3
+    return negative + put_size(out + negative, size)

@@ -4,6 +4,7 @@
 # and never asks again.
 
 cimport cython
+from libc.math cimport fabs
 from libc.stdint cimport INT64_MAX, INT64_MIN, UINT64_MAX, int32_t, int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy, memset
 
@@ -325,9 +326,9 @@ cdef inline int increase_one(Work* work, Py_ssize_t i, Set* source, const View* 
 
 @cython.overflowcheck(False)
 cdef inline int score_one(Work* work, Py_ssize_t i, Set* source, const View* view) except -1 nogil:
-    """Add to a score. A command of its own does that where the total would leave 64 bits."""
+    """Add to a score. Its handler does that for a score that may reach 2 ** 52, where sums are rounded."""
     cdef int64_t number, scale
-    cdef int128 units, limit = (<int128>INT64_MAX + 1) * UNIT
+    cdef int128 units, limit = (<int128>1 << 50) * UNIT
     cdef double base = 0
     cdef int status
     if source.entry_count >= LIMIT_ENTRIES or not to_decimal(work.data + work.payload_starts[i], work.payload_lengths[i], &number, &scale):
@@ -337,7 +338,7 @@ cdef inline int score_one(Work* work, Py_ssize_t i, Set* source, const View* vie
             return AGAIN_STATUS
         memcpy(&base, source.bodies + view.body_start + metadata_bytes(view.value), 8)
     units = <int128>number * (<int64_t>UNIT // scale)
-    if not -limit - units <= view.total < limit - units:
+    if not (-limit < view.total < limit and fabs(base) < <double>(<int64_t>1 << 51)):
         return AGAIN_STATUS
     status = increase_one(work, i, source, view, units)
     if status == OK_STATUS:

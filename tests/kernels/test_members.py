@@ -346,15 +346,35 @@ def test_twins_find_the_same_run_of_names(names, bounds, flags, count):
         (0.1, b"0.1"),
         (-2.5, b"-2.5"),
         (1.6e9, b"1600000000"),
-        (1e17, b"1e+17"),
+        (1e17, b"100000000000000000"),
+        (1.7e18, b"1700000000000000000"),
+        (-(2.0**62), b"-4611686018427387904"),
+        (2.0**62 + 1024, b"4611686018427389000"),
+        (2.0**64, b"18446744073709552000"),
+        (1e19, b"1e+19"),
+        (1.7976931348623157e308, b"1.7976931348623157e+308"),
+        (5e-324, b"5e-324"),
+        (1e-6, b"0.000001"),
+        (0.0012345678, b"0.0012345678"),
+        (-0.00012345678, b"-1.2345678e-4"),
+        (1700000000.123456, b"1700000000.123456"),
+        (123456.1234567, b"1.234561234567e+5"),
         (math.inf, b"inf"),
         (-math.inf, b"-inf"),
         (-0.0, b"-0"),
-        (1e-7, b"1e-07"),
+        (1e-7, b"1e-7"),
     ],
 )
 def test_scores_have_the_shortest_text(twin, score, text):
+    """The texts are those of Redis 7.2."""
     assert twin.score_text(score) == text
+
+
+@given(score=st.floats() | st.builds(round, st.floats(-1e12, 1e12), st.integers(-9, 9)))
+def test_the_text_of_a_score_gives_the_score(score):
+    text = native.score_text(score)
+    assert text == reference.score_text(score)
+    assert repr(float(text)) == repr(score)
 
 
 @TWINS

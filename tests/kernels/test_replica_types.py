@@ -7,6 +7,7 @@ import struct
 import subprocess
 import sys
 from fractions import Fraction
+from itertools import accumulate
 from typing import Any
 
 from hypothesis import given
@@ -196,15 +197,21 @@ decimals = st.from_regex(rb"-?[0-9]{1,15}", fullmatch=True).flatmap(
 )
 
 
-@given(st.lists(decimals, min_size=1, max_size=6), st.floats(allow_nan=False))
+@given(st.lists(decimals, min_size=1, max_size=6), st.floats(-2e15, 2e15) | st.floats(allow_nan=False))
 def test_scores_add_up_to_the_nearest_number(amounts: list[bytes], base: float) -> None:
     member = versions.event(b"", None, 1, stamp(1), payload=struct.pack("<d", base))
     operations = [(0, LOOK_AT_KEY, b""), *((3, SCORE, amount) for amount in amounts)]
     stored = [head(typed.SORTED, stamp(0)), b"", b"", member]
     one = applied(native_batch, native, operations, stored)
     other = applied(reference_batch, reference, operations, stored)
-    assert bytes(one.status) == bytes(len(operations))
+    assert bytes(one.status) == bytes(other.status)
     assert (bytes(one.values), bytes(one.sets)) == (bytes(other.values), bytes(other.sets))
+    totals = accumulate((Fraction(text.decode()) for text in amounts[:-1]), initial=0)
+    if abs(base) >= 2**51 or max(map(abs, totals)) >= 2**50:
+        # The handler rounds large scores.
+        assert one.status[-1] == native_batch.AGAIN
+        return
+    assert bytes(one.status) == bytes(len(operations))
     (start,) = struct.unpack_from("=q", one.value_starts, 8 * len(amounts))
     assert float(one.values[start:]) == base + float(sum(Fraction(text.decode()) for text in amounts))
 

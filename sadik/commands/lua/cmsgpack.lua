@@ -38,7 +38,7 @@ local ARRAY = { [2] = 0xDC, [4] = 0xDD }
 local MAP = { [2] = 0xDE, [4] = 0xDF }
 
 local function write_number(value)
-  if value == floor(value) and value >= -2 ^ 63 and value < 2 ^ 64 then
+  if value == floor(value) and value >= -2 ^ 63 and value < 2 ^ 63 then
     if value >= 2 ^ 32 then
       return marked(0xCF, floor(value / 2 ^ 32), 4) .. sub(marked(0, value % 2 ^ 32, 4), 2)
     elseif value >= 65536 then
@@ -140,12 +140,11 @@ local function read_unsigned(text, at, size)
   if at + size > #text then
     short_of()
   end
-  local a, b, c, d, e, f, g, h = byte(text, at + 1, at + size)
+  local a, b, c, d = byte(text, at + 1, at + size)
   if size <= 2 then
     return b and a * 256 + b or a
   end
-  local first = ((a * 256 + b) * 256 + c) * 256 + d
-  return e and (((first * 256 + e) * 256 + f) * 256 + g) * 256 + h or first
+  return ((a * 256 + b) * 256 + c) * 256 + d
 end
 
 -- Libraries in JavaScript send each time in milliseconds as a double.
@@ -162,6 +161,10 @@ end
 local function read_number(text, at, mark, size)
   if mark == 0xCB then
     return read_double(text, at)
+  elseif size == 8 then
+    -- Both halves are exact, so the number is rounded once. Redis reads a sign in unsigned numbers, too.
+    local high = read_unsigned(text, at, 4)
+    return (high < 2 ^ 31 and high or high - 2 ^ 32) * 2 ^ 32 + read_unsigned(text, at + 4, 4)
   end
   local number = read_unsigned(text, at, size)
   if mark == 0xCA then

@@ -19,25 +19,33 @@ local function integer_text(number, size)
   number = number < 0 and -floor(-number) or floor(number)
   local found = {}
   for place = 1, size do
-    found[place] = char(number % 256)
+    found[place] = char(place <= 8 and number % 256 or 0)
     number = floor(number / 256)
   end
   return concat(found)
 end
 
+-- Only the lower 64 bits count. Both halves are exact, so the number is rounded once.
 local function integer_of(text, is_signed)
-  local number = 0
-  for place = #text, 1, -1 do
-    number = number * 256 + byte(text, place)
+  local size = #text < 8 and #text or 8
+  local high, low = 0, 0
+  for place = size, 5, -1 do
+    high = high * 256 + byte(text, place)
   end
-  local is_negative = is_signed and byte(text, #text) > 127
-  return is_negative and number - 256 ^ #text or number
+  for place = size < 4 and size or 4, 1, -1 do
+    low = low * 256 + byte(text, place)
+  end
+  if is_signed and byte(text, size) > 127 then
+    high = high - 256 ^ (size - 4)
+  end
+  return high * 2 ^ 32 + low
 end
 
 local function float_text(number, exponent_bits, fraction_bits)
   local bias, sign = 2 ^ (exponent_bits - 1) - 1, (number < 0 or 1 / number < 0) and 1 or 0
   local size, exponent, fraction = abs(number), 0, 0
   if number ~= number then
+    sign = find(number .. "", "^%-") and 1 or 0
     exponent, fraction = 2 * bias + 1, 2 ^ (fraction_bits - 1)
   elseif size == huge then
     exponent = 2 * bias + 1
@@ -72,7 +80,7 @@ local function float_of(text, exponent_bits, fraction_bits)
   local exponent, sign = rest % 2 ^ exponent_bits, rest >= 2 ^ exponent_bits and -1 or 1
   local bias = 2 ^ (exponent_bits - 1) - 1
   if exponent == 2 * bias + 1 then
-    return fraction == 0 and sign * huge or 0 / 0
+    return fraction == 0 and sign * huge or sign > 0 and abs(0 / 0) or -abs(0 / 0)
   elseif exponent == 0 then
     return sign * ldexp(fraction, 1 - bias - fraction_bits)
   end

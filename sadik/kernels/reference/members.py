@@ -7,6 +7,7 @@ import struct
 from bisect import bisect_left, insort
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
+from decimal import Decimal
 from typing import Any, Final
 
 from sadik.kernels.buffers import Buffer
@@ -36,9 +37,14 @@ AddUp = Callable[[int, bytes | None, int], bytes]
 
 
 def score_text(score: float) -> bytes:
-    if score != 0 and -1e17 < score < 1e17 and score == int(score):
-        return b"%d" % int(score)
-    return repr(score).removesuffix(".0").encode()
+    """The fewest digits that give a score, in the forms of Redis 7.2."""
+    if not math.isfinite(score) or (abs(score) <= 2**62 and score == int(score)):
+        return b"%.0f" % score
+    number = Decimal(repr(score)).normalize()
+    power = number.adjusted()
+    last = power + 1 - len(number.as_tuple().digits)
+    is_plain = 0 <= last < 8 or (last < 0 and (last > -7 or abs(power) < 4))
+    return format(number, "f" if is_plain else "e").encode()
 
 
 def _mixed(state: int, words: Iterable[int]) -> int:

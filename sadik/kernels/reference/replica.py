@@ -340,13 +340,13 @@ def _score(
     if len(context(current)) >= ENTRIES_MAX or not is_decimal(payload) or len(base) != 8:
         return columns.AGAIN, b""
     units = int(Fraction(payload.decode()) * UNIT)
-    total = (view.total or 0) + units
-    if not -(2**63) * UNIT <= total < 2**63 * UNIT:
+    (score,), total = struct.unpack("<d", base), view.total or 0
+    if not (abs(total) < 2**50 * UNIT and abs(score) < 2**51):
         return columns.AGAIN, b""
     stamp = clock.stamp(i, max(stamp_max(current), view.bottom))
     if not stamp:
         return columns.CLOCK, b""
-    batch.answer(i, columns.OK, score_text(struct.unpack("<d", base)[0] + total / UNIT))
+    batch.answer(i, columns.OK, score_text(score + (total + units) / UNIT))
     return columns.OK, increment(current, view.bottom, clock.actor, stamp, units)
 
 

@@ -1,0 +1,69 @@
+"""``struct`` and ``cmsgpack`` read whole numbers as C does: exactly, and then rounded once to a double."""
+
+from __future__ import annotations
+
+import random
+import struct
+from typing import Any
+
+import pytest
+
+from tests.commands.nodes import serving
+from tests.node.cluster import run
+
+pytest.importorskip("lupa.lua51")
+
+
+def answers(expression: str, arguments: list[bytes]) -> list[Any]:
+    """The value of an expression in ``x`` for each argument. Numbers come with all their digits."""
+    script = f"""
+        local found = {{}}
+        for place, x in ipairs(ARGV) do
+          local value = {expression}
+          found[place] = type(value) == 'number' and string.format('%.17g', value) or value
+        end
+        return found"""
+
+    async def story() -> list[Any]:
+        async with serving(1, "plain") as nodes:
+            return await nodes.caller("n1")("EVAL", script, 0, *arguments)
+
+    return run(story())
+
+
+def edges(size: int) -> list[bytes]:
+    """Numbers beside zero and beside both ends, most significant byte first."""
+    rng = random.Random(size)
+    starts = [first + rest * count for first, rest in EDGES for count in range(size)]
+    return [(start + rng.randbytes(size))[:size] for start in starts * 4]
+
+
+EDGES = ((b"\xff", b"\xff"), (b"\x7f", b"\xff"), (b"\x80", b"\0"), (b"\0", b"\0"))
+
+
+@pytest.mark.parametrize("option", ["i1", "i3", "i4", "i5", "i7", "I7", "i8", "I8", "i16"])
+def test_struct_reads_whole_numbers(option: str) -> None:
+    texts = edges(int(option[1:]))
+    expected = [float(int.from_bytes(text[-8:], "big", signed=option[0] == "i")) for text in texts]
+    assert [*map(float, answers(f"struct.unpack('>{option}', x)", texts))] == expected
+
+
+@pytest.mark.parametrize("mark", [b"\xd3", b"\xcf"])
+def test_cmsgpack_reads_all_numbers_of_64_bits_with_a_sign(mark: bytes) -> None:
+    expected = [float(int.from_bytes(text, "big", signed=True)) for text in edges(8)]
+    assert [*map(float, answers("cmsgpack.unpack(x)", [mark + text for text in edges(8)]))] == expected
+
+
+@pytest.mark.parametrize(
+    ("expression", "given", "expected"),
+    [
+        ("struct.pack('>i16', x)", b"-2", bytes(8) + struct.pack(">q", -2)),
+        ("struct.pack('>l', x)", b"-9007199254740992", struct.pack(">q", -(2**53))),
+        ("cmsgpack.pack(x + 0)", b"-4294967297", b"\xd3" + struct.pack(">q", -4294967297)),
+        ("cmsgpack.pack(x + 0)", b"1e19", b"\xcb" + struct.pack(">d", 1e19)),
+        ("struct.pack('>d', (struct.unpack('>d', x)))", b"\x7f\xf8" + bytes(6), b"\x7f\xf8" + bytes(6)),
+        ("struct.pack('>d', (struct.unpack('>d', x)))", b"\xff\xf8" + bytes(6), b"\xff\xf8" + bytes(6)),
+    ],
+)
+def test_numbers_are_written_as_by_redis(expression: str, given: bytes, expected: bytes) -> None:
+    assert answers(expression, [given]) == [expected.decode("latin-1")]
