@@ -347,7 +347,7 @@ ROWS: Final[dict[str, tuple[Panel, ...]]] = {
         ),
     ),
     "Nodes": (
-        Panel("Keys", "none", {"{{instance}}": _of_node("sum", "sadik_storage_keys")}),
+        Panel("Records", "none", {"{{instance}}": _of_node("sum", "sadik_storage_keys")}),
         Panel("Files", "bytes", {"{{instance}}": _of_node("sum", "sadik_storage_stored_bytes")}),
         Panel(
             "Disk left",

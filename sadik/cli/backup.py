@@ -15,6 +15,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
+from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 import click
@@ -120,6 +121,7 @@ class Copier:
     Attributes:
         since: Directory of an earlier backup.
         copied, linked: Bytes that were read, and that have one more name now.
+        same_disk: The data directories that are on the backup's disk.
     """
 
     directory: str
@@ -130,6 +132,7 @@ class Copier:
     copied: int = 0
     linked: int = 0
     count: int = 0
+    same_disk: set[str] = field(default_factory=set)
     _touched_ns: int = 0
 
     def copy(self, held: Held) -> None:
@@ -144,7 +147,10 @@ class Copier:
             name, size = file["name"], file["bytes"]
             salt = headers[os.path.basename(name)].salt
             task = self.progress.add_task(f"{held.node} {name}", total=size)
-            if self._link(f"{held.document['path']}/{name}", f"{place}/{name}", size, salt) or (
+            source = f"{held.document['path']}/{name}"
+            if _device_of(source, size, salt) == os.stat(place).st_dev:
+                self.same_disk.add(held.document["path"])
+            if self._link(source, f"{place}/{name}", size, salt) or (
                 before is not None and self._take(f"{before}/{name}", f"{place}/{name}", size, salt)
             ):
                 self.linked += size
@@ -229,6 +235,20 @@ def _is_segment(path: str, size: int, salt: bytes) -> bool:
         return False
 
 
+def _device_of(path: str, size: int, salt: bytes) -> int | None:
+    """The disk of a node's segment, or None if it is on another machine.
+
+    Often only the node may read its directory. Then the nearest directory around it tells the disk.
+    """
+    try:
+        with open(path, "rb") as file:
+            return os.fstat(file.fileno()).st_dev if _is_segment(path, size, salt) else None
+    except PermissionError:
+        return next((one.stat().st_dev for one in Path(path).parents if os.path.exists(one)), None)
+    except OSError:
+        return None
+
+
 @click.command(cls=Asking, short_help="Copy the cluster into DIR while clients use it.")
 @click.argument("directory", metavar="DIR", type=click.Path(file_okay=False))
 @click.option(
@@ -306,6 +326,7 @@ def backup(session: Session, directory: str, since: str | None, partial: bool) -
         "files": copier.count,
         "bytes": copier.copied + copier.linked,
         "bytes_copied": copier.copied,
+        "same_disk": sorted(copier.same_disk),
     }
     total, copied = (tables.size(number) for number in (copier.copied + copier.linked, copier.copied))
     session.show(
@@ -314,6 +335,12 @@ def backup(session: Session, directory: str, since: str | None, partial: bool) -
     )
     if missing:
         session.note(f"the backup lacks data that only {', '.join(missing)} may have", "yellow")
+    if copier.same_disk:
+        session.note(
+            f"the backup is on the same disk as the data in {', '.join(sorted(copier.same_disk))}, and "
+            "would be lost with that disk: copy it to another one",
+            "yellow",
+        )
 
 
 def _hold(session: Session, nodes: dict[str, Remote], members: whole_nodes.Parts) -> list[Held]:

@@ -12,6 +12,7 @@ import sys
 import zlib
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from difflib import get_close_matches
 from http import HTTPStatus
 from typing import IO, Any, Final, cast
 
@@ -26,6 +27,7 @@ from sadik.cli.remote import Answer, RemoteError
 from sadik.cli.session import Asking, Session
 from sadik.decoding import UTF16_MARKS, from_json
 from sadik.errors import InvalidRequest
+from sadik.node.key_placement import DATABASES
 
 _BODY_BYTES: Final = 1 << 20
 """Lines of one request; a longer line goes alone."""
@@ -51,17 +53,40 @@ def export(session: Session, buckets: tuple[str, ...]) -> None:
 
     A line has the values of a key, with siblings, expiry and metadata. Values may be any bytes. A large
     collection takes several lines. The export may miss writes that happen while it runs. If a key cannot be
-    read, the export stops with exit code 1.
+    read, the export stops with exit code 1. The exit code is also 1 if there is no such bucket.
     """
-    for bucket in buckets:
-        if not bucket:
-            raise click.UsageError("a bucket needs at least one byte")
-        path, cursor = f"/v1/lines/{escape(os.fsencode(bucket))}", "0"
-        while cursor:
-            answer = _ask(session, "GET", path, query={"cursor": cursor})
-            sys.stdout.buffer.write(answer.body)
-            cursor = answer.headers.get(CURSOR_HEADER.lower(), "")
+    if not all(buckets):
+        raise click.UsageError("a bucket needs at least one byte")
+    names = [escape(os.fsencode(bucket)) for bucket in buckets]
+    empty = [name for name in names if not _print_lines(session, name)]
     sys.stdout.buffer.flush()
+    if empty:
+        _explain_empty(session, empty)
+
+
+def _print_lines(session: Session, bucket: str) -> bool:
+    """Print all lines of a bucket; returns whether there were any."""
+    cursor, has_lines = "0", False
+    while cursor:
+        answer = _ask(session, "GET", f"/v1/lines/{bucket}", query={"cursor": cursor})
+        sys.stdout.buffer.write(answer.body)
+        has_lines |= bool(answer.body)
+        cursor = answer.headers.get(CURSOR_HEADER.lower(), "")
+    return has_lines
+
+
+def _explain_empty(session: Session, buckets: list[str]) -> None:
+    """Say why some buckets gave no lines. Raises RemoteError if one of them does not exist."""
+    known = session.remote.get("/v1/buckets")["buckets"]
+    unknown = []
+    for name in buckets:
+        if name in known or name.encode() in DATABASES:
+            session.note(f"bucket {name} has no keys", "yellow")
+        else:
+            near = get_close_matches(name.lower(), known, n=1)
+            unknown.append(f"there is no bucket {name}" + (f" (did you mean {near[0]}?)" if near else ""))
+    if unknown:
+        raise RemoteError({"code": "NOTFOUND", "detail": "; ".join(unknown), "outcome": "refused"})
 
 
 @click.command("import", cls=Asking, short_help="Write the keys of an export into the cluster.")

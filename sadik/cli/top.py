@@ -82,7 +82,7 @@ _COLUMNS: Final = (
         lambda one: (one.moving["partitions_done"], one.moving["partitions_total"]) if one.moving else None,
         lambda parts: "{}/{}".format(*parts),
     ),
-    _Column("keys", lambda one: one.report["status"]["keys"], "{:,}".format),
+    _Column("keys", lambda one: one.report["keys"], "{:,}".format),
     _Column("CPU", lambda one: one.report["cpu"], "{:.0%}".format),
     _Column("memory", lambda one: one.report["memory_bytes"], tables.size),
     _Column("disk left", lambda one: one.report["disk_free_bytes"], tables.size),
@@ -103,9 +103,9 @@ def top(session: Session, sort: str) -> None:
 
     Requests and their p99 are those of the last ten seconds, the curves those of the last hour. "writes
     missed" counts the hints that other nodes keep for a node. "moved" says how many partitions a node has
-    got, and how many it will get. Press s to sort by the next column, and r to turn the order round. In a
-    pipe, and with --json, there is one picture. A row adds up the processes of its node, and --wide shows
-    each process.
+    got, and how many it will get. "keys" are those that a node holds, and the first line counts each of them
+    once. Press s to sort by the next column, and r to turn the order round. In a pipe, and with --json, there
+    is one picture. A row adds up the processes of its node, and --wide shows each process.
     """
     document = session.remote.get("/v1/overview")
     console = people(wide=session.wide)

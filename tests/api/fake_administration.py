@@ -56,6 +56,7 @@ class FakeAdministration:
             "requests": rates,
             "quorums": quorums,
             "errors": errors,
+            "keys": 5,
             "siblings": siblings,
             "health": {
                 "with_all": 0,

@@ -94,6 +94,31 @@ def test_files_on_the_same_disk_get_another_name(sadik, source, tmp_path):
     assert content(tmp_path / "two" / "n1") == content(source.place)
 
 
+@pytest.mark.parametrize("refused", ["nothing", "links", "reads"])
+def test_backup_on_the_disk_of_a_node_gets_a_warning(sadik, source, tmp_path, monkeypatch, refused):
+    """Also where the files are copied, because they are another user's."""
+
+    def refuse(*arguments):
+        raise PermissionError(13, "Permission denied")
+
+    source.path = str(source.place)
+    if refused == "links":
+        monkeypatch.setattr("os.link", refuse)
+    if refused == "reads":
+        monkeypatch.setattr("sadik.cli.backup.open", refuse, raising=False)
+    ran = sadik("backup", str(tmp_path / "one"))
+    assert (ran.code, f"on the same disk as the data in {source.place}," in ran.err) == (0, True)
+    assert json.loads(sadik("backup", str(tmp_path / "two"), "--json").out)["same_disk"] == [source.path]
+
+
+def test_backup_of_another_machine_gets_no_warning(sadik, source, tmp_path):
+    """This machine may have another node at the same path, and an earlier backup is no node."""
+    node_directory(tmp_path / "other", "n2", range(5))
+    source.path = str(tmp_path / "other")
+    assert sadik("backup", str(tmp_path / "one")).err == ""
+    assert sadik("backup", str(tmp_path / "two"), "--since", str(tmp_path / "one")).err == ""
+
+
 def test_backup_that_breaks_off_leaves_nothing(sadik, source, tmp_path):
     """Half of one would be taken for a whole one some day; and the node gets its room back."""
     source.cut = 1500

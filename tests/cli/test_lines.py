@@ -36,6 +36,21 @@ def test_export_goes_through_all_pages(scripted: ScriptedNode, sadik: Callable[.
     assert [asked.path.partition("?")[2] for asked in scripted.asked] == ["cursor=0", "cursor=7", "cursor=0"]
 
 
+def test_an_export_without_lines_says_why(scripted: ScriptedNode, sadik: Callable[..., Ran]) -> None:
+    """A misspelt bucket is an error, after the other buckets are printed. An empty one is none."""
+    scripted.on("GET", "/v1/buckets", {"buckets": ["carts", "emptied"]})
+    for name in ("crats", "CARTS", "zzz", "emptied", "7"):
+        scripted.answers["GET", f"/v1/lines/{name}"] = [Answer(body=b"")]
+    scripted.answers["GET", "/v1/lines/carts"] = [Answer(body=b"1\n")]
+    ran = sadik("export", "crats", "carts", "CARTS", "zzz")
+    assert (ran.code, ran.out) == (1, "1\n")
+    told = " ".join(ran.err.split())
+    for words in ("no bucket crats (did you mean carts?)", "CARTS (did you mean carts?)", "no bucket zzz"):
+        assert words in told
+    ran = sadik("export", "emptied", "7")
+    assert (ran.code, ran.out, ran.err) == (0, "", "bucket emptied has no keys\nbucket 7 has no keys\n")
+
+
 def test_an_export_that_fails_says_so(scripted: ScriptedNode, sadik: Callable[..., Ran]) -> None:
     problem = {"code": "CORRUPT", "detail": "the record cannot be read", "outcome": "refused"}
     answers = [Answer(body=b"1\n", headers={"X-Sadik-Cursor": "7"}), Answer(500, problem)]

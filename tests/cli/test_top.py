@@ -21,7 +21,8 @@ def node(name: str, *, state: str = "alive", owners: tuple[dict[str, Any], ...] 
     report = {
         "requests": {"per_second": 1234.5, "p99_ms": 1.52},
         "hints": {"owners": list(owners)},
-        "status": {"keys": 1_200_000},
+        "keys": 1_200_000,
+        "status": {"keys": 5_000_000},
         "cpu": 0.42,
         "memory_bytes": 300 << 20,
         "disk_free_bytes": None if name == "n1" else 50 << 30,

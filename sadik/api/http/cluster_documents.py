@@ -345,6 +345,7 @@ class Report(TypedDict):
         certificate_ends_ms: Null without TLS.
         disk_free_bytes: Null for a node that keeps all data in memory.
         disk_size_bytes: Bytes that ordinary users may have on the disk.
+        keys: Keys that the node holds. The number in `status` also counts elements and tombstones.
         read_repairs: Replicas that reads have found behind, and repaired, since the start.
         status: The answer of `/v1/status`.
         processes_wait: The reason why the node does not have the wanted number of processes yet.
@@ -366,6 +367,7 @@ class Report(TypedDict):
     requests: Rates
     quorums: Quorums
     errors: list[ErrorCount]
+    keys: int
     siblings: SiblingKeys
     health: Health | None
     read_repairs: int

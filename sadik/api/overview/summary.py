@@ -51,6 +51,7 @@ def shown(ahead_ms: int, one: Report) -> dict[str, Any]:
         "requests": {"per_second": one.recent.requests_s, **percentiles([one.recent.latencies])},
         "quorums": {"missed": one.recent.missed, "refused": one.recent.refused},
         "errors": errors_of([one.recent.errors]),
+        "keys": sum(count for _, count in one.keys or ()),
         "siblings": {"keys": one.sibling_keys, "most": one.siblings_max},
         "health": one.health and one.health._asdict(),
         "read_repairs": one.read_repairs,

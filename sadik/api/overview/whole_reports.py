@@ -11,7 +11,7 @@ from sadik.ids import NodeId
 from sadik.node import whole_nodes
 from sadik.node.whole_nodes import Document, Parts, sums
 
-_SUMS: Final = ("cpu", "memory_bytes", "read_repairs")
+_SUMS: Final = ("cpu", "memory_bytes", "keys", "read_repairs")
 
 
 def whole_entries(entries: Parts, reports: Mapping[NodeId, Report]) -> list[Document]:

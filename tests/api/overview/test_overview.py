@@ -15,6 +15,7 @@ from sadik.api.overview import Overview
 from sadik.comms.messages import Kind
 from sadik.metrics.instruments import SECONDS, HistogramChild
 from tests.api.openapi_checker import Checker
+from tests.commands.nodes import serving
 from tests.node.cluster import Cluster, cluster, run
 
 CHECK = Checker(json.loads(json.dumps(openapi.document(HttpLimits()))))
@@ -145,5 +146,23 @@ def test_all_who_ask_within_a_second_share_one_answer() -> None:
             assert (await first.shared())["time_ms"] > answers[0]["time_ms"]
             first.stop()
             second.stop()
+
+    run(story())
+
+
+def test_nodes_count_keys_as_the_total_does() -> None:
+    """Elements and tombstones are records, and no keys."""
+
+    async def story() -> None:
+        async with serving(3, "plain") as nodes:
+            overviews = [overview_of(nodes, name) for name in nodes.names]
+            commands = [["SADD", "set", *range(50)], ["MSET", "a", 1, "b", 2], ["DEL", "b"]]
+            await nodes.caller("n1").run("alone", commands)
+            await nodes.pass_s(0.1)
+            document = await overviews[0].document()
+            assert [one["report"]["keys"] for one in by_name(document).values()] == [2, 2, 2]
+            assert document["total"]["keys"] == 2
+            for one in overviews:
+                one.stop()
 
     run(story())
