@@ -287,7 +287,8 @@ class StorageConfig(Component):
         "interval: when the operating system has the write. A sync to the disk begins every "
         "--sync-interval-ms. A power cut may lose the writes of one interval, and those during the last "
         "sync, which may take any time on a disk that hangs. never: when the operating system has the "
-        "write. A power cut may lose more. If only the process dies, no mode loses anything.",
+        "write. A power cut may lose more. If only the process dies, no mode loses anything. Exact buckets "
+        "work as with always, unless --exact-without-sync is given.",
         choices=get_args(SyncMode),
     )
     sync_interval_ms: int = setting(
@@ -297,6 +298,12 @@ class StorageConfig(Component):
         "time, and those during the last sync. Redis has the same default.",
         low=1,
         high=HOUR,
+    )
+    exact_without_sync: bool = setting(
+        False,
+        "flag",
+        "Let --sync decide for exact buckets, too. Their writes are then faster, but a power cut may take "
+        "acknowledged ones without a warning, so a lock may get two holders.",
     )
     segment_bytes_max: int = setting(
         128 * MIB,

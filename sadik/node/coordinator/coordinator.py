@@ -109,6 +109,7 @@ class Coordinator(Calls):
             entropy=entropy,
             timeout_ms=config.limits.request_timeout_ms,
             has_lost=config.storage.accept_loss,
+            always_syncs=not config.storage.exact_without_sync,
         )
         batches = Batches(
             node=node,

@@ -102,6 +102,7 @@ class Ledger:
 
     Args:
         stored: The system values of the engine.
+        always_syncs: A step counts only once it is on disk, whatever the node's mode of syncs is.
 
     Attributes:
         life: A random number that changes when this replica may have forgotten something.
@@ -118,6 +119,8 @@ class Ledger:
         sync: SyncService,
         entropy: Entropy,
         stored: Mapping[bytes, bytes],
+        *,
+        always_syncs: bool,
     ) -> None:
         count = 1 << partition_bits
         self.bucket = bucket
@@ -130,6 +133,7 @@ class Ledger:
         self.changed = np.zeros(count, np.uint64)
         self.emptied: set[int] = set()
         self._sync = sync
+        self._awaits_syncs = always_syncs or sync.is_awaited
         self._entropy = entropy
         self._name = b"exact:%d" % bucket.space
         self._shift = np.uint16(16 - partition_bits)
@@ -257,13 +261,14 @@ class Ledger:
 
     async def durable(self) -> None:
         """Return once all steps are as durable as the node promises. Raises ``StorageFailed``."""
-        await self._sync.durable(self._ticket)
+        if self._awaits_syncs:
+            await self._sync.on_disk(self._ticket)
 
     def when_durable(self, done: Callable[[], None]) -> None:
         """Call ``done`` once all steps are as durable as the node promises. After a failed sync it is never
         called, and the other nodes take the silence for "unknown".
         """
-        if not self._sync.pending(self._ticket):
+        if not self._awaits_syncs or self._ticket <= self.vnodes.engine.durable_ticket:
             done()
             return
 

@@ -31,6 +31,7 @@ class Exact:
 
     Args:
         has_lost: The operator has said that the disk may lack data.
+        always_syncs: See ``Ledger``.
 
     Raises:
         StorageError: The disk does not take the note of that loss.
@@ -51,6 +52,7 @@ class Exact:
         entropy: Entropy,
         timeout_ms: int,
         has_lost: bool,
+        always_syncs: bool,
     ) -> None:
         self.buckets: dict[bytes, ExactBucket] = {}
         self.members: Callable[[], set[NodeId]] = lambda: {*self._view.nodes}
@@ -58,6 +60,7 @@ class Exact:
         self._me = me
         self._vnodes = vnodes
         self._sync = sync
+        self._always_syncs = always_syncs
         self._view = view
         self._entropy = entropy
         self._timeout_ms = timeout_ms
@@ -80,8 +83,15 @@ class Exact:
         if not found.properties.consistent:
             return
         if name not in self.buckets:
-            stored = dict(self._vnodes.engine.system_items())
-            ledger = Ledger(found, self._view.partition_bits, self._vnodes, self._sync, self._entropy, stored)
+            ledger = Ledger(
+                found,
+                self._view.partition_bits,
+                self._vnodes,
+                self._sync,
+                self._entropy,
+                dict(self._vnodes.engine.system_items()),
+                always_syncs=self._always_syncs,
+            )
             self.buckets[name] = ExactBucket(
                 ledger,
                 self._me,

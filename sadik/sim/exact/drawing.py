@@ -67,7 +67,6 @@ def with_exact(plan: Plan, rng: random.Random, kinds: Sequence[FaultKind], steps
     sizes = [rng.choice((1, 2, 3, 3, 4, 5)) for _ in range(rng.choice((0, 0, 0, 1, 2)))]
     may_lose = min(shape.nodes, shape.exact_n, *sizes) >= _VOTERS_FOR_LOSSES
     kinds = [one for one in kinds if may_lose or one not in LOSSES]
-    kinds = [one for one in kinds if shape.sync == "always" or one != "power_cut"]
     lost = plan.lost if may_lose else ()
     unlucky = None
     if lost or any(one in _UNNOTICED for one in kinds):

@@ -144,3 +144,47 @@ def test_a_power_cut_of_all_nodes_loses_nothing_acknowledged():
             assert salvaged(one) == 0
 
     run(story())
+
+
+@pytest.mark.parametrize("sync", ["interval", "never"])
+@pytest.mark.parametrize("words", ["INCR k", "INCRBYFLOAT k 1"])
+def test_a_power_cut_of_the_only_follower_with_the_last_writes_loses_none(sync, words):
+    async def story():
+        async with exact_cluster(3, engine="log", storage={"sync": sync, "sync_interval_ms": 60_000}) as one:
+            owner, second, third = replicas_of(one, b"k")
+            for number in range(20):
+                if number == 10:
+                    await one.isolate(third)
+                    await one.node(second).sync.on_disk(one.node(second).vnodes.ticket_last)
+                assert not (await call(one, owner, *words.split())).startswith(b"-")
+            one.crash(owner)
+            one.crash(second).power_cut(random.Random(1))
+            one.network.heal()
+            await one.restart(second)
+            assert await until_served(one, third, "GET", "k") == bulk(b"20")
+
+    run(story())
+
+
+@pytest.mark.parametrize(
+    ("storage", "waits"),
+    [
+        ({}, True),
+        ({"exact_without_sync": True}, False),
+        ({"exact_without_sync": True, "sync": "always"}, True),
+    ],
+)
+def test_an_answer_waits_for_the_disks_unless_the_nodes_are_told_otherwise(storage, waits):
+    async def story():
+        async with exact_cluster(3, engine="log", storage=storage) as one:
+            for life in one.lives.values():
+                life.worker.delay_s = 0.1
+            began = one.loop.time()
+            assert await call(one, "n1", "SET", "k", "v") == OK
+            assert (one.loop.time() - began >= 0.1) == waits
+            await one.pass_s(0.5)
+            began = one.loop.time()
+            assert await call(one, "n1", "GET", "k") == bulk(b"v")
+            assert one.loop.time() - began < 0.1
+
+    run(story())

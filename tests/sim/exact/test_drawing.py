@@ -24,7 +24,6 @@ def test_plans_stay_within_the_promise():
     for seed in SEEDS:
         plan = draw_plan(seed, "exact", operations=20)
         kinds = {one.kind for one in plan.disturbances}
-        assert plan.shape.sync == "always" or "power_cut" not in kinds
         losers = {*plan.lost, *(one.nodes[0] for one in plan.disturbances if one.kind in LOSSES)}
         sizes = [plan.shape.exact_n, *(one.copies for one in plan.rearrangements if one.action == "resize")]
         assert not losers or min(sizes) >= 3
