@@ -78,6 +78,7 @@ EVENT_LOOP_FILES = (
     "node/elements/watches.py",
     "node/exact/bucket.py",
     "node/exact/election.py",
+    "node/exact/giving_back.py",
     "node/exact/restoring.py",
     "node/exact/service.py",
     "node/moves/copy_source.py",

@@ -1,8 +1,10 @@
 """This node's roles in one exact bucket. In each partition it owns, follows, stands for election, or waits.
 
 Who should own a partition is a matter of manners, and no answer depends on it. A replica that has lost its
-owner waits by its rank among the replicas, and then holds an election. An owner hands a partition over to the
+owner waits for its turn (``turns.py``), and then holds an election. An owner hands a partition over to the
 first replica once that one has all records.
+
+A bucket at rest gets no ticks, and sends no messages. A request, a message, a link or a view wakes it.
 """
 
 from __future__ import annotations
@@ -21,28 +23,23 @@ from sadik.ids import NodeId
 from sadik.members.layout import COPYING
 from sadik.members.view import View
 from sadik.node.exact import voting
-from sadik.node.exact.copying import PAGE_RECORDS, Unreadable, differences, page_of
-from sadik.node.exact.election import Answers, Election, canvass
+from sadik.node.exact.copying import Unreadable, differences
+from sadik.node.exact.election import Election
 from sadik.node.exact.following import Following
+from sadik.node.exact.giving_back import give_back, spare_copies
 from sadik.node.exact.ledger import Ledger
 from sadik.node.exact.messages import Ask, Compare, Copies, Differences, Join, Message, NoOwner
 from sadik.node.exact.talks import Talk, Talks
 from sadik.node.exact.term import Term
-from sadik.node.exact.voting import DOUBTED, INCOMPLETE, NO_BALLOT, SOUND, Ballot, Copy, Position
-from sadik.node.ranges import digest_range
+from sadik.node.exact.turns import NEVER_NS, Turns
+from sadik.node.exact.voting import DOUBTED, INCOMPLETE, SOUND, Ballot, Copy, Position
 
 log = logging.getLogger("sadik.exact")
 
-RANK_NS: Final = 300_000_000
-"""A replica waits so long for each replica that comes before it."""
-_RETRY_NS: Final = 250_000_000
-"""The least time between two elections of a replica. Up to twice as much is added by chance."""
-_COURTESY_NS: Final = 1_000_000_000
-"""A replica holds no election for so long after it has answered another candidate."""
-_QUIET_NS: Final = 2_000_000_000
-"""The time between two looks at silent owners, and at copies that this node need not keep."""
+_CHORES_NS: Final = 2_000_000_000
+"""The time between two rounds of the work that no request waits for, while there is any."""
 _AVOID_NS: Final = 3_000_000_000
-"""A replica that has found no owner is avoided for so long. It says so again after each attempt."""
+"""A replica that has found no owner is avoided for so long. It says so again with its chores."""
 
 Place = Term | NodeId | None
 """Where the requests of a partition run: in an open term of this node, at another node, or nowhere yet."""
@@ -62,12 +59,16 @@ class ExactBucket:
 
     Args:
         members: Gives all nodes of the cluster that have not left for good.
+        may_elect: Says whether the node has time for a further election.
 
     Attributes:
         run: A random number of this run, which makes its ballots new.
         wanted: By partition, the replicas by the newest layout.
         roles: By partition, this node's role.
         terms: The terms that are not closed.
+        elections: The elections under way.
+        unfit: The nodes that should own no partition.
+        due_ns: The bucket needs no tick before this time.
     """
 
     def __init__(
@@ -79,6 +80,7 @@ class ExactBucket:
         clock: Clock,
         entropy: Entropy,
         members: Callable[[], set[NodeId]],
+        may_elect: Callable[[], bool],
         timeout_ms: int,
         counts: Counts,
     ) -> None:
@@ -95,19 +97,22 @@ class ExactBucket:
         self.wanted: list[tuple[NodeId, ...]] = [()] * count
         self.roles: list[Term | Following | Election | None] = [None] * count
         self.terms: list[Term] = []
-        self._entropy = entropy
+        self.elections: list[Election] = []
+        self.unfit: Collection[NodeId] = ()
+        self.due_ns = 0
+        self._may_elect = may_elect
         self._counts = counts
+        self._turns = Turns(self, entropy, clock.monotonic_ns())
         self._followings: list[Following] = []
         self._is_settled = False
-        self._unfit: Collection[NodeId] = ()
         self._down: set[NodeId] = set()
-        # By partition: the time from which this node's rank counts, and a replica that knows the owner.
-        self._free_ns = [clock.monotonic_ns()] * count
+        # By partition, a replica that knows the owner.
         self._by: dict[int, NodeId | None] = {}
         # By replica: until when it is avoided in each partition.
         self._avoided: dict[NodeId, dict[int, int]] = {}
         self._places: tuple[list[Place], list[Place]] | None = None
-        self._election_ns = self._quiet_ns = 0
+        self._election_ns = self._chores_ns = 0
+        self._is_queued = False
         self._tasks: set[asyncio.Task[None]] = set()
         self._giving_back: asyncio.Task[None] | None = None
 
@@ -177,7 +182,16 @@ class ExactBucket:
     def on_change(self) -> None:
         """A role, a link or the layout has changed."""
         self._places = None
-        self._election_ns = 0
+        self._election_ns = self.due_ns = 0
+        if self._chores_ns == NEVER_NS:
+            self._chores_ns = self.clock.monotonic_ns() + _CHORES_NS
+
+    def on_news(self) -> None:
+        """A link, the layout or the fitness of a node has changed."""
+        for term in self.terms:
+            term.wake()
+        self._turns.on_news()
+        self.on_change()
 
     def on_view(self, view: View) -> None:
         targets = view.targets(self.ledger.bucket.properties.n, self.name)
@@ -190,16 +204,17 @@ class ExactBucket:
             now = {(self.wanted[one][:1], frozenset(self.wanted[one])) for one in term.partitions}
             if now != {(term.wanted[:1], frozenset(term.wanted))}:
                 term.retire()
-        # The replicas that come first get their time again, because their links may have come just now.
-        now_ns = self.clock.monotonic_ns()
-        self._free_ns = [max(since_ns, now_ns) for since_ns in self._free_ns]
-        self.on_change()
+        # The links of the replicas that come first may have come just now.
+        self._turns.restart(self.clock.monotonic_ns())
+        self.on_news()
 
-    def _take(self, partitions: Iterable[int], role: Term | Following | Election | None) -> None:
-        now_ns = self.clock.monotonic_ns()
+    def _take(self, partitions: Sequence[int], role: Term | Following | Election | None) -> None:
+        self._turns.free(partitions, self.clock.monotonic_ns())
         for partition in partitions:
-            self.roles[partition], self._free_ns[partition] = role, now_ns
-            if not isinstance(role, Election) and role is not None:
+            self.roles[partition] = role
+        if isinstance(role, Term | Following):
+            self._turns.ownerless.difference_update(partitions)
+            for partition in partitions:
                 self._by.pop(partition, None)
         self.on_change()
 
@@ -247,15 +262,16 @@ class ExactBucket:
                 role.retire()
             else:
                 self._release([partition], "a record cannot be read")
-            self._save()
+            self.save()
 
     def renew_life(self) -> None:
         """The disk may have lost anything."""
         self._release(range(len(self.roles)), "the disk has lost data")
         self.ledger.renew_life()
-        self._save()
+        self.save()
 
-    def _save(self) -> None:
+    def save(self) -> None:
+        """Store the ledger if the disk takes it."""
         try:
             self.ledger.save()
         except StorageError as error:
@@ -288,7 +304,7 @@ class ExactBucket:
             self._check(message.partitions)
             until_ns = self.clock.monotonic_ns() + _AVOID_NS
             self._avoided.setdefault(talk.node, {}).update(dict.fromkeys(message.partitions, until_ns))
-            self._places = None
+            self.on_change()
 
     def _check(self, partitions: Collection[int]) -> None:
         if not partitions or not 0 <= min(partitions) <= max(partitions) < len(self.roles):
@@ -299,12 +315,8 @@ class ExactBucket:
         outbid = [one for one in partitions if self.ledger.promised[one] < ballot]
         self.ledger.promise(outbid, ballot)
         self._release(outbid, "another replica has a higher ballot", is_outbid=True)
-        self._be_polite(outbid)
-
-    def _be_polite(self, partitions: Iterable[int]) -> None:
-        until_ns = self.clock.monotonic_ns() + _COURTESY_NS
-        for partition in partitions:
-            self._free_ns[partition] = until_ns
+        self.on_change()
+        self._turns.be_polite(outbid, self.clock.monotonic_ns())
 
     def _answer(self, talk: Talk, message: Ask) -> None:
         self._check(message.partitions)
@@ -338,8 +350,10 @@ class ExactBucket:
             ledger.promised[one].node != talk.node for one in partitions
         ):
             raise Unavailable("the copy has changed")
-        self._be_polite(
-            one for one, ballot in enumerate(ledger.promised) if ballot == ledger.promised[partitions[0]]
+        ballot = ledger.promised[partitions[0]]
+        self._turns.be_polite(
+            [one for one, promised in enumerate(ledger.promised) if promised == ballot],
+            self.clock.monotonic_ns(),
         )
         if not message.is_salvaged and any(ledger.conditions[one] != SOUND for one in partitions):
             raise Unavailable("the copy is not sound")
@@ -351,29 +365,19 @@ class ExactBucket:
 
     # Time.
 
-    def on_tick(self, now_ns: int, unfit: Collection[NodeId]) -> None:
+    def on_tick(self, now_ns: int) -> None:
         for term in list(self.terms):
-            term.on_tick(now_ns, unfit)
-        if unfit is not self._unfit:
-            self._unfit, self._election_ns = unfit, 0
+            if not term.is_idle:
+                term.on_tick(now_ns, self.unfit)
         if now_ns >= self._election_ns:
             self._elect(now_ns)
-        if now_ns >= self._quiet_ns:
-            self._quiet_ns = now_ns + _QUIET_NS
-            self._remind_owners()
+        if now_ns >= self._chores_ns:
+            self._chores_ns = now_ns + _CHORES_NS
             self._end_avoidance(now_ns)
-            if self._is_settled and (self._giving_back is None or self._giving_back.done()):
-                self._give_back()
-
-    def _remind_owners(self) -> None:
-        """Confirm again to silent owners. An owner that has dropped this replica then says so."""
-        for following in list(self._followings):
-            try:
-                if following.is_quiet:
-                    following.confirm()
-            except StorageError as error:
-                following.leave(str(error))
-            following.is_quiet = True
+            if not any([self._avoided, self._turn_away(self._turns.ownerless), self._give_back()]):
+                self._chores_ns = NEVER_NS
+        is_idle = all(term.is_idle for term in self.terms)
+        self.due_ns = min(self._election_ns, self._chores_ns) if is_idle else 0
 
     def _end_avoidance(self, now_ns: int) -> None:
         for node, times in list(self._avoided.items()):
@@ -388,39 +392,25 @@ class ExactBucket:
 
     def _elect(self, now_ns: int) -> None:
         """Hold an election for the partitions in which it is this node's turn."""
-        due: list[int] = []
-        next_ns = now_ns + _QUIET_NS
-        ranks: dict[object, int | None] = {}
-        for partition, role in enumerate(self.roles):
-            if role is not None:
-                continue
-            kind = self.wanted[partition], self.ledger.stands[partition], self.ledger.conditions[partition]
-            if kind not in ranks:
-                ranks[kind] = self._rank(partition)
-            if (rank := ranks[kind]) is None:
-                continue
-            at_ns = self._free_ns[partition] + rank * RANK_NS
-            if at_ns <= now_ns:
-                due.append(partition)
-            else:
-                next_ns = min(next_ns, at_ns)
+        if self._is_queued:
+            if not self._may_elect():
+                return
+            # The replicas that come first have waited in queues of their own.
+            self._is_queued = False
+            self._turns.restart(now_ns)
+        due, cut_off, next_ns = self._turns.due(now_ns)
+        if not self._turns.ownerless.issuperset(cut_off):
+            self._turns.ownerless.update(cut_off)
+            self._turn_away(cut_off)
+        if due and not self._may_elect():
+            self._is_queued = True
+            return
         if due:
             election = Election(self, due)
+            self.elections.append(election)
             self._take(due, election)
             self._spawn(asyncio.get_running_loop().create_task(self._run(election)))
         self._election_ns = next_ns
-
-    def _rank(self, partition: int) -> int | None:
-        """How many replicas should hold an election before this node; None if this node should not."""
-        voters = voting.nodes_of(self.ledger.stands[partition].voters)
-        replicas = list(dict.fromkeys([*self.wanted[partition], *voters]))
-        if self.me not in replicas or not self.wanted[partition]:
-            return None
-        if self.me not in self.wanted[partition] and self.ledger.conditions[partition] == INCOMPLETE:
-            return None
-        able = [node for node in replicas if self.is_up(node)]
-        able.sort(key=lambda node: (bool(voters) and node not in voters, node in self._unfit))
-        return able.index(self.me)
 
     async def _run(self, election: Election) -> None:
         try:
@@ -428,21 +418,23 @@ class ExactBucket:
         except SadikError as error:
             log.info("an election in the exact bucket %r has failed: %s", self.name, error)
         finally:
-            left = [one for one in election.partitions if self.roles[one] is election]
-            self._take(left, None)
-            pause_ns = _RETRY_NS + random_uint64(self._entropy) % (2 * _RETRY_NS)
-            for partition in left:
-                self._free_ns[partition] += pause_ns
-            self._counts.failed_elections += bool(left) and election.ballot is not None
+            self.elections.remove(election)
+            if left := [one for one in election.partitions if self.roles[one] is election]:
+                self._take(left, None)
+                self._turns.on_failed(left, self.clock.monotonic_ns())
+                self._counts.failed_elections += election.ballot is not None
         self._turn_away(left)
 
-    def _turn_away(self, partitions: Sequence[int]) -> None:
-        """Tell the nodes that are no replicas that this replica has found no owner."""
-        for node in sorted(self.members() - {self.me}) if partitions else ():
-            if foreign := [one for one in partitions if node not in self.wanted[one]]:
+    def _turn_away(self, partitions: Collection[int]) -> bool:
+        """Tell the nodes that are no replicas that this replica has no owner. Returns False if none is up."""
+        has_told = False
+        for node in filter(self.is_up, sorted(self.members() - {self.me}) if partitions else ()):
+            if foreign := sorted([one for one in partitions if node not in self.wanted[one]]):
                 talk = self.talks.begin(node, lambda message: None)
                 talk.send(NoOwner(self.name, foreign))
                 talk.forget()
+                has_told = True
+        return has_told
 
     # Copies that this node need not keep.
 
@@ -460,44 +452,13 @@ class ExactBucket:
                 return partition
         return None
 
-    def _is_foreign(self, partition: int) -> bool:
-        return self.roles[partition] is None and self.me not in self.wanted[partition]
-
-    def _give_back(self) -> None:
-        ledger, bits = self.ledger, self.ledger.partition_bits
-        foreign = [
-            one
-            for one, promised in enumerate(ledger.promised)
-            if promised != NO_BALLOT and one not in ledger.emptied and self._is_foreign(one)
-        ]
-        if foreign:
-            self._giving_back = asyncio.get_running_loop().create_task(self._remove(foreign, bits))
+    def _give_back(self) -> bool:
+        """Begin to remove spare copies. Returns False if there is none that could go now."""
+        spare = spare_copies(self) if self._is_settled else []
+        if spare and (self._giving_back is None or self._giving_back.done()):
+            self._giving_back = asyncio.get_running_loop().create_task(give_back(self, spare))
             self._spawn(self._giving_back)
-
-    async def _remove(self, partitions: list[int], bits: int) -> None:
-        """Remove the copies that a majority of other voters has overtaken."""
-        ledger = self.ledger
-        answers: Answers = {one: {} for one in partitions}
-        await canvass(
-            self, answers, {node for one in partitions for node in self.wanted[one]}, None, lambda: False
-        )
-        for partition, copies in answers.items():
-            after, last = digest_range(partition, bits)
-            while self._is_foreign(partition) and voting.is_overtaken(
-                ledger.stands[partition].position, copies, self.me
-            ):
-                page, after = page_of(ledger, after, last, PAGE_RECORDS)
-                ledger.lower([partition], INCOMPLETE)
-                try:
-                    ledger.adopt(None, [entry.digest for entry in page], {})
-                except StorageError:
-                    return
-                if after == last:
-                    ledger.emptied.add(partition)
-                    break
-                await asyncio.sleep(0)
-            await asyncio.sleep(0)
-        self._save()
+        return bool(spare)
 
 
 def _place_of(role: Term | Following | Election | None) -> Place:

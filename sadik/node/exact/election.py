@@ -46,12 +46,15 @@ class Candidate(Protocol):
     talks: Talks
     timeout_ns: int
     wanted: list[tuple[NodeId, ...]]
+    unfit: Collection[NodeId]
     members: Callable[[], set[NodeId]]
 
     @property
     def roles(self) -> Sequence[object]: ...
 
     def is_up(self, node: NodeId) -> bool: ...
+
+    def save(self) -> None: ...
 
     def copy_of(self, partition: int) -> Copy: ...
 

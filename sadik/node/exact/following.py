@@ -18,16 +18,12 @@ class Following:
 
     Args:
         on_end: Called once, when this replica follows no more.
-
-    Attributes:
-        is_quiet: No message has come since somebody has set this.
     """
 
     def __init__(self, ledger: Ledger, talk: Talk, join: Join, on_end: Callable[[Following], None]) -> None:
         self.owner = talk.node
         self.ballot = join.position.ballot
         self.partitions = [origin.partition for origin in join.origins]
-        self.is_quiet = False
         self._ledger = ledger
         self._talk = talk.listen(self._on_message)
         self._on_end = on_end
@@ -69,7 +65,6 @@ class Following:
             self.leave("the queue to the owner is full")
 
     def _on_message(self, message: Message) -> None:
-        self.is_quiet = False
         if isinstance(message, Round):
             self._on_round(message)
         elif isinstance(message, Differences):

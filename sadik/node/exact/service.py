@@ -24,6 +24,9 @@ from sadik.storage.service import SyncService
 
 BUCKETS_MAX: Final = 64
 """Each exact bucket has elections of its own, and tables of all partitions in memory."""
+_ELECTIONS_MAX: Final = 4
+"""The elections that a node holds at once. Those of all buckets would keep it and its voters busy for so long
+that links and answers would time out."""
 
 
 class Exact:
@@ -65,6 +68,8 @@ class Exact:
         self._entropy = entropy
         self._timeout_ms = timeout_ms
         self._talks = Talks(peers, self._on_new)
+        peers.watch(lambda identity: self._on_news(), lambda node, reason: self._on_news())
+        self._unfit: Collection[NodeId] = ()
         self._is_running = False
         self._was_in_doubt = vnodes.engine.in_doubt
         for name in vnodes.buckets.names():
@@ -99,9 +104,11 @@ class Exact:
                 clock=self._vnodes.clock,
                 entropy=self._entropy,
                 members=lambda: self.members(),
+                may_elect=self._may_elect,
                 timeout_ms=self._timeout_ms,
                 counts=self.counts,
             )
+            self.buckets[name].unfit = self._unfit
             self._vnodes.member_index.clear()
         self.buckets[name].on_view(self._view)
 
@@ -112,9 +119,24 @@ class Exact:
 
     def on_tick(self, now_ns: int, unfit: Collection[NodeId]) -> None:
         self._is_running = True
+        if unfit is not self._unfit:
+            self._unfit = unfit
+            self._on_news()
+        if self._talks.unsent:
+            self._talks.on_tick()
         if self.buckets and not self._is_in_doubt():
-            for bucket in list(self.buckets.values()):
-                bucket.on_tick(now_ns, unfit)
+            for bucket in [one for one in self.buckets.values() if one.due_ns <= now_ns]:
+                bucket.on_tick(now_ns)
+
+    def _on_news(self) -> None:
+        for bucket in self.buckets.values():
+            bucket.unfit = self._unfit
+            bucket.on_news()
+
+    def _may_elect(self) -> bool:
+        """An election that copies records does not count, because it may take long."""
+        voting = [one for bucket in self.buckets.values() for one in bucket.elections if not one.is_copying]
+        return len(voting) < _ELECTIONS_MAX
 
     async def stop(self) -> None:
         self._is_running = False

@@ -49,9 +49,10 @@ class Talk:
         self._talks.open.pop((self.node, self.number), None)
 
     def end(self, reason: str, *, is_outbid: bool = False) -> None:
-        """Take no more messages, and tell the other side."""
+        """Take no more messages, and tell the other side as soon as the link has room."""
         self.forget()
-        self.send(End(reason, is_outbid))
+        if not self.send(end := End(reason, is_outbid)) and self._talks.peers.is_up(self.node):
+            self._talks.unsent.append((self, end))
 
 
 class Talks:
@@ -59,17 +60,24 @@ class Talks:
 
     Args:
         on_new: Gets the first message of a talk that another node begins.
+
+    Attributes:
+        unsent: The ends of talks for which a link has had no room. A follower would wait for them for ever.
     """
 
     def __init__(self, peers: Peers, on_new: Callable[[Talk, Message], None]) -> None:
         self.peers = peers
         self.open: dict[tuple[NodeId, int], Talk] = {}
+        self.unsent: list[tuple[Talk, End]] = []
         self._on_new = on_new
         peers.on_batch(Kind.EXACT, self._on_messages)
         peers.watch(lambda identity: None, self._on_link_down)
 
     def begin(self, node: NodeId, handler: Handler) -> Talk:
         return Talk(self, node, self.peers.next_request()).listen(handler)
+
+    def on_tick(self) -> None:
+        self.unsent = [(talk, end) for talk, end in self.unsent if not talk.send(end)]
 
     def _on_messages(self, messages: Sequence[tuple[NodeId, Frame]]) -> None:
         for node, frame in messages:
@@ -89,6 +97,7 @@ class Talks:
                     talk.handler(End(str(error)))
 
     def _on_link_down(self, node: NodeId, reason: str) -> None:
+        self.unsent = [(talk, end) for talk, end in self.unsent if talk.node != node]
         for talk in [talk for talk in self.open.values() if talk.node == node]:
             if (node, talk.number) in self.open:
                 talk.forget()

@@ -49,6 +49,7 @@ class Keeper(Protocol):
     talks: Talks
     clock: Clock
     timeout_ns: int
+    due_ns: int
     soon: Callable[[Callable[[], None]], object]
 
     def on_change(self) -> None: ...
@@ -96,6 +97,7 @@ class Term(Mint):
     Attributes:
         wanted: The replicas by the layout. The first one should be the owner.
         is_open: Requests may run, because a majority follows.
+        is_idle: The term needs no ticks until something wakes it.
     """
 
     def __init__(
@@ -111,7 +113,7 @@ class Term(Mint):
         self.partitions = sorted(bases)
         self.wanted = wanted
         self.is_salvaged = is_salvaged
-        self.is_open = self.is_retiring = self.is_closed = False
+        self.is_open = self.is_idle = self.is_retiring = self.is_closed = False
         self.ledger = keeper.ledger
         self.stand = self.ledger.new_stand(position, self.partitions[0])
         self._keeper = keeper
@@ -181,6 +183,7 @@ class Term(Mint):
         if not self._is_due:
             self._is_due = True
             self._keeper.soon(self.flush)
+            self.wake()
 
     def flush(self) -> None:
         """Send the next round now, if anything waits for it."""
@@ -224,6 +227,7 @@ class Term(Mint):
             follower.talk.end(reason)
         follower.talk, follower.is_whole = None, False
         follower.invite_ns = self._keeper.clock.monotonic_ns() + _INVITE_NS
+        self.wake()
         self._count_open()
 
     def _on_message(self, follower: Follower, message: Message) -> None:
@@ -302,6 +306,11 @@ class Term(Mint):
 
     # Time.
 
+    def wake(self) -> None:
+        if self.is_idle:
+            self.is_idle, self._hope_ns = False, self._keeper.clock.monotonic_ns()
+            self._keeper.due_ns = 0
+
     def on_tick(self, now_ns: int, unfit: Collection[NodeId]) -> None:
         """End overdue waits, look after the followers, and move the voters towards the wanted replicas."""
         if overdue := [waiter for waiter in self._waiters if waiter.deadline_ns <= now_ns]:
@@ -325,19 +334,28 @@ class Term(Mint):
         elif now_ns - self._hope_ns > LONELY_NS:
             self.close("no majority follows")
         if self.is_open and self._confirmed >= self._voters_round:
-            self._change_voters()
+            are_steady = not self._change_voters()
             # The first replica may fail to win its election. Then the partitions work most of the time.
             may_retire = now_ns - self._begun_ns > LONELY_NS or self._keeper.me not in self.wanted
             if may_retire and self._has_successor(unfit):
                 self.retire()
+            elif may_retire and are_steady and not (self._waiters or self._is_due):
+                self.is_idle = self.is_complete() and all(
+                    one.answered == self._round for one in self._followers.values() if one.talk is not None
+                )
+
+    def is_complete(self) -> bool:
+        """Whether requests run, and each replica with a link has all records."""
+        is_up = self._keeper.talks.peers.is_up
+        return self.is_open and all(one.is_whole or not is_up(node) for node, one in self._followers.items())
 
     def _wanted_voters(self) -> tuple[Voter, ...]:
         """The wanted replicas, each with the life in which it follows, or in which it is a voter."""
         lives = dict(self.stand.voters[-1]) | dict(self._whole())
         return tuple(sorted(Voter(node, lives.get(node, 0)) for node in self.wanted))
 
-    def _change_voters(self) -> None:
-        """Take the next step towards the wanted voters. A new voter gets all records first."""
+    def _change_voters(self) -> bool:
+        """Take the next step towards the wanted voters, if there is one. A new voter copies all first."""
         voters, whole, wanted = self.stand.voters, self._whole(), self._wanted_voters()
         if len(voters) > 1:
             following = voters[1:]
@@ -346,11 +364,12 @@ class Term(Mint):
         else:
             for node in sorted(self._followers.keys() - {self._keeper.me, *self.wanted, *nodes_of(voters)}):
                 self._drop(self._followers.pop(node), "the follower is no replica any more")
-            return
+            return False
         with suppress(StorageError):
             self.write(None, b"", voters=following)
             self._voters_round = self._round + 1
             self._count_open()
+        return True
 
     def _has_successor(self, unfit: Collection[NodeId]) -> bool:
         """Whether the first replica can take over, or any replica if this node is unfit or no replica."""
