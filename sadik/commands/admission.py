@@ -85,8 +85,7 @@ class Admission:
         try:
             command = self._check(session, command, arguments, loading)
             if is_new and session.cluster is not None:
-                for at in command.key_positions(arguments)[:1]:
-                    session.cluster.redirect(arguments[at])
+                session.cluster.redirect(arguments, command.key_positions(arguments))
             if session.queue is not None and command.is_queued:
                 return answered(arguments, self._queue(session, command, arguments))
             right = command.right

@@ -5,7 +5,7 @@ This module is compiled (``session.pxd``).
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Protocol
 
 from sadik.errors import SadikError
@@ -23,8 +23,8 @@ class CommandError(SadikError):
 class ClusterSide(Protocol):
     """A connection on the port for clients of Redis Cluster."""
 
-    def redirect(self, key: bytes) -> None:
-        """Raise MOVED if the client should send a key's commands to another node."""
+    def redirect(self, arguments: list[bytes], positions: Sequence[int]) -> None:
+        """Raise MOVED if the client should send a command to another node. Its keys are at ``positions``."""
 
 
 class Session:

@@ -17,6 +17,7 @@ from tests.mutants import (
     queues,
     rare_states,
     rebuilding,
+    redirects,
     repair,
     sites,
     transactions,
@@ -40,6 +41,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     *exact.MUTANTS,
     *rebuilding.MUTANTS,
     *rare_states.MUTANTS,
+    *redirects.MUTANTS,
 )
 
 ROWS: Final = tuple(f"Z{number}" for number in range(1, 27))

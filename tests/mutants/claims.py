@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 
 from tests.api import test_accounts_as_a_model
+from tests.api.resp import test_following_moved
 from tests.backup import test_round_trips
 from tests.kernels import test_quorum_sites
 from tests.mutants.mutant import Mutant
@@ -40,6 +41,7 @@ _STORIES = {
         test_moves_of_buckets,
         test_round_trips,
         test_accounts_as_a_model,
+        test_following_moved,
         test_quorum_sites,
     )
     for name, value in vars(module).items()

@@ -18,7 +18,15 @@ from pathlib import Path
 import pytest
 
 from tests.system.conftest import needs
-from tests.system.slot_harness import PASSWORD, USER, guarded_node, port_of, slot_nodes, wait_for_sets
+from tests.system.slot_harness import (
+    PASSWORD,
+    USER,
+    guarded_node,
+    port_of,
+    slot_nodes,
+    wait_for_maps,
+    wait_for_sets,
+)
 
 pytestmark = [pytest.mark.torture, pytest.mark.timeout(900)]
 
@@ -41,7 +49,10 @@ Program = tuple[Path, list[str]]
     params=[pytest.param(name, marks=needs(one[1].split()[0])) for name, one in PROGRAMS.items()],
 )
 def program(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Program:
-    source, prepare, run = PROGRAMS[request.param]
+    return prepared(tmp_path_factory, *PROGRAMS[request.param])
+
+
+def prepared(tmp_path_factory: pytest.TempPathFactory, source: str, prepare: str, run: str) -> Program:
     directory = shutil.copytree(SOURCES / source, tmp_path_factory.mktemp(source) / source)
     subprocess.run(prepare.split(), cwd=directory, check=True, timeout=600, stdout=subprocess.DEVNULL)
     return directory, run.split()
@@ -86,3 +97,24 @@ def test_client_follows_nodes_that_join_die_and_return(program: Program, tmp_pat
     print(f"\n{program[1][-1]}: {figures}, found in {joined_s:.1f} s, found again in {returned_s:.1f} s")
     # Some libraries give up on the requests that meet the death of the node.
     assert figures["failed"] < 50
+
+
+@needs("npm")
+@pytest.mark.parametrize("mode", ["pipelines", "singly"])
+@pytest.mark.parametrize("library", ["ioredis5", "ioredis"])
+def test_no_moved_reaches_a_busy_program_of_ioredis_over_a_restart(
+    library: str, mode: str, tmp_path_factory: pytest.TempPathFactory
+) -> None:
+    program = prepared(tmp_path_factory, "js", "npm install", f"node busy.js {library} {mode}")
+    with slot_nodes(tmp_path_factory.mktemp("nodes"), 3) as cluster:
+        cluster[0].stop()
+        wait_for_maps(cluster)
+        with writing(program, port_of(cluster[1])) as figures:
+            cluster[0].start()
+            wait_for_maps(cluster)
+            until_s = time.monotonic() + 4
+            while time.monotonic() < until_s:
+                wait_for_sets(cluster[1], 100)
+            if mode == "singly":
+                wait_for_sets(cluster[0], 200)
+    assert figures["failed"] == 0

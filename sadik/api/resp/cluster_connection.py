@@ -2,15 +2,20 @@
 
 The node serves every request, whatever its slot. But most clients ask for a new map only after MOVED. So the
 connection looks at the first command of each piece of input. If the key is another node's, the connection
-*marks* the key, at most twice a second.
+*marks* the key's slot, at most twice a second.
 
-Every command on a marked key gets MOVED. The client sends such commands again, so a later command on the key
-must not be served before them. Plain commands are parsed by a kernel that knows nothing of marks. So the
-connection searches its input for the marks, and commands run one by one up to the last place found.
+A command on a marked slot gets MOVED. The client sends such commands again, so no later command on one of
+their keys may be served before them. Plain commands are parsed by a kernel that knows nothing of marks. So
+the connection searches its input for these keys, and commands run one by one up to the last place found.
+
+Some clients repeat a pipeline only as a whole, as ioredis does. MOVED for a part of a pipeline then reaches
+the program, and a new map fails the pipelines that the client has already formed. So a client gets no mark
+while it sends pipelines and waits for each, unless it has named a library that repeats single commands.
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import cache
 from typing import Final, NamedTuple
 
@@ -31,14 +36,28 @@ _PAUSE_NS: Final = 500_000_000
 _MARKS_MAX: Final = 8
 _MARK_NS: Final = 30_000_000_000
 """A mark lasts at least so long. A client may send a long pipeline before it reads the first reply."""
+_TEXTS_MAX: Final = 16
+"""A mark with so many texts gets the empty text, which is found everywhere. That ends the growth."""
+_PIPELINE_TICKS: Final = 30
+"""A client counts as one that sends pipelines for so many seconds after the last one."""
+_OVERLAP_TICKS: Final = 8
+"""A command that comes before the last reply takes so many seconds off. It may be the rest of a pipeline."""
+_REPEAT_SINGLY: Final = (b"redis-py", b"go-redis", b"jedis", b"lettuce", b"node-redis")
+"""The names of these libraries begin so in CLIENT SETINFO. They take MOVED for a part of a pipeline."""
+_NEXT_COMMAND: Final = b"\r\n*"
 
 
-class _Moved(NamedTuple):
-    """The node that a marked key belongs to, and the monotonic time of the mark."""
+class _Mark(NamedTuple):
+    """A marked slot.
 
-    slot: int
+    Attributes:
+        marked_ns: The monotonic time.
+        texts: One of them stands in every command on a key that has got MOVED.
+    """
+
     master: Master
     marked_ns: int
+    texts: set[bytes]
 
 
 class ClusterConnection(Connection):
@@ -48,7 +67,17 @@ class ClusterConnection(Connection):
         port: The port of this node.
     """
 
-    __slots__ = ("_clock", "_host", "_marked_ns", "_marks", "_own_slots", "_tail", "_watched", "port")
+    __slots__ = (
+        "_clock",
+        "_host",
+        "_marked_ns",
+        "_marks",
+        "_own_slots",
+        "_pipeline_ticks",
+        "_tail",
+        "_watched",
+        "port",
+    )
 
     def __init__(self, server: Owner, port: ClusterPort, clock: Clock) -> None:
         super().__init__(server)
@@ -58,9 +87,11 @@ class ClusterConnection(Connection):
         self._host = ""
         # The own slots as they were at the last look. They only tell when to look at the present map.
         self._own_slots = b""
-        self._marks: dict[bytes, _Moved] = {}
+        self._marks: dict[int, _Mark] = {}
+        # Above 0 while the client sends pipelines and waits for each.
+        self._pipeline_ticks = 0
         self._marked_ns = clock.monotonic_ns() - _PAUSE_NS
-        # The end of the last piece of input, because a mark may begin there.
+        # The end of the last piece of input, because the text of a mark may begin there.
         self._tail = b""
         # The place in the input up to which commands run one by one.
         self._watched = 0
@@ -74,14 +105,24 @@ class ClusterConnection(Connection):
         """The present map of the session's bucket."""
         return self.port.map_of(self.session.bucket, self._host)
 
-    def redirect(self, key: bytes) -> None:
-        """Raise MOVED for a marked key. A mark ends when its slot gets another master."""
-        moved = self._marks.get(mark := _mark_of(key)) if self._marks else None
-        if moved is None:
+    def redirect(self, arguments: list[bytes], positions: Sequence[int]) -> None:
+        """Raise MOVED for a command on a marked slot. A mark ends when its slot gets another master."""
+        if not (self._marks and positions):
             return
-        if self.slot_map().master_of(moved.slot) == moved.master:
-            raise CommandError(f"MOVED {moved.slot} {moved.master.endpoint}")
-        del self._marks[mark]
+        slot = digest.key_slot(arguments[positions[0]])
+        if (mark := self._marks.get(slot)) is None:
+            return
+        if self.slot_map().master_of(slot) != mark.master:
+            del self._marks[slot]
+            return
+        self._add_keys(mark, [arguments[at] for at in positions])
+        raise CommandError(f"MOVED {slot} {mark.master.endpoint}")
+
+    def _add_keys(self, mark: _Mark, keys: list[bytes]) -> None:
+        """Search for further keys from now on. The input that has come was not searched for them."""
+        if b"" not in mark.texts and (texts := {*map(_text_of, keys)} - mark.texts):
+            mark.texts.update(texts if len(mark.texts) + len(texts) < _TEXTS_MAX else [b""])
+            self._watch(self.lane.received)
 
     def apply_session(self) -> None:
         super().apply_session()
@@ -91,9 +132,10 @@ class ClusterConnection(Connection):
 
     def on_tick(self, now_ns: int) -> None:
         self._own_slots = b""
+        self._pipeline_ticks = max(self._pipeline_ticks - 1, 0)
         if self._marks and not (self.pending or self._is_watching()):
             self._marks = {
-                mark: one for mark, one in self._marks.items() if now_ns - one.marked_ns < _MARK_NS
+                slot: mark for slot, mark in self._marks.items() if now_ns - mark.marked_ns < _MARK_NS
             }
         super().on_tick(now_ns)
 
@@ -107,44 +149,67 @@ class ClusterConnection(Connection):
 
     def _receive(self, data: bytes) -> None:
         key = first_key(data)
-        if key is not None and not (self._own_slots and self._own_slots[digest.key_slot(key)]):
-            self._consider(key, data)
+        if key is not None:
+            if self.lane.waiting:
+                # The client does not wait for its replies, so several commands come together by chance.
+                self._pipeline_ticks = max(self._pipeline_ticks - _OVERLAP_TICKS, 0)
+            elif data.find(_NEXT_COMMAND, 0, _REACH_BYTES) >= 0:
+                self._pipeline_ticks = _PIPELINE_TICKS
+            if not (self._own_slots and self._own_slots[digest.key_slot(key)]):
+                self._consider(key, data)
         if self._marks:
             self._search(data)
         self.lane.receive(data)
 
     def _consider(self, key: bytes, data: bytes) -> None:
-        """Mark the first key of a piece of input, if it is another node's and the time is right."""
-        now_ns, session = self._clock.monotonic_ns(), self.session
-        if now_ns - self._marked_ns < _PAUSE_NS or len(self._marks) >= _MARKS_MAX:
+        """Mark the slot of the first key of some input, if it is another node's and the time is right."""
+        now_ns, slot = self._clock.monotonic_ns(), digest.key_slot(key)
+        if now_ns - self._marked_ns < _PAUSE_NS or len(self._marks) >= _MARKS_MAX or slot in self._marks:
             return
-        # MOVED would abort a transaction, and a client without replies would never send its command again.
-        if not session.authenticated or session.queue is not None or session.reply_mode != "on":
+        if not self._takes_moved(data):
             return
-        slot_map, slot, mark = self.slot_map(), digest.key_slot(key), _mark_of(key)
+        slot_map, text = self.slot_map(), _text_of(key)
         self._own_slots = slot_map.own_slots
         # Two nodes with different maps could send a client back and forth.
         if self._own_slots[slot] or not self.port.is_calm() or not self._is_drained():
             return
-        if data.find(mark, _REACH_BYTES) < 0:
-            self._marks[mark] = _Moved(slot, slot_map.master_of(slot), now_ns)
+        if data.find(text, _REACH_BYTES) < 0:
+            self._marks[slot] = _Mark(slot_map.master_of(slot), now_ns, {text})
             self._marked_ns = now_ns
 
+    def _takes_moved(self, data: bytes) -> bool:
+        """Whether the client would repeat the first command of some input, and show its program no error."""
+        session = self.session
+        # MOVED would abort a transaction, and a client without replies would never send its command again.
+        if not session.authenticated or session.queue is not None or session.reply_mode != "on":
+            return False
+        if session.library_name.lower().startswith(_REPEAT_SINGLY):
+            return True
+        if self._pipeline_ticks:
+            return False
+        return data.endswith(b"\r\n") and _NEXT_COMMAND not in data
+
     def _search(self, data: bytes) -> None:
-        """Let commands run one by one up to the last mark in a piece of input."""
+        """Let commands run one by one up to the last text of a mark in a piece of input."""
         start = self.lane.received - len(self._tail)
-        text = self._tail + data
-        self._tail = text[-_HEAD_BYTES:]
-        ends = [start + at + len(mark) for mark in self._marks if (at := text.rfind(mark)) >= 0]
-        if ends and max(ends) > max(self._watched, self.lane.received):
-            self._watched = max(ends)
+        piece = self._tail + data
+        self._tail = piece[-_HEAD_BYTES:]
+        texts = [text for mark in self._marks.values() for text in mark.texts]
+        end = max((start + at + len(text) for text in texts if (at := piece.rfind(text)) >= 0), default=0)
+        if end > self.lane.received:
+            self._watch(end)
+
+    def _watch(self, end: int) -> None:
+        """Let the commands that begin before a place in the input run one by one."""
+        if end > self._watched:
+            self._watched = end
             self.apply_session()
 
 
-def _mark_of(key: bytes) -> bytes:
+def _text_of(key: bytes) -> bytes:
     """Bytes that stand in every command on a key, or on a key with the same tag."""
     tag, closed, _ = key.partition(b"{")[2].partition(b"}")
-    return b"{%b}" % tag if tag and closed else b"\r\n%b\r\n" % key
+    return (b"{%b}" % tag if tag and closed else b"\r\n%b\r\n" % key)[:_HEAD_BYTES]
 
 
 def first_key(data: bytes) -> bytes | None:

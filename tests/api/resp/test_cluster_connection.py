@@ -167,3 +167,71 @@ def test_marks_are_few_and_end() -> None:
             assert await client.call(b"EXISTS", keys[0]) == b":0\r\n"
 
     run(story())
+
+
+@pytest.mark.parametrize(
+    ("library", "takes_moved"),
+    [
+        (b"", False),
+        (b"ioredis", False),
+        (b"redis-py", True),
+        (b"go-redis(,go1.24)", True),
+        (b"Lettuce", True),
+    ],
+)
+@pytest.mark.parametrize("size", [1, 10_000])
+def test_pipeline_gets_a_hint_only_if_its_library_repeats_single_commands(
+    library: bytes, takes_moved: bool, size: int
+) -> None:
+    async def story() -> None:
+        async with slot_cluster(3) as one:
+            client = one.client("n1")
+            key, other = islice(keys_at(await client.owners(), "n2"), 2)
+            assert await client.call(b"CLIENT", b"SETINFO", b"LIB-NAME", library) == OK
+            client.send(command(b"SET", key, bytes(size)) + command(b"SET", other, b"v"))
+            assert (await client.wait(4))[2:] == [moved(key, "n2") if takes_moved else OK, OK]
+
+    run(story())
+
+
+@pytest.mark.parametrize("change", ["time passes", "requests overlap"])
+def test_command_between_pipelines_gets_no_hint(change: str) -> None:
+    """The client may have formed its next pipeline by the old map, and would fail it by the new one."""
+
+    async def story() -> None:
+        async with slot_cluster(3) as one:
+            client = one.client("n1")
+            owners = await client.owners()
+            key, own = next(keys_at(owners, "n2")), command(b"SET", next(keys_at(owners, "n1")), b"v")
+            client.send(own * 2)
+            await client.wait(3)
+            assert await client.call(b"SET", key, b"v") == OK
+            if change == "time passes":
+                for _ in range(30):
+                    client.connection.on_tick(one.lives["n1"].clock.monotonic_ns())
+            else:
+                for overlaps in range(1, 5):
+                    assert await client.call(b"SET", key, b"v") == OK
+                    client.send(own)
+                    await asyncio.sleep(0)
+                    client.send(own)
+                    await client.wait(4 + 3 * overlaps)
+            assert await client.call(b"SET", key, b"v") == moved(key, "n2")
+
+    run(story())
+
+
+@pytest.mark.parametrize("others", [1, 40])
+def test_no_command_overtakes_on_a_further_key_of_a_redirected_one(others: int) -> None:
+    async def story() -> None:
+        async with slot_cluster(3) as one:
+            client = one.client("n1")
+            key = next(keys_at(await client.owners(), "n2"))
+            keys = [b"{%b}" % key, *(b"other %d" % number for number in range(others - 1))]
+            hint = moved(key, "n2")
+            assert (
+                await client.call(b"MSET", key, b"1", *(word for it in keys for word in (it, b"1"))) == hint
+            )
+            assert await client.call(b"SET", keys[0], b"2") == hint
+
+    run(story())
