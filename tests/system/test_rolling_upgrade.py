@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from itertools import count
 from pathlib import Path
 
@@ -15,17 +16,26 @@ from sadik.errors import Unavailable
 from tests.system.cluster_harness import Cluster, ClusterNode, HttpProblem, free_ports, wait_until
 from tests.system.cluster_load import LOST, Load, missing, sample
 from tests.system.slot_harness import masters_at, port_of
-from tests.system.versions import built, replace_version
+from tests.system.versions import RELEASED, built, replace_version
 
 pytestmark = pytest.mark.deep
 
 EARLIER = "6a0322e"
-"""Commit before the last change of what nodes say to each other."""
+"""A commit without limits, slots and exact buckets."""
 
 
 @pytest.fixture(scope="module")
 def earlier() -> Path:
     return built(EARLIER)
+
+
+@pytest.fixture(scope="module")
+def released() -> Path:
+    return built(RELEASED)
+
+
+def has_all_reports(node: ClusterNode) -> bool:
+    return all(one["report"] for one in node.document("GET", "/v1/overview")["nodes"])
 
 
 def try_a_limit(node: ClusterNode, *, later: list[str]) -> None:
@@ -44,17 +54,31 @@ def try_a_limit(node: ClusterNode, *, later: list[str]) -> None:
 
 
 @pytest.mark.timeout(600)
-def test_upgrade_and_way_back_under_load(earlier: Path, tmp_path: Path) -> None:
+def test_a_limit_waits_for_the_upgrade_of_all_nodes(earlier: Path, tmp_path: Path) -> None:
     cluster = Cluster(tmp_path / "cluster", 3)
     for node in cluster.nodes:
         node.tree = earlier
+    with cluster:
+        cluster.start()
+        cluster.join(cluster.nodes[1:])
+        for node in cluster.nodes:
+            replace_version(cluster, node, None)
+            try_a_limit(node, later=[one.name for one in cluster.nodes if one.tree])
+
+
+@pytest.mark.timeout(600)
+def test_upgrade_and_way_back_under_load(released: Path, tmp_path: Path) -> None:
+    cluster = Cluster(tmp_path / "cluster", 3)
+    for node in cluster.nodes:
+        node.tree = released
     added, stops = 0, []
     with cluster:
         cluster.start()
         cluster.join(cluster.nodes[1:])
+        assert cluster[0].document("PATCH", "/v1/buckets/1", {"consistent": True})["consistent"]
         # A node that starts answers LOADING until it can serve, so clients wait for the whole cluster.
         with Load(cluster.nodes, b"upgrade", depth=4, rate=1000) as load:
-            for tree in (None, earlier):
+            for tree in (None, released):
                 for node in cluster.nodes:
                     load.wait_for(500)
                     stops.append(replace_version(cluster, node, tree))
@@ -62,8 +86,9 @@ def test_upgrade_and_way_back_under_load(earlier: Path, tmp_path: Path) -> None:
                         added += 1
                         assert other.command(b"INCR", b"visits").startswith(b":")
                         assert other.command(b"HSET", b"last", other.name.encode(), b"%d" % added)[:1] == b":"
-                    if tree is None:
-                        try_a_limit(node, later=[one.name for one in cluster.nodes if one.tree])
+                        assert other.command(b"RPUSH", b"jobs", b"job") == b":%d" % added
+                        assert other.pipeline([(b"SELECT", b"1"), (b"INCR", b"ids")])[1] == b":%d" % added
+                        wait_until(partial(has_all_reports, other), 20, "each version reads all reports")
             load.wait_for(500)
             load.stop()
             for request in load.failed():
@@ -172,14 +197,14 @@ def write_until(is_over: threading.Event, addresses: list[str], secret: str) -> 
 
 
 @pytest.mark.timeout(600)
-def test_another_secret_under_load(earlier: Path, tmp_path: Path) -> None:
+def test_another_secret_under_load(released: Path, tmp_path: Path) -> None:
     """The first round of restarts is an upgrade as well; the client that works on is told between the two."""
     files = {name: tmp_path / name for name in ("old", "new")}
     for name, file in files.items():
         file.write_text(f"the {name} secret of all\n")
     cluster = Cluster(tmp_path / "cluster", 3, options=["--secret-file", str(files["old"])])
     for node in cluster.nodes:
-        node.tree, node.secret = earlier, "the old secret of all"
+        node.tree, node.secret = released, "the old secret of all"
     addresses = [f"{node.host}:{node.resp_port}" for node in cluster.nodes]
     with cluster:
         cluster.start()

@@ -1,0 +1,54 @@
+"""The manual names each option that a released version refuses, and no other one."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.system.versions import RELEASED, ROOT, unpack
+
+ROW = re.compile(r"^\| [^|]*\(commit (\w+)\) \| (.*) \|$", re.MULTILINE)
+PRINT_OPTIONS = """
+import json
+from sadik.config import SETTINGS
+print(json.dumps({name: [one.low, one.high, one.choices] for name, one in SETTINGS.items()}))
+"""
+
+
+def options_of(tree: Path) -> dict[str, Any]:
+    """The range and the choices of each flag of ``sadik-node``."""
+    environment = os.environ | {"PYTHONPATH": str(tree)}
+    printed = subprocess.check_output([sys.executable, "-c", PRINT_OPTIONS], cwd=tree, env=environment)
+    return {f"--{name.replace('_', '-')}": one for name, one in json.loads(printed).items()}
+
+
+def refused_by(commit: str, tree: Path) -> set[str]:
+    """Flags that a commit lacks or takes fewer numbers for, and flags with a choice that it lacks."""
+    unpack(commit, tree, "sadik")
+    earlier, refused = options_of(tree), set()
+    for flag, (low, high, choices) in options_of(ROOT).items():
+        if flag not in earlier or low < earlier[flag][0] or high > earlier[flag][1]:
+            refused.add(flag)
+        else:
+            refused |= {f"{flag} {one}" for one in choices if one not in earlier[flag][2]}
+    return refused
+
+
+@pytest.mark.parametrize("commit", [RELEASED, "f0c3d16"])
+def test_the_manual_names_the_options_that_a_version_refuses(commit: str, tmp_path: Path) -> None:
+    """Each row also holds for the versions of the rows below it."""
+    named: set[str] = set()
+    for row, options in ROW.findall((ROOT / "docs" / "upgrading.md").read_text()):
+        named |= set(re.findall(r"`(--[^`]+)`", options))
+        if row == commit:
+            break
+    else:
+        pytest.fail(f"the table has no row for commit {commit}")
+    assert named == refused_by(commit, tmp_path)
