@@ -120,7 +120,7 @@ def test_manifests_fit_together(tmp_path: Path) -> None:
     waits_s = int(container["lifecycle"]["preStop"]["exec"]["command"][1])
     assert waits_s < pod["spec"]["terminationGracePeriodSeconds"]
     given = {one["name"]: one.get("value", "sadik-0") for one in container["env"]}
-    given["SADIK_PROCESSES"] = container["resources"]["requests"]["cpu"]
+    assert given["SADIK_PROCESSES"] == container["resources"]["requests"]["cpu"]
     for name, text in given.items():
         given[name] = re.sub(r"\$\((\w+)\)", lambda found: given[found[1]], text)
     image = dict(re.findall(r"(SADIK_\w+)=(\S+)", (DEPLOY / "Containerfile").read_text()))

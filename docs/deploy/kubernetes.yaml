@@ -83,9 +83,10 @@ spec:
               value: sadik-0.sadik-nodes:7381,sadik-1.sadik-nodes:7381,sadik-2.sadik-nodes:7381
             - name: SADIK_RESP_CLUSTER
               value: 0.0.0.0:7382
-            # One process for each requested core. Nodes reach them at the ports from 7600 on.
+            # Read docs/processes.md before you raise this: data moves, and some scripts need one process.
+            # Request a core for each process below. Nodes reach the processes at the ports from 7600 on.
             - name: SADIK_PROCESSES
-              valueFrom: {resourceFieldRef: {resource: requests.cpu}}
+              value: "1"
             # Probes get their answers here also when clients need certificates.
             - name: SADIK_PROBE
               value: 0.0.0.0:7383

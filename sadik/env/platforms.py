@@ -9,6 +9,7 @@ import os
 import resource
 import signal
 import sys
+from collections.abc import Iterator
 from typing import Final
 
 TCP_USER_TIMEOUT: Final = 18 if sys.platform == "linux" else None
@@ -66,17 +67,34 @@ def count_cores(groups: str = "/sys/fs/cgroup", own: str = "/proc/self/cgroup") 
     """Cores that this process may use: those that it may run on, within the quota of its control groups.
 
     Args:
-        groups: Where the control groups (version 2) are mounted.
-        own: The file that names the group of this process.
+        groups: Where the control groups are mounted.
+        own: The file that names the groups of this process.
     """
     cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
-    group = next((line[3:] for line in _text_of(own).splitlines() if line.startswith("0::")), "/")
-    parts = [part for part in group.split("/") if part]
-    for depth in range(len(parts) + 1):
-        quota, _, period = _text_of("/".join([groups, *parts[:depth], "cpu.max"])).strip().partition(" ")
-        if quota.isdigit() and period.isdigit():
-            cores = min(cores, max(1, int(quota) // int(period)))
+    for directory in _cpu_groups(groups, own):
+        # Version 2 has both numbers in one file. No quota is "max" there, and -1 in version 1.
+        texts = [_text_of(f"{directory}/cpu.{name}") for name in ("max", "cfs_quota_us", "cfs_period_us")]
+        match " ".join(texts).split():
+            case [quota, period] if quota.isdigit() and period.isdigit() and int(period):
+                cores = min(cores, max(1, int(quota) // int(period)))
     return cores
+
+
+def _cpu_groups(groups: str, own: str) -> Iterator[str]:
+    """The directories that may hold a quota of this process: those of its groups, and all above them.
+
+    A container has its own group, or one above that, mounted as the root. ``own`` may still give the whole
+    path on the host. So any end of that path may be the part below the mount.
+    """
+    for line in _text_of(own).splitlines() or ["0::/"]:
+        controllers, _, path = line.partition(":")[2].partition(":")
+        if controllers and "cpu" not in controllers.split(","):
+            continue
+        parts = [part for part in path.split("/") if part]
+        for mount in {f"{groups}/{controllers}", f"{groups}/cpu"} if controllers else {groups}:
+            ends = (parts[first:] for first in range(len(parts)))
+            below = next((end for end in ends if os.path.isdir("/".join([mount, *end]))), [])
+            yield from ("/".join([mount, *below[:depth]]) for depth in range(len(below) + 1))
 
 
 def _text_of(path: str) -> str:

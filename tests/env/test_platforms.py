@@ -122,3 +122,25 @@ def test_cores_within_the_quota_of_a_container(tmp_path, monkeypatch, outer, inn
     (tmp_path / "own").write_text("0::/pod\n")
     assert platforms.count_cores(str(tmp_path), str(tmp_path / "own")) == cores
     assert platforms.count_cores(str(tmp_path / "none"), str(tmp_path / "none")) == 8
+
+
+@pytest.mark.parametrize(
+    ("own", "quotas", "cores"),
+    [
+        pytest.param("4:cpu,cpuacct:/docker/7a", {"cpu,cpuacct": 200_000}, 2, id="container"),
+        pytest.param("4:cpuacct,cpu:/", {"cpu": 250_000}, 2, id="own namespace"),
+        pytest.param("1:cpu:/system/sadik", {"cpu": -1, "cpu/system/sadik": 300_000}, 3, id="service"),
+        pytest.param("1:cpu:/pod/one", {"cpu/pod": 50_000, "cpu/pod/one": -1}, 1, id="parent"),
+        pytest.param("1:cpu:/docker/7a/inner", {"cpu": 400_000, "cpu/inner": 300_000}, 3, id="nested"),
+        pytest.param("1:cpu:/a", {"cpu/a": -1, "cpu/b": 100_000}, 8, id="none"),
+        pytest.param("1:cpu:/", {"cpu": 6_400_000}, 8, id="more than there are"),
+    ],
+)
+def test_cores_within_a_quota_of_version_1(tmp_path, monkeypatch, own, quotas, cores) -> None:
+    monkeypatch.setattr(os, "sched_getaffinity", lambda pid: set(range(8)))
+    for group, quota in quotas.items():
+        (tmp_path / group).mkdir(parents=True, exist_ok=True)
+        (tmp_path / group / "cpu.cfs_quota_us").write_text(f"{quota}\n")
+        (tmp_path / group / "cpu.cfs_period_us").write_text("100000\n")
+    (tmp_path / "own").write_text(f"5:cpuset:/b\n{own}\n0::/\n")
+    assert platforms.count_cores(str(tmp_path), str(tmp_path / "own")) == cores
