@@ -14,6 +14,7 @@ from sadik.api.logins import Logins
 from sadik.api.resp import information, metering
 from sadik.api.resp.batcher import Batcher
 from sadik.api.resp.bulk import find_refused
+from sadik.api.resp.client_ids import next_id
 from sadik.api.resp.cluster_connection import ClusterConnection
 from sadik.api.resp.cluster_port import ClusterPort
 from sadik.api.resp.commands import table
@@ -179,12 +180,13 @@ class RespServer:
 
     def on_open(self, connection: Connection) -> None:
         """Give a new connection its session, or refuse it beyond ``connections_max``."""
-        self._last_id += 1
+        coordinator, now_ms = self.coordinator, self._clock.wall_ms()
+        self._last_id = next_id(self._last_id, coordinator.node_id, coordinator.present_members(), now_ms)
         session = Session(
             id=self._last_id,
             address=_name(connection.transport.get_extra_info("peername")),
             local_address=_name(connection.transport.get_extra_info("sockname")),
-            created_ms=self._clock.wall_ms(),
+            created_ms=now_ms,
             authenticated=not self.logins.wanted,
         )
         connection.begin(session)

@@ -54,6 +54,7 @@ class Coordinator(Calls):
 
     Attributes:
         about: Documents on this node and its cluster.
+        present_members, linked_members: ``Members.present`` and ``Members.linked``.
         has_others: Batches go to other nodes, too.
         batches: All batches under way.
         fitness: Knows which nodes should not coordinate.
@@ -91,6 +92,8 @@ class Coordinator(Calls):
         self.hints = hints
         self.entropy = entropy
         self.node_id = node
+        self.present_members: Callable[[], set[NodeId]] = set
+        self.linked_members: Callable[[], list[NodeId]] = list
         self.has_others = not view.alone
         self._check_level: Callable[[int, str], None] = lambda level, what: None
         self._check_told_level = self._check_level
@@ -183,6 +186,7 @@ class Coordinator(Calls):
         """Tell the members of nodes with an old layout, and learn from them which nodes are unfit."""
         self._changes.resize = members.commits.resize
         self.exact.members = members.present
+        self.present_members, self.linked_members = members.present, members.linked
         members.level_needed = self._changes.level_needed
         self._check_level = self._changes.check_level = members.check_level
         self._check_told_level = partial(members.check_level, told_only=True)

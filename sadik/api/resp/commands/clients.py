@@ -1,4 +1,8 @@
-"""CLIENT: names of connections, the list of all, and closing them."""
+"""CLIENT: names of connections, the list of all, and closing them.
+
+CLIENT LIST and CLIENT KILL are about all nodes, because a client takes the cluster for one server. A client
+of Redis Cluster asks each master by itself.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +18,9 @@ from sadik.commands.command import Command
 from sadik.commands.containers import container
 from sadik.commands.keys import NUMBERED_BUCKETS
 from sadik.commands.session import CommandError, Session
-from sadik.commands.values import NOTHING, OK, Reply, Verbatim
+from sadik.commands.values import NOTHING, OK, Failure, Reply, Verbatim, plain
+from sadik.errors import Unavailable
+from sadik.ids import NodeId
 from sadik.node.rights import Right
 
 _NUMBERED: Final = frozenset(b"%d" % number for number in range(NUMBERED_BUCKETS))
@@ -55,13 +61,19 @@ def set_library(call: Call) -> Reply:
 
 def info(call: Call) -> Reply:
     """CLIENT INFO: this connection's line of CLIENT LIST."""
-    return Verbatim(_line(call.session, call.now_ms))
+    return Verbatim(_line(call, call.session))
 
 
-def list_(call: Call) -> Reply:
-    """CLIENT LIST [TYPE type | ID id [id ...]]."""
+def _others(call: Call) -> list[NodeId]:
+    """The other nodes and processes that a command is about."""
+    is_local = call.session.from_node or call.session.cluster is not None
+    return [] if is_local else call.server.coordinator.linked_members()
+
+
+async def list_(call: Call) -> Reply:
+    """CLIENT LIST [TYPE type | ID id [id ...]], the oldest first. A node that does not answer is left out."""
     arguments = call.arguments[2:]
-    sessions = sorted(server_of(call).sessions(), key=lambda session: session.id)
+    sessions = server_of(call).sessions()
     word = option_word(arguments[0]) if arguments else b""
     if word == b"TYPE" and len(arguments) == 2:
         wanted_type = _client_type(arguments[1])
@@ -71,13 +83,20 @@ def list_(call: Call) -> Reply:
         sessions = [session for session in sessions if session.id in wanted]
     elif arguments:
         raise CommandError(SYNTAX_ERROR)
-    lines = "".join(_line(session, call.now_ms) for session in sessions)
-    return Verbatim(lines)
+    lines = [_line(call, session) for session in sessions]
+    for reply in (await server_of(call).ask(_others(call), *call.arguments)).values():
+        if not isinstance(reply, Failure):
+            lines += as_text(plain(reply)).splitlines(keepends=True)
+    return Verbatim("".join(sorted(lines, key=_id_of)))
 
 
-def _line(session: Session, now_ms: int) -> str:
+def _id_of(line: str) -> int:
+    return int(line[len("id=") : line.index(" ")])
+
+
+def _line(call: Call, session: Session) -> str:
     """One line of CLIENT LIST. Clients expect every field of Redis; those that Sadik does not count are 0."""
-    queued = -1 if session.queue is None else len(session.queue)
+    queued, now_ms = -1 if session.queue is None else len(session.queue), call.now_ms
     fields: dict[str, str | int] = {
         "id": session.id,
         "addr": session.address,
@@ -110,6 +129,7 @@ def _line(session: Session, now_ms: int) -> str:
         "lib-name": session.library_name.decode("latin-1"),
         "lib-ver": session.library_version.decode("latin-1"),
         "bucket": quote_from_bytes(session.bucket),
+        "node": call.server.coordinator.node_id,
     }
     return " ".join(f"{name}={value}" for name, value in fields.items()) + "\n"
 
@@ -125,24 +145,32 @@ def _client_type(argument: bytes) -> bytes:
     return word
 
 
-def kill(call: Call) -> Reply:
+async def kill(call: Call) -> Reply:
     """CLIENT KILL address, or CLIENT KILL filter value [filter value ...], which spares the caller."""
-    if len(call.arguments) == 3:
-        address = as_text(call.arguments[2])
-        victims = [session for session in server_of(call).sessions() if session.address == address]
-        if not victims:
-            raise CommandError("ERR No such client")
-        _close(call, victims)
-        return OK
-    victims = _filtered(call, call.arguments[2:])
+    server, arguments = server_of(call), call.arguments[2:]
+    is_short = len(arguments) == 1
+    victims = _filtered(call, [b"ADDR", *arguments, b"SKIPME", b"NO"] if is_short else arguments)
     _close(call, victims)
-    return len(victims)
+    # Nodes of earlier versions count their ids from 1, and may have given the same id.
+    is_found = victims and (is_short or b"ID" in map(option_word, arguments[::2]))
+    others = [] if is_found else _others(call)
+    replies = await server.ask(others, b"CLIENT", b"KILL", *([b"ADDR"] * is_short), *arguments)
+    counts = {node: reply for node, reply in replies.items() if isinstance(reply, int)}
+    count = len(victims) + sum(counts.values())
+    if silent := [node for node in others if node not in counts]:
+        raise Unavailable(
+            f"node {silent[0]} has not answered, and {count} connection(s) of other nodes are closed",
+            maybe_applied=True,
+        )
+    if is_short and not count:
+        raise CommandError("ERR No such client")
+    return OK if is_short else count
 
 
 def _filtered(call: Call, arguments: list[bytes]) -> list[Session]:
     if len(arguments) % 2:
         raise CommandError(SYNTAX_ERROR)
-    victims = sorted(server_of(call).sessions(), key=lambda session: session.id)
+    victims = server_of(call).sessions()
     skip_me = True
     for option, operand in zip(arguments[::2], arguments[1::2], strict=True):
         word, value = option_word(option), as_text(operand)
@@ -228,8 +256,11 @@ ROWS: Final = (
                 *("client|info", 2, _PLAIN, 0, 0, 0, _GROUP, "6.2.0", "Describes this connection.", info),
                 right=Right.ANYONE,
             ),
-            Command("client|list", -2, _ADMIN, 0, 0, 0, _GROUP, "2.4.0", "Describes each connection.", list_),
-            Command("client|kill", -3, _ADMIN, 0, 0, 0, _GROUP, "2.4.0", "Closes connections.", kill),
+            Command(
+                *("client|list", -2, _ADMIN, 0, 0, 0, _GROUP, "2.4.0", "Describes each connection."),
+                awaited=list_,
+            ),
+            Command("client|kill", -3, _ADMIN, 0, 0, 0, _GROUP, "2.4.0", "Closes connections.", awaited=kill),
             Command(
                 *("client|reply", 3, _NOT_IN_MULTI, 0, 0, 0, _GROUP, "3.2.0"),
                 "Switches replies off or on.",

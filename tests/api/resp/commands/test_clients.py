@@ -2,8 +2,13 @@
 
 from __future__ import annotations
 
+from sadik.comms.messages import Kind
+from tests.api.cluster_port import slot_cluster
 from tests.api.resp_harness import Harness, decode
 from tests.api.resp_node import OK
+from tests.commands.nodes import Caller, Status, serving
+from tests.node.cluster import run
+from tests.node.processes import arrange
 
 
 def test_client_list_has_the_fields_that_clients_read(sadik: Harness) -> None:
@@ -49,3 +54,58 @@ def test_replies_off_is_not_answered(sadik: Harness) -> None:
     assert sadik("CLIENT", "REPLY", "SKIP") == b""
     assert sadik.session.reply_mode == "off"
     assert sadik("CLIENT", "REPLY", "ON") == OK
+
+
+async def listed(client: Caller, *filters: str | int) -> list[dict[str, str]]:
+    lines = (await client("CLIENT", "LIST", *filters)).splitlines()
+    return [dict(field.split("=", 1) for field in line.split(" ")) for line in lines]
+
+
+def test_any_process_lists_and_closes_the_connections_of_all() -> None:
+    async def story() -> None:
+        async with serving(2, "plain") as nodes:
+            await arrange(nodes, n1=2)
+            names = ["n1~2", "n2", "n1"] * 2
+            workers = [nodes.caller(name) for name in names]
+            ids = [await worker("CLIENT", "ID") for worker in workers]
+            assert len(set(ids)) == 6
+            for number, worker in enumerate(workers):
+                await worker("CLIENT", "SETNAME", f"worker{number}")
+            await workers[1]("SUBSCRIBE", "news")
+            asker = nodes.caller("n1")
+            *lines, last = await listed(asker)
+            assert [(int(one["id"]), one["node"]) for one in lines] == sorted(zip(ids, names, strict=True))
+            assert int(last["id"]) == await asker("CLIENT", "ID")
+            assert [one["name"] for one in await listed(asker, "TYPE", "pubsub")] == ["worker1"]
+            (first,) = await listed(asker, "ID", ids[0])
+            assert await asker("CLIENT", "KILL", first["addr"]) == Status("OK")
+            assert (await asker("CLIENT", "KILL", first["addr"])).text == "ERR No such client"
+            assert await asker.run("multi", [["CLIENT", "KILL", "ID", ids[3]]]) == [1]
+            assert await asker("CLIENT", "KILL", "TYPE", "normal") == 3
+            assert [one["name"] for one in await listed(asker)] == ["worker1", ""]
+
+    run(story())
+
+
+def test_kill_tells_of_a_node_that_hangs_and_list_leaves_it_out() -> None:
+    async def story() -> None:
+        async with serving(3, "plain") as nodes:
+            asker, *_ = [nodes.caller(name) for name in nodes.names]
+            nodes.node("n3").peers._served_kinds[Kind.CALLS] = lambda *arguments: None
+            assert [one["node"] for one in await listed(asker)] == ["n1", "n2"]
+            reply = await asker("CLIENT", "KILL", "TYPE", "normal")
+            assert reply.text.startswith("UNAVAILABLE node n3 has not answered, and 1 connection(s)")
+            await nodes.kill("n3")
+            assert await asker("CLIENT", "KILL", "TYPE", "normal") == 0
+
+    run(story())
+
+
+def test_client_of_redis_cluster_sees_the_connections_of_one_master() -> None:
+    async def story() -> None:
+        async with slot_cluster(2) as one:
+            asker, other = one.client("n1"), one.client("n2")
+            assert (await asker.ask(b"CLIENT", b"LIST")).count(b"\n") == 1
+            assert await asker.ask(b"CLIENT", b"KILL", b"ID", b"%d" % other.connection.session.id) == 0
+
+    run(story())

@@ -1,0 +1,24 @@
+"""The ids of connections. No two processes of a cluster give the same id, and a later id is greater.
+
+An id is a time in milliseconds, followed by the place of the process among the names of all members. It stays
+below 2**53 until 2094, so JavaScript and Lua keep it exactly. A cluster of one process counts from 1.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Final
+
+from sadik.ids import NodeId
+from sadik.members.records import MEMBERS_MAX
+
+_EPOCH_MS: Final = 1_735_689_600_000
+"""The beginning of 2025."""
+
+
+def next_id(last: int, me: NodeId, members: Collection[NodeId], wall_ms: int) -> int:
+    """The id of a new connection of the process ``me``, which has given ``last`` before."""
+    if len(members) <= 1:
+        return last + 1
+    time_ms = max(wall_ms - _EPOCH_MS, last // MEMBERS_MAX + 1)
+    return time_ms * MEMBERS_MAX + sum(member < me for member in members)
