@@ -77,6 +77,12 @@ class RespConfig(Component):
         f"Where this node listens for clients of Redis Cluster. Default: {RESP_CLUSTER_DEFAULT} if you do "
         "not give --resp and that port is free; otherwise the node has no such port.",
     )
+    cluster_advertise: Address | None = setting(
+        None,
+        "address",
+        "Address at which clients of Redis Cluster reach this node, if a container or a proxy maps the port. "
+        "Default: that of --resp-cluster, with the host of --advertise in the place of 0.0.0.0.",
+    )
     cluster_is_optional: bool = False
     """Nobody has asked for ``cluster``, so the node also starts if that port is taken."""
     connections_max: int = setting(
@@ -708,6 +714,13 @@ class NodeConfig(Component):
             )
         if self.advertise is not None and (self.advertise.is_everywhere or not self.advertise.port):
             raise InvalidRequest(f"advertise {self.advertise} is no address that other nodes can connect to")
+        if (told := self.resp.cluster_advertise) is not None:
+            if told.is_everywhere or not told.port:
+                raise InvalidRequest(
+                    f"resp_cluster_advertise {told} is no address that clients can connect to"
+                )
+            if self.resp.cluster is None:
+                raise InvalidRequest(f"resp_cluster_advertise {told} leads to no port: give --resp-cluster")
 
     @property
     def listeners(self) -> dict[str, Address]:

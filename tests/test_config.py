@@ -106,6 +106,12 @@ def test_signs_of_life_are_sent_within_the_time_out():
         ({"peer": Address("::", 7381), "insecure": True}, "peer [::]:7381 does not tell other nodes"),
         ({"advertise": Address("0.0.0.0", 7381)}, "advertise 0.0.0.0:7381 is no address"),
         ({"advertise": Address("10.0.0.1", 0)}, "advertise 10.0.0.1:0 is no address"),
+        ({"resp_cluster_advertise": Address("::", 7001)}, "resp_cluster_advertise [::]:7001 is no address"),
+        ({"resp_cluster_advertise": Address("a", 0)}, "resp_cluster_advertise a:0 is no address"),
+        (
+            {"resp_cluster_advertise": Address("a", 7001), "resp": Address("127.0.0.1", 7379)},
+            "resp_cluster_advertise a:7001 leads to no port",
+        ),
     ],
 )
 def test_values_that_cannot_be_meant_are_refused(values, message):

@@ -452,15 +452,15 @@ async def _start_cluster_port(resp: RespServer, config: NodeConfig) -> Address |
     address, peer = config.resp.cluster, config.advertise or config.peer
     if address is None:
         return None
-    # A name is told as it was given, because a certificate may have the name and not its address.
-    host = peer.host if address.is_everywhere and not peer.is_loopback else address.host
     try:
-        return await resp.start_cluster(address, host)
+        bound = await resp.start_cluster(address)
     except OSError as error:
         if not config.resp.cluster_is_optional:
             raise
         log.warning("no port for clients of Redis Cluster, so give another --resp-cluster: %s", error)
         return None
+    resp.cluster.announce(Address(address.host, bound.port), peer, config.resp.cluster_advertise)
+    return bound
 
 
 async def serve(

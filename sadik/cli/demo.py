@@ -52,7 +52,7 @@ STOP_TIMEOUT_S: Final = 15.0
 """Longer than a node waits for requests in flight (--drain-timeout-ms)."""
 _POLL_S: Final = 0.1
 
-_OWN: Final = ("node_id", "resp", "http", "peer", "resp_cluster")
+_OWN: Final = ("node_id", "resp", "http", "peer", "resp_cluster", "resp_cluster_advertise")
 """Options that the demo gives each node itself."""
 
 

@@ -140,7 +140,8 @@ class Kind(IntEnum):
     """A message for subscribers; a reply says that the receiver has none, and ends the effect of LISTEN."""
 
     CLUSTER_PORT = 96
-    """Asks a node where clients of Redis Cluster reach it (``api/resp/cluster_port.py``)."""
+    """Asks a node where clients of Redis Cluster reach it, or withdraws the sender's address
+    (``api/resp/cluster_port.py``)."""
 
     ERROR = 127
     """Instead of a reply, of any kind of request: it failed (``Failure``)."""

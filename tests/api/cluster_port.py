@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Collection, Iterator
+from collections.abc import AsyncIterator, Collection, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from itertools import count
+from types import MappingProxyType
 from typing import Any
 
 import msgspec
@@ -49,9 +50,14 @@ class ClusterClient(NodeClient):
 
 
 class SlotCluster(Cluster):
-    """A new cluster. The nodes in ``portless`` have no port for clients of Redis Cluster."""
+    """A new cluster. The nodes in ``portless`` have no port for clients of Redis Cluster.
+
+    Attributes:
+        places: By node, the texts of the arguments of ``ClusterPort.announce``, if they are unusual.
+    """
 
     portless: Collection[str] = ()
+    places: Mapping[str, Sequence[str]] = MappingProxyType({})
 
     def _birth(self, *arguments: Any) -> BirthRecord | None:
         record = super()._birth(*arguments)
@@ -62,7 +68,10 @@ class SlotCluster(Cluster):
         server = self.lives[name].server = self._serve(self.lives[name])
         server.pubsub.connect(node.peers)
         server.cluster.connect(node.birth.cluster_id, node.peers, node.transport.statistics)
-        server.cluster.address = None if name in self.portless else address_of(name)
+        if name in self.places:
+            server.cluster.announce(*map(Address.parse, self.places[name]))
+        elif name not in self.portless:
+            server.cluster.announce(address_of(name), node.config.peer)
         return node
 
     def client(self, name: str) -> ClusterClient:
@@ -84,11 +93,15 @@ def keys_at(owners: list[str], name: str) -> Iterator[bytes]:
 
 @asynccontextmanager
 async def slot_cluster(
-    nodes: int, *, portless: Collection[str] = (), **options: Any
+    nodes: int,
+    *,
+    portless: Collection[str] = (),
+    places: Mapping[str, Sequence[str]] | None = None,
+    **options: Any,
 ) -> AsyncIterator[SlotCluster]:
     """A cluster that has its layout and its maps; closed at the end."""
     made = SlotCluster(nodes, **options)
-    made.portless = portless
+    made.portless, made.places = portless, places or {}
     await made.start()
     await made.calm()
     yield made

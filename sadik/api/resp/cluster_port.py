@@ -3,17 +3,21 @@
 A node with such a port asks each other node for its address when their link comes up. The address is no part
 of the member table: nodes of earlier versions would drop it there, and their tables would never agree.
 
+A map has only addresses that lead the client to the right node. So a node tells a loopback address only to
+nodes of its own machine, and an address that two nodes have is left out. Other nodes serve those slots.
+
 A node that stops withdraws its address before it closes the port.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from sadik.api.resp.slot_map import Master, SlotMap, id_of
-from sadik.comms.messages import DATA, Kind
+from sadik.comms.messages import DATA, Kind, Packed, decoded, encode
 from sadik.comms.peers import Peers
 from sadik.comms.transport import Identity, LinkStatistics
 from sadik.env.clock import Clock
@@ -25,8 +29,6 @@ from sadik.settings import Address
 
 _ASK_MS: Final = 1000
 _TELL_MS: Final = 500
-_WITHDRAWN: Final = b"withdrawn"
-"""The payload of a request that tells of the end of the sender's port. An empty one asks for the address."""
 _CALM_NS: Final = 1_000_000_000
 """Time after a change in which other nodes may still have the earlier map."""
 _MAPS_MAX: Final = 32
@@ -41,16 +43,36 @@ class Link(NamedTuple):
     queued_bytes: int
 
 
+class _Request(Packed, array_like=True, frozen=True):
+    """The payload of CLUSTER_PORT. Earlier versions send none.
+
+    Attributes:
+        machine: ``machine_of`` the sender.
+        is_withdrawn: The sender closes its port, and needs no answer.
+    """
+
+    machine: str = ""
+    is_withdrawn: bool = False
+
+
+def machine_of(peer: Address) -> str:
+    """The name of a node's machine, by its address for other nodes. Empty if all are on that machine."""
+    return "" if peer.is_loopback else peer.host.lower()
+
+
 class ClusterPort:
     """Knows the masters of the cluster, and makes a map once for each change.
 
     Attributes:
         address: Where clients reach this node; None without such a port. A host that stands for all addresses
             means the host at which a client has reached any node of the cluster.
+        is_local: Only clients on this machine reach the address.
     """
 
     def __init__(self, coordinator: Coordinator, clock: Clock) -> None:
         self.address: Address | None = None
+        self.is_local = False
+        self._machine = ""
         self._coordinator = coordinator
         self._clock = clock
         self._cluster_id = ""
@@ -65,6 +87,20 @@ class ClusterPort:
         self._changed_ns = 0
         self._is_withdrawn = False
 
+    def announce(self, listener: Address, peer: Address, advertised: Address | None = None) -> None:
+        """Put this node into the maps. Call this before there are any links.
+
+        Args:
+            listener: Has the host as it was given, because a certificate may have a name and no address.
+            peer: Where other nodes reach this one.
+            advertised: Where clients reach the listener, if the operator has said so.
+        """
+        self._machine = machine_of(peer)
+        if listener.is_everywhere and self._machine:
+            listener = Address(peer.host, listener.port)
+        self.address = advertised or listener
+        self.is_local = advertised is None and listener.is_loopback
+
     # Maps.
 
     def map_of(self, bucket: bytes, host: str) -> SlotMap:
@@ -74,15 +110,27 @@ class ClusterPort:
         targets = view.targets(self._coordinator.properties(bucket).n, bucket)
         found = self._maps.get((targets, host))
         if found is None:
-            assert self.address is not None, "only clients of the port ask for a map"
-            masters = {
-                node: Master(node, self.id_of(node), Address(host, one.port) if one.is_everywhere else one)
-                for node, one in (self._others | {me: self.address}).items()
-            }
+            masters = {node: Master(node, self.id_of(node), one) for node, one in self._reached(host).items()}
             if len(self._maps) >= _MAPS_MAX:
                 self._maps.clear()
             found = self._maps[targets, host] = SlotMap(view, targets, me, masters, self._unfit)
         return found
+
+    def _reached(self, host: str) -> dict[NodeId, Address]:
+        """The addresses for a client that has reached this node at ``host``."""
+        assert self.address is not None, "only clients of the port ask for a map"
+        me = self._coordinator.node_id
+        found = {
+            node: Address(host, one.port) if one.is_everywhere else one
+            for node, one in (self._others | {me: self.address}).items()
+        }
+        counts = Counter(found.values())
+        is_near = found[me].is_loopback or Address(host, 0).is_loopback
+        return {
+            node: one
+            for node, one in found.items()
+            if node == me or (counts[one] == 1 and (is_near or not one.is_loopback))
+        }
 
     def look(self) -> None:
         """Drop the maps if the view or the unfit nodes have changed."""
@@ -121,16 +169,19 @@ class ClusterPort:
         peers.watch(self._on_link_up, self._on_link_down)
 
     def _answer(self, node: NodeId, payload: bytes) -> bytes:
-        if payload == _WITHDRAWN:
+        request = decoded(payload, _Request) if payload else _Request()
+        if request.is_withdrawn:
             self._forget(node)
-        return b"" if self._is_withdrawn else str(self.address or "").encode()
+        is_apart = len({request.machine, self._machine} - {""}) > 1
+        return b"" if self._is_withdrawn or (self.is_local and is_apart) else str(self.address or "").encode()
 
     async def withdraw(self) -> None:
         """Leave the maps of all other nodes. A node that hangs is not waited for long."""
         self._is_withdrawn = True
         if (peers := self._peers) is not None:
+            payload = encode(_Request(is_withdrawn=True))
             calls = (
-                peers.call(n, Kind.CLUSTER_PORT, _WITHDRAWN, timeout_ms=_TELL_MS) for n in self._linked_ms
+                peers.call(to, Kind.CLUSTER_PORT, payload, timeout_ms=_TELL_MS) for to in self._linked_ms
             )
             await asyncio.gather(*calls, return_exceptions=True)
 
@@ -162,12 +213,13 @@ class ClusterPort:
 
     async def _ask(self, peers: Peers, node: NodeId) -> None:
         """Ask a node for its address until it answers. The end of the link cancels this."""
+        payload = encode(_Request(self._machine))
         while True:
             try:
-                reply = await peers.call(node, Kind.CLUSTER_PORT, b"", timeout_ms=_ASK_MS)
+                reply = await peers.call(node, Kind.CLUSTER_PORT, payload, timeout_ms=_ASK_MS)
                 self._others[node] = Address.parse(reply.decode("latin-1"))
             except InvalidRequest:
-                # The node has no such port, or its version knows none. After a restart it has another link.
+                # The node has no port for this one's clients. After a restart it has another link.
                 return
             except SadikError:
                 await asyncio.sleep(_ASK_MS / 1000)

@@ -115,11 +115,9 @@ class RespServer:
         self._facts.resp_port = bound.port
         return bound
 
-    async def start_cluster(self, address: Address, host: str) -> Address:
-        """Listen for clients of Redis Cluster, like ``start``. Maps tell them to connect to ``host``."""
-        bound = await self._listen(lambda: ClusterConnection(self, self.cluster, self._clock), address)
-        self.cluster.address = Address(host, bound.port)
-        return bound
+    async def start_cluster(self, address: Address) -> Address:
+        """Listen for clients of Redis Cluster, like ``start``. ``ClusterPort.announce`` must follow."""
+        return await self._listen(lambda: ClusterConnection(self, self.cluster, self._clock), address)
 
     async def _listen(self, factory: Callable[[], Connection], address: Address) -> Address:
         listener = await listen(

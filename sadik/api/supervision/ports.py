@@ -41,9 +41,10 @@ class Ports:
 
     def __init__(self, config: NodeConfig, count: int) -> None:
         self._config = config
-        if config.advertise and not config.process_ports:
+        if (config.advertise or config.resp.cluster_advertise) and not config.process_ports:
+            option = "--advertise" if config.advertise else "--resp-cluster-advertise"
             raise InvalidRequest(
-                "--advertise needs known ports for all processes: give --process-ports above 0"
+                f"{option} needs known ports for all processes: give --process-ports above 0"
             )
         with contextlib.ExitStack() as held, contextlib.ExitStack() as tried:
             self.resp = self._take(config.resp.listen, "--resp", held)
@@ -68,12 +69,15 @@ class Ports:
             first: Address at which nodes reach the first process. A further process joins the cluster there.
         """
         config, cluster = self._config, self.cluster
+        told = cluster and config.resp.cluster_advertise
         if cluster is not None and number > 1:
             cluster = self._own(cluster, number, _CLUSTER)
+            told = told and Address(told.host, cluster.port)
+        listen = self._own(config.resp.listen, number, _RESP)
         own = replace(
             config,
             process=number,
-            resp=replace(config.resp, listen=self._own(config.resp.listen, number, _RESP), cluster=cluster),
+            resp=replace(config.resp, listen=listen, cluster=cluster, cluster_advertise=told),
             http=replace(config.http, listen=self._own(config.http.listen, number, _HTTP), probe=None),
             log=replace(config.log, process=number),
         )

@@ -5,7 +5,10 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 
+import pytest
+
 from tests.api.cluster_port import slot_cluster
+from tests.api.resp_node import OK
 from tests.node.cluster import run
 
 
@@ -95,5 +98,69 @@ def test_node_that_stops_leaves_the_maps_while_it_waits_for_a_subscriber() -> No
                 assert len(await client.ask(b"CLUSTER", b"SHARDS")) == 2
             assert not stopping.done()
             await stopping
+
+    run(story())
+
+
+LOCAL = "127.0.0.1"
+
+
+@pytest.mark.parametrize(
+    ("places", "host", "addresses"),
+    [
+        pytest.param(
+            [(f"{LOCAL}:7382", "a:1"), (f"{LOCAL}:7382", "b:1")], LOCAL, [f"{LOCAL}:7382"], id="defaults"
+        ),
+        pytest.param(
+            [(f"{LOCAL}:7382", "a:1"), ("localhost:7392", "b:1"), ("[::1]:7402", "a:2")],
+            LOCAL,
+            [f"{LOCAL}:7382", "::1:7402"],
+            id="loopback of this machine and of another",
+        ),
+        pytest.param(
+            [("0.0.0.0:7382", "a:1"), (f"{LOCAL}:7392", "a:2"), ("0.0.0.0:7382", "b:1")],
+            "10.0.0.1",
+            ["a:7382", "b:7382"],
+            id="client on another machine",
+        ),
+        pytest.param(
+            [("0.0.0.0:7382", "a:1", f"{LOCAL}:7001"), ("0.0.0.0:7382", "b:1", f"{LOCAL}:7002")],
+            "172.17.0.2",
+            [f"{LOCAL}:7001", f"{LOCAL}:7002"],
+            id="containers with mapped ports",
+        ),
+        pytest.param(
+            [("a:7382", "a:1", "proxy:1"), ("b:7382", "b:1", "proxy:1"), ("c:7382", "c:1")],
+            "10.0.0.1",
+            ["proxy:1", "c:7382"],
+            id="the own address twice",
+        ),
+        pytest.param(
+            [("a:7382", "a:1"), ("b:7382", "b:1", "proxy:1"), ("c:7382", "c:1", "proxy:1")],
+            "10.0.0.1",
+            ["a:7382"],
+            id="another address twice",
+        ),
+    ],
+)
+def test_map_has_the_addresses_that_lead_a_client_to_their_nodes(
+    places: list[tuple[str, ...]], host: str, addresses: list[str]
+) -> None:
+    async def story() -> None:
+        named = {f"n{number}": place for number, place in enumerate(places, 1)}
+        async with slot_cluster(len(places), places=named) as one:
+            assert [it.endpoint for it in one.server("n1").cluster.map_of(b"0", host).masters] == addresses
+
+    run(story())
+
+
+def test_machines_with_default_addresses_serve_all_keys() -> None:
+    async def story() -> None:
+        places = {name: (f"{LOCAL}:7382", f"{name}.example:7381") for name in ("n1", "n2")}
+        async with slot_cluster(2, places=places) as one:
+            for name in one.names:
+                client = one.client(name)
+                assert [await client.call(b"SET", b"%d" % number, b"v") for number in range(20)] == [OK] * 20
+                assert len(await client.ask(b"KEYS", b"*")) == 20
 
     run(story())

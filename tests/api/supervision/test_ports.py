@@ -59,3 +59,12 @@ def test_ports_beyond_the_last() -> None:
 def test_ports_that_the_system_chooses_cannot_be_advertised() -> None:
     with pytest.raises(InvalidRequest, match="give --process-ports above 0"):
         Ports(config_of(process_ports=0, advertise=Address("n1.example", 9000)), 2)
+
+
+def test_further_processes_tell_cluster_clients_their_own_ports_at_the_advertised_host() -> None:
+    told = Address("proxy", 7001)
+    with closing(Ports(config_of(resp_cluster=ANY, resp_cluster_advertise=told), 0)) as ports:
+        first, third = ports.config_of(1, None, None), ports.config_of(3, "n1", ANY)
+    assert (first.resp.cluster_advertise, third.resp.cluster_advertise) == (told, Address("proxy", 7611))
+    with pytest.raises(InvalidRequest, match="--resp-cluster-advertise needs known ports"):
+        Ports(config_of(process_ports=0, resp_cluster=ANY, resp_cluster_advertise=told), 2)
