@@ -399,6 +399,7 @@ async def assemble(
             disk=partial(disk_of, config, files),
             events=events,
             certificate_ends_ms=lambda: certificates.expires_s * 1000 if certificates else None,
+            cluster_port=resp.cluster,
         )
         node.administration.overview = overview.shared
         whole_node.serve(node.administration, node.coordinator, registry)

@@ -31,6 +31,8 @@ from sadik.node.vnode import Vnodes
 UNREAD: Final = "nothing was read"
 """Ends the error of a read that too few replicas have answered. Another coordinator would ask the same ones.
 """
+STOPS: Final = "the node stops"
+"""The trouble in the status of a node that hands its work over."""
 REMEMBERED_NS: Final = 5_000_000_000
 """A node that has refused is asked again after so long, unless it says that it is unfit."""
 _LOOK_NS: Final = 1_000_000_000

@@ -53,6 +53,8 @@ class FakeAdministration:
             "open_files_max": 11_088,
             "is_open": False,
             "certificate_ends_ms": None,
+            "resp_cluster": "",
+            "resp_cluster_is_local": False,
             "requests": rates,
             "quorums": quorums,
             "errors": errors,

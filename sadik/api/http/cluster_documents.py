@@ -343,6 +343,8 @@ class Report(TypedDict):
         open_files_max: Limit of this number; 0 for none.
         is_open: Whether other machines reach the node, and it wants no secret.
         certificate_ends_ms: Null without TLS.
+        resp_cluster: The address that clients of Redis Cluster are told; empty without such a port.
+        resp_cluster_is_local: Whether only clients on the node's machine reach that address.
         disk_free_bytes: Null for a node that keeps all data in memory.
         disk_size_bytes: Bytes that ordinary users may have on the disk.
         keys: Keys that the node holds. The number in `status` also counts elements and tombstones.
@@ -362,6 +364,8 @@ class Report(TypedDict):
     open_files_max: int
     is_open: bool
     certificate_ends_ms: int | None
+    resp_cluster: str
+    resp_cluster_is_local: bool
     disk_free_bytes: int | None
     disk_size_bytes: int | None
     requests: Rates

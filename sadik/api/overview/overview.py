@@ -22,6 +22,7 @@ from sadik.api.overview.report import Report, report
 from sadik.api.overview.summary import Predictions, exact_buckets, shown, sites_of, total
 from sadik.api.overview.troubles import Limits, troubles
 from sadik.api.overview.whole_reports import whole_entries
+from sadik.api.resp.cluster_port import ClusterPort
 from sadik.comms.messages import Kind, decoded
 from sadik.env.clock import Clock
 from sadik.errors import ProtocolError, SadikError
@@ -71,11 +72,13 @@ class Overview:
         errors: Callable[[], Mapping[str, int]] = dict,
         events: Sequence[Event] = (),
         certificate_ends_ms: Callable[[], int | None] = lambda: None,
+        cluster_port: ClusterPort | None = None,
     ) -> None:
         self._node = node
         self._clock = clock
         self._disk = disk
         self._events = events
+        self._cluster_port = cluster_port
         self._certificate_ends_ms = certificate_ends_ms
         self._recorder = Recorder(clock, node.instruments, requests, errors)
         self.history = History(node, clock, self._recorder)
@@ -174,6 +177,7 @@ class Overview:
                 started_ms=self._started_ms,
                 disk=self._disk(),
                 events=self._events,
+                cluster_port=self._cluster_port,
                 certificate_ends_ms=self._certificate_ends_ms(),
             )
             self._own = (now_ns, msgspec.msgpack.encode(made))

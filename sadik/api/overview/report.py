@@ -12,6 +12,7 @@ from sadik.api.disk import Disk
 from sadik.api.logs import Event
 from sadik.api.overview.health import Health, health_of
 from sadik.api.overview.recent import Recent, Recorder
+from sadik.api.resp.cluster_port import ClusterPort
 from sadik.config import NodeConfig
 from sadik.env.platforms import count_open_files, resident_bytes
 from sadik.members.copies import Copies
@@ -66,6 +67,7 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
         round_trips_ms: To the nodes of each site, the median; nothing where all are in one.
         is_open: Other machines reach it, and it has no secret.
         certificate_ends_ms: None without TLS.
+        resp_cluster, resp_cluster_is_local: ``ClusterPort.address``, or empty, and ``ClusterPort.is_local``.
         health: How the data fares as this node sees the others; None from earlier versions.
         processes_wait: The reason why the node does not have the wanted number of processes yet, or empty.
         exact: Its part in each exact bucket.
@@ -91,6 +93,8 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     open_files: int = 0
     open_files_max: int = 0
     is_open: bool = False
+    resp_cluster: str = ""
+    resp_cluster_is_local: bool = False
     keys: list[tuple[Copies, int]] | None = None
     round_trips_ms: dict[str, float] = {}
     disk_size_bytes: int | None = None
@@ -114,6 +118,7 @@ def report(
     disk: Disk | None,
     events: Sequence[Event],
     certificate_ends_ms: int | None = None,
+    cluster_port: ClusterPort | None = None,
 ) -> Report:
     """This node as it is now."""
     instruments, collector = node.instruments, node.collector
@@ -143,6 +148,8 @@ def report(
         round_trips_ms=_round_trips_ms(node),
         keys=list(node.buckets.keys_by_copies().items()),
         certificate_ends_ms=certificate_ends_ms,
+        resp_cluster=str(cluster_port.address or "") if cluster_port else "",
+        resp_cluster_is_local=cluster_port is not None and cluster_port.is_local,
         health=health_of(node.members.view, node.buckets.samples().items()),
         processes_wait=node.administration.siblings.waits,
         exact=[standing_of(one) for one in node.coordinator.exact.buckets.values()],

@@ -48,6 +48,8 @@ def shown(ahead_ms: int, one: Report) -> dict[str, Any]:
         "open_files_max": one.open_files_max,
         "is_open": one.is_open,
         "certificate_ends_ms": one.certificate_ends_ms,
+        "resp_cluster": one.resp_cluster,
+        "resp_cluster_is_local": one.resp_cluster_is_local,
         "requests": {"per_second": one.recent.requests_s, **percentiles([one.recent.latencies])},
         "quorums": {"missed": one.recent.missed, "refused": one.recent.refused},
         "errors": errors_of([one.recent.errors]),

@@ -7,7 +7,10 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from sadik.api.disk import Disk
+from sadik.api.resp.cluster_port import machine_of
 from sadik.commands.client_errors import CLUSTER
+from sadik.node.fitness import STOPS
+from sadik.settings import Address
 
 OPEN_FILES_MIN: Final = 4096
 """Limit on open files below which connections run out before anything else does."""
@@ -57,6 +60,7 @@ def troubles(
         *_processes(nodes, reports),
         *_hosts(nodes, replicas),
         *_cuts(nodes, reports),
+        *_cluster_ports(nodes, reports),
         *_clocks(reports, limits.clock_offset_max_ms),
         *_disks(reports),
         *_hints(reports, limits.hint_age_ms, now_ms),
@@ -117,7 +121,9 @@ def _quorums(nodes: Sequence[Mapping[str, Any]], reports: Mapping[str, Any]) -> 
             "Look at the disk and the node's log, then start the node again",
         )
     for name, one in reports.items():
-        if name not in failed and (trouble := one["status"].get("trouble")):
+        if (trouble := one["status"].get("trouble")) == STOPS:
+            yield "warning", f"Node {name} is stopping", "It ends when its clients have their last replies"
+        elif trouble and name not in failed:
             yield (
                 "warning",
                 f"Node {name} has others coordinate its writes: {trouble.partition('; ')[0]}",
@@ -240,6 +246,29 @@ def _cuts(nodes: Sequence[Mapping[str, Any]], reports: Mapping[str, Any]) -> Fin
                 "warning",
                 f"Node {name} does not reach {missed} of the nodes that are up: the network is cut",
                 "Compare `sadik members` of both sides. All nodes must reach each other's --peer address",
+            )
+
+
+def _cluster_ports(nodes: Sequence[Mapping[str, Any]], reports: Mapping[str, Any]) -> Findings:
+    """Nodes that other nodes leave out of their maps of Redis Cluster."""
+    machines = {machine_of(Address.parse(one["peer"])) for one in nodes if one.get("peer")} - {""}
+    local = [name for name, one in reports.items() if one.get("resp_cluster_is_local")]
+    if local and len(machines) > 1:
+        yield (
+            "warning",
+            f"Other machines cannot reach the cluster port of {_listed(local)}: it is on loopback",
+            "Give --resp-cluster an address that clients reach. A node with --resp alone has no such port",
+        )
+    by_address: dict[str, list[str]] = {}
+    for name, one in reports.items():
+        if one.get("resp_cluster") and name not in local:
+            by_address.setdefault(one["resp_cluster"], []).append(name)
+    for address, names in by_address.items():
+        if len(names) > 1:
+            yield (
+                "warning",
+                f"{_nodes(names)} tell clients of Redis Cluster the same address, {address}",
+                "Give each node an address of its own, by --resp-cluster or --resp-cluster-advertise",
             )
 
 

@@ -34,6 +34,7 @@ from sadik.node.elements.reading import MemberRequests
 from sadik.node.elements.watches import Watches
 from sadik.node.exact.records import ExactRecords
 from sadik.node.exact.service import Exact
+from sadik.node.fitness import STOPS
 from sadik.node.instruments import CoordinatorInstruments
 from sadik.node.options import Options
 from sadik.node.records import Record
@@ -245,7 +246,7 @@ class Coordinator(Calls):
     @property
     def trouble(self) -> str:
         """Why other nodes should coordinate in the place of this one; empty if there is no reason."""
-        return str(self.fitness.trouble or ("the node stops" if self.fitness.is_stopping else ""))
+        return str(self.fitness.trouble or (STOPS if self.fitness.is_stopping else ""))
 
     def on_view(self, view: View) -> None:
         """The layout, or who is up, has changed."""

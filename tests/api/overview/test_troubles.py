@@ -251,3 +251,36 @@ def test_keys_that_are_refused_are_named_exactly(reads: float, writes: float, ex
     assert told(nodes) == ([("error", f"{expected}: {reason}")] if expected else [])
     nodes["n1"]["report"]["health"] = {"reads_refused": 0, "writes_refused": 0}
     assert told(nodes) == ([("error", f"{expected} through n2 and n3: {reason}")] if expected else [])
+
+
+@pytest.mark.parametrize(
+    ("hosts", "addresses", "texts"),
+    [
+        ("a b c", "a:1 b:1 c:1", []),
+        ("a A 127.0.0.1", "127.0.0.1:1 127.0.0.1:2 127.0.0.1:3", []),
+        (
+            "a b c",
+            "127.0.0.1:1 127.0.0.1:1 c:1",
+            ["Other machines cannot reach the cluster port of n1 and n2: it is on loopback"],
+        ),
+        (
+            "a b c",
+            "proxy:1 b:1 proxy:1",
+            ["Nodes n1 and n3 tell clients of Redis Cluster the same address, proxy:1"],
+        ),
+    ],
+)
+def test_addresses_that_clients_of_redis_cluster_cannot_use(
+    hosts: str, addresses: str, texts: list[str]
+) -> None:
+    nodes = well()
+    for node, host, address in zip(nodes.values(), hosts.split(), addresses.split(), strict=True):
+        node["peer"] = f"{host}:7381"
+        node["report"] |= {"resp_cluster": address, "resp_cluster_is_local": address.startswith("127.")}
+    assert told(nodes) == [("warning", text) for text in texts]
+
+
+def test_node_that_stops_is_not_taken_for_a_sick_one() -> None:
+    nodes = well()
+    nodes["n2"]["report"]["status"]["trouble"] = "the node stops"
+    assert told(nodes) == [("warning", "Node n2 is stopping")]
