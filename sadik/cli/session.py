@@ -81,9 +81,9 @@ class Session:
         Args:
             members: Entries of nodes or processes; None for all nodes.
         Raises:
-            RemoteError: No answer, or a member has no HTTP address to ask.
+            RemoteError: No answer, or a member has no HTTP address of its own.
         """
-        found = {}
+        found: dict[str, Remote] = {}
         for member in self.remote.get("/v1/members")["members"] if members is None else members:
             if member["state"] not in ("alive", "suspect"):
                 continue
@@ -91,6 +91,13 @@ class Session:
                 detail = f"nobody knows an HTTP address of {member['node']}: ask node after node, with --node"
                 raise RemoteError({"code": "ERR", "detail": detail, "outcome": "refused"})
             remote = self.remote.at(Address.parse(member["http"]))
+            if twin := next((name for name, one in found.items() if one.address == remote.address), None):
+                # One node would answer for both, as on two machines with the default address.
+                detail = (
+                    f"{twin} and {member['node']} have the same HTTP address, {remote.address}: "
+                    "start each with an --http that this machine reaches"
+                )
+                raise RemoteError({"code": "ERR", "detail": detail, "outcome": "refused"})
             if member["state"] == "suspect":
                 try:
                     remote.get("/health")

@@ -274,6 +274,15 @@ def test_every_live_node_keeps_hints(sadik, scripted, other):
     assert "nobody knows an HTTP address of n2" in ran.err
 
 
+def test_one_node_does_not_answer_for_two_machines_with_the_default_address(sadik, scripted):
+    members = [{**one, "http": scripted.address} for one in MEMBERS["members"]]
+    scripted.on("GET", "/v1/members", {"members": members})
+    scripted.on("GET", "/v1/hints", HINTS)
+    ran = sadik("hints", "--all")
+    assert (ran.code, ran.out) == (1, "")
+    assert f"n1 and n2 have the same HTTP address, {scripted.address}" in " ".join(ran.err.split())
+
+
 def test_repair_follows_to_the_end(sadik, scripted):
     """It returns when the comparison is over, with what came of it."""
     running = {**REPAIRED, "running": True, "partitions_done": 3}
