@@ -356,7 +356,7 @@ def _exact(node: Node) -> Iterator[Metric]:
     )
     yield _counter(
         "sadik_exact_salvaged_partitions_total",
-        "Partitions taken over after most replicas had lost data. They may lack acknowledged writes.",
+        "Partitions taken over after most or all replicas had lost data. They may lack acknowledged writes.",
         exact.counts.salvaged,
     )
     yield _counter(

@@ -8,8 +8,8 @@
 3. It waits until the replicas have its last writes, and then tells all nodes that it is unfit. So a key never
    has two coordinators.
 
-``finish`` comes before the node closes its links. Each other node takes this one out of its view, and answers
-when none of its requests waits for this one any more.
+``finish`` comes before the node closes its links. The node gives up the exact partitions that it still owns.
+Then each other node takes this one out of its view, and answers when none of its requests waits for this one.
 
 Each wait has a time limit, because another node may hang.
 """
@@ -70,6 +70,9 @@ class HandOver:
 
     async def finish(self) -> None:
         """Wait until no request of another node needs this one."""
+        exact = self._coordinator.exact
+        exact.resign()
+        await _until(lambda: not exact.has_terms, self._finish_ms)
         await asyncio.gather(*map(self._sign_off, self._members.linked()))
 
     async def _sign_off(self, node: NodeId) -> None:

@@ -59,11 +59,11 @@ def reads_need_no_round() -> Iterator[None]:
     """An owner whose writes are all confirmed answers at once. After a pause it shows old values."""
     confirm = Term.confirm
 
-    def unasked(self: Any, done: Any, deadline_ns: int) -> None:
+    def unasked(self: Any, done: Any, *rest: Any) -> None:
         if self.is_open and not self._entries and self._confirmed >= self._round:
             done(None)
         else:
-            confirm(self, done, deadline_ns)
+            confirm(self, done, *rest)
 
     with replaced(Term, "confirm", unasked):
         yield
@@ -78,8 +78,8 @@ def handlers_reply_without_a_majority() -> Iterator[None]:
         waiting: list[Any] = []
         with replaced(Term, "confirm", lambda term, *rest: waiting.append((term, *rest))):
             refused = commit(self, *arguments)
-        for term, done, deadline_ns in waiting:
-            confirm(term, lambda error: None, deadline_ns)
+        for term, done, *rest in waiting:
+            confirm(term, lambda error: None, *rest)
             done(None)
         return refused
 

@@ -497,10 +497,14 @@ class ExactBucket(TypedDict):
 
     Attributes:
         without_majority: The partitions of which no node that answers knows an owner.
+        salvaged: The partitions that may have lost acknowledged writes in the last day, if there are any.
+        emptied: The partitions that have lost all copies in the last day, if there are any.
     """
 
     bucket: str
     without_majority: list[int]
+    salvaged: NotRequired[list[int]]
+    emptied: NotRequired[list[int]]
 
 
 class Overview(TypedDict):

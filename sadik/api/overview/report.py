@@ -17,7 +17,7 @@ from sadik.config import NodeConfig
 from sadik.env.platforms import count_open_files, resident_bytes
 from sadik.members.copies import Copies
 from sadik.members.distances import round_trips
-from sadik.node.exact.report import Standing, standing_of
+from sadik.node.exact.report import Loss, Standing, losses_of, standing_of
 from sadik.node.moves.statistics import MoveStatistics
 from sadik.node.node import Node
 from sadik.node.staleness import OPERATIONS
@@ -63,6 +63,7 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
         replica_times: By operation, how long replicas have taken since the start, as ``REPLICA_SECONDS``.
         events: The last lines of its log, the oldest first.
         open_files, open_files_max: Connections count, too; 0 where the system does not tell.
+        losses: The exact partitions that it has salvaged in the last day.
         keys: Those stored here, by the N of their buckets; None from earlier versions.
         round_trips_ms: To the nodes of each site, the median; nothing where all are in one.
         is_open: Other machines reach it, and it has no secret.
@@ -90,6 +91,7 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     stale_reads: int
     replica_times: dict[str, list[int]]
     events: list[Event] = []
+    losses: list[Loss] = []
     open_files: int = 0
     open_files_max: int = 0
     is_open: bool = False
@@ -153,6 +155,7 @@ def report(
         health=health_of(node.members.view, node.buckets.samples().items()),
         processes_wait=node.administration.siblings.waits,
         exact=[standing_of(one) for one in node.coordinator.exact.buckets.values()],
+        losses=losses_of(node.coordinator.exact.buckets.values()),
     )
 
 

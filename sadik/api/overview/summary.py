@@ -77,9 +77,15 @@ def _exact(one: Report) -> dict[str, int]:
 
 
 def exact_buckets(reports: Sequence[Report], partitions: int) -> list[dict[str, Any]]:
-    """Each exact bucket, with the partitions of which no node that reports knows an owner."""
+    """Each exact bucket, with the partitions that have no owner, and those that have lost data."""
     lacking = without_majority((standing for one in reports for standing in one.exact), partitions)
-    return [{"bucket": quote(name, safe=""), "without_majority": some} for name, some in lacking.items()]
+    found: dict[bytes, dict[str, Any]] = {
+        name: {"bucket": quote(name, safe=""), "without_majority": some} for name, some in lacking.items()
+    }
+    for loss in [loss for one in reports for loss in one.losses if loss.bucket in found]:
+        document, kind = found[loss.bucket], "emptied" if loss.is_total else "salvaged"
+        document[kind] = sorted({*document.get(kind, ()), *loss.partitions})
+    return list(found.values())
 
 
 def total(reports: Sequence[Report], keys: Keys) -> dict[str, Any]:

@@ -54,6 +54,7 @@ def troubles(
     reports = {one["node"]: one["report"] for one in nodes if one["report"] is not None}
     found = [
         *_majorities(exact),
+        *_losses(exact),
         *_quorums(nodes, reports),
         *_failures(reports),
         *_absent(nodes, limits.horizon_ms, now_ms),
@@ -88,17 +89,35 @@ def _majorities(exact: Sequence[Mapping[str, Any]]) -> Findings:
         if one["without_majority"]:
             names.setdefault(tuple(one["without_majority"]), []).append(one["bucket"])
     for partitions, buckets in names.items():
-        shown = [str(partition) for partition in partitions[:_PARTITIONS_SHOWN]]
-        if more := len(partitions) - len(shown):
-            shown.append(f"{more} more")
         yield (
             "error",
             f"The exact {_is(buckets, 'bucket', 'buckets')} {_listed(buckets)} "
-            f"{_is(buckets, 'has', 'have')} no majority in {_is(shown, 'partition', 'partitions')} "
-            f"{_listed(shown)}",
+            f"{_is(buckets, 'has', 'have')} no majority in {_partitions(partitions)}",
             "Start the nodes that are down, or repair the network between nodes. A partition that is new, or "
             "has lost most of its disks, waits for all nodes. `sadik explain` shows the voters of a key",
         )
+
+
+def _losses(exact: Sequence[Mapping[str, Any]]) -> Findings:
+    for one in exact:
+        for kind, what in (
+            ("emptied", "has lost all keys of {}, because no replica had a copy"),
+            ("salvaged", "may have lost acknowledged writes in {}, because most replicas had lost data"),
+        ):
+            if kind in one:
+                yield (
+                    "warning",
+                    f"The exact bucket {one['bucket']} {what.format(_partitions(one[kind]))}",
+                    "Locks may have had two holders, and counters may give numbers again. Set such counters "
+                    "higher, and get other keys back with `sadik restore`. This warning ends after a day",
+                )
+
+
+def _partitions(numbers: Sequence[int]) -> str:
+    shown = [str(number) for number in numbers[:_PARTITIONS_SHOWN]]
+    if more := len(numbers) - len(shown):
+        shown.append(f"{more} more")
+    return f"{_is(shown, 'partition', 'partitions')} {_listed(shown)}"
 
 
 def _quorums(nodes: Sequence[Mapping[str, Any]], reports: Mapping[str, Any]) -> Findings:

@@ -8,6 +8,7 @@ term.py         the owner's side: it sends its writes, and counts the confirmati
 following.py    a follower's side
 copying.py      how a replica gets the same records as another one
 giving_back.py  how a former replica removes its copy
+openings.py     how all members learn that a partition is not new
 restoring.py    how the owner writes the keys of a backup
 bucket.py       this node's roles in one bucket
 service.py      all exact buckets of this node, and their messages

@@ -24,6 +24,7 @@ from sadik.node.exact.bucket import ExactBucket, Place
 from sadik.node.exact.ledger import STAMP_LIMIT
 from sadik.node.exact.service import Exact
 from sadik.node.exact.term import Term, outcome_of
+from sadik.node.exact.voting import SOUND
 from sadik.node.instruments import CoordinatorInstruments
 from sadik.node.items import Item, key_bytes
 from sadik.node.vnode import Vnodes
@@ -35,9 +36,15 @@ Answer = Callable[[Flight, bytes, bytes], None]
 
 def no_owner(bucket: ExactBucket, partition: int) -> Unavailable:
     """The refusal of a request that no owner can take now."""
-    return bucket.shortage(partition) or Misrouted(
-        f"partition {partition} of the exact bucket has no owner now; nothing was done"
-    )
+    if (shortage := bucket.shortage(partition)) is not None:
+        return shortage
+    text = f"partition {partition} of the exact bucket has no owner now"
+    # A partition without a sound copy waits for all members, also for those without data.
+    if bucket.ledger.conditions[partition] != SOUND and (
+        down := [node for node in sorted(bucket.members()) if not bucket.is_up(node)]
+    ):
+        text += f", and {', '.join(down)} cannot be reached"
+    return Misrouted(f"{text}; nothing was done")
 
 
 class ExactBatches:
@@ -115,7 +122,11 @@ class ExactBatches:
             self._end(flight, index, part)
             return
         if min(part.status[: part.count]) <= columns.NOTHING:
-            term.confirm(partial(self._on_confirmed, flight, index, part), flight.deadline_ns)
+            term.confirm(
+                partial(self._on_confirmed, flight, index, part),
+                flight.deadline_ns,
+                lambda: [term.ledger.partition_of(part.digest(i)) for i in range(part.count)],
+            )
         else:
             # All operations are left to handlers, or have failed. So there is no answer to confirm.
             self._end(flight, index, part)

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -29,6 +30,7 @@ from sadik.node.exact.following import Following
 from sadik.node.exact.giving_back import give_back, spare_copies
 from sadik.node.exact.ledger import Ledger
 from sadik.node.exact.messages import Ask, Compare, Copies, Differences, Join, Message, NoOwner
+from sadik.node.exact.openings import Openings
 from sadik.node.exact.talks import Talk, Talks
 from sadik.node.exact.term import Term
 from sadik.node.exact.turns import NEVER_NS, Turns
@@ -103,6 +105,7 @@ class ExactBucket:
         self._may_elect = may_elect
         self._counts = counts
         self._turns = Turns(self, entropy, clock.monotonic_ns())
+        self._openings = Openings(self)
         self._followings: list[Following] = []
         self._is_settled = False
         self._down: set[NodeId] = set()
@@ -112,7 +115,7 @@ class ExactBucket:
         self._avoided: dict[NodeId, dict[int, int]] = {}
         self._places: tuple[list[Place], list[Place]] | None = None
         self._election_ns = self._chores_ns = 0
-        self._is_queued = False
+        self._is_queued = self._has_resigned = False
         self._tasks: set[asyncio.Task[None]] = set()
         self._giving_back: asyncio.Task[None] | None = None
 
@@ -122,6 +125,13 @@ class ExactBucket:
         for task in self._tasks:
             task.cancel()
         return list(self._tasks)
+
+    def resign(self) -> None:
+        """Own no partition from now on. The terms end once their requests are confirmed."""
+        self._has_resigned = True
+        self._take([one for one, role in enumerate(self.roles) if isinstance(role, Election)], None)
+        for term in list(self.terms):
+            term.retire()
 
     def is_up(self, node: NodeId) -> bool:
         return node == self.me or self.talks.peers.is_up(node)
@@ -193,6 +203,11 @@ class ExactBucket:
         self._turns.on_news()
         self.on_change()
 
+    def on_link(self, node: NodeId) -> None:
+        """The link to a node has come up, or gone down."""
+        self._openings.forget(node)
+        self.on_news()
+
     def on_view(self, view: View) -> None:
         targets = view.targets(self.ledger.bucket.properties.n, self.name)
         if view.layout.step == COPYING:
@@ -229,17 +244,30 @@ class ExactBucket:
             elif role is not None:
                 self._take([partition], None)
 
-    def begin_term(self, bases: dict[int, Position], position: Position, *, is_salvaged: bool) -> None:
-        term = Term(self, bases, position, self.wanted[min(bases)], is_salvaged=is_salvaged)
-        self.terms.append(term)
-        self._take(term.partitions, term)
+    def begin_term(
+        self, bases: dict[int, Position], position: Position, *, is_salvaged: bool, is_part: bool
+    ) -> None:
         self._counts.takeovers += len(bases)
         self._counts.salvaged += len(bases) * is_salvaged
+        wanted = self.wanted[min(bases)]
+        self.add_term(Term(self, bases, position, wanted, is_salvaged=is_salvaged, is_part=is_part))
+
+    def add_term(self, term: Term) -> None:
+        """Begin a term. Raises ``StorageError``, and has closed the term then."""
+        self.terms.append(term)
+        self._take(term.partitions, term)
         try:
             term.begin()
         except StorageError as error:
             term.close(str(error))
             raise
+
+    def on_confirmed(self, term: Term) -> None:
+        """A majority has stored the first position of a term."""
+        if self.ledger.note_opened(self.ledger.bits_of(term.partitions)):
+            self.save()
+            self._openings.tell()
+            self.on_change()
 
     def on_closed(self, term: Term) -> None:
         self.terms.remove(term)
@@ -322,8 +350,10 @@ class ExactBucket:
         self._check(message.partitions)
         if message.ballot is not None:
             self._promise(message.partitions, message.ballot)
+        if self.ledger.note_opened(message.opened):
+            self.on_change()
         self.ledger.save()
-        answer = Copies([self.copy_of(partition) for partition in message.partitions])
+        answer = Copies([self.copy_of(partition) for partition in message.partitions], self.ledger.opened)
         self.ledger.when_durable(partial(_send, talk, answer))
 
     def _follow(self, talk: Talk, join: Join) -> None:
@@ -372,19 +402,46 @@ class ExactBucket:
         if now_ns >= self._election_ns:
             self._elect(now_ns)
         if now_ns >= self._chores_ns:
-            self._chores_ns = now_ns + _CHORES_NS
-            self._end_avoidance(now_ns)
-            if not any([self._avoided, self._turn_away(self._turns.ownerless), self._give_back()]):
-                self._chores_ns = NEVER_NS
+            self._chores_ns = NEVER_NS
+            if self._do_chores(now_ns):
+                self._chores_ns = now_ns + _CHORES_NS
         is_idle = all(term.is_idle for term in self.terms)
         self.due_ns = min(self._election_ns, self._chores_ns) if is_idle else 0
 
-    def _end_avoidance(self, now_ns: int) -> None:
+    def _do_chores(self, now_ns: int) -> bool:
+        """Returns whether any chore must be done again."""
+        return any(
+            [
+                self._end_avoidance(now_ns),
+                self._turn_away(self._turns.ownerless),
+                self._openings.tell(),
+                self._unite(),
+                self._give_back(),
+            ]
+        )
+
+    def _unite(self) -> bool:
+        """End the parts of divided terms once all have opened, so that an election makes them one again.
+
+        Each term costs messages of its own. Returns whether parts are left.
+        """
+        parts = [term for term in self.terms if term.is_part]
+        if self.elections or not all(term.is_complete() for term in parts):
+            return bool(parts)
+        kinds = Counter(term.wanted[0] for term in parts)
+        for term in parts:
+            term.is_part = False
+            if kinds[term.wanted[0]] > 1:
+                term.retire()
+        return False
+
+    def _end_avoidance(self, now_ns: int) -> bool:
         for node, times in list(self._avoided.items()):
             self._avoided[node] = {one: until_ns for one, until_ns in times.items() if until_ns > now_ns}
             if not self._avoided[node]:
                 del self._avoided[node]
             self._places = None
+        return bool(self._avoided)
 
     def _spawn(self, work: asyncio.Task[None]) -> None:
         self._tasks.add(work)
@@ -392,6 +449,9 @@ class ExactBucket:
 
     def _elect(self, now_ns: int) -> None:
         """Hold an election for the partitions in which it is this node's turn."""
+        if self._has_resigned:
+            self._election_ns = NEVER_NS
+            return
         if self._is_queued:
             if not self._may_elect():
                 return

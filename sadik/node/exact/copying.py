@@ -30,6 +30,9 @@ PAGE_RECORDS: Final = 1024
 PAGE_BYTES: Final = 1 << 20
 HELD_BYTES: Final = 8 << 20
 """Differences of one partition that wait in memory for its last page."""
+PATIENCE_PAGES: Final = 8
+"""Partitions that could serve wait for so many pages of others. Each further wait is twice as long, so a long
+copy makes few terms."""
 
 _PRINT_BYTES: Final = 2 * DIGEST_BYTES
 
@@ -105,6 +108,12 @@ class Copying:
         self._after = b""
         self._held: dict[bytes, Item | None] = {}
         self._held_bytes = 0
+
+    def split(self) -> Copying:
+        """Give all partitions but the first to another receiver. No question may be open."""
+        rest = Copying(self._ledger, list(self.left)[1:], self._stand_of)
+        self.left = deque(list(self.left)[:1])
+        return rest
 
     def question(self) -> list[Range]:
         """The next ranges, with this replica's records."""

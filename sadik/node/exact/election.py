@@ -4,7 +4,8 @@
    So a node that is cut off disturbs nobody.
 2. It has them promise to a ballot above all that they know.
 3. It copies each partition from the replica that has all confirmed writes (``voting.source_of``).
-4. It begins terms, which open once a majority follows.
+4. It begins terms, which open once a majority follows. If the copy is long, the partitions that are ready do
+   not wait for the others.
 
 Two elections at once are slow, but never wrong, because only one ballot keeps the promises of a majority.
 """
@@ -21,7 +22,7 @@ from sadik.env.awaiting import result_of, woken
 from sadik.errors import Unavailable
 from sadik.ids import NodeId
 from sadik.node.exact import voting
-from sadik.node.exact.copying import Copying
+from sadik.node.exact.copying import PATIENCE_PAGES, Copying
 from sadik.node.exact.ledger import Ledger, Stand
 from sadik.node.exact.messages import Ask, Compare, Copies, Differences, End, Message
 from sadik.node.exact.talks import Talks
@@ -60,7 +61,9 @@ class Candidate(Protocol):
 
     def pass_by(self, partition: int, node: NodeId | None) -> None: ...
 
-    def begin_term(self, bases: dict[int, Position], position: Position, *, is_salvaged: bool) -> None: ...
+    def begin_term(
+        self, bases: dict[int, Position], position: Position, *, is_salvaged: bool, is_part: bool
+    ) -> None: ...
 
 
 class _Choice(NamedTuple):
@@ -70,6 +73,14 @@ class _Choice(NamedTuple):
     copy: Copy
     voters: Voters
     is_salvaged: bool
+
+
+class _Transfer(NamedTuple):
+    """Partitions that are being copied from one replica."""
+
+    source: NodeId
+    is_salvaged: bool
+    copying: Copying
 
 
 async def canvass(
@@ -85,6 +96,7 @@ async def canvass(
     def on_answer(node: NodeId, message: Message) -> None:
         waiting.discard(node)
         if isinstance(message, Copies) and len(message.copies) == len(partitions):
+            bucket.ledger.note_opened(message.opened)
             for partition, copy in zip(partitions, message.copies, strict=True):
                 if ballot is None or copy.promised == ballot:
                     answers[partition][node] = copy
@@ -141,13 +153,7 @@ class Election:
             one: choice for one in self._still_mine(promised) if (choice := self._choose(one, promised[one]))
         }
         self.is_copying = True
-        sources: dict[tuple[NodeId, bool], dict[int, Copy]] = {}
-        for one, choice in choices.items():
-            if choice.source != self._me:
-                sources.setdefault((choice.source, choice.is_salvaged), {})[one] = choice.copy
-        for (source, is_salvaged), copies in sources.items():
-            await self._copy(source, copies, is_salvaged=is_salvaged)
-        self._begin({one: choices[one] for one in self._still_mine(choices)})
+        await self._copy_and_begin(choices)
 
     def _still_mine(self, partitions: Collection[int]) -> list[int]:
         """The partitions in which no other ballot and no doubt has come between."""
@@ -195,10 +201,34 @@ class Election:
             return None
         source = voting.last_resort(copies, self._me)
         voters = tuple(sorted(Voter(node, copies[node].life) for node in wanted if node in copies))
-        return _Choice(source, copies[source], (voters,), copies[source].position != NOWHERE)
+        is_new = copies[source].position == NOWHERE and not self._ledger.has_opened(partition)
+        return _Choice(source, copies[source], (voters,), not is_new)
 
-    async def _copy(self, source: NodeId, copies: dict[int, Copy], *, is_salvaged: bool) -> None:
-        """Take over the copies of another replica, with their positions."""
+    async def _copy_and_begin(self, choices: dict[int, _Choice]) -> None:
+        """Copy page by page from all sources in turn, and begin terms at growing intervals."""
+        sources: dict[tuple[NodeId, bool], dict[int, Copy]] = {}
+        for one, choice in choices.items():
+            if choice.source != self._me:
+                sources.setdefault((choice.source, choice.is_salvaged), {})[one] = choice.copy
+        transfers = [
+            _Transfer(source, is_salvaged, self._copying(copies, is_salvaged=is_salvaged))
+            for (source, is_salvaged), copies in sources.items()
+        ]
+        pages, patience = 0, PATIENCE_PAGES
+        while transfers := [one for one in transfers if one.copying.left]:
+            transfers.append(transfer := transfers.pop(0))
+            await self._copy_page(transfer, choices)
+            pages += 1
+            if is_late := pages == patience:
+                patience *= 2
+                transfers += [one._replace(copying=one.copying.split()) for one in transfers]
+            if is_late or (pages > PATIENCE_PAGES and not transfer.copying.left):
+                left = {one for other in transfers for one in other.copying.left}
+                self._begin({one: choices[one] for one in choices.keys() - left}, is_part=True)
+        self._begin(choices, is_part=False)
+
+    def _copying(self, copies: dict[int, Copy], *, is_salvaged: bool) -> Copying:
+        """Prepare to take over the copies of another replica, with their positions."""
         ledger = self._ledger
         stands = {
             position: ledger.new_stand(position) for position in {it.position: 0 for it in copies.values()}
@@ -214,14 +244,16 @@ class Election:
             )
             if not is_same or is_salvaged or ledger.conditions[one] != SOUND:
                 differing.append(one)
-        copying = Copying(ledger, differing, stand_of)
-        while copying.left:
-            ranges = copying.question()
-            positions = [copies[one.partition].position for one in ranges]
-            answer = await self._ask(source, Compare(self._bucket.name, ranges, positions, is_salvaged))
-            if len(self._still_mine(copying.left)) < len(copying.left):
-                raise Unavailable("another replica has a higher ballot")
-            copying.take(answer.ranges)
+        return Copying(ledger, differing, stand_of)
+
+    async def _copy_page(self, transfer: _Transfer, choices: dict[int, _Choice]) -> None:
+        source, is_salvaged, copying = transfer
+        ranges = copying.question()
+        positions = [choices[one.partition].copy.position for one in ranges]
+        answer = await self._ask(source, Compare(self._bucket.name, ranges, positions, is_salvaged))
+        if len(self._still_mine(copying.left)) < len(copying.left):
+            raise Unavailable("another replica has a higher ballot")
+        copying.take(answer.ranges)
 
     async def _ask(self, source: NodeId, question: Compare) -> Differences:
         def start(done: Callable[[Message], None]) -> None:
@@ -242,25 +274,36 @@ class Election:
             )
         return answer
 
-    def _begin(self, choices: dict[int, _Choice]) -> None:
+    def _begin(self, choices: dict[int, _Choice], *, is_part: bool) -> None:
         """Begin one term for all partitions that have the same voters and the same replicas."""
         assert self.ballot is not None
         groups: dict[tuple[object, ...], dict[int, Position]] = {}
-        for one, choice in choices.items():
-            wanted = self._bucket.wanted[one]
+        for one in self._still_mine(sorted(choices)):
+            choice, wanted = choices[one], self._bucket.wanted[one]
             group = choice.voters, choice.is_salvaged, wanted[0], frozenset(wanted)
             groups.setdefault(group, {})[one] = choice.copy.position
         for bases in groups.values():
             first = choices[next(iter(bases))]
             stamp = max(position.stamp for position in bases.values()) + 1
             if first.is_salvaged:
-                log.warning(
-                    "%d partitions of the exact bucket %r have no sound copy that a majority vouches for. "
-                    "They go on from the best copy that is left, which may lack acknowledged writes",
-                    *(len(bases), self._bucket.name.decode(errors="replace")),
-                )
+                self._note_losses(bases)
                 # No other copy may pass for the same as this one.
                 self._ledger.changed[list(bases)] = stamp
-            self._bucket.begin_term(
-                bases, Position(self.ballot, stamp, first.voters), is_salvaged=first.is_salvaged
+            position = Position(self.ballot, stamp, first.voters)
+            self._bucket.begin_term(bases, position, is_salvaged=first.is_salvaged, is_part=is_part)
+
+    def _note_losses(self, bases: dict[int, Position]) -> None:
+        name = self._bucket.name.decode(errors="replace")
+        if empty := [one for one, base in bases.items() if base == NOWHERE]:
+            self._ledger.note_loss(empty, is_total=True)
+            log.warning(
+                "%d partitions of the exact bucket %r have lost all of their copies, and begin empty",
+                *(len(empty), name),
+            )
+        if others := bases.keys() - empty:
+            self._ledger.note_loss(others, is_total=False)
+            log.warning(
+                "%d partitions of the exact bucket %r have no sound copy that a majority vouches for. "
+                "They go on from the best copy that is left, which may lack acknowledged writes",
+                *(len(others), name),
             )

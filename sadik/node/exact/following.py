@@ -59,8 +59,8 @@ class Following:
         self._talk.send(message)
 
     def _compare(self) -> None:
-        left = self._copying.left
-        if left and not self._talk.send(Compare(self._ledger.bucket.name, self._copying.question(), [])):
+        name, left = self._ledger.bucket.name, list(self._copying.left)
+        if left and not self._talk.send(Compare(name, self._copying.question(), [], left=left)):
             # This replica would confirm all rounds, and never become whole.
             self.leave("the queue to the owner is full")
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 import numpy as np
@@ -29,6 +29,8 @@ from sadik.storage.service import SyncService
 
 STAMP_LIMIT: Final = (1 << 64) - 1
 """The stamps of an exact bucket are not bound to the wall clock."""
+LOSS_SHOWN_MS: Final = 86_400_000
+"""A node tells of a loss for a day."""
 
 _STAMP: Final = struct.Struct("<QQ")
 """The serial number and the stamp of a stand."""
@@ -54,6 +56,19 @@ class Stand:
         return Position(self.ballot, self.stamp, self.voters)
 
 
+class Loss(NamedTuple):
+    """Partitions of a bucket that a node has salvaged, so they may lack acknowledged writes.
+
+    Attributes:
+        is_total: No replica had a copy, so the partitions began empty.
+    """
+
+    bucket: bytes
+    time_ms: int
+    partitions: list[int]
+    is_total: bool
+
+
 class _Row(msgspec.Struct, array_like=True):
     """Partitions with the same state. ``serial`` names their stand."""
 
@@ -68,6 +83,8 @@ class _Table(msgspec.Struct, array_like=True):
     serial: int
     stands: list[tuple[Ballot, int, Voters, int, int]]
     rows: list[_Row]
+    opened: bytes = b""
+    losses: list[Loss] = []
 
 
 def _stands_of(table: _Table, name: bytes, stored: Mapping[bytes, bytes]) -> dict[int, Stand]:
@@ -109,6 +126,9 @@ class Ledger:
         promised, stands, conditions: By partition.
         changed: By partition, a stamp after which its records have not changed.
         emptied: Partitions that are known to have no records here.
+        opened: A bit for each partition that has ever served requests, as far as this node has heard. The
+            first byte has 0 to 7.
+        losses: The recent salvages by this node.
     """
 
     def __init__(
@@ -132,6 +152,8 @@ class Ledger:
         self.conditions = [INCOMPLETE] * count
         self.changed = np.zeros(count, np.uint64)
         self.emptied: set[int] = set()
+        self.opened = bytes(-(-count // 8))
+        self.losses: list[Loss] = []
         self._sync = sync
         self._awaits_syncs = always_syncs or sync.is_awaited
         self._entropy = entropy
@@ -146,6 +168,7 @@ class Ledger:
     def _load(self, stored: Mapping[bytes, bytes]) -> None:
         table = msgspec.msgpack.decode(stored[self._name], type=_Table)
         self.life, self._serial = table.life, table.serial
+        self.opened, self.losses = table.opened or self.opened, table.losses
         stands = _stands_of(table, self._name, stored)
         for row in table.rows:
             stand = stands[row.serial]
@@ -170,6 +193,8 @@ class Ledger:
                 _Row(ballot, stand.serial, condition, some)
                 for (ballot, stand, condition), some in rows.items()
             ],
+            self.opened,
+            self.losses,
         )
         return msgspec.msgpack.encode(table)
 
@@ -198,6 +223,29 @@ class Ledger:
             if self.conditions[partition] > condition:
                 self.conditions[partition] = condition
                 self._is_saved = False
+
+    def note_opened(self, bits: bytes) -> bool:
+        """Add to ``opened``. Returns whether that is news."""
+        both = int.from_bytes(self.opened, "little") | int.from_bytes(bits[: len(self.opened)], "little")
+        before, self.opened = self.opened, both.to_bytes(len(self.opened), "little")
+        self._is_saved &= before == self.opened
+        return before != self.opened
+
+    def bits_of(self, partitions: Iterable[int]) -> bytes:
+        """Some partitions in the form of ``opened``."""
+        return sum([1 << one for one in partitions]).to_bytes(len(self.opened), "little")
+
+    def has_opened(self, partition: int) -> bool:
+        return bool(self.opened[partition >> 3] >> (partition & 7) & 1)
+
+    def note_loss(self, partitions: Iterable[int], *, is_total: bool) -> None:
+        now_ms = self.vnodes.clock.wall_ms()
+        self.losses = [*self.recent_losses(), Loss(self.bucket.name, now_ms, sorted(partitions), is_total)]
+        self._is_saved = False
+
+    def recent_losses(self) -> list[Loss]:
+        now_ms = self.vnodes.clock.wall_ms()
+        return [one for one in self.losses if now_ms - one.time_ms < LOSS_SHOWN_MS]
 
     def renew_life(self) -> None:
         """Make this replica a new voter, because its disk may have lost promises and writes."""

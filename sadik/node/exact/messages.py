@@ -6,6 +6,7 @@ message names its *talk*: one question with its answer, or all messages between 
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 import msgspec
@@ -19,17 +20,23 @@ class _Message(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Ask(_Message, tag=1, frozen=True):
-    """Asks for a replica's state of some partitions. With a ballot, the replica first promises to it."""
+    """Asks for a replica's state of some partitions. With a ballot, the replica first promises to it.
+
+    Attributes:
+        opened: The sender's ``Ledger.opened``, or nothing. The receiver adds it to its own.
+    """
 
     bucket: bytes
     partitions: list[int]
     ballot: Ballot | None = None
+    opened: bytes = b""
 
 
 class Copies(_Message, tag=2, frozen=True):
-    """The answer to ``Ask``, in the order of the partitions."""
+    """The answer to ``Ask``, in the order of the partitions, with the sender's ``Ledger.opened``."""
 
     copies: list[Copy]
+    opened: bytes = b""
 
 
 class Origin(NamedTuple):
@@ -95,12 +102,14 @@ class Compare(_Message, tag=6, frozen=True):
         positions: The position that the receiver must have in each range. Empty if the sender follows the
             receiver.
         is_salvaged: The sender takes a copy that is not sound, because no better one is left.
+        left: All partitions that a follower has not copied yet, in its order.
     """
 
     bucket: bytes
     ranges: list[Range]
     positions: list[Position]
     is_salvaged: bool = False
+    left: Sequence[int] = ()
 
 
 class Difference(NamedTuple):

@@ -245,7 +245,9 @@ class ExactRecords:
         if isinstance(place, Term):
             reply = await self._answer(place, request)
             try:
-                await result_of(partial(place.confirm, deadline_ns=deadline_ns))
+                await result_of(
+                    partial(place.confirm, deadline_ns=deadline_ns, used=lambda: [request.partition])
+                )
             except Unavailable as error:
                 raise outcome_of(error, wrote=isinstance(request, Clear | Restore)) from None
             return reply

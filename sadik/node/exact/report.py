@@ -7,6 +7,7 @@ from typing import Literal, NamedTuple
 
 from sadik.node.exact.bucket import ExactBucket
 from sadik.node.exact.following import Following
+from sadik.node.exact.ledger import Loss as Loss
 from sadik.node.exact.term import Term
 from sadik.node.exact.voting import CONDITIONS, NOWHERE, SOUND, Ballot, Position, Voter, Voters
 
@@ -104,6 +105,10 @@ def standing_of(bucket: ExactBucket) -> Standing:
             behind += known is None or conditions[partition] != SOUND or not _is_voter(bucket, partition)
     bits = served.to_bytes(-(-len(conditions) // 8), "little")
     return Standing(bucket.name, bits, owned, ownerless, behind)
+
+
+def losses_of(buckets: Iterable[ExactBucket]) -> list[Loss]:
+    return [loss for bucket in buckets for loss in bucket.ledger.recent_losses()]
 
 
 def without_majority(standings: Iterable[Standing], partitions: int) -> dict[bytes, list[int]]:

@@ -68,7 +68,7 @@ class Exact:
         self._entropy = entropy
         self._timeout_ms = timeout_ms
         self._talks = Talks(peers, self._on_new)
-        peers.watch(lambda identity: self._on_news(), lambda node, reason: self._on_news())
+        peers.watch(lambda identity: self._on_link(identity.node), lambda node, reason: self._on_link(node))
         self._unfit: Collection[NodeId] = ()
         self._is_running = False
         self._was_in_doubt = vnodes.engine.in_doubt
@@ -121,22 +121,32 @@ class Exact:
         self._is_running = True
         if unfit is not self._unfit:
             self._unfit = unfit
-            self._on_news()
+            for bucket in self.buckets.values():
+                bucket.unfit = unfit
+                bucket.on_news()
         if self._talks.unsent:
             self._talks.on_tick()
         if self.buckets and not self._is_in_doubt():
             for bucket in [one for one in self.buckets.values() if one.due_ns <= now_ns]:
                 bucket.on_tick(now_ns)
 
-    def _on_news(self) -> None:
+    def _on_link(self, node: NodeId) -> None:
         for bucket in self.buckets.values():
-            bucket.unfit = self._unfit
-            bucket.on_news()
+            bucket.on_link(node)
 
     def _may_elect(self) -> bool:
         """An election that copies records does not count, because it may take long."""
         voting = [one for bucket in self.buckets.values() for one in bucket.elections if not one.is_copying]
         return len(voting) < _ELECTIONS_MAX
+
+    def resign(self) -> None:
+        """Leave all partitions to other owners, because the node is about to stop. It goes on voting."""
+        for bucket in self.buckets.values():
+            bucket.resign()
+
+    @property
+    def has_terms(self) -> bool:
+        return any(bucket.terms for bucket in self.buckets.values())
 
     async def stop(self) -> None:
         self._is_running = False

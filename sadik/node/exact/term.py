@@ -3,13 +3,16 @@
 The owner runs requests on its own records, like a node without others. It stores each write at once, and
 sends it to its followers in the next *round*. An answer waits until a majority has confirmed a round that
 began after the request ran. So nobody hears of a write that may be lost, and no deposed owner answers a read.
+
+A follower counts only once it has the records of all partitions of the term. If the majority needs a follower
+whose copy is long, the owner *divides* the term. So only the partitions that the follower lacks wait.
 """
 
 from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -20,7 +23,7 @@ from sadik.env.clock import Clock
 from sadik.errors import QuorumMissed, StorageError, Unavailable
 from sadik.ids import NodeId, stamp_at
 from sadik.kernels import batch as columns
-from sadik.node.exact.copying import Unreadable, differences
+from sadik.node.exact.copying import PATIENCE_PAGES, Unreadable, differences
 from sadik.node.exact.ledger import Ledger
 from sadik.node.exact.messages import Compare, Confirm, Differences, End, Entry, Join, Message, Origin, Round
 from sadik.node.exact.talks import Talk, Talks
@@ -31,6 +34,8 @@ log = logging.getLogger("sadik.exact")
 
 Confirmed = Callable[[Unavailable | None], None]
 """Gets None if a majority has confirmed. The text of an error does not say whether a write was applied."""
+Used = Callable[[], Iterable[int]]
+"""Gives the partitions that a request has used. Only the division of a term asks."""
 
 LONELY_NS: Final = 2_000_000_000
 """An owner gives up after so long without a majority of followers."""
@@ -54,6 +59,10 @@ class Keeper(Protocol):
 
     def on_change(self) -> None: ...
 
+    def add_term(self, term: Term) -> None: ...
+
+    def on_confirmed(self, term: Term) -> None: ...
+
     def on_closed(self, term: Term) -> None: ...
 
     def doubt(self, partition: int) -> None: ...
@@ -67,6 +76,7 @@ class Follower:
         talk: None while the replica does not follow.
         life: 0 until the replica has answered.
         is_whole: The replica follows, and has all records.
+        left: The partitions that the replica still copies, as of its last question.
         answered, confirmed: The last round that the replica has answered, and the last one that counts.
         silent_ns: The time since which an answer is due; 0 if none is.
     """
@@ -74,6 +84,7 @@ class Follower:
     talk: Talk | None = None
     life: int = 0
     is_whole: bool = False
+    left: Sequence[int] = ()
     answered: int = 0
     confirmed: int = 0
     silent_ns: int = 0
@@ -84,6 +95,7 @@ class _Waiter(NamedTuple):
     round: int
     deadline_ns: int
     done: Confirmed
+    used: Used | None
 
 
 class Term(Mint):
@@ -93,6 +105,8 @@ class Term(Mint):
         bases: The position from which each partition goes on.
         position: The first position of the term.
         is_salvaged: The copy may lack records, because a majority has lost data.
+        is_part: A long copy has parted these partitions from others with the same replicas.
+        patience: The pages that followers may copy before a term that is not open is divided.
 
     Attributes:
         wanted: The replicas by the layout. The first one should be the owner.
@@ -108,16 +122,20 @@ class Term(Mint):
         wanted: tuple[NodeId, ...],
         *,
         is_salvaged: bool,
+        is_part: bool,
+        patience: int = PATIENCE_PAGES,
     ) -> None:
         super().__init__(EXACT_ACTOR, 0)
         self.partitions = sorted(bases)
         self.wanted = wanted
         self.is_salvaged = is_salvaged
+        self.is_part = is_part
         self.is_open = self.is_idle = self.is_retiring = self.is_closed = False
         self.ledger = keeper.ledger
         self.stand = self.ledger.new_stand(position, self.partitions[0])
         self._keeper = keeper
         self._bases = bases
+        self._patience, self._pages = patience, 0
         self._own = Follower(life=self.ledger.life, is_whole=True)
         self._followers = {node: Follower() for node in (*wanted, *nodes_of(position.voters))}
         self._followers[keeper.me] = self._own
@@ -171,12 +189,12 @@ class Term(Mint):
             self._send_round()
         self._flush_soon()
 
-    def confirm(self, done: Confirmed, deadline_ns: int) -> None:
+    def confirm(self, done: Confirmed, deadline_ns: int, used: Used | None = None) -> None:
         """Call ``done`` once a majority has all entries so far, and has followed this owner until now."""
         if self.is_closed:
             done(self._missed("the owner has changed"))
             return
-        self._waiters.append(_Waiter(self._round + 1, deadline_ns, done))
+        self._waiters.append(_Waiter(self._round + 1, deadline_ns, done, used))
         self._flush_soon()
 
     def _flush_soon(self) -> None:
@@ -225,7 +243,7 @@ class Term(Mint):
     def _drop(self, follower: Follower, reason: str) -> None:
         if follower.talk is not None:
             follower.talk.end(reason)
-        follower.talk, follower.is_whole = None, False
+        follower.talk, follower.is_whole, follower.left = None, False, ()
         follower.invite_ns = self._keeper.clock.monotonic_ns() + _INVITE_NS
         self.wake()
         self._count_open()
@@ -237,7 +255,7 @@ class Term(Mint):
                 follower.life, follower.confirmed = message.life, 0
             if message.is_whole:
                 if not follower.is_whole:
-                    follower.is_whole = True
+                    follower.is_whole, follower.left = True, ()
                     self._count_open()
                 self._count(follower, message.round)
         elif isinstance(message, Compare):
@@ -253,6 +271,11 @@ class Term(Mint):
         if self._entries:
             # The follower must have all entries that the page shows.
             self._send_round()
+        follower.left = message.left
+        self._pages = 0 if self.is_open else self._pages + 1
+        if self._pages > self._patience and not self.is_retiring and (groups := self._groups()):
+            self._divide(groups)
+            return
         try:
             found = differences(self.ledger, message.ranges, skips_unreadable=self.is_salvaged)
         except Unreadable as error:
@@ -260,6 +283,48 @@ class Term(Mint):
             return
         if follower.talk is not None and not follower.talk.send(Differences(found)):
             self._drop(follower, "the queue to the follower is full")
+
+    def _groups(self) -> list[list[int]]:
+        """The partitions that a majority has, the one that is being copied, and those behind that one.
+
+        The result is empty if no division would help.
+        """
+        agreed, lacking = self._whole(), dict[int, None]()
+        copying = [(node, one) for node, one in self._followers.items() if one.left]
+        for node, follower in sorted(copying, key=lambda pair: len(pair[1].left)):
+            agreed.append(Voter(node, follower.life))
+            lacking |= dict.fromkeys(follower.left)
+            if is_majority(self.stand.voters, agreed):
+                late = [one for one in lacking if one in self._bases]
+                groups = [[one for one in self.partitions if one not in lacking], late[:1], late[1:]]
+                groups = [group for group in groups if group]
+                return groups if len(groups) > 1 else []
+        return []
+
+    def _divide(self, groups: list[list[int]]) -> None:
+        """Go on as several terms. They have the same ballot, so they need no election."""
+        waiters, self._waiters = self._waiters, deque()
+        position = self.stand.position._replace(stamp=self.stamp_above(0))
+        self.close("the owner divides its term")
+        parts = [
+            Term(
+                self._keeper,
+                {one: self._bases[one] for one in group},
+                position,
+                self.wanted,
+                is_salvaged=self.is_salvaged,
+                is_part=True,
+                patience=2 * self._patience,
+            )
+            for group in groups
+        ]
+        for part in parts:
+            # A part that cannot be stored is closed, and an election follows.
+            with suppress(StorageError):
+                self._keeper.add_term(part)
+        for waiter in waiters:
+            used = {*(self.partitions if waiter.used is None else waiter.used())}
+            _confirm_in_all([part for part in parts if not used.isdisjoint(part.partitions)], waiter, None)
 
     def _whole(self) -> list[Voter]:
         return [Voter(node, follower.life) for node, follower in self._followers.items() if follower.is_whole]
@@ -283,7 +348,9 @@ class Term(Mint):
             reached = min(reached, rounds[(len(rounds) - 1) // 2])
         if self._confirmed < self._timed_round <= reached:
             self._is_quick = self._keeper.clock.monotonic_ns() - self._timed_ns < _QUICK_NS
-        self._confirmed = max(self._confirmed, reached)
+        is_first, self._confirmed = reached and not self._confirmed, max(self._confirmed, reached)
+        if is_first:
+            self._keeper.on_confirmed(self)
         if self._is_due:
             self._keeper.soon(self.flush)
         waiters = self._waiters
@@ -413,6 +480,14 @@ def outcome_of(error: Unavailable, *, wrote: bool) -> Unavailable:
     return QuorumMissed(
         text, maybe_applied=wrote, required=error.required, received=error.received, reasons=error.reasons
     )
+
+
+def _confirm_in_all(terms: Sequence[Term], waiter: _Waiter, error: Unavailable | None) -> None:
+    """Answer a request of a divided term once the parts that it has used have confirmed it."""
+    if terms and error is None:
+        terms[0].confirm(partial(_confirm_in_all, terms[1:], waiter), waiter.deadline_ns, waiter.used)
+    else:
+        _tell(waiter.done, error)
 
 
 def _tell(done: Confirmed, error: Unavailable | None) -> None:

@@ -295,9 +295,18 @@ class ExactReplication:
                 done(outcome)
 
         for term, records in seen.items():
-            term.confirm(partial(count, records, min(len(changes.get(term, ())), len(records))), deadline_ns)
+            written = changes.get(term, [])
+            term.confirm(
+                partial(count, records, min(len(written), len(records))),
+                deadline_ns,
+                partial(_partitions_of, term, records, written),
+            )
         count([], 0, None)
         return None
+
+
+def _partitions_of(term: Term, *records: list[Record]) -> list[int]:
+    return [term.ledger.partition_of(record.digest) for some in records for record in some]
 
 
 def _may_be_old(exact: ExactBucket, partition: int, options: Options) -> bool:

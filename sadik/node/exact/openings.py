@@ -1,0 +1,45 @@
+"""Tells all members which partitions have ever served requests.
+
+A partition whose replicas have all lost their disks looks like a new one. Only the other members can tell the
+difference. They answer each election of a partition without a copy, and name the opened partitions then.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+
+from sadik.ids import NodeId
+from sadik.node.exact.election import Candidate
+from sadik.node.exact.messages import Ask, Copies, Message
+from sadik.node.exact.talks import Talk
+
+
+class Openings:
+    """Spreads ``Ledger.opened`` of one bucket."""
+
+    def __init__(self, bucket: Candidate) -> None:
+        self._bucket = bucket
+        # By member, the opened partitions that it is known to have stored.
+        self._known: dict[NodeId, bytes] = {}
+        self._talks: dict[NodeId, Talk] = {}
+
+    def forget(self, node: NodeId) -> None:
+        """The link to a node has changed, so the node may have another disk."""
+        self._known.pop(node, None)
+
+    def tell(self) -> bool:
+        """Tell the members that are up. Returns False if they all know."""
+        bucket, opened = self._bucket, self._bucket.ledger.opened
+        members = sorted(bucket.members() - {bucket.me}) if any(opened) else []
+        unaware = [node for node in members if self._known.get(node) != opened and bucket.is_up(node)]
+        for node in unaware:
+            if node in self._talks:
+                self._talks[node].forget()
+            talk = self._talks[node] = bucket.talks.begin(node, partial(self._on_answer, node, opened))
+            talk.send(Ask(bucket.name, [0], None, opened))
+        return bool(unaware)
+
+    def _on_answer(self, node: NodeId, opened: bytes, message: Message) -> None:
+        self._talks.pop(node).forget()
+        if isinstance(message, Copies):
+            self._known[node] = opened
