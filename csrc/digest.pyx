@@ -38,6 +38,14 @@ cdef enum:
     SLOT_BITS = 14
     # Fewer inputs than this are faster one at a time than in eight lanes, most of them idle.
     LANES_MIN = 3
+    # Behind the name of a bucket that is together.
+    PARTITION_BYTES = 2
+
+cdef enum:
+    BY_DIGESTS
+    BY_TAGS
+    BY_SLOTS
+    TOGETHER
 
 cdef Py_ssize_t COUNT_MAX = <Py_ssize_t>1 << 48
 # No slice was bad; any index from 0 on is the first bad one.
@@ -193,10 +201,14 @@ cdef inline void move_to_key(const uint8_t* name, Py_ssize_t own, uint8_t* out, 
 
 
 cdef struct Rules:
-    # The buckets with tags, and those with slots, as `apply_tags` takes them.
+    # The buckets with tags, those with slots, and those that are together, as `apply_tags` takes them.
     const uint8_t* known
-    Py_ssize_t tags_end, slots_start, total
+    Py_ssize_t tags_end, slots_start, slots_end, together_start, total
     int bits
+    # The latest name that was placed, the way of its bucket, and the partition if the bucket is together.
+    const uint8_t* last
+    int way
+    unsigned partition
 
 
 cpdef bytes name_digest(name, bytes buckets=b""):
@@ -437,55 +449,84 @@ def key_slot(bytes key not None, /):
     return slot_of_key(<const uint8_t*>PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))
 
 
-cdef inline void put_in_slot(const uint8_t* name, Py_ssize_t length, int bits, uint8_t* place) noexcept nogil:
-    """Give a digest the first `bits` bits of the slot of its key."""
-    cdef Py_ssize_t own = key_bytes(name, length)
-    cdef unsigned kept = 0xFFFF >> bits, head
-    if own < 0:
-        return
-    head = slot_of_key(name + 3 + name[0], own - 3 - name[0]) << (16 - SLOT_BITS)
-    head = head & ~kept | (<unsigned>place[0] << 8 | place[1]) & kept
+cdef inline void put_in_partition(unsigned partition, int bits, uint8_t* place) noexcept nogil:
+    """Give a digest the last `bits` bits of a number as its first ones."""
+    cdef unsigned head = (partition << (16 - bits) | (<unsigned>place[0] << 8 | place[1]) & 0xFFFF >> bits) & 0xFFFF
     place[0] = <uint8_t>(head >> 8)
     place[1] = <uint8_t>(head & 255)
 
 
-cdef Py_ssize_t end_of_buckets(const uint8_t* buckets, Py_ssize_t at, Py_ssize_t size) noexcept nogil:
-    """The end of a list of buckets: the place of a zero byte, or `size`. Beyond `size` if a name is cut off."""
+cdef Py_ssize_t end_of_buckets(const uint8_t* buckets, Py_ssize_t at, Py_ssize_t size, int behind) noexcept nogil:
+    """The end of a list of buckets with `behind` bytes after each name: the place of a zero byte, or `size`.
+    Beyond `size` if an entry is cut off.
+    """
     while at < size and buckets[at]:
-        at += 1 + buckets[at]
+        at += 1 + buckets[at] + behind
     return at
 
 
-cdef int has_bucket(const uint8_t* buckets, Py_ssize_t size, const uint8_t* name, Py_ssize_t length) noexcept nogil:
-    cdef Py_ssize_t at = 0
-    while at < size:
-        if length > buckets[at] and memcmp(buckets + at, name, 1 + buckets[at]) == 0:
-            return 1
-        at += 1 + buckets[at]
+cdef Py_ssize_t find_bucket(
+    const uint8_t* buckets, Py_ssize_t at, Py_ssize_t stop, int behind, const uint8_t* name
+) noexcept nogil:
+    """The place behind the bucket of a name in a list, or 0."""
+    while at < stop:
+        if buckets[at] == name[0] and memcmp(buckets + at, name, 1 + buckets[at]) == 0:
+            return at + 1 + buckets[at]
+        at += 1 + buckets[at] + behind
     return 0
 
 
 cdef int open_rules(bytes buckets, Rules* rules) except -1:
     rules.known = <const uint8_t*>PyBytes_AS_STRING(buckets)
-    rules.total = rules.slots_start = PyBytes_GET_SIZE(buckets)
-    rules.tags_end = end_of_buckets(rules.known, 0, rules.total)
+    rules.total = rules.slots_start = rules.slots_end = rules.together_start = PyBytes_GET_SIZE(buckets)
+    rules.tags_end = end_of_buckets(rules.known, 0, rules.total, 0)
     rules.bits = 0
-    if rules.tags_end != rules.total:
-        rules.slots_start = rules.tags_end + 2
-        if end_of_buckets(rules.known, rules.slots_start, rules.total) != rules.total or rules.known[rules.tags_end + 1] > SLOT_BITS:
-            raise ValueError("this is no list of buckets with tags and slots")
-        rules.bits = rules.known[rules.tags_end + 1]
+    rules.last = NULL
+    if rules.tags_end == rules.total:
+        return 0
+    rules.slots_start = rules.tags_end + 2
+    rules.slots_end = end_of_buckets(rules.known, rules.slots_start, rules.total, 0)
+    if rules.slots_end != rules.total:
+        rules.together_start = rules.slots_end + 1
+    if (
+        end_of_buckets(rules.known, rules.together_start, rules.total, PARTITION_BYTES) != rules.total
+        or rules.slots_end + 1 == rules.total
+        or rules.known[rules.tags_end + 1] > SLOT_BITS
+    ):
+        raise ValueError("this is no list of buckets with tags and slots")
+    rules.bits = rules.known[rules.tags_end + 1]
     return 0
 
 
-cdef inline void place_by_rules(const Rules* rules, const uint8_t* name, Py_ssize_t length, uint8_t* digest) noexcept:
-    """Let the slot or the tag of a name decide the partition of its digest."""
+cdef inline void look_up(Rules* rules, const uint8_t* name) noexcept nogil:
+    """Find the way of a name's bucket. Neighbours in a batch mostly share their bucket."""
+    cdef Py_ssize_t at
+    if rules.last != NULL and rules.last[0] == name[0] and memcmp(rules.last, name, 1 + name[0]) == 0:
+        return
+    rules.last = name
+    at = find_bucket(rules.known, rules.together_start, rules.total, PARTITION_BYTES, name)
+    if at:
+        rules.way = TOGETHER
+        rules.partition = <unsigned>rules.known[at] << 8 | rules.known[at + 1]
+    elif find_bucket(rules.known, rules.slots_start, rules.slots_end, 0, name):
+        rules.way = BY_SLOTS
+    else:
+        rules.way = BY_TAGS if find_bucket(rules.known, 0, rules.tags_end, 0, name) else BY_DIGESTS
+
+
+cdef inline void place_by_rules(Rules* rules, const uint8_t* name, Py_ssize_t length, uint8_t* digest) noexcept:
+    """Let the bucket, the slot or the tag of a name decide the partition of its digest."""
     cdef uint8_t tagged[STACK_NAME]
     cdef uint8_t place[16]
-    cdef Py_ssize_t size = 0
-    if has_bucket(rules.known + rules.slots_start, rules.total - rules.slots_start, name, length):
-        put_in_slot(name, length, rules.bits, digest)
-    elif has_bucket(rules.known, rules.tags_end, name, length) and find_tag(name, length, tagged, &size):
+    cdef Py_ssize_t size = 0, own = key_bytes(name, length)
+    if own < 0:
+        return
+    look_up(rules, name)
+    if rules.way == TOGETHER:
+        put_in_partition(rules.partition, rules.bits, digest)
+    elif rules.way == BY_SLOTS:
+        put_in_partition(slot_of_key(name + 3 + name[0], own - 3 - name[0]) >> (SLOT_BITS - rules.bits), rules.bits, digest)
+    elif rules.way == BY_TAGS and find_tag(name, length, tagged, &size):
         b3_digest(tagged, <size_t>size, place)
         memcpy(digest, place, TAG_BYTES)
 

@@ -27,6 +27,7 @@ def backups_of(node: Node, resp: RespServer, files: Files, entropy: Entropy, wor
         entropy=entropy,
         worker=worker,
         pace=Pace(node.admission),
+        check=node.coordinator.pauses.check_none,
     )
     restoring = Restoring(
         me=NodeId(node.birth.node_id),
@@ -35,6 +36,7 @@ def backups_of(node: Node, resp: RespServer, files: Files, entropy: Entropy, wor
         peers=node.peers,
         sync=node.sync,
         pace=Pace(node.admission),
+        writing=node.coordinator.pauses.writing,
         exact=node.coordinator.exact_records,
     )
     limit = node.config.limits.value_bytes_max

@@ -42,6 +42,8 @@ def decode_properties(body: bytes, known: BucketProperties | None = None) -> Buc
     if known is not None:
         changes = decode_document(body, dict[str, Any], fault)
         body = msgspec.json.encode(properties_document(known) | changes)
+        if changes.get("partition") is not None and not changes.get("together", known.together):
+            raise InvalidRequest("partition goes only with together")
     given = decode_document(body, _Properties, fault)
     n = by_site(given.n) if isinstance(given.n, dict) else given.n
     fields = msgspec.to_builtins(given) | {"n": n}

@@ -20,6 +20,8 @@ _SIBLINGS_MAX: Final = 64
 _COUNT: Final = Setting("count", "", 1, _COPIES_MAX)
 _TIME: Final = Setting("milliseconds", "", 1, 1 << 48)
 _DEFAULT: Final = "default"
+_CONVERTING: Final = frozenset({"tags", "slots", "together", "partition", "consistent"})
+_CONVERSION_S: Final = 86_400.0
 
 
 class _Copies(click.ParamType[int | dict[str, int]]):
@@ -88,16 +90,27 @@ _PROPERTIES: Final = (
         help="Place keys by their slots, so that clients of Redis Cluster find the right node.",
     ),
     click.Option(
-        ["--consistent"],
-        is_flag=True,
+        ["--together/--no-together"],
         default=None,
-        help="Make an empty bucket exact, for good. A majority then confirms every answer.",
+        help="Keep all keys in one partition, so that scripts and transactions may use any of them.",
+    ),
+    click.Option(
+        ["--partition"],
+        type=click.IntRange(0),
+        metavar="N",
+        help="Move a bucket that is together to this partition, and so to its nodes.",
+    ),
+    click.Option(
+        ["--consistent/--no-consistent"],
+        default=None,
+        help="Make the bucket exact. A majority then confirms every answer.",
     ),
     click.Option(
         ["--updates"],
-        type=click.Choice(["anywhere", _DEFAULT]),
+        type=click.Choice(["one", "spread", "anywhere", _DEFAULT]),
         callback=lambda context, parameter, value: 0 if value == _DEFAULT else value,
-        help="'anywhere': faster, but two clients may be told the same number by INCR.",
+        help="Coordinators of updates. 'one' for all keys, 'spread' over the nodes, or 'anywhere': faster, "
+        "but two clients may be told the same number by INCR.",
     ),
     click.Option(
         ["--requests-per-second"],
@@ -140,26 +153,73 @@ def show(session: Session, name: str) -> None:
     session.show(document, *tables.status(document))
 
 
+class _Setting(Asking):
+    """Also takes properties as their documents name them: ``together=true``, ``ttl_ms=10m``."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        options = {
+            name: one for one in self.get_params(ctx) for name in one.opts if isinstance(one, click.Option)
+        }
+        words: list[str] = []
+        has_name = is_value = False
+        for number, word in enumerate(args):
+            if word == "--":
+                return super().parse_args(ctx, words + args[number:])
+            is_plain = not (is_value or word.startswith("-"))
+            words.append(_as_option(ctx, word) if is_plain and has_name else word)
+            has_name |= is_plain
+            is_value = not is_value and word in options and not options[word].is_flag
+        return super().parse_args(ctx, words)
+
+
+def _as_option(ctx: click.Context, word: str) -> str:
+    name, has_value, value = word.partition("=")
+    options = {one.name: one for one in _PROPERTIES}
+    if not has_value or (option := options.get(name.replace("-", "_"))) is None:
+        raise click.UsageError(
+            f"{word!r} is no PROPERTY=VALUE; there are {', '.join(map(str, options))}", ctx
+        )
+    if option.is_flag:
+        return (option.opts if click.BOOL.convert(value, option, ctx) else option.secondary_opts)[0]
+    if not value:
+        raise click.UsageError(f"{name}= needs a value", ctx)
+    return option.opts[0] + ("=" if option.opts[0].startswith("--") else "") + value
+
+
 def _change(session: Session, /, name: str, **given: Any) -> None:
     changes = {what: one for what, one in given.items() if one is not None}
     # Zero takes a property away.
-    changes |= {what: None for what, one in changes.items() if one == 0 and one is not False}
+    changes |= {
+        what: None for what, one in changes.items() if one == 0 and one is not False and what != "partition"
+    }
     if not changes:
         raise click.UsageError("say what is to change")
-    document = session.remote.patch(_path(name), changes)
+    converts = not _CONVERTING.isdisjoint(changes)
+    document = session.remote.patch(_path(name), changes, timeout_s=_CONVERSION_S if converts else None)
     session.show(document, *tables.status(document))
 
 
 bucket.add_command(
-    Asking(
+    _Setting(
         "set",
-        params=[click.Argument(["name"]), *_PROPERTIES],
+        params=[click.Argument(["name"], metavar="NAME [PROPERTY=VALUE]..."), *_PROPERTIES],
         callback=click.pass_obj(_change),
         short_help="Change a bucket.",
         help="Change properties of bucket NAME, and show all of them. Properties that you do not give stay "
-        f"as they are. '{_DEFAULT}' resets a quorum. '{NO_LIMIT}' removes a limit or the time to live.",
+        f"as they are. '{_DEFAULT}' resets a quorum. '{NO_LIMIT}' removes a limit or the time to live.\n\n"
+        "A change of tags, slots, together, partition or consistent needs all nodes. It copies the keys, and "
+        "writes wait meanwhile.",
     )
 )
+
+
+@bucket.command(cls=Asking)
+@click.argument("name")
+@click.pass_obj
+def remove(session: Session, name: str) -> None:
+    """Remove bucket NAME with its keys and properties. All nodes must be up."""
+    session.remote.ask("DELETE", _path(name))
+    session.show({"removed": name}, Text(f"{tables.shown(name)} is removed"))
 
 
 def _path(name: str) -> str:

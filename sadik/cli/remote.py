@@ -129,9 +129,9 @@ class Remote:
         """Do something; the document that tells how it went. Raises RemoteError."""
         return self._document("POST", path, document, timeout_s)
 
-    def patch(self, path: str, document: Document) -> Document:
+    def patch(self, path: str, document: Document, *, timeout_s: float | None = None) -> Document:
         """Change parts of something; the whole of it as it is then. Raises RemoteError."""
-        return self._document("PATCH", path, document, None)
+        return self._document("PATCH", path, document, timeout_s)
 
     def delete(self, path: str) -> Document:
         """Take something back; the document that tells how it went. Raises RemoteError."""

@@ -31,6 +31,7 @@ from sadik.storage.engine import Engine
 
 _AT_ONCE: Final = 2
 """Packets under way to each node: it merges one while the other comes."""
+_PLACING: Final = ("consistent", "together", "slots", "tags")
 _PATIENCE_S: Final = 60.0
 """How long a packet is sent again that no node takes: a node starts again in less."""
 _PAUSE_S: Final = 0.5
@@ -197,58 +198,66 @@ def set_buckets(session: Session, buckets: BucketRegistry) -> None:
     """Give buckets their properties, unless the cluster has others for them than the defaults, or cannot have
     these: it may have other sites.
 
-    A bucket that has slots in the cluster keeps them. Any other bucket gets the slots of the backup only
-    while it is empty, so that change is a request of its own.
+    A bucket gets the placement and the kind of the backup only while it has no keys. A conversion would write
+    the keys anew, and hide all older ones of the backup.
     """
-    defaults = BucketProperties()
-    for name in buckets.names():
+    for name in buckets.listed():
         wanted = buckets.get(name).properties
-        if wanted == defaults:
+        if wanted == BucketProperties():
             continue
-        path = f"/v1/buckets/{escape(name)}"
-        known = decode_properties(session.remote.ask("GET", path).body)
-        if wanted.consistent:
-            _make_exact(session, name, wanted, known)
-            continue
-        lacks_slots = bool(wanted.slots) and not known.slots
-        wanted, known = (msgspec.structs.replace(one, slots=msgspec.UNSET) for one in (wanted, known))
-        if known == defaults != wanted:
-            _change(session, "PUT", name, properties_document(wanted), "gets the default properties")
-        elif wanted not in (known, defaults):
-            session.note(f"bucket {escape(name)} keeps the properties that it has here", "yellow")
-        if lacks_slots:
-            _change(session, "PATCH", name, {"slots": True}, "stays without slots")
+        known = decode_properties(session.remote.ask("GET", f"/v1/buckets/{escape(name)}").body)
+        placed = {one: True for one in _PLACING if getattr(wanted, one) and not getattr(known, one)}
+        if wanted.consistent and not known.consistent:
+            placed |= {"tags": bool(wanted.tags), "slots": bool(wanted.slots)}
+        otherwise = "stays plain" if "consistent" in placed else f"stays without {' and '.join(placed)}"
+        refusal = (
+            f"bucket {escape(name)} {otherwise}: it has keys here"
+            if placed and _has_keys(session, name)
+            else ""
+        )
+        if not (refusal and "consistent" in placed):
+            _set_ordinary(session, name, wanted, known)
+        if refusal:
+            session.note(refusal, "yellow")
+        elif placed:
+            _change(session, name, placed, otherwise)
 
 
-def _make_exact(session: Session, name: bytes, wanted: BucketProperties, known: BucketProperties) -> None:
-    """Make a bucket exact. Its tags and slots come in the same request, because they cannot change later."""
-    placed = {"consistent": True, "tags": bool(wanted.tags), "slots": bool(wanted.slots)}
-    if msgspec.structs.replace(known, slots=msgspec.UNSET) == BucketProperties():
-        if _change(
-            session, "PUT", name, properties_document(wanted) | placed, "keeps the default properties"
-        ):
-            return
-    elif known != wanted:
+def _set_ordinary(session: Session, name: bytes, wanted: BucketProperties, known: BucketProperties) -> None:
+    ordinary, own = _ordinary(wanted), _ordinary(known)
+    if own == BucketProperties() != ordinary:
+        verb = "keeps" if wanted.consistent else "gets"
+        _change(session, name, properties_document(ordinary), f"{verb} the default properties")
+    elif ordinary not in (own, BucketProperties()):
         session.note(f"bucket {escape(name)} keeps the properties that it has here", "yellow")
-    if not known.consistent:
-        _change(session, "PATCH", name, placed, "stays plain")
 
 
-def _change(session: Session, method: str, name: bytes, document: Document, otherwise: str) -> bool:
-    """Change the properties of a bucket. If the cluster refuses, say what holds ``otherwise``.
+def _ordinary(properties: BucketProperties) -> BucketProperties:
+    """Properties without those that a conversion changes. ``updates=one`` comes again by itself."""
+    unset = dict.fromkeys(
+        [*_PLACING, "partition", *["updates"] * (properties.updates == "one")], msgspec.UNSET
+    )
+    return msgspec.structs.replace(properties, **unset)
 
-    Returns:
-        Whether the cluster has taken the change.
-    """
+
+def _has_keys(session: Session, name: bytes) -> bool:
+    query: dict[str, object] = {"count": 1}
+    while True:
+        page = session.remote.parsed(session.remote.ask("GET", f"/v1/kv/{escape(name)}", query=query))
+        if page["keys"] or page["cursor"] is None:
+            return bool(page["keys"])
+        query["cursor"] = page["cursor"]
+
+
+def _change(session: Session, name: bytes, document: Document, otherwise: str) -> None:
+    """Change the properties of a bucket. If the cluster refuses, say what holds ``otherwise``."""
     path, body = f"/v1/buckets/{escape(name)}", msgspec.json.encode(document)
     try:
-        session.remote.ask(method, path, headers={"Content-Type": "application/json"}, body=body)
+        session.remote.ask("PATCH", path, headers={"Content-Type": "application/json"}, body=body)
     except RemoteError as error:
         if error.status != 400:
             raise
         session.note(f"bucket {escape(name)} {otherwise}: {error}", "yellow")
-        return False
-    return True
 
 
 COMMANDS: Final[tuple[click.Command, ...]] = (restore,)

@@ -200,6 +200,7 @@ def plan(document: Document) -> list[RenderableType]:
     head = f"from layout {shown(document.get('base_version'))} to {document['version']}; partitions held:"
     parts: list[RenderableType] = [*under_way, *_staged(changes), Text(head), rows]
     parts += [Text(f"not met: {violation}", style="yellow") for violation in document["violations"]]
+    parts += [Text(f"warning: {one}", style="yellow") for one in document.get("warnings", ())]
     takes = document.get("duration_ms")
     about = "" if takes is None else f", about {duration(takes)}"
     # A node of an earlier version gives its plans no names.

@@ -34,6 +34,7 @@ class _Document(msgspec.Struct):
     cluster_id: str = ""
     placement: str = "digests"
     consistent: bool = False
+    partition: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,6 +67,7 @@ class Routes:
 
     __slots__ = (
         "_assignment",
+        "_partition",
         "_placement",
         "_shift",
         "_width",
@@ -88,14 +90,16 @@ class Routes:
         placement: str = "digests",
         *,
         is_exact: bool = False,
+        partition: int | None = None,
     ) -> None:
         """Take the parts of a layout.
 
         Args:
             assignment: Node numbers, row after row of ``width``, one row for each partition.
             placement: How the client's bucket places its keys: by ``digests``, ``tags`` or ``slots``.
+            partition: Of all keys, if the client's bucket is together.
         """
-        self._placement = placement
+        self._placement, self._partition = placement, partition
         self.cluster = cluster
         self.is_exact = is_exact
         self.version = version
@@ -142,10 +146,13 @@ class Routes:
             found.cluster_id,
             found.placement,
             is_exact=found.consistent,
+            partition=None if found.partition is None else found.partition % partitions,
         )
 
     def primaries_of(self, bucket: bytes, key: bytes, digest: bytes) -> array[int]:
         """``primaries`` of a key of the client's bucket. ``digest`` is that of the key's address."""
+        if self._partition is not None:
+            return self._assignment[self._partition * self._width : (self._partition + 1) * self._width]
         if self._placement == "slots":
             first = kernel.key_slot(key) * self.partitions // kernel.SLOTS * self._width
             return self._assignment[first : first + self._width]

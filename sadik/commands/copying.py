@@ -2,8 +2,9 @@
 
 A copy runs at the coordinator of its destination, and reads its source like any other read. RENAME is one
 step if the two keys have one coordinator. Otherwise it is two writes, and so is the RENAME of a large
-collection. It then copies first, and deletes the copied values. A failure between the two writes leaves both
-keys. A write that reaches the old key meanwhile stays.
+collection. It then copies first, and deletes the copied values or elements. A failure between the two writes
+leaves both keys. A new value or element that reaches the old key meanwhile stays. An exact bucket refuses
+keys of two partitions.
 """
 
 from __future__ import annotations
@@ -11,14 +12,19 @@ from __future__ import annotations
 from functools import partial
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from sadik.commands.arguments import SYNTAX_ERROR, option_word
 from sadik.commands.call import Call
 from sadik.commands.command import Command, NeedsTask, Partial
+from sadik.commands.crossing import scattered
+from sadik.commands.dumps import DROP, DUMP, FILL, Changes, Dump, run_each
 from sadik.commands.error_replies import UNKNOWN, raised
 from sadik.commands.keys import selected_bucket
 from sadik.commands.members import PART_BYTES, PART_ELEMENTS, Replacement, last_reply, stored_items
 from sadik.commands.session import CommandError
 from sadik.commands.values import OK, Reply, plain
+from sadik.comms.messages import decoded, encode
 from sadik.kernels import versions
 from sadik.node.records import Record
 
@@ -138,6 +144,10 @@ async def _rename(call: Call, *options: bytes) -> bool:
         if await run(call, b"EXISTS", old) == 0:
             raise CommandError(_NO_SUCH_KEY)
         return False
+    if call.replication.is_linearizable:
+        raise scattered(call, "both keys", "; nothing was done")
+    if call.server.coordinator.takes_dumps() and (pages := await _pages(call, old)):
+        return await _move_pages(call, pages, *options)
     for _ in range(_TRIES_MAX):
         context = await run(call, b"SADIK.COPY", old, new, *options)
         if context is None:
@@ -151,6 +161,54 @@ async def _rename(call: Call, *options: bytes) -> bool:
         # The collection has changed since the copy. This command has made the new key, so NX is dropped.
         options = ()
     raise CommandError(f"ERR the old key changes all the time; the rename {UNKNOWN}: {_BOTH}")
+
+
+async def _inner(call: Call, command: Command, *arguments: bytes) -> Any:
+    return raised((await run_each(call.server, call.session.for_parts(), command, [arguments]))[0])
+
+
+async def _pages(call: Call, key: bytes) -> list[Dump]:
+    """The elements of a collection; nothing for another key. Later pushes at either end are left out."""
+    pages: list[Dump] = []
+    while not pages or pages[-1].following:
+        found = await _inner(call, DUMP, key, b"%d" % (pages[-1].following if pages else 0))
+        page = Dump() if found is None else decoded(found, Dump)
+        first = pages[0] if pages else page
+        if not page.kind or page.kind != first.kind:
+            return []
+        if (ends := first.ends) is not None:
+            page = replace(page, items=[item for item in page.items if ends[0] <= item[0] <= ends[1]])
+        pages.append(page)
+    return pages
+
+
+async def _move_pages(call: Call, pages: list[Dump], *options: bytes) -> bool:
+    """Write a collection under its new name, and remove the same elements from the old key.
+
+    An element that a client has changed or removed meanwhile counts as changed before the rename.
+    """
+    _, old, new = call.arguments
+    if await _inner(call, FILL, new, encode(pages[0]), *options) is None:
+        return False
+    # A fingerprint stands for the pages only if it is that of each page.
+    is_snapshot = all(page.fingerprint == pages[0].fingerprint for page in pages)
+    try:
+        for page in pages[1:]:
+            await _inner(call, FILL, new, encode(page))
+        for page in pages:
+            other = replace(page, cursor=1, fingerprint=0)
+            found = decoded(await _inner(call, DROP, old, encode(page if is_snapshot else other)), Changes)
+            if found.is_whole:
+                break
+            if found.changed:
+                await _inner(call, FILL, new, encode(replace(other, items=found.changed)))
+            if found.gone:
+                await _inner(
+                    call, DROP, new, encode(replace(other, items=[(one, b"") for one in found.gone]))
+                )
+    except CommandError as failure:
+        raise CommandError(f"{failure}; the rename {UNKNOWN}: {_BOTH}") from failure
+    return True
 
 
 async def run(call: Call, *arguments: bytes) -> Any:

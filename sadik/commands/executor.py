@@ -174,7 +174,7 @@ class Executor:
         queue, self._queue = self._queue, []
         loops: dict[tuple[object, ...], TransactionLoop] = {}
         elsewhere: dict[NodeId, list[Run]] = {}
-        router = Router(self._coordinator)
+        router = Router(self._server)
         for pipeline in queue:
             for node, jobs in self._stage(router, pipeline).items():
                 pipeline.open += 1

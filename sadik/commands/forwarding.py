@@ -18,7 +18,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from functools import partial
 from typing import Any, Final, Protocol, TypeAlias
 
-from sadik.commands import native, transactions, watching
+from sadik.commands import bucket_copies, dumps, native, transactions, watching
 from sadik.commands.admission import job_of
 from sadik.commands.error_replies import checked, is_node_refusal, refusal, reply_of
 from sadik.commands.job import REPLIES_BYTES, Budget, Job, Pipeline, Run
@@ -37,7 +37,7 @@ from sadik.node.copies import KeyPrint, SentPrints
 from sadik.node.options import DEFAULT, Options
 from sadik.node.replication.interface import THIS_NODE
 
-_INNER: Final = {row.word.upper(): row for row in (native.WRITE, watching.MARK)}
+_INNER: Final = {row.word.upper(): row for row in (native.WRITE, watching.MARK, *dumps.ROWS)}
 """Commands that only nodes send."""
 _PRINTED_KEYS_MAX: Final = 16
 """A command with more keys travels without fingerprints, because a script may read few of its keys."""
@@ -103,6 +103,7 @@ class Forwarding:
         coordinator.run_calls = self._run_calls
         coordinator.run_command = self._run_command
         coordinator.run_write = self._run_write
+        coordinator.conversions.copy_keys = partial(bucket_copies.copy_keys, server)
 
     def stop(self) -> None:
         """Drop the replies to the messages under way, because their clients are gone."""
@@ -282,9 +283,9 @@ class Forwarding:
             return refusal(failure)
         return from_resp(data) if is_reply(data) else checked(Encoded(data))
 
-    async def ask(self, node: NodeId, words: list[bytes], timeout_ms: int) -> Reply:
-        """The reply of another node to a command without keys. Raises the errors of ``Replied``."""
-        clients = [CallsOfClient(b"0", 3, [words])]
+    async def ask(self, node: NodeId, words: list[bytes], timeout_ms: int, bucket: bytes = b"0") -> Reply:
+        """The reply of a given node to a command. Raises the errors of ``Replied``."""
+        clients = [CallsOfClient(bucket, 3, [words])]
         replies: list[Reply] = await result_of(partial(self._request, node, clients, timeout_ms, ()))
         return replies[0]
 

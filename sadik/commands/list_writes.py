@@ -21,6 +21,7 @@ from sadik.commands.arguments import (
 )
 from sadik.commands.call import Call
 from sadik.commands.command import Command, Handler, Partial
+from sadik.commands.crossing import scattered
 from sadik.commands.hashes import check_kind
 from sadik.commands.list_positions import POSITION_BYTES_MAX, is_position
 from sadik.commands.members import PART_BYTES, PART_ELEMENTS, all_popped, last_reply, sum_of_parts
@@ -29,11 +30,6 @@ from sadik.commands.session import CommandError
 from sadik.commands.sorted_set_ranges import ByRank
 from sadik.commands.values import NO_ARRAY, OK, Reply
 from sadik.kernels import typed
-
-SCATTERED: Final = (
-    "CROSSSLOT both lists must be in one partition, because not every node holds all keys: "
-    "give them the same {tag}, in a bucket with the property tags or slots"
-)
 
 
 def part_reply(values: Sequence[bytes], count: int) -> Reply:
@@ -101,7 +97,7 @@ def move_between(call: Call, from_left: bool, to_left: bool) -> bytes | None:
     """Move an element from the first key of a command to its second key."""
     source, destination = call.record, call.others[0]
     if not call.is_one_commit():
-        raise CommandError(SCATTERED)
+        raise scattered(call, "both lists")
     taken = Ordered(call, source).at_end(1, from_left)
     if not taken:
         return None

@@ -121,12 +121,24 @@ def stored_items(members: kernel.Members) -> Iterator[tuple[bytes, bytes]]:
     """
     cursor = 0
     while True:
-        cursor, page = members.page(cursor, PART_ELEMENTS)
-        yield from (
-            ((name, pack(float(text))) for name, text in page) if members.kind == typed.SORTED else page
-        )
+        cursor, page = stored_page(members, cursor, PART_ELEMENTS)
+        yield from page
         if not cursor:
             return
+
+
+def stored_page(members: kernel.Members, cursor: int, count: int) -> tuple[int, list[tuple[bytes, bytes]]]:
+    """``Members.page`` with the payloads that the records of the elements have."""
+    cursor, page = members.page(cursor, count)
+    if members.kind == typed.SORTED:
+        page = [(name, pack(float(text))) for name, text in page]
+    return cursor, page
+
+
+def stored_payload(members: kernel.Members, name: bytes) -> bytes | None:
+    """The payload that ``stored_page`` gives for an element; None if there is no such element."""
+    value = members.get(name)
+    return pack(float(value)) if value is not None and members.kind == typed.SORTED else value
 
 
 # Writes.

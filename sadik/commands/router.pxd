@@ -15,12 +15,14 @@ cdef class Places:
 
 @cython.final
 cdef class Router:
-    cdef object _coordinator, _name, _bucket, _replication, _route
-    cdef bint _is_local
+    cdef object _server, _coordinator, _name, _bucket, _replication, _route
+    cdef bint _is_local, _is_paused, _is_undecided
 
     @cython.locals(job=Job, at=Py_ssize_t, is_local=bint, taken=list, places=Places, stage=dict)
     cpdef dict next_stage(self, Pipeline pipeline)
     cdef _open(self, name)
+    @cython.locals(may_cross=bint)
+    cdef _wait_of(self, Pipeline pipeline, Job job)
     @cython.locals(together=list, need=int, is_transaction=bint, command=Command)
     cdef _node_of(self, Pipeline pipeline, Job job)
 

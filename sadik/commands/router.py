@@ -8,14 +8,18 @@ This module is compiled (``router.pxd``).
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Final
 
+from sadik.commands.crossing import needs_isolation, switch
 from sadik.commands.job import Job, Pipeline
+from sadik.commands.paused import is_held_back, wait_out
+from sadik.commands.services import Services
 from sadik.commands.values import NOT_RUN
 from sadik.errors import SadikError
 from sadik.ids import NodeId
 from sadik.node.buckets import Bucket
-from sadik.node.coordinator.coordinator import Coordinator
 from sadik.node.options import DEFAULT
 from sadik.node.replication import interface
 from sadik.node.replication.interface import Replication
@@ -43,10 +47,11 @@ class Places:
 class Router:
     """Routes the pipelines of one turn, during which no bucket changes."""
 
-    def __init__(self, coordinator: Coordinator) -> None:
-        self._coordinator = coordinator
+    def __init__(self, server: Services) -> None:
+        self._server = server
+        self._coordinator = server.coordinator
         self._name: bytes | None = None
-        self._is_local = False
+        self._is_local = self._is_paused = self._is_undecided = False
 
     def next_stage(self, pipeline: Pipeline) -> dict[NodeId | None, list[Job]]:
         """The next commands of a pipeline, by node. All have the same options.
@@ -68,6 +73,10 @@ class Router:
                     break
                 continue
             if job.is_awaited or job.wait is not None:
+                break
+            if (wait := self._wait_of(pipeline, job)) is not None:
+                if not taken:
+                    job.wait = wait
                 break
             try:
                 if job.options is not DEFAULT:
@@ -102,7 +111,17 @@ class Router:
         self._bucket: Bucket = self._coordinator.vnodes.buckets.get(name)
         self._replication: Replication = self._coordinator.replication_of(name)
         self._name, self._is_local = name, self._replication.is_local(self._bucket)
-        self._route = self._replication.route
+        self._route, self._is_paused = self._replication.route, self._bucket.is_paused
+        self._is_undecided = self._bucket.is_undecided
+
+    def _wait_of(self, pipeline: Pipeline, job: Job) -> Callable[[], Awaitable[None]] | None:
+        """The work that must end before a command gets its node."""
+        if self._is_paused and is_held_back(self._bucket, pipeline, job):
+            return partial(wait_out, self._server, pipeline, job)
+        may_cross = self._is_undecided and len(job.keys) > 1 and job.writes and needs_isolation(job)
+        if may_cross and self._coordinator.one_coordinator.is_needed(self._bucket, job.keys):
+            return partial(switch, self._server, pipeline)
+        return None
 
     def _node_of(self, pipeline: Pipeline, job: Job) -> NodeId | None:
         """The node of one command. A command whose keys need several nodes is marked as awaited."""

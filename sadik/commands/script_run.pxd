@@ -16,14 +16,14 @@ cdef Py_ssize_t _PLAIN_ASKS
 @cython.final
 cdef class Confinement:
     cdef Call _call
-    cdef object _bucket, _home, _outer
+    cdef object _bucket, _first, _home, _outer
     cdef dict _groups
-    cdef bint _has_home
+    cdef bint _is_undecided
     cdef readonly bint is_free
 
     cpdef begin(self)
     cpdef end(self)
-    cdef bint takes_all(self) except -1
+    cdef bint takes(self, list keys) except -1
 
 
 @cython.final

@@ -14,7 +14,8 @@ from functools import partial
 from typing import Final
 
 from sadik.commands.call import Call, run_command
-from sadik.commands.command import NeedsNode
+from sadik.commands.command import NeedsAnswer, NeedsNode
+from sadik.commands.crossing import scattered, switch
 from sadik.commands.error_replies import refusal
 from sadik.commands.footprint import check_footprint
 from sadik.commands.job import Job
@@ -29,11 +30,6 @@ from sadik.node.replication.interface import COORDINATOR
 
 log = logging.getLogger(LOGGER)
 
-CROSSES: Final = "CROSSSLOT"
-SCATTERED: Final = (
-    "CROSSSLOT the keys of a script must be in one partition, as not every node holds all keys: "
-    "give them the same {tag}, in a bucket with the property tags or slots"
-)
 _NOT_ALLOWED: Final = Failure("ERR This Redis command is not allowed from script")
 _READ_ONLY: Final = Failure("ERR Write commands are not allowed from read-only scripts.")
 _REFUSALS: Final = {
@@ -67,7 +63,8 @@ class Confinement:
         self._bucket, self.is_free = self._call.transaction.bucket, self._call.transaction.is_one_group
         self._groups: dict[bytes, Hashable] = {}
         self._home = None if home is None or self.is_free else self._group(home)
-        self._has_home = home is not None
+        self._first = home
+        self._is_undecided = self._bucket.is_undecided
         self._outer: Callable[[bytes], None] | None = None
 
     def begin(self) -> None:
@@ -85,10 +82,11 @@ class Confinement:
         Raises:
             CommandError: The key cannot change in one commit with the other keys.
             NeedsNode: Another node coordinates the key.
+            NeedsAnswer: The bucket must get one coordinator first.
         """
-        if not self._has_home:
-            call = self._call
-            self._has_home, self._home = True, None if self.is_free else self._group(key)
+        call = self._call
+        if self._first is None:
+            self._first, self._home = key, None if self.is_free else self._group(key)
             try:
                 node = self._call.replication.route(
                     self._bucket, key, COORDINATOR, call.options, call.pipeline.is_sent
@@ -97,15 +95,21 @@ class Confinement:
                 raise NeedsNode(key, COORDINATOR) from None
             if node is not None:
                 raise NeedsNode(key, COORDINATOR)
+        if self._is_undecided and call.server.coordinator.one_coordinator.is_needed(
+            self._bucket, (self._first, key)
+        ):
+            raise NeedsAnswer(None, partial(switch, call.server, call.pipeline))
         if not self.is_home(key):
-            raise CommandError(SCATTERED)
+            raise scattered(call, "the keys of a script")
 
-    def takes_all(self) -> bool:
-        """True if any key may be written, so the caller need not call ``claim``."""
-        return self.is_free and self._has_home
+    def takes(self, keys: list[bytes]) -> bool:
+        """True if some keys may be written, so the caller need not call ``claim``."""
+        if self._first is None:
+            return False
+        return (self.is_free and not self._is_undecided) or (len(keys) == 1 and keys[0] == self._first)
 
     def is_home(self, key: bytes) -> bool:
-        return self.is_free or (self._has_home and self._group(key) == self._home)
+        return self.is_free or (self._first is not None and self._group(key) == self._home)
 
     def _group(self, key: bytes) -> Hashable:
         if key not in self._groups:
@@ -204,7 +208,7 @@ class ScriptRun:
         if not command.uses_data:
             return self._call_keyless(own)
         transaction = call.transaction
-        if own.writes and not self._confinement.takes_all():
+        if own.writes and not self._confinement.takes(own.keys):
             if command.name in _DELETES and not all(map(self._confinement.is_home, own.keys)):
                 return self._delete(own.keys)
             try:

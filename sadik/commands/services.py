@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from sadik.commands.values import Reply
     from sadik.commands.waiting import Waiting
     from sadik.config import RespConfig
+    from sadik.ids import NodeId
     from sadik.node.coordinator.coordinator import Coordinator
 
 
@@ -27,11 +28,20 @@ class Admits(Protocol):
     ) -> Job: ...
 
 
+class Asks(Protocol):
+    """The method of ``Forwarding`` for a command that one given node must run."""
+
+    async def ask(self, node: NodeId, words: list[bytes], timeout_ms: int, bucket: bytes = b"0") -> Reply: ...
+
+
 class Commands(Protocol):
     """The methods of ``Executor`` for commands that consist of other commands."""
 
     @property
     def admission(self) -> Admits: ...
+
+    @property
+    def forwarding(self) -> Asks: ...
 
     def admit(self, session: Session, arguments: list[bytes]) -> Job: ...
 

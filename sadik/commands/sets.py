@@ -20,6 +20,7 @@ from sadik.commands.arguments import (
 from sadik.commands.call import ELEMENT_BYTES_MAX, Call
 from sadik.commands.command import Command, Handler, NeedsTask, Partial
 from sadik.commands.copying import run
+from sadik.commands.crossing import scattered
 from sadik.commands.error_replies import UNKNOWN
 from sadik.commands.hashes import check_kind, element_row, remove
 from sadik.commands.keys import sum_replies
@@ -148,6 +149,8 @@ async def smove_in_two_writes(call: Call) -> Reply:
     only one of them succeeds.
     """
     _, source, destination, member = call.arguments
+    if call.replication.is_linearizable:
+        raise scattered(call, "both sets", "; nothing was done")
     async with call.server.waiting.turn_of(call.session.bucket, source, member):
         if not await run(call, b"SISMEMBER", source, member):
             return 0

@@ -25,6 +25,7 @@ from sadik.commands.arguments import (
 )
 from sadik.commands.call import Call
 from sadik.commands.command import Command, Partial
+from sadik.commands.crossing import scattered
 from sadik.commands.expiry import UNITS, change_expiry, getex_expiry, parse_expiry, write_expiring
 from sadik.commands.members import last_reply
 from sadik.commands.session import CommandError
@@ -190,10 +191,7 @@ def _set_pairs(first: int, call: Call) -> Reply:
 def msetnx(call: Call) -> Reply:
     """MSETNX key value [key value ...]: 1 if none of the keys existed. All keys change in one commit."""
     if not call.is_one_commit():
-        raise CommandError(
-            "CROSSSLOT the keys of MSETNX must be in one partition, because not every node holds all keys: "
-            "give them the same {tag}, in a bucket with the property tags or slots"
-        )
+        raise scattered(call, "the keys of MSETNX")
     if any(record.exists for record in call.records):
         return 0
     mset(call)

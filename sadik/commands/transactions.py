@@ -21,10 +21,11 @@ from typing import Final
 from sadik.commands import watching
 from sadik.commands.call import Call, run_command
 from sadik.commands.command import Command, NeedsTask
+from sadik.commands.crossing import CROSSES, scattered
 from sadik.commands.error_replies import refusal
 from sadik.commands.footprint import check_footprint
 from sadik.commands.job import Job, Pipeline
-from sadik.commands.script_run import CROSSES, Confinement
+from sadik.commands.script_run import Confinement
 from sadik.commands.services import Services
 from sadik.commands.session import CommandError, Session
 from sadik.commands.values import NO_ARRAY, NOT_RUN, OK, Failure, Reply, size_of
@@ -37,6 +38,7 @@ from sadik.node.rights import Right
 _AFTERWARDS: Final = frozenset({"echo", "ping", "publish", "time", "unwatch"})
 """Commands without keys that may run after the other commands of their transaction."""
 _ALIVE_EVERY: Final = 1024
+_WATCHED: Final = "the watched keys and those of the transaction"
 
 
 class Atomic(Packed, array_like=True, frozen=True):
@@ -211,7 +213,7 @@ async def run_in_order(call: Call) -> Reply:
     commands, watched = [one.arguments for one in job.inner or ()], job.watched
     obstacle = _obstacle(job)
     if job.command.first_key and call.replication.is_linearizable:
-        raise CommandError(watching.SCATTERED)
+        raise scattered(call, _WATCHED, "; nothing was done")
     if obstacle is None:
         session = session.for_parts(session.protocol)
     if not watched:
@@ -221,7 +223,7 @@ async def run_in_order(call: Call) -> Reply:
             raise CommandError(
                 f"EXECABORT in an exact bucket, {obstacle.name} cannot be in a transaction with WATCH"
             )
-        raise CommandError(watching.SCATTERED)
+        raise scattered(call, _WATCHED, "; nothing was done")
     async with watching.unchanged(call, watched) as may_run:
         return await call.server.executor.execute(session, commands) if may_run else NO_ARRAY
 

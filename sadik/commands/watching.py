@@ -23,7 +23,7 @@ from sadik.commands.command import Command, Interruption
 from sadik.commands.error_replies import raised
 from sadik.commands.session import CommandError, Session
 from sadik.commands.values import OK, Failure, Reply, plain
-from sadik.errors import LimitReached
+from sadik.errors import LimitReached, SadikError
 from sadik.kernels import typed
 from sadik.node.records import Record
 from sadik.node.replication.interface import COORDINATOR, ONE_NODE, THIS_NODE
@@ -32,12 +32,9 @@ from sadik.node.rights import Right
 Address = tuple[bytes, bytes]
 """Bucket and key."""
 
-SCATTERED: Final = (
-    "CROSSSLOT in an exact bucket, the watched keys and those of the transaction must be in one partition: "
-    "give them the same {tag}; nothing was done"
-)
 KEYS_MAX: Final = 1024
 """Keys that one connection may watch."""
+_ASK_MS: Final = 1000
 _GUARD: Final = b"guard"
 """The name of a guard among the loans of its key. No element of a list has this position."""
 
@@ -85,8 +82,29 @@ def are_unchanged(call: Call, watched: Mapping[Address, str]) -> bool:
     records = [(call.transaction.key(key), known) for (_, key), known in watched.items()]
     # All keys are looked at, so that one question to the replicas is enough.
     lent = call.transaction.lent
-    are_same = [_mark_of(call, record) == known and _GUARD not in lent(record) for record, known in records]
+    are_same = [_has_mark(call, record, known) and _GUARD not in lent(record) for record, known in records]
     return all(are_same)
+
+
+def _has_mark(call: Call, record: Record, known: str) -> bool:
+    """Whether a key still has a mark.
+
+    The bucket may have got one coordinator since WATCH. The key's coordinator before that still has the mark.
+    It reads from R replicas, so it knows of all changes up to this node's own mark.
+    """
+    own, coordinator = _mark_of(call, record), call.server.coordinator
+    if own == known or coordinator.vnodes.marks.is_own(known):
+        return own == known
+    if (earlier := coordinator.earlier_coordinator(record.bucket, record.key)) is None:
+        return False
+
+    async def marks() -> tuple[str, Reply]:
+        with suppress(SadikError):
+            words = [b"SADIK.MARK", record.key]
+            return own, await call.server.executor.forwarding.ask(earlier, words, _ASK_MS, record.bucket)
+        return own, None
+
+    return call.fetched((record.digest, known), marks) == (own, known)
 
 
 async def watch(call: Call) -> Reply:

@@ -24,7 +24,7 @@ from sadik.kernels.buffers import Buffer
 PROTOCOL_VERSION: Final = 3
 """In every header. Nodes of different versions refuse each other's first frame, and say so in their logs."""
 
-LEVEL: Final = 4
+LEVEL: Final = 5
 """Feature level of this version, told by gossip. Nodes of one protocol version work together whatever levels
 they have: what came with a level is used once all of them have it (``Members.check_level``).
 
@@ -33,6 +33,7 @@ they have: what came with a level is used once all of them have it (``Members.ch
     3   buckets whose updates are done anywhere; updates in FORWARD; commands that travel in groups;
         buckets with slots; lists, streams and blocking pops; nodes of several processes; exact buckets
     4   any commands in order in one CALLS; MULTI as one step; marks of watched keys; HTTP's writes in CALLS
+    5   pauses and conversions of buckets; the properties together and updates=one
 """
 
 DATA: Final = 0
@@ -128,6 +129,8 @@ class Kind(IntEnum):
     (``node/handing_over.py``)."""
     PROCESS = 56
     """An operator's order for another process of the sender's node (``node/siblings.py``)."""
+    PAUSE = 60
+    """Pauses the writes to a bucket, or tells its facts (``node/whole_buckets/pauses.py``)."""
 
     EXCHANGE = 64
     """Merkle comparison (``node/repair/exchange_messages.py``)."""

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
-from typing import TypeVar
+from typing import Final, TypeVar
 
 _Result = TypeVar("_Result")
+_LOOK_S: Final = 0.002
 
 
 def settle(future: asyncio.Future[_Result], outcome: _Result | Exception) -> None:
@@ -51,3 +53,12 @@ async def woken(event: asyncio.Event, after_s: float | None) -> None:
     finally:
         if timer is not None:
             timer.cancel()
+
+
+async def until(condition: Callable[[], bool], timeout_ms: int) -> bool:
+    """Return True once a condition holds, or False when the time is over."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(timeout_ms / 1000):
+            while not condition():  # noqa: ASYNC110  An event would cost each request something.
+                await asyncio.sleep(_LOOK_S)
+    return condition()

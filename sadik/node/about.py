@@ -103,6 +103,7 @@ class About:
             "nodes": [{name: node[name] for name in ("node", "resp", "up")} for node in document["nodes"]],
             "assignment": document["assignment"],
             "placement": "slots" if properties.slots else "tags" if properties.tags else "digests",
+            **({"partition": properties.partition} if properties.together else {}),
             **({"consistent": True} if properties.consistent else {}),
         }
 

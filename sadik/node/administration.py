@@ -30,6 +30,7 @@ from sadik.node.repair.exchange_rounds import Exchanges
 from sadik.node.repair.hints import HintStore
 from sadik.node.siblings import Siblings
 from sadik.node.stopping import absences, losses, non_voters
+from sadik.node.whole_buckets.scattering import at_risk, is_scattered, warning
 
 log = logging.getLogger("sadik.administration")
 
@@ -92,8 +93,13 @@ class Administration:
         """Effects of committing the staged changes now; ``duration_ms`` is a guess."""
         plan = await self._plan()
         most = plan.partition_bytes * max(plan.receives.values(), default=0)
+        buckets = at_risk(self._buckets.by_name.values())
+        broken = [
+            one for one in buckets if is_scattered(one, plan.after) and not one.is_exact and plan.changes
+        ]
         return {
             **plan.as_document(),
+            **({"warnings": [warning(one.name) for one in broken]} if broken else {}),
             "duration_ms": self._overview.takes_ms(most),
             "under_way": await self._under_way(),
         }

@@ -30,9 +30,14 @@ class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True, 
             together; true, or not there: then earlier versions of Sadik can read the document.
         slots: The slot of a key in Redis Cluster decides the partition; true, or not there. In a change,
             false switches slots off, and a missing value leaves them as they are.
-        consistent: The bucket is exact (``node/exact``); true, or not there. It stays so for good.
-        updates: ``anywhere``: any node that holds a key may coordinate its updates, so two clients may get
-            the same number. Not there: the key's first live primary does (``coordinator/routing.py``).
+        consistent: The bucket is exact (``node/exact``); true, or not there, like ``slots``.
+        together: All keys lie in one partition, whatever their tags and slots; true, or not there, like
+            ``slots``.
+        partition: The partition of a bucket that is together. If a change names none, the node chooses it.
+        updates: The coordinator of a key's updates (``coordinator/routing.py``). ``spread``: the key's first
+            live primary. ``one``: the same node for all keys, while each node holds all keys. ``anywhere``:
+            any node that holds the key, so two clients may get the same number. Not there: ``spread``, until
+            a transaction needs ``one`` (``whole_buckets/one_coordinator.py``).
         requests_per_second, bytes_max: What all clients together may do in the cluster (``quotas.py``); a
             number, or not there, likewise.
     """
@@ -48,9 +53,11 @@ class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True, 
     tags: bool | msgspec.UnsetType = msgspec.UNSET
     requests_per_second: int | msgspec.UnsetType | None = msgspec.UNSET
     bytes_max: int | msgspec.UnsetType | None = msgspec.UNSET
-    updates: Literal["anywhere"] | msgspec.UnsetType | None = msgspec.UNSET
+    updates: Literal["anywhere", "one", "spread"] | msgspec.UnsetType | None = msgspec.UNSET
     slots: bool | msgspec.UnsetType = msgspec.UNSET
     consistent: bool | msgspec.UnsetType = msgspec.UNSET
+    together: bool | msgspec.UnsetType = msgspec.UNSET
+    partition: int | msgspec.UnsetType | None = msgspec.UNSET
 
 
 def are_updates_anywhere(properties: BucketProperties) -> bool:
@@ -77,9 +84,13 @@ def check_properties(properties: BucketProperties) -> None:
         raise InvalidRequest(f"siblings_max must be 1 to {SIBLINGS_CEILING}, not {properties.siblings_max}")
     for name in ("requests_per_second", "bytes_max"):
         check_limit(name, getattr(properties, name))
+    if isinstance(properties.partition, int) and not 0 <= properties.partition < 1 << 16:
+        raise InvalidRequest(f"partition must be the number of a partition, not {properties.partition}")
+    if properties.updates == "one" and properties.w == "local":
+        raise InvalidRequest("updates=one does not go with w=local, because each site coordinates its own")
     if properties.consistent:
         for name in ("r", "w", "pr", "pw", "updates"):
-            if getattr(properties, name):
+            if getattr(properties, name) and getattr(properties, name) not in ("one", "spread"):
                 raise InvalidRequest(f"{name} does not go with consistent, because a majority always decides")
 
 

@@ -1,9 +1,8 @@
 """Buckets: their properties, their truncation stamps and their spaces.
 
 A bucket exists from its first write on. Its facts are one small value in the engine's system table, written
-in the same log and order as its data: ``{properties, stamp, truncate_before, space}``. The truncation stamp
-hides everything older (FLUSHDB); the space is the number under which the engine counts the bucket's keys
-since then.
+in the same log and order as its data: ``bucket_facts.py``. The truncation stamp hides everything older
+(FLUSHDB); the space is the number under which the engine counts the bucket's keys since then.
 
 In a cluster all but the space is shared by gossip: of two truncation stamps the greater one wins, of two
 properties those set at the greater stamp. Only N follows the layout, as it moves data: properties set where a
@@ -14,17 +13,33 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Collection, Iterable
-from dataclasses import dataclass
-from typing import Final
+from copy import copy
+from dataclasses import replace
+from typing import Any, Final
 
 import msgspec
 
 from sadik.decoding import DECODE_ERRORS
 from sadik.errors import InvalidRequest, LimitReached, ProtocolError, StorageError
-from sadik.kernels import versions
+from sadik.kernels import digest, versions
 from sadik.members.copies import Copies, count_of
 from sadik.members.persistence import reading
 from sadik.members.summary import Summary
+from sadik.node.bucket_facts import (
+    DEFAULTS,
+    Conversion,
+    Phase,
+    Shared,
+    Stored,
+    apart,
+    check_shared,
+    compared_of,
+    joined,
+    rank_of,
+    shared_of,
+)
+from sadik.node.bucket_facts import ELEMENTS as ELEMENTS
+from sadik.node.bucket_facts import Bucket as Bucket
 from sadik.node.bucket_properties import BucketProperties as BucketProperties
 from sadik.node.bucket_properties import check_properties as check_properties
 from sadik.node.key_placement import KeyPlacement
@@ -36,73 +51,15 @@ _PREFIX = b"bucket:"
 _PAGE_KEYS = 512
 _PAGE_BYTES = 16 * 1024 * 1024
 _LAST_DIGEST = b"\xff" * DIGEST_BYTES
-ELEMENTS: Final = 1 << 31
-"""Bit of the space in which the elements of a bucket's collections are: they are no keys of it."""
 BUCKETS_MAX = 1 << 16
 """Buckets that clients may make: all are in memory."""
+SPARE_PREFIX: Final = b"sadik.spare."
+"""Begins the names of the buckets that hold the keys of other buckets during a conversion."""
 
-
-_OPTIONAL: Final = ("tags", "requests_per_second", "bytes_max", "updates", "slots", "consistent")
-_DEFAULTS: Final = BucketProperties()
+_OPTIONAL: Final = ("tags", "requests_per_second", "bytes_max", "updates", "slots", "consistent", "together")
+_KEPT: Final = ("slots", "consistent", "together")
 _WITH_SLOTS: Final = BucketProperties(slots=True)
-
-
-class _Stored(msgspec.Struct, frozen=True):
-    space: int
-    truncate_before: int
-    properties: BucketProperties
-    stamp: int = 0
-    resized: int = 0
-
-
-class _Shared(msgspec.Struct, frozen=True, array_like=True):
-    """A bucket as gossip spreads it; new fields come last and have defaults.
-
-    Attributes:
-        properties: None for the defaults, which most buckets have.
-    """
-
-    name: bytes
-    floor: int
-    stamp: int
-    properties: BucketProperties | None = None
-    resized: int = 0
-
-
-_DECODER: Final = msgspec.msgpack.Decoder(list[_Shared])
-
-
-@dataclass(slots=True)
-class Bucket:
-    """One bucket as the data path uses it.
-
-    Attributes:
-        prefix: ``length | bucket``, the first part of every name in it.
-        floor: Values with a stamp <= this are hidden.
-        space: The engine's number for what was written since; elements of collections are in that with
-            ``ELEMENTS``.
-        stamp: When the properties were set, 0 for the defaults.
-        resized: Mark of the layout that last changed N, 0 where none did.
-        newest: A stamp that nothing exceeds that this run of the node has written to it.
-        rule: How its keys are placed (``KeyPlacement.rule``).
-        is_exact: It has the property ``consistent``. Its space never changes then, and its floor is 0.
-    """
-
-    name: bytes
-    prefix: bytes
-    space: int
-    floor: int
-    properties: BucketProperties
-    stored: bool
-    stamp: int = 0
-    resized: int = 0
-    newest: int = 0
-    rule: bytes = b""
-    is_exact: bool = False
-
-    def has(self, space: int) -> bool:
-        """Whether a space is that of its keys, or of their elements."""
-        return space & ~ELEMENTS == self.space
+_DECODER: Final = msgspec.msgpack.Decoder(list[Shared])
 
 
 class BucketRegistry:
@@ -110,12 +67,13 @@ class BucketRegistry:
 
     Attributes:
         by_name: The buckets that this node knows.
-        on_change: Called with a bucket's name after its properties or its floor changed, here or elsewhere.
+        on_change: Called with a bucket's name after one of its facts changed, here or elsewhere.
         on_resize: Called after a bucket's N changed.
         retire: Called with the space that a truncated bucket had, and its N: the engine is to retire it at
             once, or soon.
-        tagged: The rules of the buckets with tags or slots (``KeyPlacement.rules``).
         leaving: Such spaces that the engine has not retired yet.
+        tagged: The rules by which buckets place their keys (``KeyPlacement.rules``).
+        paused: The buckets whose writes wait, by name.
         newest: Gives a stamp that no value of earlier runs exceeds; until it is set, one beyond all stamps.
     """
 
@@ -136,26 +94,24 @@ class BucketRegistry:
         self._by_space: dict[int, Bucket] = {}
         self._engine = engine
         self.by_name: dict[bytes, Bucket] = {}
+        self.paused: dict[bytes, Bucket] = {}
         self._space_last = 0
         for name, value in engine.system_items():
             if not name.startswith(_PREFIX):
                 continue
             with reading(self.name):
-                stored = msgspec.json.decode(value, type=_Stored)
+                stored = msgspec.json.decode(value, type=Stored)
                 check_properties(stored.properties)
-            bucket = name[len(_PREFIX) :]
-            # Records without a stamp rank above the defaults if their properties were ever changed.
-            stamp = stored.stamp or int(stored.properties != self.get(bucket).properties)
-            self.by_name[bucket] = _make(
-                bucket,
-                stored.space,
-                stored.truncate_before,
-                stored.properties,
-                stamp,
-                stored.resized,
-                stored=True,
+            properties = joined(stored.properties, stored.updates)
+            bucket = _make(
+                name[len(_PREFIX) :], stored.space, stored.truncate_before, properties, stored=True
             )
-            self._note(self.by_name[bucket])
+            # Records without a stamp rank above the defaults if their properties were ever changed.
+            bucket.stamp = stored.stamp or int(properties != self.newborn(bucket.name))
+            bucket.resized, bucket.life = stored.resized, stored.life
+            bucket.is_removed, bucket.conversion = stored.is_removed, stored.conversion
+            self.by_name[bucket.name] = bucket
+            self._note(bucket)
             self._space_last = max(self._space_last, stored.space)
         strays = self._strays()
         try:
@@ -195,8 +151,8 @@ class BucketRegistry:
             if not name or space not in strays or space < (known := self.get(name)).space:
                 continue
             floor = max([known.floor, *(stamp_greatest(self._engine, it) for it in numbers if it != space)])
-            bucket = _make(name, space, floor, known.properties, known.stamp, known.resized, stored=False)
-            self._store(bucket)
+            bucket = replace(known, space=space, floor=floor)
+            self.store(bucket)
             self.by_name[name] = bucket
 
     def _owner(self, space: int) -> bytes:
@@ -220,22 +176,19 @@ class BucketRegistry:
             if not 1 <= len(name) <= 255:
                 raise InvalidRequest(f"a bucket name is 1 to 255 bytes, not {len(name)}")
             # Not remembered: reading many buckets that do not exist must not grow memory.
-            bucket = _make(name, 0, 0, _DEFAULTS, 0, 0, stored=False)
-            if name in self._placement.born_with_slots:
-                bucket.properties = _WITH_SLOTS
-                bucket.rule = self._placement.rule(bucket.prefix, tags=False, slots=True)
+            bucket = _make(name, 0, 0, self.newborn(name), stored=False)
+            if bucket.properties is not DEFAULTS:
+                bucket.rule = self._placement.rule(bucket.prefix, bucket.properties)
         return bucket
 
-    def moves_keys(self, name: bytes, properties: BucketProperties) -> str:
-        """The property by which a change would give keys other partitions: "consistent", "slots", "tags",
-        or none.
-        """
-        known = self.get(name).properties
-        if properties.consistent is not msgspec.UNSET and properties.consistent != bool(known.consistent):
-            return "consistent"
-        if properties.slots is not msgspec.UNSET and properties.slots != bool(known.slots):
-            return "slots"
-        return "tags" if not known.slots and bool(known.tags) != bool(properties.tags) else ""
+    def readable(self, name: bytes) -> bytes:
+        """The bucket that has the keys of a bucket now: its spare bucket while it is being filled again."""
+        conversion = self.get(name).conversion
+        return spare_of(name) if conversion is not None and conversion.phase == Phase.FILLING else name
+
+    def newborn(self, name: bytes) -> BucketProperties:
+        """The properties that a bucket has before anything is stored of it."""
+        return _WITH_SLOTS if name in self._placement.born_with_slots else DEFAULTS
 
     def of(self, name: bytes) -> Bucket:
         """The bucket of an address."""
@@ -250,7 +203,10 @@ class BucketRegistry:
             StorageError: It cannot be recorded.
         """
         self.check_room(name)
-        return self.for_merge(name)
+        bucket = self.for_merge(name)
+        if bucket.is_removed:
+            self._replace(bucket, stamp=bucket.stamp + 1, is_removed=False)
+        return bucket
 
     def check_room(self, name: bytes) -> None:
         """Raise ``LimitReached`` where this would be one bucket too many."""
@@ -264,7 +220,7 @@ class BucketRegistry:
             return bucket
         bucket = self.get(name)
         bucket.space = self._next_space()
-        self._store(bucket)
+        self.store(bucket)
         self.by_name[name] = bucket
         return bucket
 
@@ -279,23 +235,27 @@ class BucketRegistry:
         bucket = self.for_merge(name)
         if bucket.is_exact:
             raise InvalidRequest("the bucket has just become exact; flush it again")
-        retired = bucket.space
-        previous = bucket.floor
+        before = copy(bucket)
         bucket.floor = max(bucket.floor, stamp)
         bucket.space = self._next_space()
         try:
-            ticket = self._store(bucket)
+            ticket = self.store(bucket)
         except BaseException:
-            bucket.floor, bucket.space = previous, retired
+            bucket.floor, bucket.space = before.floor, before.space
             raise
-        self._leave(retired, bucket.properties.n)
+        self._leave(before)
         self.on_change(name)
         return ticket
 
-    def _leave(self, space: int, n: Copies) -> None:
-        self._by_space.pop(space, None)
-        self.retire(space, n)
-        self.retire(space | ELEMENTS, n)
+    def _leave(self, before: Bucket) -> None:
+        """Retire the spaces that a bucket had."""
+        self._by_space.pop(before.space, None)
+        for space in (before.space, before.space | ELEMENTS):
+            if before.is_exact:
+                # Its records are in no Merkle tree.
+                self._engine.retire(space)
+            else:
+                self.retire(space, before.properties.n)
 
     def raise_floor(self, name: bytes, stamp: int) -> int:
         """Hide values up to ``stamp``, minted by another node; returns the ticket or 0.
@@ -312,7 +272,7 @@ class BucketRegistry:
         previous = bucket.floor
         bucket.floor = stamp
         try:
-            ticket = self._store(bucket)
+            ticket = self.store(bucket)
         except BaseException:
             bucket.floor = previous
             raise
@@ -330,10 +290,11 @@ class BucketRegistry:
         """
         properties = self.completed(name, properties)
         check_properties(properties)
-        unset = {name: msgspec.UNSET for name in _OPTIONAL if not getattr(properties, name)}
-        properties = msgspec.structs.replace(properties, **unset)
+        off = [one for one in _OPTIONAL if not getattr(properties, one)]
+        properties = msgspec.structs.replace(properties, **dict.fromkeys(off, msgspec.UNSET))
         bucket = self.for_write(name)
-        return self._replace(bucket, properties, max(stamp, bucket.stamp + 1), bucket.resized)
+        life = bucket.life + (bucket.is_exact and not properties.consistent)
+        return self._replace(bucket, properties=properties, stamp=max(stamp, bucket.stamp + 1), life=life)
 
     def completed(self, name: bytes, properties: BucketProperties) -> BucketProperties:
         """New properties with those that stay when a change leaves them out.
@@ -341,11 +302,38 @@ class BucketRegistry:
         A bucket that becomes exact gets slots unless it has tags, so that keys can share a partition.
         """
         known = self.get(name).properties
-        kept: dict[str, object] = {"slots": known.slots, "consistent": known.consistent}
+        kept: dict[str, object] = {one: bool(getattr(known, one)) for one in _KEPT}
         if properties.consistent and not known.consistent and not properties.tags:
             kept["slots"] = True
+        kept["partition"] = known.partition
         missing = {one: value for one, value in kept.items() if getattr(properties, one) is msgspec.UNSET}
-        return msgspec.structs.replace(properties, **missing)
+        properties = msgspec.structs.replace(properties, **missing)
+        if not properties.together:
+            properties = msgspec.structs.replace(properties, partition=msgspec.UNSET)
+        if properties.together or (properties.w == "local" and known.updates == properties.updates == "one"):
+            # The partition, or the site, decides on the coordinator.
+            properties, _ = apart(properties)
+        return properties
+
+    def remove(self, name: bytes, stamp: int) -> int:
+        """Give an empty, plain bucket the properties of a new one, and list it no more until its next write.
+
+        Its floor stays, because other nodes may still send old values.
+        """
+        bucket = self.for_merge(name)
+        stamp = max(stamp, bucket.stamp + 1)
+        return self._replace(bucket, properties=self.newborn(name), stamp=stamp, is_removed=True)
+
+    def convert(self, name: bytes, conversion: Conversion) -> int:
+        """Record a step of a conversion; returns the engine's ticket. Raises as ``for_write``."""
+        self.check_room(name)
+        return self._replace(self.for_merge(name), conversion=conversion)
+
+    def hold(self, name: bytes, *, is_held: bool) -> None:
+        """Pause the writes of clients to a stored bucket in this run of the node, or end that pause."""
+        bucket = self.by_name[name]
+        bucket.is_held = is_held
+        self._note_pause(bucket)
 
     def resize(self, name: bytes, n: Copies, mark: int) -> None:
         """Give a bucket the N that the layout with a mark has for it; quorums beyond it become the default.
@@ -360,28 +348,31 @@ class BucketRegistry:
         most = count_of(n)
         beyond = dict.fromkeys(it for it, one in quorums.items() if isinstance(one, int) and one > most)
         properties = msgspec.structs.replace(bucket.properties, n=n, **beyond)
-        self._replace(bucket, properties, bucket.stamp, mark)
+        self._replace(bucket, properties=properties, resized=mark)
 
-    def _replace(self, bucket: Bucket, properties: BucketProperties, stamp: int, resized: int) -> int:
-        previous = bucket.properties, bucket.stamp, bucket.resized
-        space, floor = bucket.space, bucket.floor
-        bucket.properties, bucket.stamp, bucket.resized = properties, stamp, resized
-        if properties.consistent and not bucket.is_exact:
+    def _replace(self, bucket: Bucket, **facts: Any) -> int:
+        """Give a stored bucket other attributes."""
+        before = copy(bucket)
+        for name, value in facts.items():
+            setattr(bucket, name, value)
+        properties = bucket.properties
+        is_exact = bool(properties.consistent)
+        if is_exact != before.is_exact or (is_exact and bucket.life != before.life):
             # A new space hides earlier writes, because all replicas must begin without records.
             bucket.space, bucket.floor = self._next_space(), 0
         try:
-            ticket = self._store(bucket)
+            ticket = self.store(bucket)
         except BaseException:
-            bucket.properties, bucket.stamp, bucket.resized = previous
-            bucket.space, bucket.floor = space, floor
+            for name in (*facts, "space", "floor"):
+                setattr(bucket, name, getattr(before, name))
             raise
-        if bucket.space != space:
-            self._leave(space, previous[0].n)
-        if properties.n != previous[0].n:
+        if bucket.space != before.space:
+            self._leave(before)
+        if properties.n != before.properties.n:
             self.on_resize()
-        if properties != previous[0]:
+        if properties != before.properties:
             self._kinds = None
-            self.on_change(bucket.name)
+        self.on_change(bucket.name)
         return ticket
 
     # Exchange with other nodes.
@@ -393,10 +384,10 @@ class BucketRegistry:
     def export(self, keys: Iterable[bytes] | None = None) -> bytes:
         """Floors and properties of some buckets, or of every stored one, for ``merge`` on another node."""
         if keys is not None:
-            return msgspec.msgpack.encode([_shared(self.by_name[name]) for name in sorted(keys)])
+            return msgspec.msgpack.encode([shared_of(self.by_name[name]) for name in sorted(keys)])
         if not self._export:
             buckets = (self.by_name[name] for name in sorted(self.by_name))
-            self._export = msgspec.msgpack.encode([_shared(bucket) for bucket in buckets])
+            self._export = msgspec.msgpack.encode([shared_of(bucket) for bucket in buckets])
         return self._export
 
     def merge(self, data: bytes) -> bool:
@@ -409,8 +400,7 @@ class BucketRegistry:
         try:
             entries = _DECODER.decode(data)
             for entry in entries:
-                check_properties(entry.properties or _DEFAULTS)
-                _check_shared(entry)
+                check_shared(entry)
         except (*DECODE_ERRORS, InvalidRequest) as error:
             raise ProtocolError(f"not a list of buckets: {error}") from None
         # Nodes that reach the limit at the same time end up above it: each within its own.
@@ -422,22 +412,33 @@ class BucketRegistry:
             changed |= self._merge_one(entry)
         return changed
 
-    def _merge_one(self, entry: _Shared) -> bool:
+    def _merge_one(self, entry: Shared) -> bool:
         changed = not self.get(entry.name).stored
         bucket = self.for_merge(entry.name)
-        properties = entry.properties or _DEFAULTS
-        known = _rank(bucket.resized, bucket.stamp, bucket.properties)
-        if _rank(entry.resized, entry.stamp, properties) > known:
-            self._replace(bucket, properties, entry.stamp, entry.resized)
-            changed = True
+        facts: dict[str, Any] = {}
+        if rank_of(entry) > rank_of(shared_of(bucket)):
+            facts = {one: getattr(entry, one) for one in ("stamp", "resized", "life", "is_removed")}
+            facts["properties"] = joined(entry.properties, entry.updates)
+        if entry.conversion is not None and (
+            bucket.conversion is None or entry.conversion > bucket.conversion
+        ):
+            facts["conversion"] = entry.conversion
+        if facts:
+            self._replace(bucket, **facts)
         if entry.floor > bucket.floor and not bucket.is_exact:
             self.raise_floor(entry.name, entry.floor)
             changed = True
-        return changed
+        return changed or bool(facts)
 
     def names(self) -> list[bytes]:
         """Stored buckets, sorted."""
         return sorted(self.by_name)
+
+    def listed(self) -> list[bytes]:
+        """``names`` without removed buckets and spare ones."""
+        return [
+            one for one in self.names() if not (self.by_name[one].is_removed or one.startswith(SPARE_PREFIX))
+        ]
 
     def kinds(self) -> set[BucketProperties]:
         """Each set of properties that a bucket has: few, however many buckets there are."""
@@ -466,31 +467,45 @@ class BucketRegistry:
         """The N of the bucket in a space; where there is none, each that a bucket has, and the default."""
         if (owner := self._by_space.get(space & ~ELEMENTS)) is not None:
             return {owner.properties.n}
-        return {properties.n for properties in self.kinds()} | {_DEFAULTS.n}
+        return {properties.n for properties in self.kinds()} | {DEFAULTS.n}
 
     def _next_space(self) -> int:
         self._space_last += 1
         return self._space_last
 
-    def _store(self, bucket: Bucket) -> int:
-        stored = _Stored(bucket.space, bucket.floor, bucket.properties, bucket.stamp, bucket.resized)
+    def store(self, bucket: Bucket) -> int:
+        """Write the facts of a bucket; returns the engine's ticket."""
+        properties, updates = apart(bucket.properties)
+        stored = Stored(
+            *(bucket.space, bucket.floor, properties, bucket.stamp, bucket.resized),
+            *(updates, bucket.life, bucket.is_removed, bucket.conversion),
+        )
         ticket = self._engine.system_put(_PREFIX + bucket.name, msgspec.json.encode(stored))
         bucket.stored = True
         self._note(bucket)
         return ticket
 
     def _note(self, bucket: Bucket) -> None:
-        """Take note of what other nodes are to know of a bucket."""
-        self.summary.put(bucket.name, msgspec.msgpack.encode(_shared(bucket)))
+        """Derive all that follows from the facts of a bucket."""
+        self.summary.put(bucket.name, compared_of(bucket))
         self._export = b""
         self._by_space[bucket.space] = bucket
-        bucket.is_exact = bool(bucket.properties.consistent)
-        tags, slots = bool(bucket.properties.tags), bool(bucket.properties.slots)
-        bucket.rule = self._placement.rule(bucket.prefix, tags=tags, slots=slots)
-        if self._placement.note(bucket.prefix, tags=tags, slots=slots):
+        properties = bucket.properties
+        bucket.is_exact = bool(properties.consistent)
+        bucket.is_undecided = not (properties.updates or properties.together or properties.w == "local")
+        bucket.rule = self._placement.rule(bucket.prefix, bucket.properties)
+        if self._placement.note(bucket.prefix, bucket.properties):
             self.tagged = self._placement.rules()
         if self._kinds is not None:
             self._kinds.add(bucket.properties)
+        self._note_pause(bucket)
+
+    def _note_pause(self, bucket: Bucket) -> None:
+        bucket.is_paused = bucket.is_held or bucket.is_converted
+        if bucket.is_paused:
+            self.paused[bucket.name] = bucket
+        else:
+            self.paused.pop(bucket.name, None)
 
 
 def stamp_greatest(engine: Engine, space: int) -> int:
@@ -504,40 +519,19 @@ def stamp_greatest(engine: Engine, space: int) -> int:
     return greatest
 
 
-def _make(
-    name: bytes,
-    space: int,
-    floor: int,
-    properties: BucketProperties,
-    stamp: int,
-    resized: int,
-    *,
-    stored: bool,
-) -> Bucket:
-    return Bucket(name, bytes([len(name)]) + name, space, floor, properties, stored, stamp, resized)
+def _make(name: bytes, space: int, floor: int, properties: BucketProperties, *, stored: bool) -> Bucket:
+    return Bucket(name, bytes([len(name)]) + name, space, floor, properties, stored)
 
 
 def _kind_of(bucket: Bucket) -> BucketProperties:
-    """The properties of a bucket without ``slots``, which changes no quorum."""
-    properties = bucket.properties
+    """The properties of a bucket without ``slots`` and ``updates=one``, which change no quorum."""
+    properties, _ = apart(bucket.properties)
     return msgspec.structs.replace(properties, slots=msgspec.UNSET) if properties.slots else properties
 
 
-def _shared(bucket: Bucket) -> _Shared:
-    properties = None if bucket.properties == _DEFAULTS else bucket.properties
-    return _Shared(bucket.name, bucket.floor, bucket.stamp, properties, bucket.resized)
-
-
-def _check_shared(entry: _Shared) -> None:
-    if not 1 <= len(entry.name) <= 255:
-        raise InvalidRequest(f"a bucket name is 1 to 255 bytes, not {len(entry.name)}")
-    for number in (entry.floor, entry.stamp, entry.resized):
-        if not 0 <= number < 1 << 64:
-            raise InvalidRequest(f"stamps and marks are uint64, not {number}")
-
-
-def _rank(resized: int, stamp: int, properties: BucketProperties) -> tuple[bool, int, int, bytes]:
-    return bool(properties.consistent), resized, stamp, msgspec.msgpack.encode(properties)
+def spare_of(name: bytes) -> bytes:
+    """The bucket that holds the keys of a bucket during its conversion."""
+    return SPARE_PREFIX + digest.digest(name).hex().encode()
 
 
 def _ignore(name: bytes) -> None:

@@ -17,20 +17,19 @@ Each wait has a time limit, because another node may hang.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
 from sadik.comms.messages import Kind
 from sadik.comms.peers import Peers
 from sadik.config import NodeConfig
+from sadik.env.awaiting import until
 from sadik.errors import InvalidRequest, Misrouted, SadikError
 from sadik.ids import NodeId
 from sadik.members.membership import Members
 from sadik.node.coordinator.calls import TICK_MS
 from sadik.node.coordinator.coordinator import Coordinator
 
-_LOOK_S: Final = 0.002
 _PATIENCE_MS: Final = 500
 """The longest wait of each step of ``begin``."""
 
@@ -56,11 +55,11 @@ class HandOver:
         if not self._members.linked():
             return
         coordinator.loans.check_new = self._check_loan
-        await _until(lambda: coordinator.loans.is_empty, self._step_ms)
+        await until(lambda: coordinator.loans.is_empty, self._step_ms)
         coordinator.fitness.note_stop()
         self._has_lent_its_last = True
         under_way = set(self._asked)
-        await _until(lambda: under_way.isdisjoint(self._asked), self._step_ms)
+        await until(lambda: under_way.isdisjoint(self._asked), self._step_ms)
         await self._members.tell_stop(self._step_ms)
 
     def _check_loan(self, bucket: bytes, key: bytes) -> None:
@@ -72,7 +71,7 @@ class HandOver:
         """Wait until no request of another node needs this one."""
         exact = self._coordinator.exact
         exact.resign()
-        await _until(lambda: not exact.has_terms, self._finish_ms)
+        await until(lambda: not exact.has_terms, self._finish_ms)
         await asyncio.gather(*map(self._sign_off, self._members.linked()))
 
     async def _sign_off(self, node: NodeId) -> None:
@@ -83,23 +82,15 @@ class HandOver:
                 # An earlier version passes over an unfit node from its next tick on, and does not say when.
                 await asyncio.sleep(2 * TICK_MS / 1000)
                 batches, peers = self._coordinator.batches, self._peers
-                await _until(lambda: not (len(batches) or peers.statistics().serving), self._step_ms)
+                await until(lambda: not (len(batches) or peers.statistics().serving), self._step_ms)
 
     async def _on_stopping(self, node: NodeId, payload: bytes) -> bytes:
         self._members.note_stop(node)
         # Two nodes that stop at the same time must not wait for each other's answer.
         calls = {number for number, kind in self._peers.calls_to(node).items() if kind != Kind.STOPPING}
         shares = {number for number, one in self._asked.items() if node in (one.node, one.relay)}
-        await _until(
+        await until(
             lambda: shares.isdisjoint(self._asked) and calls.isdisjoint(self._peers.calls_to(node)),
             self._request_ms,
         )
         return b""
-
-
-async def _until(condition: Callable[[], bool], timeout_ms: int) -> None:
-    """Return when a condition holds, or the time is over."""
-    with suppress(TimeoutError):
-        async with asyncio.timeout(timeout_ms / 1000):
-            while not condition():  # noqa: ASYNC110  An event would cost each request something.
-                await asyncio.sleep(_LOOK_S)

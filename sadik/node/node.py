@@ -515,7 +515,7 @@ class Node:
 
     def _on_bucket(self, name: bytes) -> None:
         self.members.local_change()
-        self.coordinator.exact.on_bucket(name)
+        self.coordinator.on_bucket(name)
 
     def _set_horizon(self) -> None:
         view = self.members.view

@@ -92,7 +92,7 @@ class Store(Journal):
         spans: list[Span] = []
         for name, first, stop, writes in batch.buckets():
             bucket = self.buckets.by_name.get(name)
-            if bucket is None or not bucket.stored:
+            if bucket is None or not bucket.stored or bucket.is_removed:
                 bucket = self._new_bucket(name, writes, merging)
             properties = bucket.properties
             ttl_ms = properties.ttl_ms

@@ -99,6 +99,12 @@ class FakeCoordinator:
         check_properties(properties)
         self.bucket_properties[bucket] = properties
 
+    async def remove_bucket(self, bucket: bytes) -> bool:
+        is_known = bucket in self.buckets()
+        self.held = {address: one for address, one in self.held.items() if address[0] != bucket}
+        self.bucket_properties.pop(bucket, None)
+        return is_known
+
     def buckets(self) -> list[bytes]:
         self._fail()
         return sorted({bucket for bucket, _ in self.held} | set(self.bucket_properties))

@@ -39,6 +39,7 @@ def restoring_at(one: Cluster, name: str) -> Restoring:
         sync=node.sync,
         pace=Pace(node.admission),
         exact=node.coordinator.exact_records,
+        writing=node.coordinator.pauses.writing,
     )
 
 

@@ -24,14 +24,23 @@ class Cluster:
         self.notes: list[str] = []
         self.remote = self
 
+    def parsed(self, answer: Answer) -> object:
+        return json.loads(answer.body)
+
     def ask(
-        self, method: str, path: str, *, headers: dict[str, str] | None = None, body: bytes = b""
+        self,
+        method: str,
+        path: str,
+        *,
+        headers: dict[str, str] | None = None,
+        body: bytes = b"",
+        query: object = None,
     ) -> Answer:
+        if path == "/v1/kv/carts":
+            return Answer(200, {}, json.dumps({"keys": ["k"] * self.has_keys, "cursor": None}).encode())
         assert path == "/v1/buckets/carts"
-        if method == "PATCH" and self.has_keys:
-            raise RemoteError({"detail": "slots can be changed in an empty bucket only"}, 400)
-        if b'"consistent":true' in body and self.has_keys and not self.properties.consistent:
-            raise RemoteError({"detail": "consistent can be changed in an empty bucket only"}, 400)
+        if self.has_keys:
+            assert not {"consistent", "slots", "tags", "together"} & json.loads(body or "{}").keys()
         if method in ("PUT", "PATCH"):
             assert headers == {"Content-Type": "application/json"}
             given = decode_properties(body, self.properties if method == "PATCH" else None)
@@ -52,6 +61,7 @@ class Cluster:
         BucketProperties(n=5, w=2),
         BucketProperties(n="ams=2,fra=1", w="local"),
         BucketProperties(tags=True),
+        BucketProperties(r=1, together=True),
         BucketProperties(w=3, slots=True),
         BucketProperties(n=5, slots=True, consistent=True),
         BucketProperties(tags=True, consistent=True),

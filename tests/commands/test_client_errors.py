@@ -5,12 +5,15 @@ from __future__ import annotations
 import asyncio
 import random
 from collections import Counter
+from functools import partial
 from typing import Any
 
 import pytest
 
 from sadik.api.overview.overview import Overview
 from sadik.commands.client_errors import ClientErrors
+from sadik.comms.messages import Kind
+from sadik.env.awaiting import until
 from sadik.metrics import Registry
 from tests.api.http.exact_nodes import ask
 from tests.commands.nodes import BUCKETS, WAYS, Error, Nodes, serving, wrapped
@@ -73,6 +76,10 @@ async def work_by_http(nodes: Nodes, rng: random.Random, got: Counter[str]) -> N
         await ask(nodes, "n2", "GET", "/ready")
 
 
+def is_called(nodes: Nodes, name: str) -> bool:
+    return Kind.CALLS in nodes.node("n2").peers.calls_to(name).values()
+
+
 @pytest.mark.parametrize("bucket", BUCKETS)
 def test_each_error_is_counted_once_while_nodes_die(bucket: str) -> None:
     async def story() -> None:
@@ -84,6 +91,8 @@ def test_each_error_is_counted_once_while_nodes_die(bucket: str) -> None:
                     *(work(nodes, way, rng, got) for way in WAYS * 2), work_by_http(nodes, rng, got)
                 )
                 await nodes.pass_s(0.004)
+                # Only a write that is under way to the dying node is sure to fail.
+                await until(partial(is_called, nodes, dying), 1000)
                 nodes.crash(dying)
                 await clients
                 assert counter_of(nodes, "n2").counts() == got

@@ -10,6 +10,7 @@ import pytest
 
 from sadik.comms.messages import Kind
 from sadik.errors import Unavailable
+from sadik.node.buckets import BucketProperties
 from tests.api.resp_node import NIL, OK, Client, array, bulk, command
 from tests.commands.messages import (
     Forwarded,
@@ -35,11 +36,18 @@ class Scene(NamedTuple):
     third: bytes
 
 
+async def spread(one: Cluster, bucket: bytes = b"0") -> None:
+    """Keep a coordinator for each partition, whatever transactions come."""
+    await one.node("n1").coordinator.set_properties(bucket, BucketProperties(updates="spread"))
+    await one.wait_until(lambda: len({one.node(name).buckets.digest() for name in one.names}) == 1)
+
+
 def play(story: Callable[[Scene], Awaitable[None]], bucket: bytes = b"0") -> None:
     async def whole() -> None:
         async with cluster(3, limits={"request_timeout_ms": 4321}) as one:
             client, keys = (await served(one))["n1"], [b"k%d" % number for number in range(50)]
             own = [next(key for key in keys if one.preference(key, bucket)[0] == name) for name in one.names]
+            await spread(one, bucket)
             await story(Scene(one, client, Forwarded(one, "n1"), *own))
 
     run(whole())
@@ -314,6 +322,7 @@ def test_a_write_begins_when_the_write_of_another_coordinator_has_ended():
         async with cluster(3) as one:
             (slow,), (quick,) = one.keys_of(["n2"]), one.keys_of(["n3"])
             await served(one)
+            await spread(one)
             found = counted(one)
             one.delay = lambda: 0.02
             client = one.connect("n1")

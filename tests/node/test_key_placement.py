@@ -6,12 +6,13 @@ from typing import Any
 
 import pytest
 
-from sadik.errors import InvalidRequest, Unavailable
+from sadik.errors import Unavailable
 from sadik.kernels import digest
 from sadik.node.buckets import BucketProperties
 from sadik.node.key_placement import KeyPlacement
 from tests.api.cluster_port import slot_cluster
 from tests.api.resp_node import OK, bulk
+from tests.commands.messages import served
 from tests.node.cluster import Cluster, cluster, run
 
 KEYS = [b"key%d" % number for number in range(40)]
@@ -33,12 +34,14 @@ def has_slots(one: Cluster, bucket: bytes) -> bool:
 def test_rules_list_tags_first_and_each_bucket_once() -> None:
     placement = KeyPlacement(1024)
     assert placement.rules() == b""
-    assert placement.note(b"\x01s", tags=True, slots=True)
-    assert placement.note(b"\x01t", tags=True, slots=False)
-    assert not placement.note(b"\x01u", tags=False, slots=False)
+    assert placement.note(b"\x01s", BucketProperties(tags=True, slots=True))
+    assert placement.note(b"\x01t", BucketProperties(tags=True, slots=False))
+    assert not placement.note(b"\x01u", BucketProperties(tags=False, slots=False))
     assert placement.rules() == b"\x01t\x00\x0a\x01s"
-    assert placement.note(b"\x01s", tags=True, slots=False)
-    assert placement.rules() == b"\x01t\x01s"
+    assert placement.note(b"\x01s", BucketProperties(tags=True, slots=False))
+    assert placement.rules() == b"\x01s\x01t"
+    assert placement.note(b"\x01s", BucketProperties(slots=True, together=True, partition=258))
+    assert placement.rules() == b"\x01t\x00\x0a\x00\x01s\x01\x02"
 
 
 def test_numbered_databases_of_a_new_cluster_have_slots_and_are_not_stored() -> None:
@@ -98,11 +101,9 @@ def test_empty_bucket_is_switched_for_good(is_new: bool) -> None:
     async def story() -> None:
         founded: Any = slot_cluster if is_new else cluster
         async with founded(5, engine="log") as one:
-            client, coordinator = one.connect("n1"), one.node("n1").coordinator
+            client, coordinator = (await served(one))["n1"], one.node("n1").coordinator
             assert has_slots(one, b"0") == is_new
             await client.call(b"SET", b"key", b"v")
-            with pytest.raises(InvalidRequest, match="slots can be changed in an empty bucket only"):
-                await coordinator.set_properties(b"0", BucketProperties(slots=not is_new))
             await client.call(b"DEL", b"key")
             await coordinator.set_properties(b"0", BucketProperties(slots=not is_new))
             assert has_slots(one, b"0") != is_new

@@ -19,7 +19,7 @@ from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import digest, packets, replica
 from sadik.members import bootstrap, gossip, layout, move_reports, staging, state, voting
-from sadik.node import buckets
+from sadik.node import bucket_facts
 from sadik.node.coordinator import calls, refusals
 from sadik.node.elements import comparison, reading
 from sadik.node.exact import messages as exact
@@ -43,6 +43,7 @@ ANSWERED = {
     Kind.COUNT: (requests.CountRequest, requests.CountReply),
     Kind.EXPLAIN: (requests.ExplainRequest, requests.ExplainReply),
     Kind.TRUNCATE: (requests.TruncateRequest, requests.TruncateReply),
+    Kind.PAUSE: (requests.PauseRequest, requests.PauseReply),
     Kind.NEWS: (comparison.Questions, comparison.Answers),
     Kind.MEMBERS: (reading.MembersRequest, reading.MembersReply),
     Kind.GOSSIP: (gossip.GossipMessage, gossip.GossipMessage),
@@ -101,7 +102,7 @@ def test_exports_have_the_fields_of_the_document() -> None:
     assert "while its data moves, also: step, before, resized, takes_back)" in CONTROL
     assert f"| moves | an array of reports: {fields(move_reports.Report)} |" in CONTROL
     assert f"(arrays: {fields(staging.Change)})" in CONTROL
-    assert f"| buckets | an array of: {fields(buckets._Shared)} (" in CONTROL
+    assert f"| buckets | an array of: {fields(bucket_facts.Shared)} (" in CONTROL
 
 
 @pytest.mark.parametrize("question", QUESTIONS, ids=lambda question: question.__name__)

@@ -418,6 +418,10 @@ class Application:
     async def _bucket(
         self, request: web.BaseRequest, target: Target, reservation: Reservation
     ) -> web.Response:
+        if request.method == "DELETE":
+            if not await self._coordinator.remove_bucket(target.bucket):
+                raise Problem(404, "NOTFOUND", "there is no such bucket")
+            return web.Response(status=204)
         is_change = request.method in ("PUT", "PATCH")
         if is_change:
             body = await self._body(request, self._limits.document_bytes_max, reservation)

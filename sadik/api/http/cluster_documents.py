@@ -143,6 +143,7 @@ class Plan(TypedDict):
     moves: int
     bytes: int
     violations: list[str]
+    warnings: NotRequired[list[str]]
     refusal: str | None
     duration_ms: int
     under_way: str
@@ -507,6 +508,23 @@ class ExactBucket(TypedDict):
     emptied: NotRequired[list[int]]
 
 
+class TogetherBucket(TypedDict):
+    """A bucket whose keys are all in one partition.
+
+    Attributes:
+        nodes: Its replicas that answer.
+        keys, bytes: Of the largest replica.
+        outgrows: The reason why it is too large for its nodes, or empty.
+    """
+
+    bucket: str
+    partition: int
+    nodes: list[str]
+    keys: int
+    bytes: int
+    outgrows: str
+
+
 class Overview(TypedDict):
     """The whole cluster.
 
@@ -515,6 +533,7 @@ class Overview(TypedDict):
         troubles: The worst first.
         events: The newest first.
         exact: Only if there are exact buckets.
+        together: The 16 largest buckets that are together, if there are any.
     """
 
     time_ms: int
@@ -528,6 +547,7 @@ class Overview(TypedDict):
     sites: list[Site]
     events: list[Event]
     exact: NotRequired[list[ExactBucket]]
+    together: NotRequired[list[TogetherBucket]]
 
 
 class Mark(TypedDict):

@@ -145,19 +145,22 @@ class Use(TypedDict, total=False):
 
 
 class BucketProperties(Struct, forbid_unknown_fields=True):
-    """Properties of a bucket. A PUT resets those that it leaves out, except ``slots`` and ``consistent``.
+    """Properties of a bucket. A PUT resets those that it leaves out, except ``slots``, ``consistent``,
+    ``together`` and ``partition``. A change of these, or of ``tags``, needs all nodes, and copies all keys.
 
     Attributes:
         n: Replicas of a key, or those in each site: the zones of nodes.
         ttl_ms: Time to live of values that are written without one; null for none.
         tags: Left out of answers if it is false.
         slots: Keys are placed by their slots of Redis Cluster. Left out of answers if it is false.
-        consistent: The bucket is exact for good. It must be empty at the change, and all nodes must be up.
-            An exact bucket has no r, w, pr, pw and updates. Left out of answers if it is false.
+        consistent: The bucket is exact. It then has no r, w, pr and pw. Left out of answers if it is false.
+        together: All keys are in one partition. Left out of answers if it is false.
+        partition: The partition of a bucket that is together. Without it the node chooses one.
         requests_per_second: Limit of the whole cluster; null for none.
         bytes_max: Limit of the whole cluster; null for none.
-        updates: Which node coordinates writes whose answer depends on the old value, such as INCR: any that
-            holds the key, or null for the same one for all clients.
+        updates: The coordinators of writes whose answer depends on the old value, such as INCR. ``spread``:
+            one for each key. ``one``: the same for all keys. ``anywhere``: any node that holds the key. Null
+            is ``spread`` until the first transaction on keys of several partitions, and ``one`` from then on.
         use: Only in answers, for a bucket with limits.
     """
 
@@ -172,9 +175,11 @@ class BucketProperties(Struct, forbid_unknown_fields=True):
     tags: bool = False
     slots: bool | UnsetType = UNSET
     consistent: bool | UnsetType = UNSET
+    together: bool | UnsetType = UNSET
+    partition: Annotated[int, Meta(ge=0)] | UnsetType | None = UNSET
     requests_per_second: Positive | None = None
     bytes_max: Positive | None = None
-    updates: Literal["anywhere"] | None = None
+    updates: Literal["anywhere", "one", "spread"] | None = None
     use: Use | UnsetType = UNSET
 
 

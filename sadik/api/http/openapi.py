@@ -226,6 +226,7 @@ def _bucket() -> Json:
         "summary": summary,
         "responses": responses(summary, "BucketProperties", "400", "401", "405", "500", "503"),
     }
+    removal = responses(summary, "BucketProperties", "400", "401", "404", "405", "500", "503", "507")
     return {
         "parameters": [_parameter("bucket")],
         **get_and_head("readProperties", read),
@@ -243,6 +244,15 @@ def _bucket() -> Json:
             "description": "What is left out stays as it is. Unknown members are refused.",
             "requestBody": body,
             "responses": changed,
+        },
+        "delete": {
+            "operationId": "removeBucket",
+            "summary": "Remove a bucket with its keys and properties",
+            "description": "All nodes must be up. A later write makes the bucket anew.",
+            "responses": {
+                **{code: one for code, one in removal.items() if code != "200"},
+                "204": {"description": "The bucket is removed."},
+            },
         },
     }
 

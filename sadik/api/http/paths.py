@@ -64,7 +64,10 @@ class Route(Enum):
     LINES = ("/v1/lines/{bucket}", _read(Right.READ) | {"POST": Right.WRITE})
     USERS = ("/v1/users", _read(Right.OPERATE) | _OPERATE)
     BUCKETS = ("/v1/buckets", _FACTS)
-    BUCKET = ("/v1/buckets/{bucket}", _read(Right.READ) | {"PUT": Right.ADMIN, "PATCH": Right.ADMIN})
+    BUCKET = (
+        "/v1/buckets/{bucket}",
+        _read(Right.READ) | dict.fromkeys(("PUT", "PATCH", "DELETE"), Right.ADMIN),
+    )
     KEYS = ("/v1/kv/{bucket}", _read(Right.READ))
     VALUE = ("/v1/kv/{bucket}/{key}", _KEY | {"PUT": Right.WRITE})
     COUNTER = ("/v1/counters/{bucket}/{key}", _KEY | {"POST": Right.WRITE})

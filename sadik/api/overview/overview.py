@@ -14,6 +14,7 @@ import msgspec
 
 from sadik.api.disk import Disk
 from sadik.api.logs import Event
+from sadik.api.overview.buckets import findings, together_of
 from sadik.api.overview.events import events_of
 from sadik.api.overview.history import History
 from sadik.api.overview.keys import keys_of
@@ -138,6 +139,7 @@ class Overview:
         nodes = whole_entries(processes, {name: one for name, (_, one) in found.items()})
         events = events_of({name: (ahead_ms, one.events) for name, (ahead_ms, one) in found.items()})
         exact = exact_buckets(reports, layout.partitions)
+        together = together_of({name: one for name, (_, one) in found.items()})
         return {
             "time_ms": self._clock.wall_ms(),
             "node": node_of(self._node.birth.node_id),
@@ -149,6 +151,7 @@ class Overview:
                 self._clock.wall_ms(),
                 copies,
                 exact,
+                findings(self._node, together),
             ),
             "layout": {
                 "version": layout.version,
@@ -166,6 +169,7 @@ class Overview:
             ),
             "events": [{**one, "nodes": [*dict.fromkeys(map(node_of, one["nodes"]))]} for one in events],
             **({"exact": exact} if exact else {}),
+            **({"together": [one.document() for one in together]} if together else {}),
         }
 
     def _answer(self) -> bytes:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
@@ -17,10 +17,14 @@ from sadik.config import NodeConfig
 from sadik.env.platforms import count_open_files, resident_bytes
 from sadik.members.copies import Copies
 from sadik.members.distances import round_trips
+from sadik.node.buckets import ELEMENTS
 from sadik.node.exact.report import Loss, Standing, losses_of, standing_of
 from sadik.node.moves.statistics import MoveStatistics
 from sadik.node.node import Node
 from sadik.node.staleness import OPERATIONS
+
+TOGETHER_MAX: Final = 16
+"""Of the buckets that are together, reports and the overview have the largest."""
 
 
 class _Status(msgspec.Struct):
@@ -48,6 +52,15 @@ class _Times(msgspec.Struct):
     disk: list[int]
 
 
+class Share(msgspec.Struct, frozen=True, array_like=True):
+    """A node's replica of a bucket that is together. ``size`` is in bytes."""
+
+    bucket: bytes
+    partition: int
+    keys: int
+    size: int
+
+
 class Report(msgspec.Struct, frozen=True, kw_only=True):
     """A node's answer. New fields have defaults: nodes of earlier versions do not send them.
 
@@ -72,6 +85,7 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
         health: How the data fares as this node sees the others; None from earlier versions.
         processes_wait: The reason why the node does not have the wanted number of processes yet, or empty.
         exact: Its part in each exact bucket.
+        together: Its largest replicas of buckets that are together.
     """
 
     version: str
@@ -104,6 +118,7 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     health: Health | None = None
     processes_wait: str = ""
     exact: list[Standing] = []
+    together: list[Share] = []
 
     def __post_init__(self) -> None:
         """Raise ValidationError where a document of the node lacks what the overview adds up and compares."""
@@ -144,6 +159,7 @@ def report(
         stale_reads=instruments.stale_reads.value,
         replica_times={one: list(instruments.replicas.labels(one).counts) for one in OPERATIONS},
         events=list(events),
+        together=_shares(node),
         open_files=open_files,
         open_files_max=open_files_max,
         is_open=_is_open(node.config),
@@ -170,3 +186,17 @@ def _round_trips_ms(node: Node) -> dict[str, float]:
 def _is_open(config: NodeConfig) -> bool:
     listeners = (config.resp.listen, config.http.listen, config.peer)
     return config.secret is None and not all(address.is_loopback for address in listeners)
+
+
+def _shares(node: Node) -> list[Share]:
+    if not any(one.together for one in node.buckets.kinds()):
+        return []
+    view, engine, shares = node.members.view, node.engine, []
+    for bucket in node.buckets.by_name.values():
+        partition = (bucket.properties.partition or 0) % view.layout.partitions
+        if bucket.properties.together and node.members.me in view.owners(
+            partition, bucket.properties.n, bucket.name
+        ):
+            size = engine.count_bytes(bucket.space) + engine.count_bytes(bucket.space | ELEMENTS)
+            shares.append(Share(bucket.name, partition, engine.count(bucket.space), size))
+    return sorted(shares, key=lambda one: (-one.size, one.bucket))[:TOGETHER_MAX]

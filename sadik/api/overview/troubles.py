@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from sadik.api.disk import Disk
@@ -41,6 +41,7 @@ def troubles(
     now_ms: int,
     replicas: int = 1,
     exact: Sequence[Mapping[str, Any]] = (),
+    of_buckets: Iterable[tuple[str, str, str]] = (),
 ) -> list[dict[str, str]]:
     """Findings as ``{"level", "text", "advice"}``. An ``error``: requests fail. A ``warning``: they will if
     more goes wrong, or time goes by.
@@ -50,6 +51,7 @@ def troubles(
         moves: As ``/v1/moves``.
         replicas: Of each key.
         exact: The exact buckets, as the overview lists them.
+        of_buckets: ``buckets.findings``.
     """
     reports = {one["node"]: one["report"] for one in nodes if one["report"] is not None}
     found = [
@@ -59,6 +61,7 @@ def troubles(
         *_failures(reports),
         *_absent(nodes, limits.horizon_ms, now_ms),
         *_processes(nodes, reports),
+        *of_buckets,
         *_hosts(nodes, replicas),
         *_cuts(nodes, reports),
         *_cluster_ports(nodes, reports),

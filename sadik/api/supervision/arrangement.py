@@ -18,6 +18,7 @@ from sadik.errors import SadikError, Unavailable
 from sadik.ids import node_of, process_name, process_number
 from sadik.node.buckets import ELEMENTS
 from sadik.node.node import Node
+from sadik.node.whole_buckets.scattering import at_risk, warning
 
 log = logging.getLogger("sadik.supervisor")
 
@@ -112,6 +113,8 @@ class Arrangement:
             self._retry_ns = self._node.clock.monotonic_ns() + pause_ns
             return self._failure
         log.info("layout %d: node %s goes from %d to %d processes", made.version, me, count, self._wanted)
+        for bucket in at_risk(self._node.buckets.by_name.values()) if self._wanted > 1 else ():
+            log.warning("with %d processes, %s", self._wanted, warning(bucket.name))
         return ""
 
     def _note(self, reason: str) -> None:

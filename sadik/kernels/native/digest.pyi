@@ -110,14 +110,15 @@ def apply_tags(
     others stay, so keys with one tag are spread over their partition.
 
     In a bucket with slots, the bits of the digest that tell the partition become the first bits of the key's
-    slot. All other bits stay.
+    slot. In a bucket that is together, they become the last bits of the bucket's number. All other bits stay.
 
     Args:
         data, starts, lengths: Names, as for ``digest_many``.
         digests: Writable: theirs.
         buckets: ``length | bucket`` of each bucket with tags. If there are buckets with slots, three parts
             follow: a zero byte, a byte with log2 of the number of partitions, and ``length | bucket`` of each
-            bucket with slots.
+            bucket with slots. If buckets are together, these parts are there, too. Then follow a zero byte,
+            and ``length | bucket | partition (u16, big-endian)`` of each such bucket.
     Raises:
         ValueError: ``buckets`` has another form.
     """

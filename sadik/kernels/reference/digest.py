@@ -145,12 +145,16 @@ def key_slot(key: bytes, /) -> int:
     return crc_hqx(_tag_of(key) or key, 0) % SLOTS
 
 
-def _read_buckets(buckets: bytes, at: int) -> tuple[set[bytes], int]:
-    """The names from ``at`` on, up to a zero byte or the end, and the place behind the last name."""
-    names = set()
+def _read_buckets(buckets: bytes, at: int, behind: int = 0) -> tuple[dict[bytes, int], int]:
+    """The names from ``at`` on, up to a zero byte or the end, and the place behind the last entry.
+
+    Each name comes with the number in the ``behind`` bytes that follow it.
+    """
+    names: dict[bytes, int] = {}
     while at < len(buckets) and buckets[at]:
-        names.add(buckets[at + 1 : at + 1 + buckets[at]])
-        at += 1 + buckets[at]
+        stop = at + 1 + buckets[at]
+        names.setdefault(buckets[at + 1 : stop], int.from_bytes(buckets[stop : stop + behind], "big"))
+        at = stop + behind
     return names, at
 
 
@@ -163,23 +167,26 @@ def apply_tags(
     length_items = _view(lengths, 8 * count, "lengths")
     target = _view(digests, 16 * count, "digests", writable=True)
     with_tags, at = _read_buckets(buckets, 0)
-    with_slots: set[bytes] = set()
+    with_slots: dict[bytes, int] = {}
+    together: dict[bytes, int] = {}
     bits = 0
     if at != len(buckets):
         with_slots, end = _read_buckets(buckets, at + 2)
+        if end + 1 < len(buckets):
+            together, end = _read_buckets(buckets, end + 1, 2)
         if end != len(buckets) or buckets[at + 1] > _SLOT_BITS:
             raise ValueError("this is no list of buckets with tags and slots")
         bits = buckets[at + 1]
     for i in range(count):
         start = _integer(start_items, i)
         name = source[start : start + _integer(length_items, i)]
-        bucket = name[1 : 1 + name[0]] if name else b""
-        key = name[3 + len(bucket) :][: int.from_bytes(name[1 + len(bucket) : 3 + len(bucket)], "big")]
+        if _key_bytes(name) < 0:
+            continue
+        bucket, key = name[1 : 1 + name[0]], name[3 + name[0] : _key_bytes(name)]
         tag = _tag_of(key)
-        if bucket in with_slots:
-            if _key_bytes(name) >= 0:
-                partition = key_slot(key) >> (_SLOT_BITS - bits)
-                kept = int.from_bytes(target[16 * i : 16 * i + 2], "big") % (1 << (16 - bits))
-                target[16 * i : 16 * i + 2] = (partition << (16 - bits) | kept).to_bytes(2, "big")
+        if bucket in together or bucket in with_slots:
+            partition = together.get(bucket, key_slot(key) >> (_SLOT_BITS - bits)) % (1 << bits)
+            kept = int.from_bytes(target[16 * i : 16 * i + 2], "big") % (1 << (16 - bits))
+            target[16 * i : 16 * i + 2] = (partition << (16 - bits) | kept).to_bytes(2, "big")
         elif bucket in with_tags and tag and len(bucket) + len(tag) + 3 <= _TAGGED_NAME_MAX:
             target[16 * i : 16 * i + 2] = address_digest(bucket, tag)[:2]

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import base64
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
@@ -61,6 +61,7 @@ class Checkpoints:
     Args:
         directory: The data directory.
         parts: By the name of their directories.
+        check: Raises ``Unavailable`` while a copy of the logs would not be whole.
     """
 
     def __init__(
@@ -73,7 +74,9 @@ class Checkpoints:
         entropy: Entropy,
         worker: Worker,
         pace: Pace,
+        check: Callable[[], None] = lambda: None,
     ) -> None:
+        self._check = check
         self._directory = directory
         self._parts = parts
         self._files = files
@@ -96,6 +99,7 @@ class Checkpoints:
         """
         if part not in self._parts:
             raise InvalidRequest(f"a node has {' and '.join(self._parts)}, and no {part[:64]!r}")
+        self._check()
         engine, sync = self._parts[part]
         if not isinstance(engine, LogEngine):
             name = engine.statistics().engine

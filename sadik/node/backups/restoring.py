@@ -10,7 +10,8 @@ must be exact here if it is exact in the backup, and only then.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
+from contextlib import AbstractContextManager
 from typing import Any, Final
 
 from sadik.comms.peers import Peers
@@ -45,6 +46,7 @@ class Restoring:
     Args:
         me: This node.
         view: Gives the layout and who is up.
+        writing: ``Pauses.writing``.
     """
 
     def __init__(
@@ -57,7 +59,9 @@ class Restoring:
         sync: SyncService,
         pace: Pace,
         exact: ExactRecords,
+        writing: Callable[[Collection[bytes]], AbstractContextManager[None]],
     ) -> None:
+        self._writing = writing
         self._me = me
         self._vnodes = vnodes
         self._view = view
@@ -79,6 +83,10 @@ class Restoring:
         """
         began_ns = self._vnodes.clock.monotonic_ns()
         buckets = self._decode(packet)
+        with self._writing(buckets):
+            return await self._merge(buckets, began_ns, len(packet))
+
+    async def _merge(self, buckets: dict[bytes, list[Item]], began_ns: int, size: int) -> dict[str, Any]:
         hidden = unfit = 0
         reasons: list[str] = []
         shares: dict[NodeId, list[Item]] = {}
@@ -96,7 +104,7 @@ class Restoring:
         if self._me in shares:
             self._note(self._me, shares[self._me], self._vnodes.merge_items(shares[self._me]), refused)
         pushed = [push(self._peers, node, shares[node], "exchange") for node in others]
-        await self._pace.rest(self._vnodes.clock.monotonic_ns() - began_ns, len(packet))
+        await self._pace.rest(self._vnodes.clock.monotonic_ns() - began_ns, size)
         for node, statuses in zip(others, await asyncio.gather(*pushed), strict=True):
             self._note(node, shares[node], statuses, refused)
         await self._sync.durable(self._vnodes.ticket_last)
@@ -112,7 +120,14 @@ class Restoring:
             InvalidRequest, Unavailable, StorageError: As ``merge``.
         """
         began_ns = self._vnodes.clock.monotonic_ns()
-        buckets, view = self._decode(packet), self._view()
+        buckets = self._decode(packet)
+        with self._writing(buckets):
+            return await self._write_exact(buckets, began_ns, len(packet))
+
+    async def _write_exact(
+        self, buckets: dict[bytes, list[Item]], began_ns: int, size: int
+    ) -> dict[str, Any]:
+        view = self._view()
         kept = refused = 0
         reasons: list[str] = []
         shares: dict[tuple[bytes, int], list[Piece]] = {}
@@ -123,7 +138,7 @@ class Restoring:
                 continue
             for piece in pieces_of(items):
                 shares.setdefault((name, view.partition_of(piece.key[0])), []).append(piece)
-        await self._pace.rest(self._vnodes.clock.monotonic_ns() - began_ns, len(packet))
+        await self._pace.rest(self._vnodes.clock.monotonic_ns() - began_ns, size)
         places = list(shares)
         for first in range(0, len(places), _AT_ONCE):
             asked = [self._exact.restore(*place, shares[place]) for place in places[first : first + _AT_ONCE]]

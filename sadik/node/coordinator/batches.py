@@ -41,7 +41,7 @@ from sadik.node.coordinator.differences import Differences
 from sadik.node.coordinator.flight import Done, Flight
 from sadik.node.coordinator.quorums import Quorums
 from sadik.node.coordinator.refusals import encode_failures
-from sadik.node.coordinator.routing import table_of
+from sadik.node.coordinator.routing import leader, table_of
 from sadik.node.coordinator.standing_in import MissedWrites, StandIn
 from sadik.node.coordinator.updates import Updates
 from sadik.node.exact.batches import ExactBatches
@@ -152,7 +152,7 @@ class Batches:
         self.view, self._unfit = view, self.fitness.unfit
         self._needs_hints = not all(view.up)
         self._has_others = len(view.nodes) > 1
-        self._tables: dict[tuple[Targets, bool], quorum.Table] = {}
+        self._tables: dict[tuple[Targets, bool, int | None], quorum.Table] = {}
         # The properties of the bucket that was routed last, and the rules that follow from them.
         self._ruled: tuple[BucketProperties, Rules] | None = None
         self.quorums.on_view(view)
@@ -222,6 +222,8 @@ class Batches:
         try:
             found = ticket = 0
             if self._admit(flight):
+                if source == _CLIENT and self._vnodes.buckets.paused:
+                    refusals.leave_paused(flight.batch)
                 found = self.route(flight, source)
                 ticket = self._apply(flight, source)
             self.ask(flight, ticket)
@@ -278,10 +280,15 @@ class Batches:
         """Find the replicas and quorums of a bucket, and remember them for the next batch."""
         properties = bucket.properties
         targets = self.view.targets(properties.n, bucket.name)
-        place = targets, are_updates_anywhere(properties)
+        place = targets, are_updates_anywhere(properties), leader(self.view, bucket, self._unfit)
         if place not in self._tables:
             self._tables[place] = table_of(
-                self.view, targets, self._unfit, anywhere=place[1], forwards_updates=self.forwards_updates
+                self.view,
+                targets,
+                self._unfit,
+                anywhere=place[1],
+                forwards_updates=self.forwards_updates,
+                leading=place[2],
             )
         now = needs_of(properties, options, targets.n)
         then = needs_of(properties, options, (targets.also or targets).n)

@@ -10,6 +10,7 @@ import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
+from itertools import count
 from typing import Annotated, Final, NamedTuple, NoReturn, TypeAlias
 
 import msgspec
@@ -117,6 +118,7 @@ class _Message(NamedTuple):
     payload: Callable[[int, int], bytes]
     timeout_ms: int
     done: Answer
+    number: int
 
 
 def _no_server(*arguments: object) -> NoReturn:
@@ -131,6 +133,7 @@ class Calls:
         keep_links_alive, postpone_messages: ``Peers.keep_alive`` and ``Peers.postpone``.
         hold_messages, flush_messages: ``Peers.hold`` and ``Peers.flush``.
         pause: ``Links.pause``.
+        under_way: The numbers of the messages that have no answer yet.
     """
 
     def __init__(self, batches: Batches, peers: Peers) -> None:
@@ -142,7 +145,8 @@ class Calls:
         self.hold_messages, self.flush_messages = peers.hold, peers.flush
         self.pause = peers.pause
         self._peers = peers
-        self._under_way = 0
+        self.under_way: set[int] = set()
+        self._number = count().__next__
         self._waiting: deque[_Message] = deque()
         peers.serve(Kind.CALL, self._serve_call)
         peers.serve_later(Kind.CALLS, self._serve_calls)
@@ -190,7 +194,7 @@ class Calls:
         def payload(layout: int, left_ms: int) -> bytes:
             return encode(CallsRequest(clients, layout, False, tuple(prints) if layout == first else ()))
 
-        self._send(_Message(node, Kind.CALLS, payload, timeout_ms, done))
+        self._send(_Message(node, Kind.CALLS, payload, timeout_ms, done, self._number()))
 
     async def forward_write(self, node: NodeId, request: WriteRequest, timeout_ms: int) -> bytes:
         """Have a node of any version run a write with a context. Raises like ``forward_command``."""
@@ -203,17 +207,22 @@ class Calls:
     async def _reply(
         self, node: NodeId, kind: int, payload: Callable[[int, int], bytes], timeout_ms: int
     ) -> bytes:
-        return await result_of(lambda done: self._send(_Message(node, kind, payload, timeout_ms, done)))
+        return await result_of(
+            lambda done: self._send(_Message(node, kind, payload, timeout_ms, done, self._number()))
+        )
 
     def _send(self, message: _Message) -> None:
-        if self._under_way == _CALLS_MAX:
+        self.under_way.add(message.number)
+        if len(self.under_way) > _CALLS_MAX:
             self._waiting.append(message)
-            return
-        self._under_way += 1
+        else:
+            self._begin(message)
+
+    def _begin(self, message: _Message) -> None:
         self._attempt(message, self.batches.now_ns() + message.timeout_ms * 1_000_000)
 
     def _attempt(self, message: _Message, deadline_ns: int) -> None:
-        node, kind, payload, _, _ = message
+        node, kind, payload = message.node, message.kind, message.payload
         left_ms = max(-((self.batches.now_ns() - deadline_ns) // 1_000_000), 1)
         done = partial(self._on_answer, message, deadline_ns)
         try:
@@ -226,9 +235,9 @@ class Calls:
         if isinstance(outcome, Misrouted) and self.batches.now_ns() + TICK_MS * 1_000_000 < deadline_ns:
             asyncio.get_running_loop().call_later(TICK_MS / 1000, self._attempt, message, deadline_ns)
             return
-        self._under_way -= 1
+        self.under_way.remove(message.number)
         if self._waiting:
-            self._send(self._waiting.popleft())
+            self._begin(self._waiting.popleft())
         message.done(outcome)
 
     def _serve_call(self, peer: NodeId, payload: bytes) -> Awaitable[bytes]:

@@ -44,6 +44,10 @@ from sadik.node.replication.interface import Replication
 from sadik.node.replication.quorum import QuorumReplication
 from sadik.node.vnode import Vnodes
 from sadik.node.whole_buckets.changes import LEVEL, BucketChanges
+from sadik.node.whole_buckets.conversions import Conversions
+from sadik.node.whole_buckets.one_coordinator import OneCoordinator
+from sadik.node.whole_buckets.pauses import LEVEL as PAUSES_LEVEL
+from sadik.node.whole_buckets.pauses import Pauses
 from sadik.node.whole_buckets.requests import BucketRequests
 from sadik.storage.service import SyncService
 
@@ -61,13 +65,14 @@ class Coordinator(Calls):
         fitness: Knows which nodes should not coordinate.
         stand_in: Coordinates in the place of primaries that are down.
         submit, deadline_ns, on_link_down: Of ``Batches``.
-        route, holder: Of ``Routing``.
+        route, holder, earlier_coordinator: Of ``Routing``.
         exact: The exact buckets.
         exact_records: Requests for their owners.
         load_collection: ``MemberRequests.indexed``.
         loans, watches: For clients that wait for elements.
         scan, count, random_key, explain, keys_here: Of ``BucketRequests``.
-        flush, set_properties: Of ``BucketChanges``.
+        flush, set_properties, remove_bucket: Of ``BucketChanges``.
+        pauses, one_coordinator, conversions: For buckets whose keys get other ways.
         takes_calls: All members take several commands in one message.
         takes_transactions: All members run any commands of a message in their order, and MULTI as one step.
     """
@@ -134,7 +139,7 @@ class Coordinator(Calls):
         )
         routing = Routing(lambda: batches.view, vnodes.buckets, batches.fitness, self.exact_records.owner)
         super().__init__(batches, peers)
-        self.holder = routing.holder
+        self.holder, self.earlier_coordinator = routing.holder, routing.earlier_coordinator
         # The bound methods save a call for each batch.
         self.submit = self.batches.submit
         self.deadline_ns = self.batches.deadline_ns
@@ -167,8 +172,16 @@ class Coordinator(Calls):
         self.random_key = self._whole.random_key
         self.explain = self._whole.explain
         self.keys_here = self._whole.keys_here
-        self._changes = BucketChanges(lambda: batches.view, vnodes, sync, self._whole, self.exact_records)
+        self.pauses = Pauses(self, vnodes, sync, peers, hints, self.loans, config.limits.request_timeout_ms)
+        self.one_coordinator = OneCoordinator(node, lambda: batches.view, vnodes.buckets, self.pauses)
+        self.conversions = Conversions(
+            node, lambda: batches.view, vnodes, self.pauses, self._whole, self.exact_records, peers.is_up
+        )
+        self._changes = BucketChanges(
+            lambda: batches.view, vnodes, sync, self._whole, self.exact_records, self.pauses, self.conversions
+        )
         self.flush, self.set_properties = self._changes.flush, self._changes.set_properties
+        self.remove_bucket = self._changes.remove
         self.takes_calls = self.takes_transactions = False
 
     @property
@@ -186,11 +199,12 @@ class Coordinator(Calls):
     def join(self, members: Members) -> None:
         """Tell the members of nodes with an old layout, and learn from them which nodes are unfit."""
         self._changes.resize = members.commits.resize
-        self.exact.members = members.present
+        self.exact.members = self.conversions.members = members.present
         self.present_members, self.linked_members = members.present, members.linked
         members.level_needed = self._changes.level_needed
         self._check_level = self._changes.check_level = members.check_level
         self._check_told_level = partial(members.check_level, told_only=True)
+        self.one_coordinator.check_level, self.one_coordinator.linked = self._check_told_level, members.linked
         self.batches.on_behind = members.catch_up
         self.fitness.health, self.fitness.tell = members.health, members.tell_fitness
 
@@ -203,6 +217,9 @@ class Coordinator(Calls):
     def stop(self) -> None:
         self._open = False
         self._collections.stop()
+        self.pauses.stop()
+        self.one_coordinator.stop()
+        self.conversions.stop()
         self._exact_replication.stop()
         if self._ticker is not None:
             self._ticker.cancel()
@@ -256,6 +273,11 @@ class Coordinator(Calls):
         self._peers.compress_for({node for node, site in zip(view.nodes, view.sites, strict=True) if site})
         self.was_ready()
 
+    def on_bucket(self, name: bytes) -> None:
+        """A fact of a bucket has changed."""
+        for part in (self.exact, self.watches, self.pauses, self.conversions):
+            part.on_bucket(name)
+
     def _tick(self) -> None:
         self._ticker = asyncio.get_running_loop().call_later(TICK_MS / 1000, self._tick)
         self.fitness.look()
@@ -267,6 +289,7 @@ class Coordinator(Calls):
         self._forwards.on_tick()
         self._collections.on_tick(self.batches.now_ns())
         self.watches.on_tick(self.batches.now_ns())
+        self.conversions.on_tick(self.batches.now_ns())
 
     def _have_all_level(self, level: int) -> bool:
         try:
@@ -274,6 +297,10 @@ class Coordinator(Calls):
         except Unavailable:
             return False
         return True
+
+    def takes_dumps(self) -> bool:
+        """Whether all members know the commands of ``commands/dumps.py``."""
+        return self._have_all_level(PAUSES_LEVEL)
 
     def check_lists(self) -> None:
         """Raise ``Unavailable`` if a member has told of a version without lists.
@@ -311,7 +338,7 @@ class Coordinator(Calls):
 
     def buckets(self) -> list[bytes]:
         """Names of the buckets written to so far, sorted."""
-        return self._buckets.names()
+        return self._buckets.listed()
 
     def is_exact(self, bucket: bytes) -> bool:
         return bucket in self.exact.buckets

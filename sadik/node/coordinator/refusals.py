@@ -92,6 +92,12 @@ def leave(batch: columns.Batch, first: int) -> None:
             latest[index] = links[latest[index]]
 
 
+def leave_paused(batch: columns.Batch) -> None:
+    """Leave the operations from the first paused bucket on to the handlers, which can wait."""
+    if firsts := [span.first for span in batch.spans if span.bucket.is_paused]:
+        leave(batch, firsts[0])
+
+
 def fail_writes(batch: columns.Batch, error: SadikError) -> list[int]:
     """Fail the writes that this node coordinates, because its engine has refused them; returns these writes.
 

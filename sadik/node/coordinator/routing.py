@@ -2,6 +2,7 @@
 
 Clients act on such answers. Whoever is told 1 by INCR sets the expiry, and whoever is told 0 by SETNX stays
 away. So each node sends the updates of a key to its first live primary, which does them one after the other.
+In a bucket with ``updates=one`` one node gets the updates of all keys, as long as each node holds all keys.
 While nodes disagree about who is up, two of them may coordinate updates of one key.
 """
 
@@ -17,7 +18,7 @@ from sadik.ids import NodeId
 from sadik.kernels import digest, quorum
 from sadik.members.view import NOBODY, Targets, View
 from sadik.node.bucket_properties import are_updates_anywhere
-from sadik.node.buckets import BucketRegistry
+from sadik.node.buckets import Bucket, BucketRegistry
 from sadik.node.fitness import Fitness
 from sadik.node.items import Named
 
@@ -51,6 +52,17 @@ class Routing:
         """
         if not single and are_updates_anywhere(self._buckets.get(bucket).properties):
             return self.holder(bucket, key)
+        view, found = self._view(), self._buckets.get(bucket)
+        if (number := leader(view, found, self._fitness.unfit)) is not None:
+            return None if number == view.me else view.nodes[number]
+        return self._choose(bucket, key, None, may_stay=False)
+
+    def earlier_coordinator(self, bucket: bytes, key: bytes) -> NodeId | None:
+        """The coordinator that a key had before its bucket got a single one; None for this node, and in other
+        buckets.
+        """
+        if leader(self._view(), self._buckets.get(bucket), self._fitness.unfit) is None:
+            return None
         return self._choose(bucket, key, None, may_stay=False)
 
     def holder(self, bucket: bytes, key: bytes, context: bytes | None = None) -> NodeId | None:
@@ -89,6 +101,21 @@ class Routing:
         return None if number in (view.me, NOBODY) else view.nodes[number]
 
 
+def leader(view: View, bucket: Bucket, unfit: Collection[NodeId]) -> int | None:
+    """The number of the node that coordinates all updates of a bucket; None if each partition has its own.
+
+    The bucket's name decides which node comes first, so different buckets load different nodes.
+    """
+    if bucket.properties.updates != "one" or bucket.is_exact:
+        return None
+    if not view.targets(bucket.properties.n, bucket.name).everywhere:
+        return None
+    count = len(view.nodes)
+    first = int.from_bytes(digest.digest(bucket.name)[:8], "big")
+    live = [number for step in range(count) if view.up[number := (first + step) % count]]
+    return next(iter([number for number in live if view.nodes[number] not in unfit] or live), None)
+
+
 def table_of(
     view: View,
     targets: Targets,
@@ -96,14 +123,20 @@ def table_of(
     *,
     anywhere: bool = False,
     forwards_updates: bool = True,
+    leading: int | None = None,
 ) -> quorum.Table:
     """The targets of a view, as a table for the kernel. An ``unfit`` node coordinates only if no other can.
 
     Args:
         anywhere: Updates are coordinated like other operations.
         forwards_updates: All nodes take updates in a batch.
+        leading: The bucket's ``leader``.
     """
-    also = targets.also
+    also, chosen = targets.also, None
+    if not (anywhere or view.alone):
+        chosen = (
+            updaters(view, targets, unfit) if leading is None else np.full_like(targets.coordinator, leading)
+        )
     coordinators = view.coordinators(targets, unfit) if unfit else targets.coordinator
     return quorum.Table(
         targets.n,
@@ -117,7 +150,7 @@ def table_of(
         also.primaries.tobytes() if also else None,
         also.reachable.tobytes() if also else None,
         bytes([min(site, quorum.SITES_MAX - 1) for site in view.sites]),
-        None if anywhere or view.alone else updaters(view, targets, unfit).tobytes(),
+        None if chosen is None else chosen.tobytes(),
         forwards_updates,
     )
 

@@ -49,6 +49,10 @@ class Loans:
         """The positions that are lent of the list with this digest."""
         return self._lent.get(token_of(digest), ()) if self._lent else ()
 
+    def all(self) -> set[tuple[int, bytes, int]]:
+        """A value for each loan that no later loan has."""
+        return {(token, *loan) for token, lent in self._lent.items() for loan in lent.items()}
+
     def add(self, digest: bytes, positions: Sequence[bytes]) -> None:
         if positions:
             token, end_ns = token_of(digest), self._now_ns() + self._length_ns

@@ -33,7 +33,8 @@ class Marks:
 
     def __init__(self, index: MemberIndex, run: int) -> None:
         self._index = index
-        self._next = count(1 + run // 4).__next__
+        self._least = 1 + run // 4
+        self._next = count(self._least).__next__
         self._marks: OrderedDict[int, tuple[int, object]] = OrderedDict()
         # By two bytes of a key's digest, 1 if such a key may have a mark. So most writes need no lookup.
         self._sieve = bytearray()
@@ -59,6 +60,11 @@ class Marks:
         if len(self._marks) > MARKS_MAX:
             self._marks.popitem(last=False)
         return mark
+
+    def is_own(self, text: str) -> bool:
+        """Whether a text begins with a mark that this run has given."""
+        number = text.partition(" ")[0]
+        return number.isdecimal() and len(number) < 21 and 0 <= int(number) - self._least < 1 << 40
 
     def forget(self, digest: bytes) -> None:
         """Note that a key has changed, or one of its elements."""

@@ -151,6 +151,17 @@ class Watches:
             for place in list(places):
                 self._drop(token, place, node)
 
+    def on_bucket(self, name: bytes) -> None:
+        """Begin the watches of a bucket anew, because its keys may have other digests or coordinators."""
+        bucket = self._vnodes.buckets.get(name)
+        for token, places in list(self._kept.items()):
+            for place in [place for place in places if place.bucket == name]:
+                if token != token_of(Named.of(bucket, place.key).digest):
+                    for node in list(places[place]):
+                        self._drop(token, place, node)
+        for place in [] if bucket.is_paused else [place for place in self._own if place.bucket == name]:
+            self._polled[self._batches.node, place] = None
+
     def on_tick(self, now_ns: int) -> None:
         """Wake the clients that no write wakes, and look again at elements that nobody has taken."""
         view, unfit = self._batches.view, self._batches.fitness.unfit

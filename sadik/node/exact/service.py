@@ -60,6 +60,7 @@ class Exact:
         self.buckets: dict[bytes, ExactBucket] = {}
         self.members: Callable[[], set[NodeId]] = lambda: {*self._view.nodes}
         self.counts = Counts()
+        self._spaces: dict[bytes, int] = {}
         self._me = me
         self._vnodes = vnodes
         self._sync = sync
@@ -85,9 +86,12 @@ class Exact:
     def on_bucket(self, name: bytes) -> None:
         """The properties of a bucket have changed."""
         found = self._vnodes.buckets.get(name)
+        if name in self.buckets and self._spaces[name] != found.space:
+            self._close(name)
         if not found.properties.consistent:
             return
         if name not in self.buckets:
+            self._spaces[name] = found.space
             ledger = Ledger(
                 found,
                 self._view.partition_bits,
@@ -111,6 +115,16 @@ class Exact:
             self.buckets[name].unfit = self._unfit
             self._vnodes.member_index.clear()
         self.buckets[name].on_view(self._view)
+
+    def _close(self, name: bytes) -> None:
+        """End a bucket that has given its records up."""
+        self.buckets.pop(name).stop()
+        self._vnodes.member_index.clear()
+        engine, ledger = self._vnodes.engine, b"exact:%d" % self._spaces.pop(name)
+        names = [one for one, _ in engine.system_items() if (one + b":").startswith(ledger + b":")]
+        with suppress(StorageError):
+            for one in names:
+                engine.system_put(one, b"")
 
     def on_view(self, view: View) -> None:
         self._view = view

@@ -49,7 +49,7 @@ class BucketFacts:
     """The facts that follow from the properties of a bucket in one view.
 
     Attributes:
-        is_one_group: All nodes hold all keys.
+        is_one_group: All nodes hold all keys, or all keys are in one partition.
         holds_all: This node holds all keys.
         needs, replicas: For requests without options.
     """
@@ -60,6 +60,9 @@ class BucketFacts:
         self.n, self.is_alone = targets.n, view.alone
         self.is_one_group = view.alone or targets.everywhere
         self.holds_all = self.is_one_group and view.me >= 0
+        if bucket.properties.together:
+            replicas = targets.primaries[view.partition_of(digest_in_bucket(bucket, b""))].tolist()
+            self.is_one_group, self.holds_all = True, view.me in replicas
         self.needs = needs_of(bucket.properties, DEFAULT, targets.n)
         self.replicas = collections.replicas(view, bucket, self.needs)
 
@@ -97,7 +100,7 @@ class QuorumReplication:
     # Routes.
 
     def state(self, bucket: Bucket) -> object:
-        return self._batches.view, self._fitness.unfit, bucket.properties, bucket.rule
+        return self._batches.view, self._fitness.unfit, bucket.properties, bucket.is_paused, bucket.conversion
 
     def is_local(self, bucket: Bucket) -> bool:
         return self._batches.view.alone

@@ -1,4 +1,4 @@
-"""Changes of whole buckets that clients ask for: flushes, and new properties."""
+"""Changes of whole buckets that clients ask for: flushes, new properties, and removals."""
 
 from __future__ import annotations
 
@@ -6,20 +6,28 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
+import msgspec
+
+from sadik.env.awaiting import until
 from sadik.errors import InvalidRequest, LimitReached, SadikError, Unavailable
 from sadik.members.copies import Copies, sites_of
 from sadik.members.view import View, order_by
-from sadik.node.buckets import BucketProperties, check_properties
+from sadik.node.buckets import SPARE_PREFIX, BucketProperties, check_properties
 from sadik.node.exact.records import ExactRecords
 from sadik.node.exact.service import BUCKETS_MAX
-from sadik.node.key_placement import SLOTS_LEVEL
+from sadik.node.key_placement import are_placed_alike, least_used
 from sadik.node.options import Options
 from sadik.node.vnode import Vnodes
+from sadik.node.whole_buckets import pauses
+from sadik.node.whole_buckets.conversions import Conversions
+from sadik.node.whole_buckets.pauses import Pauses, being_converted
 from sadik.node.whole_buckets.requests import NOTHING_DONE, BucketRequests
 from sadik.storage.service import SyncService
 
 LEVEL: Final = 3
 """Feature level of nodes that know ``updates``, updates in a batch, CALLS, lists and exact buckets."""
+_MOVE_MS: Final = 10_000
+"""A conversion waits so long for the move that another N has begun."""
 
 
 class BucketChanges:
@@ -37,6 +45,8 @@ class BucketChanges:
         sync: SyncService,
         whole: BucketRequests,
         exact: ExactRecords,
+        paused: Pauses,
+        conversions: Conversions,
     ) -> None:
         self.resize: Callable[[bytes, Copies, Copies], Awaitable[object]] = _refuse_resize
         self.check_level: Callable[[int, str], None] = lambda level, what: None
@@ -46,11 +56,15 @@ class BucketChanges:
         self._sync = sync
         self._whole = whole
         self._exact = exact
+        self._pauses = paused
+        self._conversions = conversions
 
     def level_needed(self) -> int:
         """The feature level of nodes that can read the properties of all buckets."""
         kinds = self._buckets.kinds()
-        return LEVEL if any(one.consistent or one.slots or one.updates for one in kinds) else 0
+        if any(one.together for one in kinds):
+            return pauses.LEVEL
+        return LEVEL if any(one.consistent or one.slots or one.updates == "anywhere" for one in kinds) else 0
 
     async def flush(self, buckets: Sequence[bytes]) -> None:
         """Hide everything that is in the buckets now, on every live node.
@@ -61,7 +75,8 @@ class BucketChanges:
             self._exact.clear(one, Options()) if self._buckets.get(one).is_exact else self._whole.flush(one)
             for one in buckets
         )
-        outcomes = await asyncio.gather(*flushes, return_exceptions=True)
+        with self._pauses.writing(buckets):
+            outcomes = await asyncio.gather(*flushes, return_exceptions=True)
         failures = [outcome for outcome in outcomes if outcome is not None]
         if not failures:
             return
@@ -78,24 +93,32 @@ class BucketChanges:
     async def set_properties(self, bucket: bytes, properties: BucketProperties) -> None:
         """Replace a bucket's properties on this node's disk. Gossip spreads them.
 
-        If N changes, the bucket's data begins to move. Tags, slots and consistent change only in an
-        empty bucket.
+        If N changes, the bucket's data begins to move. If the keys get other digests or another protocol, the
+        bucket is converted before this returns (``conversions.py``).
 
         Raises:
-            InvalidRequest: A property is out of range, N changes while data moves, or the bucket has keys
-                that the change would misplace.
-            QuorumMissed, Unavailable: Too few nodes agree to another N.
+            InvalidRequest: A property is out of range, or N changes while data moves.
+            QuorumMissed, Unavailable: Too few nodes agree to another N, or a conversion has failed.
         """
-        properties = self._buckets.completed(bucket, properties)
+        known, layout = self._buckets.get(bucket), self._view().layout
+        if known.is_converted:
+            raise being_converted(bucket)
+        properties = self._with_partition(bucket, self._buckets.completed(bucket, properties))
         check_properties(properties)
         self._check_sites(properties)
-        if properties.updates:
+        if properties.updates == "anywhere":
             self.check_level(LEVEL, "updates anywhere")
-        if (moved_by := self._buckets.moves_keys(bucket, properties)) == "slots":
-            self.check_level(SLOTS_LEVEL, "slots")
-        known, layout = self._buckets.get(bucket), self._view().layout
-        if moved_by:
-            self._check_exact(known.is_exact, moved_by)
+        elif properties.updates:
+            self.check_level(pauses.LEVEL, f"buckets with updates={properties.updates}")
+        converts = bool(properties.consistent) != known.is_exact or not are_placed_alike(
+            known.properties, properties
+        )
+        if converts:
+            self._check_conversion(
+                bucket,
+                "changes of consistent, together, tags or slots",
+                becomes_exact=bool(properties.consistent) and not known.is_exact,
+            )
         changing = {one.bucket: one.after for one in layout.resized}
         if changing.get(bucket, properties.n) != properties.n:
             raise InvalidRequest(f"n of this bucket is becoming {changing[bucket]}: wait until that is done")
@@ -103,33 +126,50 @@ class BucketChanges:
         is_same = bucket in changing or (before[0] is after[0] and before[1] == after[1])
         # A bucket that is unknown here may have been made at another node just now.
         if not is_same and (known.stored or await self._whole.count(bucket)):
-            if moved_by:
-                await self._whole.check_placement(bucket, moved_by)
             await self.resize(bucket, known.properties.n, properties.n)
-        if moved_by:
-            await self._whole.change_placement(bucket, properties, moved_by)
+            if converts:
+                await until(lambda: self._view().layout.is_settled, _MOVE_MS)
+        if converts:
+            await self._conversions.run(bucket, properties)
         else:
             stamp = self._vnodes.stamp_above(0)
             await self._sync.durable(self._buckets.set_properties(bucket, properties, stamp))
-        if moved_by == "consistent":
-            try:
-                await self._exact.wait_until_open(bucket, Options())
-            except Unavailable as error:
-                text = (
-                    f"the bucket is exact, and opens once all nodes are up ({str(error).partition(';')[0]})"
-                )
-                raise Unavailable(text, maybe_applied=True) from error
 
-    def _check_exact(self, is_exact: bool, changed: str) -> None:
-        """Refuse a change of the property ``changed`` that an exact bucket cannot take."""
-        if is_exact:
+    async def remove(self, bucket: bytes) -> bool:
+        """Remove a bucket with its keys and properties; False if there is none. Raises like a conversion."""
+        known = self._buckets.get(bucket)
+        if bucket not in self._buckets.listed() and not await self._whole.count(bucket):
+            return False
+        if any(one.bucket == bucket for one in self._view().layout.resized):
             raise InvalidRequest(
-                f"{changed} cannot be changed in an exact bucket; copy the keys into a new one"
+                f"n of this bucket is becoming {known.properties.n}: wait until that is done"
             )
-        if changed == "consistent":
-            self.check_level(LEVEL, "exact buckets")
-            if sum(one.is_exact for one in self._buckets.by_name.values()) >= BUCKETS_MAX:
-                raise LimitReached(f"a cluster has at most {BUCKETS_MAX} exact buckets")
+        self._check_conversion(bucket, "removals of buckets", becomes_exact=False)
+        await self._conversions.run(bucket, None)
+        return True
+
+    def _with_partition(self, bucket: bytes, properties: BucketProperties) -> BucketProperties:
+        """Properties with the partition of a bucket that is together."""
+        view = self._view()
+        if not properties.together:
+            return properties
+        if isinstance(properties.partition, int):
+            if not 0 <= properties.partition < (count := 1 << view.partition_bits):
+                raise InvalidRequest(f"partition must be 0 to {count - 1}, not {properties.partition}")
+            return properties
+        others = (one.properties for one in self._buckets.by_name.values() if one.name != bucket)
+        partition = least_used(view, properties, [one for one in others if one.together])
+        return msgspec.structs.replace(properties, partition=partition)
+
+    def _check_conversion(self, bucket: bytes, what: str, *, becomes_exact: bool) -> None:
+        if bucket.startswith(SPARE_PREFIX):
+            raise InvalidRequest(
+                f"buckets whose names begin with {SPARE_PREFIX.decode()} belong to conversions"
+            )
+        self._conversions.check(bucket)
+        self.check_level(pauses.LEVEL, what)
+        if becomes_exact and sum(one.is_exact for one in self._buckets.by_name.values()) >= BUCKETS_MAX:
+            raise LimitReached(f"a cluster has at most {BUCKETS_MAX} exact buckets")
 
     def _check_sites(self, properties: BucketProperties) -> None:
         """Raise ``InvalidRequest`` if copies are wanted in a site without nodes."""

@@ -10,7 +10,7 @@ The owner lists a partition of an exact bucket, and a majority confirms the list
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator, Sequence
+from collections.abc import AsyncIterator, Iterator, Sequence
 from functools import partial
 from itertools import pairwise
 from typing import Final
@@ -31,7 +31,7 @@ from sadik.node.coordinator.batches import Batches
 from sadik.node.exact.bucket import Place
 from sadik.node.exact.service import Exact
 from sadik.node.exact.term import Term, outcome_of
-from sadik.node.items import Named
+from sadik.node.items import Named, digest_in_bucket
 from sadik.node.repair.exchange_messages import pack, unpack
 from sadik.node.repair.trees import digest_range
 from sadik.node.vnode import Vnodes
@@ -54,6 +54,7 @@ Hidden keys cost rounds, and so do nodes that list all buckets.
 """
 _STEP_KEYS: Final = 512
 """The keys, and the calls of the engine, of one step. A step takes half a millisecond."""
+_LAST_DIGEST: Final = b"\xff" * DIGEST_BYTES
 _STEP_BYTES: Final = 4 * 1024 * 1024
 _LOOK_KEYS: Final = 50_000
 _LOOK_BYTES: Final = 16 * 1024 * 1024
@@ -91,7 +92,14 @@ class Listing:
             raise InvalidRequest("invalid cursor")
         if count < 1:
             raise InvalidRequest("count must be at least 1")
-        count = min(count, COUNT_MAX)
+        count, bucket = min(count, COUNT_MAX), self._buckets.readable(bucket)
+        if (found_bucket := self._buckets.get(bucket)).properties.together:
+            # The replicas of other partitions need not be up.
+            view = self._batches.view
+            is_own = np.arange(1 << view.partition_bits) == view.partition_of(
+                digest_in_bucket(found_bucket, b"")
+            )
+            only = is_own if only is None else only & is_own
         keys: list[bytes] = []
         size, width = 0, 1
         for _ in range(_ROUNDS_MAX):
@@ -117,6 +125,25 @@ class Listing:
                 break
             width += width * is_whole
         return KeyPage(keys, cursor)
+
+    async def all_keys(self, bucket: bytes) -> AsyncIterator[list[bytes]]:
+        """Pages of the keys that any replica has of a bucket without writes. Raises ``Unavailable``."""
+        if bucket in self._exact:
+            page = await self.page(bucket, 0, _STEP_KEYS)
+            while page.cursor:
+                yield page.keys
+                page = await self.page(bucket, page.cursor, _STEP_KEYS)
+            yield page.keys
+            return
+        request = ScanRequest(bucket, b"", _LAST_DIGEST, _STEP_KEYS)
+        while request.after != _LAST_DIGEST:
+            nodes, me = self._batches.view.nodes, self._batches.node
+            pages = await asyncio.gather(
+                *(self._here(request) if one == me else self._ask(one, request) for one in nodes)
+            )
+            last = min(reached or _LAST_DIGEST for _, reached in pages)
+            yield list({key: None for found, _ in pages for place, key in found.items() if place <= last})
+            request = msgspec.structs.replace(request, after=last)
 
     def _shares(
         self, view: View, bucket: bytes, wanted: npt.NDArray[np.int64], width: int

@@ -71,7 +71,8 @@ class TruncateRequest(Packed, array_like=True, frozen=True):
     to that stamp.
 
     Attributes:
-        facts: Facts of buckets in the format of gossip, which the node merges first; ``b""`` for none.
+        facts: Facts of buckets in the format of gossip, which the node merges first. Only nodes
+            below level 5 send them.
     """
 
     bucket: bytes
@@ -88,6 +89,34 @@ class TruncateReply(Packed, array_like=True, frozen=True):
 
     stamp: Unsigned
     limit: Unsigned = 0
+
+
+class PauseRequest(Packed, array_like=True, frozen=True):
+    """A step of a change of a bucket.
+
+    Attributes:
+        facts: Facts of the bucket in the format of gossip, which the node merges first; ``b""`` for none.
+        holds: The node is to hold back the writes of its clients. Any other request ends that.
+    """
+
+    bucket: bytes
+    facts: bytes = b""
+    holds: bool = False
+
+
+class PauseReply(Packed, array_like=True, frozen=True):
+    """The state of a node after such a step.
+
+    Attributes:
+        actor: It changes when the node restarts or loses data.
+        has_records: The node stores a record of the bucket.
+        has_hints: The node keeps hints, of any bucket.
+    """
+
+    facts: bytes
+    actor: Unsigned
+    has_records: bool
+    has_hints: bool
 
 
 class KeyPage(NamedTuple):

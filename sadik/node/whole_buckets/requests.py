@@ -16,16 +16,15 @@ from sadik.causality.clock import STAMP_MAX
 from sadik.comms.messages import Kind, decoded, encode
 from sadik.comms.peers import Peers
 from sadik.env.entropy import Entropy
-from sadik.errors import InvalidRequest, SadikError, Unavailable
+from sadik.errors import SadikError, Unavailable
 from sadik.ids import NodeId, stamp_at
 from sadik.kernels import typed, versions
 from sadik.members.view import NOBODY
-from sadik.node.buckets import BucketProperties
 from sadik.node.coordinator.batches import Batches
 from sadik.node.exact.report import Ownership, ownership_of, state_of
 from sadik.node.exact.service import Exact
 from sadik.node.exact.voting import nodes_of
-from sadik.node.items import Named
+from sadik.node.items import Named, digest_in_bucket
 from sadik.node.needs import needs_of
 from sadik.node.options import Options
 from sadik.node.quorums import name_of
@@ -66,7 +65,7 @@ class BucketRequests:
     """Requests over all nodes, and this node's part in those of others.
 
     Attributes:
-        scan: ``Listing.page``.
+        scan, all_keys: ``Listing.page`` and ``Listing.all_keys``.
     """
 
     def __init__(
@@ -89,7 +88,8 @@ class BucketRequests:
         self._exact = exact.buckets
         self._entropy = entropy
         self._timeout_ms = timeout_ms
-        self.scan = Listing(batches, vnodes, exact, peers, timeout_ms).page
+        listing = Listing(batches, vnodes, exact, peers, timeout_ms)
+        self.scan, self.all_keys = listing.page, listing.all_keys
         peers.serve(Kind.COUNT, self._serve_count)
         peers.serve(Kind.EXPLAIN, self._serve_explain)
         peers.serve(Kind.TRUNCATE, self._serve_truncate)
@@ -115,11 +115,14 @@ class BucketRequests:
         The number is the stored keys of all live nodes, divided by the replicas of a key. Expired keys count
         until they are removed, and replicas may differ.
         """
-        view = self._batches.view
+        view, bucket = self._batches.view, self._buckets.readable(bucket)
         if view.alone:
             return self.keys_here(bucket)
         # While data moves, new replicas have only a part of their keys. So only the nodes of reads count.
-        holders = view.holders
+        found = self._buckets.get(bucket)
+        targets, holders = view.targets(found.properties.n, bucket), view.holders
+        if found.properties.together:
+            holders = targets.primaries[view.partition_of(digest_in_bucket(found, b""))].tolist()
         asked = [
             self._ask(view.nodes[number], Kind.COUNT, CountRequest(bucket), CountReply)
             for number in holders
@@ -130,10 +133,9 @@ class BucketRequests:
             counts.append(self.keys_here(bucket))
         if not counts:
             raise Unavailable("no node of the layout can be reached")
-        n = view.targets(self._buckets.get(bucket).properties.n, bucket).n
-        if n == len(holders):
+        if targets.n == len(holders):
             return max(counts)
-        return round(sum(counts) * len(holders) / (len(counts) * n))
+        return round(sum(counts) * len(holders) / (len(counts) * targets.n))
 
     def keys_here(self, bucket: bytes) -> int:
         """Keys of a bucket that this node stores."""
@@ -195,43 +197,6 @@ class BucketRequests:
                     f"node {node} did not confirm the flush: {error}; it is done elsewhere, and spreads",
                     maybe_applied=True,
                 ) from error
-        await self._sync.durable(ticket)
-
-    async def check_placement(self, bucket: bytes, name: str) -> None:
-        """Raise the errors with which ``change_placement`` refuses to begin."""
-        view = self._batches.view
-        if await self.random_key(bucket) is not None:
-            raise InvalidRequest(f"{name} can be changed in an empty bucket only, and this one has keys")
-        down = [node for node, up in zip(view.nodes, view.up, strict=True) if not up]
-        if down:
-            raise Unavailable(f"all nodes must know of it, and {down[0]} cannot be reached; {NOTHING_DONE}")
-
-    async def change_placement(self, bucket: bytes, properties: BucketProperties, name: str) -> None:
-        """Switch tags, slots or consistent in an empty bucket, and replace its other properties.
-
-        Each changes the way to a key, so all nodes must learn of the change first. The keys that were written
-        meanwhile are dropped.
-
-        Raises:
-            InvalidRequest: The bucket has keys.
-            Unavailable: A node does not answer. Unless the error says that nothing was done, the properties
-                must be set again before the bucket is used.
-        """
-        view = self._batches.view
-        await self.check_placement(bucket, name)
-        ticket = self._buckets.set_properties(bucket, properties, self._vnodes.stamp_above(0))
-        request = TruncateRequest(bucket, facts=self._buckets.export([bucket]))
-        for node in view.nodes:
-            if node != self._batches.node:
-                try:
-                    await self._ask(node, Kind.TRUNCATE, request, TruncateReply)
-                except SadikError as error:
-                    raise Unavailable(
-                        f"node {node} did not confirm: {error}; set it again before the bucket is used",
-                        maybe_applied=True,
-                    ) from error
-        if not properties.consistent:
-            await self.flush(bucket)
         await self._sync.durable(ticket)
 
     async def _highest(self, bucket: bytes) -> int:

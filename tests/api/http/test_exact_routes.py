@@ -12,7 +12,7 @@ from tests.node.exact.stories import at_rest, bucket_at, call, exact_cluster, re
 LINES = {"Content-Type": "application/x-ndjson"}
 
 
-def test_empty_bucket_becomes_exact_for_good():
+def test_bucket_becomes_exact_and_plain_again():
     async def story():
         async with cluster(3) as one:
 
@@ -27,14 +27,15 @@ def test_empty_bucket_becomes_exact_for_good():
             assert "slots" not in await change("tagged", consistent=True, tags=True)
             assert await change("locks", consistent=True) == made
             assert await change("locks", "PUT", ttl_ms=5) == made | {"ttl_ms": 5}
-            assert "consistent cannot be changed in an exact" in await change("locks", consistent=False)
-            assert "slots cannot be changed in an exact" in await change("locks", slots=False)
+            assert "slots" not in await change("locks", slots=False, ttl_ms=None)
             for name, value in (("r", 1), ("w", "local"), ("pr", 2), ("pw", 1), ("updates", "anywhere")):
                 words = f"{name} does not go with consistent"
                 assert words in await change("locks", **{name: value})
                 assert words in await change("new", consistent=True, **{name: value})
             await ask(one, "n1", "PUT", "/v1/kv/full/k", None, b"1")
-            assert "in an empty bucket only" in await change("full", consistent=True)
+            for is_exact in (True, False):
+                assert (await change("full", consistent=is_exact)).get("consistent", False) == is_exact
+                assert (await ask(one, "n3", "GET", "/v1/kv/full/k")).body == b"1"
             one.crash("n3")
             await one.wait_until(one.is_agreed)
             assert "n3 cannot be reached; nothing was done" in await change("new", consistent=True)

@@ -52,6 +52,7 @@ class Case:
     announced: int | None = None
     fault: Exception | None = None
     ready: bool = True
+    bucket: str = "b"
     key: str = "one"
     file: str = "main.js"
     authorized: bool = True
@@ -167,6 +168,12 @@ def cases() -> list[Case]:
             found.append(Case(route, method, 415, body=body, headers={"Content-Encoding": "gzip"}))
             found.append(Case(route, method, 417, body=body, headers={"Expect": "a miracle"}))
             found.append(Case(route, method, 501, headers={"Transfer-Encoding": "gzip, chunked"}))
+    found += [
+        Case(Route.BUCKET, "DELETE", 204),
+        Case(Route.BUCKET, "DELETE", 401, authorized=False),
+        Case(Route.BUCKET, "DELETE", 404, bucket="none"),
+        *(Case(Route.BUCKET, "DELETE", status, fault=fault) for status, fault in errors if status != 422),
+    ]
     return found + bad_bodies(TYPED) + typed_reads() + orders() + backups() + traces() + users() + limited()
 
 
@@ -364,7 +371,7 @@ def test_every_answer_is_documented_and_everything_documented_is_answered() -> N
             http.server.application._administration = None if case.lone else http.cluster
             http.server.application._backups = None if case.lone else http.backups
             http.server.application._tracer = None if case.lone else tracer
-            target = case.route.template.replace("{bucket}", "b").replace("{key}", case.key)
+            target = case.route.template.replace("{bucket}", case.bucket).replace("{key}", case.key)
             target = target.replace("{file}", case.file)
             headers = {**case.headers, **(BEARER if case.authorized else {})}
             if not case.may:

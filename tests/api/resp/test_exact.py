@@ -46,6 +46,9 @@ def comparable(words, reply):
 def test_commands_at_any_node_get_the_replies_of_a_node_alone(count, keys):
     rng = random.Random(f"{count} {keys}")
     commands = [random_command(rng, keys) for _ in range(700)]
+    if keys[0] == "a":
+        # Moves between partitions are refused (``tests/commands/test_one_redis.py``).
+        commands = [words for words in commands if words[0] not in (b"RENAME", b"RENAMENX", b"SMOVE")]
 
     async def replies(start):
         async with start as one:

@@ -1,4 +1,4 @@
-"""A bucket becomes exact while it is empty and all nodes are up, and stays so."""
+"""A bucket becomes exact while all nodes are up, and stays so until a change says otherwise."""
 
 from __future__ import annotations
 
@@ -17,16 +17,13 @@ from tests.node.exact.stories import at_rest, call, exact_cluster, records_at
 EXACT = BucketProperties(consistent=True)
 
 
-def test_a_bucket_with_keys_is_refused_and_keeps_them():
+def test_a_bucket_with_keys_gets_another_n_and_becomes_exact_in_one_change():
     async def story():
         async with cluster(3) as one:
-            await call(one, "n1", "SET", "k", "v")
-            with pytest.raises(InvalidRequest, match="consistent can be changed in an empty bucket only"):
-                await one.node("n2").coordinator.set_properties(
-                    BUCKET, BucketProperties(n=2, consistent=True)
-                )
-            await one.pass_s(1)
-            assert one.node("n2").coordinator.properties(BUCKET) == BucketProperties()
+            for name in one.names:
+                await call(one, name, "SET", "k", "v")
+            await one.node("n2").coordinator.set_properties(BUCKET, BucketProperties(n=2, consistent=True))
+            assert one.node("n1").coordinator.properties(BUCKET) == replace(EXACT, n=2, slots=True)
             assert await call(one, "n3", "GET", "k") == bulk(b"v")
 
     run(story())
@@ -62,8 +59,6 @@ def test_all_nodes_must_be_up():
 @pytest.mark.parametrize(
     ("change", "refusal"),
     [
-        ({"consistent": False}, "consistent cannot be changed in an exact bucket"),
-        ({"slots": False}, "slots cannot be changed in an exact bucket"),
         ({"w": 1}, "w does not go with consistent"),
         ({"updates": "anywhere"}, "updates does not go with consistent"),
     ],

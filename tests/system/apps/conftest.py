@@ -1,4 +1,4 @@
-"""What applications connect to: a node, a cluster of three, and Redis, which shows that a test is right."""
+"""What applications connect to: a node, two clusters, and Redis, which shows that a test is right."""
 
 from __future__ import annotations
 
@@ -13,8 +13,9 @@ import pytest
 import redis
 
 from tests.api.resp_harness import REDIS_SERVER, running_redis
+from tests.system import processes
 from tests.system.apps.programs import PROGRAMS, fetch
-from tests.system.cluster_harness import Cluster
+from tests.system.cluster_harness import Cluster, wait_until
 from tests.system.harness import NodeProcess
 
 HOST = "127.0.0.1"
@@ -41,6 +42,32 @@ def three_nodes(directory: Path) -> Iterator[int]:
 
 
 @contextmanager
+def large_cluster(directory: Path) -> Iterator[Cluster]:
+    """Five nodes of two processes each, whose database 0 is together."""
+    with Cluster.form(directory, 5, options=processes.options(2)) as cluster:
+        wait_until(
+            lambda: (
+                all(
+                    len(processes.live_processes(one, other.name)) == 2
+                    for one in cluster.nodes
+                    for other in cluster.nodes
+                )
+                and all(one.layout()["step"] == "settled" for one in cluster.nodes)
+            ),
+            processes.PATIENCE_S,
+            "all processes are up",
+        )
+        cluster[0].document("PATCH", "/v1/buckets/0", {"together": True})
+        yield cluster
+
+
+@contextmanager
+def ten_processes(directory: Path) -> Iterator[int]:
+    with large_cluster(directory) as cluster:
+        yield cluster[1].resp_port
+
+
+@contextmanager
 def real_redis(directory: Path) -> Iterator[int]:
     if REDIS_SERVER is None:
         pytest.skip("redis-server is not installed")
@@ -62,6 +89,7 @@ def log_level() -> Iterator[None]:
     params=[
         pytest.param(one_node, id="node"),
         pytest.param(three_nodes, id="cluster", marks=pytest.mark.deep),
+        pytest.param(ten_processes, id="together", marks=pytest.mark.deep),
         pytest.param(real_redis, id="redis", marks=pytest.mark.deep),
     ],
 )

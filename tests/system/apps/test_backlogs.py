@@ -39,6 +39,11 @@ def bullmq_story(bullmq, port):
 
 
 @needs("npm")
+def test_bullmq_keeps_all_jobs_of_two_producers(bullmq_story):
+    assert bullmq_story("producers") == {"different": 2 * JOBS, "left": {"waiting": JOBS, "delayed": JOBS}}
+
+
+@needs("npm")
 def test_bullmq_runs_delayed_jobs_that_are_all_due(bullmq_story):
     expected = {"due": JOBS, "runs": JOBS, "different": JOBS, "left": {"completed": JOBS}}
     assert bullmq_story("delayed") == expected
@@ -47,7 +52,7 @@ def test_bullmq_runs_delayed_jobs_that_are_all_due(bullmq_story):
 @needs("npm")
 def test_bullmq_cleans_completed_and_waiting_jobs(bullmq_story, client):
     assert bullmq_story("clean") == {"cleaned": [JOBS, JOBS], "left": {}}
-    assert client.keys("{bull}:shop:[0-9]*") == []
+    assert client.keys("bull:shop:[0-9]*") == []
 
 
 @needs("npm")
@@ -165,7 +170,7 @@ def celery_path(tmp_path_factory):
 @pytest.mark.parametrize("version", ["5.5.3", "5.7.0"])
 def test_celery_runs_the_body_of_each_chord_once(url, celery_path, version):
     """Celery 5.5 counts the parts of a chord in a transaction, and 5.7 in a script."""
-    sizes = [200, *[5] * 10]
+    sizes = [200, *[4] * 60]
     found = output_of(
         sys.executable, PROGRAMS / "celery_chords.py", url, *sizes, PYTHONPATH=celery_path(version)
     )

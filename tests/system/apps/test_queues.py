@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import queue
-import re
 import sys
 import threading
 import time
@@ -15,10 +14,12 @@ from typing import NamedTuple
 import pytest
 import redis
 
-from tests.system.apps.conftest import HOST, needs_package, one_node, real_redis
+from sadik.kernels import digest
+from tests.system.apps.conftest import HOST, large_cluster, needs_package, one_node, real_redis
 from tests.system.apps.programs import PATIENCE_S, PROGRAMS, fetch_package, running
 from tests.system.cluster_harness import Cluster, wait_until
 from tests.system.conftest import needs
+from tests.system.processes import kill_whole
 
 pytestmark = pytest.mark.filterwarnings("ignore")
 
@@ -46,26 +47,31 @@ class Server(NamedTuple):
 
 
 @pytest.fixture(
-    params=["node", *(pytest.param(name, marks=pytest.mark.deep) for name in ("cluster", "redis"))]
+    params=[
+        "node",
+        *(pytest.param(name, marks=pytest.mark.deep) for name in ("cluster", "together", "redis")),
+    ]
 )
 def serve(request, tmp_path):
     """Starts a server for the queue of a key."""
     with ExitStack() as stack:
 
         def start(key):
-            if request.param != "cluster":
+            if request.param in ("node", "redis"):
                 begin = one_node if request.param == "node" else real_redis
                 return Server(stack.enter_context(begin(tmp_path)), lambda: None)
-            cluster = stack.enter_context(Cluster.form(tmp_path, 3))
-            with redis.Redis(HOST, cluster[0].resp_port) as client:
-                first = re.search(r"'(n\d)'", repr(client.execute_command("SADIK.EXPLAIN", key)))[1]
-            victim = next(node for node in cluster.nodes if node.name == first)
-            asked = next(node for node in cluster.nodes if node is not victim)
+            is_large = request.param == "together"
+            cluster = stack.enter_context(large_cluster(tmp_path) if is_large else Cluster.form(tmp_path, 3))
+            first = cluster[0].explain([key.encode()])[0]["replicas"][0]["node"].partition("~")[0]
+            leader = cluster[int.from_bytes(digest.digest(b"0")[:8], "big") % 3].name
+            asked = next(node for node in cluster.nodes if node.name not in (first, leader))
 
             def kill():
-                victim.kill()
+                has_leader = asked.document("GET", "/v1/buckets/0").get("updates") == "one"
+                victim = cluster.named(leader if has_leader else first)
+                kill_whole(victim) if is_large else victim.kill()
                 wait_until(
-                    lambda: all(has_seen(node, first) for node in cluster.nodes if node is not victim),
+                    lambda: all(has_seen(node, victim.name) for node in cluster.nodes if node is not victim),
                     30,
                     "the others have seen it",
                 )
@@ -244,7 +250,9 @@ def test_the_moving_window_of_limits(serve):
 # Queues in programs of their own.
 
 on_cluster_and_redis = pytest.mark.parametrize(
-    "serve", [pytest.param(name, marks=pytest.mark.deep) for name in ("cluster", "redis")], indirect=True
+    "serve",
+    [pytest.param(name, marks=pytest.mark.deep) for name in ("cluster", "together", "redis")],
+    indirect=True,
 )
 
 
@@ -265,7 +273,7 @@ def test_arq(serve, arq):
 @on_cluster_and_redis
 @needs("npm")
 def test_bullmq(serve, bullmq):
-    server = serve("{bull}:shop:wait")
+    server = serve("bull:shop:wait")
     with running("node", bullmq / "bullmq_jobs.js", server.port) as program:
         server.both_halves(program.send, program.receive)
         assert program.last_line() == {"completed": 2 * HALF, "failed": 0, "waiting": 0, "active": 0}

@@ -2,6 +2,7 @@
 
 import { h } from "./elements.js";
 import { buckets } from "./exact.js";
+import { togetherBuckets } from "./together.js";
 import { count, share } from "./units.js";
 
 /** Members of a report's `health`, the class of their colour, and their words for some partitions and for all. */
@@ -11,7 +12,7 @@ const PARTITIONS = [
   ["without_quorum", "error", "lack a quorum", "Fewer replicas are up than a quorum."],
 ];
 
-export function health({ nodes, node, exact }, layout) {
+export function health({ nodes, node, exact, together }, layout) {
   const found = nodes.find((one) => one.node === node)?.report?.health;
   return h(
     "section",
@@ -20,6 +21,7 @@ export function health({ nodes, node, exact }, layout) {
     found && replicas(found, layout.partitions),
     h("ul", { class: "blocks", "aria-label": "Nodes and their parts of the data" }, layout.nodes.map(block)),
     exact && buckets(exact, layout.partitions),
+    together && togetherBuckets(together),
   );
 }
 

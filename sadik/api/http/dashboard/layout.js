@@ -194,7 +194,9 @@ function planned(cluster, plan) {
         plan.nodes,
       ),
       h("p", {}, `${counted(plan.moves, "replica")} to move, ${bytes(plan.bytes)}, in about ${took}.`),
-      plan.violations.map((one) => h("p", { class: "warning" }, `${one[0].toUpperCase()}${one.slice(1)}.`)),
+      [...plan.violations, ...(plan.warnings ?? [])].map((one) =>
+        h("p", { class: "warning" }, `${one[0].toUpperCase()}${one.slice(1)}.`),
+      ),
     ],
     h(
       "div",

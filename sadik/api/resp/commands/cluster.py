@@ -102,11 +102,12 @@ async def get_keys_in_slot(call: Call) -> Reply:
 async def _keys_in(call: Call, slot: int, enough: int | None = None) -> list[bytes]:
     """All keys of a slot, or at least ``enough`` of them. Cost: a walk through the slot's partition."""
     coordinator, bucket, slot_map = call.server.coordinator, call.session.bucket, _side(call).slot_map()
-    if not coordinator.properties(bucket).slots:
+    properties = coordinator.properties(bucket)
+    if not (properties.slots or properties.together):
         raise CommandError(
             f"ERR bucket '{as_text(bucket)}' lacks the property slots, so the keys of a slot are on all nodes"
         )
-    only = np.arange(len(slot_map.owners)) == slot_map.partition_of(slot)
+    only = None if properties.together else np.arange(len(slot_map.owners)) == slot_map.partition_of(slot)
     found: list[bytes] = []
     cursor = 0
     while True:

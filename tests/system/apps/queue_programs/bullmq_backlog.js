@@ -5,8 +5,7 @@ const { setTimeout: sleep } = require("node:timers/promises");
 const { Queue, Worker } = require("bullmq");
 
 const [port, story, count] = [Number(process.argv[2]), process.argv[3], Number(process.argv[4])];
-// With one tag in all keys, one node runs all scripts of the queue.
-const settings = { connection: { host: "127.0.0.1", port }, prefix: "{bull}" };
+const settings = { connection: { host: "127.0.0.1", port } };
 const queue = new Queue("shop", settings).on("error", fail);
 const DELAY_MS = 100;
 const PORTION = 1000;
@@ -44,6 +43,16 @@ const STORIES = {
     await add(count, { delay: DELAY_MS });
     await sleep(2 * DELAY_MS);
     return { due: await queue.getDelayedCount(), ...(await work(count)) };
+  },
+  // Plain and delayed jobs come by scripts with different first keys, which take their ids from one counter.
+  async producers() {
+    const queues = [queue, new Queue("shop", settings).on("error", fail)];
+    const produce = async (one, place) => {
+      for (let number = 0; number < count; number++) await one.add("work", { number }, { delay: place * 3_600_000 });
+    };
+    await Promise.all(queues.map(produce));
+    await queues[1].close();
+    return { different: new Set((await queue.getJobs()).map((job) => job.id)).size };
   },
   async clean() {
     await STORIES.plain();

@@ -5,8 +5,6 @@ const readline = require("node:readline");
 const { Queue, QueueEvents, Worker } = require("bullmq");
 
 const connection = { host: "127.0.0.1", port: Number(process.argv[2]) };
-// With one tag in all keys, one node runs all scripts of the queue.
-const prefix = "{bull}";
 const OPTIONS = [{ delay: 50 }, { priority: 3 }, { attempts: 2 }];
 
 async function work(job) {
@@ -16,9 +14,9 @@ async function work(job) {
 }
 
 async function main() {
-  const queue = new Queue("shop", { connection, prefix });
-  const events = new QueueEvents("shop", { connection, prefix, lastEventId: "0" });
-  const worker = new Worker("shop", work, { connection, prefix, concurrency: 2 });
+  const queue = new Queue("shop", { connection });
+  const events = new QueueEvents("shop", { connection, lastEventId: "0" });
+  const worker = new Worker("shop", work, { connection, concurrency: 2 });
   for (const part of [queue, events, worker]) part.on("error", (error) => console.error(error));
   await events.waitUntilReady();
   for await (const line of readline.createInterface({ input: process.stdin })) {

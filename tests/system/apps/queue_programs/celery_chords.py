@@ -9,8 +9,6 @@ import celery
 from celery.contrib.testing.worker import start_worker
 
 app = celery.Celery("shop", broker=sys.argv[1], backend=sys.argv[1])
-# With one tag in all keys, one node keeps the count of a chord.
-app.conf.result_backend_transport_options = {"global_keyprefix": "{celery}"}
 bodies = []
 
 

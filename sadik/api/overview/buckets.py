@@ -1,0 +1,106 @@
+"""Buckets in the overview: those that are together, those that need to be, and conversions."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from statistics import mean
+from typing import Any, Final, NamedTuple
+from urllib.parse import quote
+
+from sadik.api.overview.report import TOGETHER_MAX, Report, Share
+from sadik.ids import NodeId, node_of
+from sadik.node.node import Node
+from sadik.node.whole_buckets.scattering import at_risk, cure, is_scattered
+
+LARGE_BYTES: Final = 1 << 30
+"""A smaller bucket is no burden, however little the other nodes hold."""
+_NAMED_MAX: Final = 16
+
+Findings = Iterator[tuple[str, str, str]]
+
+
+class Together(NamedTuple):
+    """A bucket that is together.
+
+    Attributes:
+        share: The largest one of its replicas.
+        outgrows: The reason why the bucket is too large for its nodes, or empty.
+    """
+
+    share: Share
+    nodes: list[str]
+    outgrows: str
+
+    def document(self) -> dict[str, Any]:
+        return {
+            "bucket": quote(self.share.bucket, safe=""),
+            "partition": self.share.partition,
+            "nodes": self.nodes,
+            "keys": self.share.keys,
+            "bytes": self.share.size,
+            "outgrows": self.outgrows,
+        }
+
+
+def together_of(reports: Mapping[NodeId, Report]) -> list[Together]:
+    """The largest buckets that are together, the largest first."""
+    by_bucket: dict[bytes, dict[NodeId, Share]] = {}
+    for node, report in reports.items():
+        for share in report.together:
+            by_bucket.setdefault(share.bucket, {})[node] = share
+    found = [
+        Together(max(shares.values(), key=lambda one: one.size), sorted(shares), _outgrows(shares, reports))
+        for shares in by_bucket.values()
+    ]
+    return sorted(found, key=lambda one: (-one.share.size, one.share.bucket))[:TOGETHER_MAX]
+
+
+def _outgrows(shares: Mapping[NodeId, Share], reports: Mapping[NodeId, Report]) -> str:
+    for node, share in shares.items():
+        free = reports[node].disk_free_bytes
+        if free is not None and share.size > free:
+            return f"it takes more of the disk of node {node_of(node)} than is left"
+    size, holders = max(one.size for one in shares.values()), {*map(node_of, shares)}
+    others: dict[str, int] = {}
+    for node, report in reports.items():
+        if node_of(node) not in holders:
+            others[node_of(node)] = others.get(node_of(node), 0) + report.status["stored_bytes"]
+    if size >= LARGE_BYTES and others and size > 2 * mean(others.values()):
+        return "it is more than twice as large as all data of an average other node"
+    return ""
+
+
+def findings(node: Node, together: list[Together]) -> Findings:
+    """Level, text and advice of each finding on a bucket."""
+    for one in together:
+        if one.outgrows:
+            yield (
+                "warning",
+                f"Bucket {_shown(one.share.bucket)} outgrows its nodes: {one.outgrows}",
+                "More nodes do not help a bucket that is together. Divide its keys among several buckets, or "
+                "give its nodes larger disks",
+            )
+    for name, bucket in node.buckets.paused.items():
+        if bucket.conversion is not None and bucket.is_converted:
+            reason = node.coordinator.conversions.waits.get(name)
+            yield (
+                "error",
+                f"Bucket {_shown(name)} takes no writes, because node {bucket.conversion.driver} converts it"
+                + (f". That waits: {reason}" if reason else ""),
+                "The conversion ends by itself while all nodes are up. Start a node that is down, or "
+                "use `sadik replace` and `sadik remove`",
+            )
+    layout = node.members.state.layout
+    scattered = [one.name for one in at_risk(node.buckets.by_name.values()) if is_scattered(one, layout)]
+    for number, name in enumerate(scattered[:_NAMED_MAX], 1):
+        more = len(scattered) - number if number == _NAMED_MAX else 0
+        yield (
+            "warning",
+            f"Bucket {_shown(name)} has scripts or transactions on keys of several partitions, which are "
+            "refused with CROSSSLOT or not isolated" + (f". So have {more} more buckets" if more else ""),
+            f"Run `{cure(name)}`. If its programs need no isolation, set updates=spread",
+        )
+
+
+def _shown(name: bytes) -> str:
+    return quote(name, safe="")

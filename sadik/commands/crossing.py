@@ -1,0 +1,40 @@
+"""Transactions on keys of several partitions: the switch to one coordinator, and the error that is left."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from sadik.commands.job import Job, Pipeline
+from sadik.commands.services import Services
+from sadik.commands.session import CommandError
+from sadik.node.whole_buckets.scattering import cure
+
+if TYPE_CHECKING:
+    from sadik.commands.call import Call
+
+CROSSES: Final = "CROSSSLOT"
+_RENAMES: Final = frozenset({"rename", "renamenx"})
+
+
+def needs_isolation(job: Job) -> bool:
+    """Return True if a command changes one of its keys by what it has read of another."""
+    command = job.command
+    return job.inner is not None or command.is_script or command.moves or command.name in _RENAMES
+
+
+async def switch(server: Services, pipeline: Pipeline) -> None:
+    """Wait until a bucket has one coordinator. A forwarded command then goes on to that node."""
+    await server.coordinator.one_coordinator.switch(pipeline.bucket)
+    pipeline.is_sent, pipeline.deadline_ns = False, 0
+
+
+def scattered(call: Call, keys: str, then: str = "") -> CommandError:
+    """The refusal of a command whose ``keys`` cannot change in one commit."""
+    name = call.session.bucket
+    properties = call.server.coordinator.properties(name)
+    where = "" if properties.slots or properties.tags else " in a bucket with the property tags or slots"
+    if properties.consistent:
+        fault = f"in an exact bucket, {keys} must be in one partition"
+    else:
+        fault = f"{keys} must be in one partition, because not every node holds all keys"
+    return CommandError(f"CROSSSLOT {fault}: run `{cure(name)}`, or give them the same {{tag}}{where}{then}")

@@ -1,0 +1,300 @@
+"""Conversions: changes that give the keys of a bucket other digests or another protocol, and its removal.
+
+One node, the *driver*, takes the bucket through the phases of ``bucket_facts.Phase``. Each phase is on the
+disks of all members before the next one begins. So the keys are always whole in the bucket or in its spare
+bucket, and a driver that restarts repeats the phase.
+
+The keys are written anew, because a flush is the one sure end of their old records. A hint or a repair that
+comes late would bring back a record that was only removed. A bucket without records needs no copy.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from functools import partial
+from typing import Any, Final, NoReturn, TypeAlias
+
+import msgspec
+from msgspec.structs import replace
+
+from sadik.env.awaiting import until
+from sadik.errors import InvalidRequest, SadikError, StorageError, Unavailable
+from sadik.ids import NodeId
+from sadik.members.view import View
+from sadik.node.bucket_facts import Conversion, Phase
+from sadik.node.buckets import BucketProperties, spare_of
+from sadik.node.exact.records import ExactRecords
+from sadik.node.options import Options
+from sadik.node.vnode import Vnodes
+from sadik.node.whole_buckets.messages import PauseReply
+from sadik.node.whole_buckets.pauses import Pauses, being_converted
+from sadik.node.whole_buckets.requests import NOTHING_DONE, BucketRequests
+
+log = logging.getLogger("sadik.buckets")
+
+CopyKeys: TypeAlias = Callable[[bytes, bytes, AsyncIterator[list[bytes]]], Awaitable[None]]
+"""Copies pages of keys from one bucket into another, with all replicas of both."""
+
+_RETRY_NS: Final = 1_000_000_000
+_HINTS_ROUNDS: Final = 40
+_HINTS_PAUSE_S: Final = 0.25
+_OPEN_MS: Final = 10_000
+
+
+def _no_server(*arguments: object) -> NoReturn:
+    raise Unavailable("this node does not serve commands yet")
+
+
+class Conversions:
+    """Drives conversions, and takes them up again after a failure.
+
+    Args:
+        is_up: Tells whether another node can be reached.
+    Attributes:
+        copy_keys: The executor of commands sets it.
+        members: Gives all nodes of the cluster that have not left for good.
+        waits: By bucket, the reason why a conversion that this node drives does not go on.
+    """
+
+    def __init__(
+        self,
+        me: NodeId,
+        view: Callable[[], View],
+        vnodes: Vnodes,
+        pauses: Pauses,
+        whole: BucketRequests,
+        exact: ExactRecords,
+        is_up: Callable[[NodeId], bool],
+    ) -> None:
+        self.copy_keys: CopyKeys = _no_server
+        self.members: Callable[[], set[NodeId]] = lambda: {*view().nodes}
+        self.waits: dict[bytes, str] = {}
+        self._me = me
+        self._view = view
+        self._vnodes, self._buckets = vnodes, vnodes.buckets
+        self._pauses = pauses
+        self._whole = whole
+        self._exact = exact
+        self._is_up = is_up
+        self._tasks: dict[bytes, asyncio.Task[None]] = {}
+        self._unfinished = {name: None for name, one in self._buckets.by_name.items() if one.conversion}
+        self._retry_ns = 0
+        pauses.on_told = self._give_way
+
+    def stop(self) -> None:
+        for task in self._tasks.values():
+            task.cancel()
+
+    def check(self, name: bytes) -> None:
+        """Raise ``Unavailable`` if a conversion of a bucket cannot begin now."""
+        if self._buckets.get(name).is_converted:
+            raise being_converted(name)
+        try:
+            self._everybody()
+        except Unavailable as error:
+            raise Unavailable(f"{error}; {NOTHING_DONE}") from None
+
+    async def run(self, name: bytes, target: BucketProperties | None) -> None:
+        """Give a bucket other properties, or remove it. The work goes on if the caller is cancelled.
+
+        Raises:
+            InvalidRequest, LimitReached: The keys cannot be copied now. The bucket is as it was.
+            Unavailable: A node has failed. The error says whether the conversion goes on later.
+        """
+        while (earlier := self._tasks.get(name)) is not None and not self._buckets.get(name).is_converted:
+            await asyncio.wait([earlier])
+        self.check(name)
+        self._buckets.check_room(name)
+        task = self._spawn(name, self._begin(name, b"" if target is None else msgspec.json.encode(target)))
+        await asyncio.wait([task])
+        if task.cancelled():
+            raise Unavailable("another node has changed the bucket at the same time", maybe_applied=True)
+        task.result()
+
+    # Failures.
+
+    def on_bucket(self, name: bytes) -> None:
+        """A fact of a bucket has changed."""
+        if self._buckets.get(name).conversion is not None:
+            self._unfinished[name] = None
+
+    def on_tick(self, now_ns: int) -> None:
+        """Go on with conversions that nobody drives."""
+        if self._unfinished and now_ns >= self._retry_ns:
+            self._retry_ns = now_ns + _RETRY_NS
+            for name in [name for name in self._unfinished if name not in self._tasks]:
+                try:
+                    self._take_up(name)
+                except StorageError as error:
+                    self.waits[name] = str(error)
+
+    def _take_up(self, name: bytes) -> None:
+        known, spare = self._record(name), self._buckets.get(spare_of(name))
+        is_own, members = known.driver == self._me, self.members()
+        if known.phase == Phase.OVER:
+            self.waits.pop(name, None)
+            if is_own and spare.stored and not spare.is_removed:
+                self._spawn(name, self._remove_spare(name))
+            else:
+                del self._unfinished[name]
+        elif known.phase == Phase.SAVING:
+            # The driver empties the bucket only after this node has confirmed a later phase.
+            if is_own or not self._is_up(known.driver):
+                self._buckets.convert(name, replace(known, phase=Phase.OVER))
+        elif is_own:
+            self._spawn(name, self._finish(name, known))
+        elif known.driver not in members and self._me == min(members, default=None):
+            self._buckets.convert(name, replace(known, takeovers=known.takeovers + 1, driver=self._me))
+
+    def _spawn(self, name: bytes, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        task = self._tasks[name] = asyncio.get_running_loop().create_task(work)
+        task.add_done_callback(partial(self._on_end, name))
+        return task
+
+    def _on_end(self, name: bytes, task: asyncio.Task[None]) -> None:
+        del self._tasks[name]
+        if task.cancelled() or (error := task.exception()) is None:
+            return
+        if not isinstance(error, SadikError):
+            log.error("the conversion of bucket %r has failed", name, exc_info=error)
+        reason = str(error).partition(";")[0]
+        if self._buckets.get(name).is_converted and reason != self.waits.get(name):
+            self.waits[name] = reason
+            log.warning("the conversion of bucket %s waits: %s", repr(name)[1:], reason)
+
+    async def _give_way(self, name: bytes) -> None:
+        """End this node's work on a bucket before another driver begins."""
+        if self._record(name).driver != self._me and (task := self._tasks.get(name)) is not None:
+            task.cancel()
+            await asyncio.wait([task])
+
+    # The phases.
+
+    async def _begin(self, name: bytes, target: bytes) -> None:
+        own = None
+        try:
+            # Commands of several steps can end during the hold. The conversion would stop them half way.
+            await self._pauses.hold(name, self._everybody())
+            bucket = self._buckets.get(name)
+            if bucket.is_converted:
+                raise being_converted(name)
+            stamp = max(self._vnodes.stamp_above(0), bucket.conversion.stamp + 1 if bucket.conversion else 0)
+            own = Conversion(stamp, Phase.SAVING, 0, self._me, False, target)
+            self._buckets.convert(name, own)
+            has_records = await self._has_records(name, own)
+            if has_records and target:
+                await self._whole.flush(spare_of(name))
+                await self._copy(name, own, name, spare_of(name))
+            own = self._advance(name, own, Phase.SAVED, has_records=has_records)
+        except SadikError as error:
+            if own is not None and self._buckets.get(name).conversion == own:
+                self._advance(name, own, Phase.OVER)
+            await self._announce(name)
+            kind = type(error) if isinstance(error, InvalidRequest) else Unavailable
+            raise kind(f"{str(error).partition(';')[0]}; {NOTHING_DONE}") from error
+        try:
+            await self._finish(name, own)
+        except SadikError as error:
+            text = f"{str(error).partition(';')[0]}; writes to the bucket wait until the change has gone on"
+            raise Unavailable(f"{text}, which it does by itself", maybe_applied=True) from error
+
+    async def _has_records(self, name: bytes, own: Conversion) -> bool:
+        """Return True if a node stores a record of a paused bucket, once all hints are delivered."""
+        await self._tell(name, own)
+        for _ in range(_HINTS_ROUNDS):
+            replies = await self._tell(name, own)
+            if not (keepers := [node for node, reply in replies.items() if reply.has_hints]):
+                # A hint may have gone from a node that was asked late to one that was asked early.
+                return any(reply.has_records for reply in (await self._tell(name, own)).values())
+            await asyncio.sleep(_HINTS_PAUSE_S)
+        raise Unavailable(f"node {keepers[0]} has hints to deliver, as `sadik hints --wait` shows")
+
+    async def _finish(self, name: bytes, own: Conversion) -> None:
+        if own.phase == Phase.SAVED:
+            await self._tell(name, own)
+            own = self._advance(name, own, Phase.FILLING)
+        if own.phase == Phase.FILLING:
+            await self._tell(name, own)
+            await self._fill(name, own)
+            own = self._advance(name, own, Phase.FILLED)
+        await self._tell(name, own)
+        if own.has_records and own.target:
+            await self._remove_spare(name)
+        self._advance(name, own, Phase.OVER)
+        await self._announce(name)
+
+    async def _fill(self, name: bytes, own: Conversion) -> None:
+        """Empty a bucket, give it its new properties, and copy its keys back."""
+        buckets, target, stamp = self._buckets, own.properties, partial(self._vnodes.stamp_above, 0)
+        if buckets.get(name).is_exact and (own.has_records or target is None):
+            # All replicas give their records up before any replica begins anew.
+            buckets.set_properties(name, replace(buckets.get(name).properties, consistent=False), stamp())
+            await self._tell(name, own)
+        if own.has_records:
+            await self._whole.flush(name)
+        if target is None:
+            buckets.remove(name, stamp())
+        else:
+            buckets.set_properties(name, target, stamp())
+        await self._tell(name, own)
+        if target is not None and target.consistent:
+            await self._exact.wait_until_open(name, Options(timeout_ms=_OPEN_MS))
+        if target is not None and own.has_records:
+            await self._copy(name, own, spare_of(name), name)
+
+    async def _copy(self, name: bytes, own: Conversion, source: bytes, destination: bytes) -> None:
+        """Copy all keys, and have them on the disks."""
+        if not await until(lambda: self._view().layout.is_settled, 1000):
+            raise InvalidRequest("the data of the last layout is still moving, as `sadik moves` shows")
+        layout, before = self._view().layout.mark, await self._tell(name, own)
+        await self.copy_keys(source, destination, self._whole.all_keys(source))
+        after = await self._tell(name, own)
+        if layout != self._view().layout.mark:
+            raise Unavailable("the layout has changed during the copy")
+        for node, reply in after.items():
+            if node in before and reply.actor != before[node].actor:
+                raise Unavailable(f"node {node} has restarted or lost data during the copy")
+
+    async def _remove_spare(self, name: bytes) -> None:
+        await self._whole.flush(spare_of(name))
+        self._buckets.remove(spare_of(name), self._vnodes.stamp_above(0))
+
+    # Agreement.
+
+    def _record(self, name: bytes) -> Conversion:
+        known = self._buckets.get(name).conversion
+        assert known is not None, "the bucket was never converted"
+        return known
+
+    def _everybody(self) -> set[NodeId]:
+        """All members, because each of them may have clients. Raises ``Unavailable`` if one is down."""
+        members = self.members() | {self._me}
+        if down := sorted(node for node in members if node != self._me and not self._is_up(node)):
+            raise Unavailable(f"all nodes must take part, and {down[0]} cannot be reached")
+        return members
+
+    def _check_own(self, name: bytes, own: Conversion) -> None:
+        if self._record(name) != own:
+            raise Unavailable("another node has called the change off, or has changed the bucket itself")
+
+    def _advance(self, name: bytes, own: Conversion, phase: Phase, **facts: bool) -> Conversion:
+        self._check_own(name, own)
+        own = replace(own, phase=phase, **facts)
+        self._buckets.convert(name, own)
+        return own
+
+    async def _tell(self, name: bytes, own: Conversion) -> dict[NodeId, PauseReply]:
+        """Have all members agree to a phase."""
+        replies = await self._pauses.tell(name, self._everybody())
+        self._check_own(name, own)
+        return replies
+
+    async def _announce(self, name: bytes) -> None:
+        """End the pause on the nodes that are up. Gossip tells any node that does not answer."""
+        nodes = [node for node in self.members() | {self._me} if node == self._me or self._is_up(node)]
+        try:
+            await self._pauses.tell(name, nodes)
+        except Unavailable as error:
+            log.info("the end of a conversion spreads by gossip: %s", error)

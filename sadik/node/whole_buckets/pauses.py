@@ -1,0 +1,198 @@
+"""Pauses of a bucket's writes in the whole cluster, during which the ways to its keys can change.
+
+Each node holds back the new writes of its own clients (``commands/paused.py``), and lets forwarded ones pass.
+It then waits for the requests that it has begun. So no write is under way once all nodes have answered.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Collection, Iterator
+from contextlib import contextmanager
+from typing import Final
+
+from sadik.comms.messages import Kind, decoded, encode
+from sadik.comms.peers import Peers
+from sadik.env.awaiting import until
+from sadik.errors import SadikError, Unavailable
+from sadik.ids import NodeId
+from sadik.node.buckets import ELEMENTS
+from sadik.node.coordinator.calls import Calls
+from sadik.node.elements.loans import Loans
+from sadik.node.repair.hints import HintStore
+from sadik.node.vnode import Vnodes
+from sadik.node.whole_buckets.messages import PauseReply, PauseRequest
+from sadik.storage.engine import DIGEST_BYTES
+from sadik.storage.service import SyncService
+
+LEVEL: Final = 5
+"""Feature level of nodes that know pauses, conversions, ``together`` and ``updates=one``."""
+
+_HOLD_MS: Final = 250
+"""A hold waits so long for the requests under way. One of them may be waiting for the hold itself."""
+_LEASE_MS: Final = 1000
+"""A hold ends by itself after this time, because the node that has asked for it may die."""
+
+
+class Pauses:
+    """Both ends of the messages that pause a bucket.
+
+    Attributes:
+        on_told: Awaited with a bucket's name after its facts are merged, before the node answers.
+    """
+
+    def __init__(
+        self,
+        calls: Calls,
+        vnodes: Vnodes,
+        sync: SyncService,
+        peers: Peers,
+        hints: HintStore,
+        loans: Loans,
+        timeout_ms: int,
+    ) -> None:
+        self.on_told: Callable[[bytes], Awaitable[None]] | None = None
+        self._calls, self._batches = calls, calls.batches
+        self._vnodes, self._buckets = vnodes, vnodes.buckets
+        self._sync = sync
+        self._peers = peers
+        self._hints = hints
+        self._loans = loans
+        # Loans last longest, for twice the time limit of a request.
+        self._drain_ms = 3 * timeout_ms
+        self._leases: dict[bytes, asyncio.TimerHandle] = {}
+        self._changed: dict[bytes, asyncio.Event] = {}
+        self._writers: set[object] = set()
+        peers.serve(Kind.PAUSE, self._serve)
+
+    def stop(self) -> None:
+        for lease in self._leases.values():
+            lease.cancel()
+
+    # For the requests of clients.
+
+    def on_bucket(self, name: bytes) -> None:
+        """A fact of a bucket has changed."""
+        if (event := self._changed.pop(name, None)) is not None:
+            event.set()
+
+    async def next_change(self, name: bytes) -> None:
+        """Return when a paused bucket has changed."""
+        await self._changed.setdefault(name, asyncio.Event()).wait()
+
+    def check_none(self) -> None:
+        """Raise ``Unavailable`` while any bucket is being converted."""
+        with self.writing(self._buckets.paused):
+            pass
+
+    @contextmanager
+    def writing(self, names: Collection[bytes]) -> Iterator[None]:
+        """Count some work that writes to buckets without commands as a request under way.
+
+        Raises:
+            Unavailable: One of the buckets is being converted.
+        """
+        for name in names:
+            if self._buckets.get(name).is_converted:
+                raise being_converted(name)
+        self._writers.add(token := object())
+        try:
+            yield
+        finally:
+            self._writers.remove(token)
+
+    # For the node that changes a bucket.
+
+    async def hold(self, name: bytes, nodes: Collection[NodeId]) -> None:
+        """Pause a bucket until the next ``tell``, for a second at most. Commands that have begun go on.
+
+        Raises:
+            Unavailable: A node does not answer. The other nodes have answered.
+        """
+        await self._ask_all(nodes, PauseRequest(name, holds=True))
+
+    async def tell(self, name: bytes, nodes: Collection[NodeId]) -> dict[NodeId, PauseReply]:
+        """Exchange the facts of a bucket with some nodes, and end their holds.
+
+        During a conversion each node answers when its requests have ended, and all of its data is on disk.
+        Raises as ``hold``.
+        """
+        return await self._ask_all(nodes, PauseRequest(name, self._buckets.export([name])))
+
+    async def _ask_all(self, nodes: Collection[NodeId], request: PauseRequest) -> dict[NodeId, PauseReply]:
+        ordered, replies = sorted(nodes), {}
+        outcomes = await asyncio.gather(*(self._ask(one, request) for one in ordered), return_exceptions=True)
+        for node, outcome in zip(ordered, outcomes, strict=True):
+            if isinstance(outcome, SadikError):
+                raise Unavailable(f"node {node} does not confirm: {str(outcome).partition(';')[0]}")
+            if isinstance(outcome, BaseException):
+                raise outcome
+            replies[node] = outcome
+        return replies
+
+    async def _ask(self, node: NodeId, request: PauseRequest) -> PauseReply:
+        if node == self._batches.node:
+            return await self._answer(request)
+        timeout_ms = 2 * self._drain_ms if self._buckets.get(request.bucket).is_converted else _LEASE_MS // 2
+        payload = await self._peers.call(node, Kind.PAUSE, encode(request), timeout_ms=timeout_ms)
+        reply = decoded(payload, PauseReply)
+        self._buckets.merge(reply.facts)
+        return reply
+
+    # For all nodes.
+
+    async def _serve(self, peer: NodeId, payload: bytes) -> bytes:
+        return encode(await self._answer(decoded(payload, PauseRequest)))
+
+    async def _answer(self, request: PauseRequest) -> PauseReply:
+        name, buckets, engine = request.bucket, self._buckets, self._vnodes.engine
+        bucket = buckets.for_merge(name)
+        if request.facts:
+            buckets.merge(request.facts)
+        self._set_hold(name, is_held=request.holds)
+        if request.holds:
+            await self._drain(_HOLD_MS)
+        elif bucket.is_converted:
+            if self.on_told is not None:
+                await self.on_told(name)
+            if not await self._drain(self._drain_ms):
+                raise Unavailable("its requests under way do not end")
+            # The log keeps its order, so a sync of this record takes all earlier ones along.
+            await self._sync.on_disk(buckets.store(bucket))
+        spaces = bucket.space, bucket.space | ELEMENTS
+        return PauseReply(
+            buckets.export([name]),
+            self._vnodes.actor,
+            any(engine.scan(b"", b"\xff" * DIGEST_BYTES, 1, 1, space) for space in spaces),
+            bool(self._hints.statistics().present),
+        )
+
+    def _set_hold(self, name: bytes, *, is_held: bool) -> None:
+        if (lease := self._leases.pop(name, None)) is not None:
+            lease.cancel()
+        if is_held:
+            end = lambda: self._set_hold(name, is_held=False)  # noqa: E731
+            self._leases[name] = asyncio.get_running_loop().call_later(_LEASE_MS / 1000, end)
+        self._buckets.hold(name, is_held=is_held)
+        self.on_bucket(name)
+
+    async def _drain(self, timeout_ms: int) -> bool:
+        """Wait for the end of the requests and loans that exist now; False if the time is over first."""
+        flying, sent = self._batches.quorums.flying, self._calls.under_way
+        flights, messages, writers, loans = {*flying}, {*sent}, {*self._writers}, self._loans.all()
+        return await until(
+            lambda: (
+                flights.isdisjoint(flying)
+                and messages.isdisjoint(sent)
+                and writers.isdisjoint(self._writers)
+                and not (loans and loans & self._loans.all())
+            ),
+            timeout_ms,
+        )
+
+
+def being_converted(name: bytes) -> Unavailable:
+    """The refusal of a request that a conversion keeps from running."""
+    return Unavailable(
+        f"bucket {repr(name)[1:]} is being converted, as `sadik doctor` shows; nothing was done"
+    )

@@ -1,0 +1,37 @@
+"""Warnings about buckets whose programs need all keys in one place, and the command that cures them."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterable
+
+from sadik.members.layout import COPYING, Layout
+from sadik.members.view import order_by
+from sadik.node.buckets import Bucket
+
+
+def cure(name: bytes) -> str:
+    """The command that puts all keys of a bucket into one partition."""
+    text = name.decode(errors="replace")
+    is_plain = text.isprintable() and text.isascii() and not text.startswith("-")
+    return f"sadik bucket set {shlex.quote(text) if is_plain else 'NAME'} together=true"
+
+
+def at_risk(buckets: Iterable[Bucket]) -> list[Bucket]:
+    """The buckets with transactions on keys of several partitions, by name."""
+    return sorted((one for one in buckets if one.properties.updates == "one"), key=lambda one: one.name)
+
+
+def is_scattered(bucket: Bucket, layout: Layout) -> bool:
+    """Return True if no node coordinates all keys of a bucket in a layout."""
+    return bucket.is_exact or order_by(layout, bucket.properties.n, then=layout.step == COPYING)[1] < len(
+        layout.names
+    )
+
+
+def warning(name: bytes) -> str:
+    """A text for people about a bucket that a change of the layout will scatter."""
+    return (
+        f"bucket {repr(name)[1:]} has scripts or transactions on keys of several partitions, which will be "
+        f"refused with CROSSSLOT or not isolated: run `{cure(name)}`"
+    )

@@ -1,0 +1,288 @@
+"""A bucket with keys gets another placement or protocol, or is removed, beside clients and failures."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import random
+from collections import Counter
+
+import pytest
+
+from sadik.errors import SadikError
+from sadik.node.bucket_facts import Phase
+from sadik.node.buckets import ELEMENTS, BucketProperties, spare_of
+from tests.commands.nodes import OK, Error, serving
+from tests.node.cluster import BUCKET, run
+
+WRITES = [
+    ["SET", "string", "text"],
+    ["SET", "empty", ""],
+    ["SET", "ends", "1", "PXAT", 4_000_000_000_000],
+    ["INCRBY", "counter", 7],
+    ["SADD", "set", *range(1500)],
+    ["HSET", "{t}hash", "a", 1, "b", 2],
+    ["HINCRBY", "{t}hash", "n", 5],
+    ["PEXPIREAT", "{t}hash", 4_000_000_000_001],
+    ["ZADD", "sorted", 1.5, "x", "-inf", "y"],
+    ["ZINCRBY", "sorted", 2, "x"],
+    ["RPUSH", "list", *range(1300)],
+    ["LPUSH", "list", "first"],
+    ["XADD", "stream", "5-1", "f", "v"],
+    ["XADD", "stream", "6-1", "f", "w"],
+    ["XDEL", "stream", "6-1"],
+    ["SET", "gone", "x"],
+    ["DEL", "gone"],
+    *(["SET", f"key:{number}", number] for number in range(40)),
+]
+READS = [
+    ["MGET", "string", "empty", "ends", "counter", "gone", *(f"key:{number}" for number in range(40))],
+    *(["PEXPIRETIME", key] for key in ("string", "ends", "{t}hash", "set")),
+    ["SORT", "set"],
+    ["HMGET", "{t}hash", "a", "b", "n"],
+    ["ZRANGE", "sorted", 0, -1, "WITHSCORES"],
+    ["LRANGE", "list", 0, -1],
+    ["XRANGE", "stream", "-", "+"],
+]
+
+
+async def contents(caller):
+    return [*await caller.run("alone", READS), sorted(set(await caller("KEYS", "*")) - {"turns"})]
+
+
+async def change(caller, within_s=120, **properties):
+    await caller.send(["SADIK.BUCKET", "SET", json.dumps(properties)])
+    (reply,) = await caller.take(within_s=within_s)
+    return reply if isinstance(reply, Error) else json.loads(reply)
+
+
+async def filled(nodes, seed=1):
+    nodes.jitter(seed)
+    for name in nodes.names:
+        nodes.server(name)
+    caller = nodes.caller("n1")
+    assert not any(isinstance(reply, Error) for reply in await caller.run("alone", WRITES))
+    return await contents(caller)
+
+
+def phase_at(nodes, name):
+    conversion = nodes.node(name).buckets.get(BUCKET).conversion
+    return conversion.phase if conversion else None
+
+
+async def reached(nodes, name, phase):
+    for _ in range(200_000):
+        if phase_at(nodes, name) == phase:
+            return
+        await asyncio.sleep(0.00005)
+    raise AssertionError(f"{name} does not reach {phase}")
+
+
+def is_at_rest(nodes):
+    spares = [nodes.node(name).buckets.get(spare_of(BUCKET)) for name in nodes.lives]
+    is_paused = any(nodes.node(name).buckets.paused for name in nodes.lives)
+    return not is_paused and all(one.is_removed or not one.stored for one in spares)
+
+
+CHANGES = [
+    {"together": True},
+    {"partition": 0},
+    {"consistent": True},
+    {"together": False},
+    {"slots": False, "tags": True},
+    {"consistent": False, "tags": False},
+    {"slots": True},
+]
+
+
+@pytest.mark.parametrize("count", [1, 3, 5])
+def test_each_change_keeps_every_kind_of_key_while_clients_read_and_count(count):
+    async def story():
+        async with serving(count, "plain") as nodes:
+            before, last = await filled(nodes), nodes.names[-1]
+            counts, is_over = [], False
+
+            async def count_up(name):
+                caller = nodes.caller(name)
+                while not is_over:
+                    counts.append(await caller("INCR", "turns"))
+
+            async def read():
+                caller = nodes.caller(last)
+                while not is_over:
+                    assert await caller.pipeline([["GET", "string"], ["LLEN", "list"]]) == ["text", 1301]
+                    phases.add(phase_at(nodes, last))
+
+            phases = set()
+            clients = asyncio.gather(read(), *map(count_up, nodes.names[:2]))
+            for properties in CHANGES:
+                shown = await change(nodes.caller("n1"), **properties)
+                assert {name: shown.get(name, False) for name in properties} == properties, shown
+                assert await contents(nodes.caller(last)) == before, properties
+            is_over = True
+            await clients
+            assert sorted(counts) == list(range(1, len(counts) + 1))
+            assert count == 1 or {Phase.SAVING, Phase.FILLING} <= phases, "reads have waited"
+            caller = nodes.caller(last)
+            assert isinstance(await caller("XADD", "stream", "6-1", "f", "again"), Error)
+            assert await caller("HINCRBY", "{t}hash", "n", 1) == 6
+            await nodes.wait_until(lambda: is_at_rest(nodes), "the spare bucket is gone")
+            assert nodes.node(last).coordinator.buckets() == [BUCKET]
+
+    run(story())
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_nodes_that_die_in_any_phase_lose_nothing(seed):
+    rng = random.Random(seed)
+    phase = [Phase.SAVING, Phase.SAVED, Phase.FILLING, Phase.FILLING, Phase.FILLED][seed % 5]
+    kind, properties = rng.choice(
+        [("plain", {"together": True}), ("plain", {"consistent": True}), ("exact", {"together": True})]
+    )
+
+    async def story():
+        async with serving(4, kind, seed) as nodes:
+            before = await filled(nodes, seed)
+            await nodes.pass_s(2)
+            await nodes.caller("n1").send(["SADIK.BUCKET", "SET", json.dumps(properties)])
+            await reached(nodes, "n1", phase)
+            await nodes.pass_s(rng.uniform(0, 0.05) if phase == Phase.FILLING else 0)
+            victims = rng.choice([["n1"], ["n3"], list(nodes.names)])
+            for name in victims:
+                nodes.crash(name).power_cut(rng)
+            await nodes.pass_s(rng.choice([0.1, 20]))
+            await nodes.rest()
+            for name in nodes.names:
+                nodes.server(name)
+            await nodes.wait_until(lambda: is_at_rest(nodes), "the conversion has ended", within_s=120)
+            assert len({nodes.node(name).coordinator.properties(BUCKET) for name in nodes.names}) == 1
+            for name in ("n1", "n3"):
+                assert await contents(nodes.caller(name)) == before
+            assert await nodes.caller("n2")("INCR", "counter") == 8
+
+    run(story())
+
+
+def test_writes_go_on_when_the_driver_dies_before_the_bucket_is_touched():
+    async def story():
+        async with serving(3, "plain") as nodes:
+            before = await filled(nodes)
+            await nodes.caller("n1").send(["SADIK.BUCKET", "SET", '{"together": true}'])
+            await reached(nodes, "n2", Phase.SAVING)
+            await nodes.kill("n1")
+            assert await nodes.caller("n2")("SET", "turns", 1) == OK
+            assert await contents(nodes.caller("n3")) == before
+            assert not nodes.node("n3").coordinator.properties(BUCKET).together
+
+    run(story())
+
+
+def test_a_key_that_only_one_replica_has_is_kept_and_so_are_siblings():
+    async def story():
+        async with serving(3, "plain") as nodes:
+            caller = nodes.caller("n1")
+            await caller.pipeline([["SET", "lone", "x"], *(["SADIK.PUT", "two", "", one] for one in "ab")])
+            await nodes.pass_s(1)
+            for name in ("n1", "n2"):
+                nodes.node(name).engine.remove(nodes.digest(b"lone"))
+            assert (await change(caller, together=True))["together"]
+            assert await caller("GET", "lone") == "x"
+            assert sorted(nodes.values("n2", b"two")) == [b"a", b"b"]
+            assert (await change(caller, consistent=True))["consistent"]
+            assert await caller("GET", "two") == "b"
+
+    run(story())
+
+
+def test_a_change_is_refused_by_name_while_a_node_is_down():
+    async def story():
+        async with serving(3, "plain") as nodes:
+            await nodes.kill("n3")
+            caller = nodes.caller("n1")
+            reply = await change(caller, together=True)
+            assert "n3 cannot be reached; nothing was done" in reply.text
+            assert await caller("SET", "k", "v") == OK
+
+    run(story())
+
+
+def test_a_client_that_waits_for_an_element_gets_it_after_the_change():
+    async def story():
+        async with serving(5, "plain") as nodes:
+            waiter, caller = nodes.caller("n2"), nodes.caller("n1")
+            await caller("SET", "k", "v")
+            await waiter.send(["BLPOP", "jobs", 0])
+            await nodes.pass_s(0.1)
+            await change(caller, together=True)
+            await caller("RPUSH", "jobs", "one")
+            assert await waiter.take(within_s=1) == [["jobs", "one"]]
+
+    run(story())
+
+
+@pytest.mark.parametrize("kind", ["plain", "exact"])
+def test_a_removed_bucket_leaves_no_key_and_no_property_and_can_be_used_again(kind):
+    async def story():
+        async with serving(4, kind) as nodes:
+            await filled(nodes)
+            caller, coordinator = nodes.caller("n2"), nodes.node("n2").coordinator
+            await change(caller, ttl_ms=1_000_000)
+            assert await coordinator.remove_bucket(BUCKET)
+            assert not await coordinator.remove_bucket(BUCKET)
+            await nodes.pass_s(2)
+            await nodes.stop("n3")
+            await nodes.restart("n3")
+            for name in nodes.names:
+                node = nodes.node(name)
+                space = node.buckets.get(BUCKET).space
+                assert (node.coordinator.buckets(), node.coordinator.exact.buckets) == ([], {})
+                assert node.coordinator.properties(BUCKET) == BucketProperties(slots=True)
+                assert node.engine.count(space) == node.engine.count(space | ELEMENTS) == 0
+            assert await caller.pipeline([["KEYS", "*"], ["INCR", "counter"], ["TTL", "counter"]]) == [
+                [],
+                1,
+                -1,
+            ]
+            await nodes.pass_s(2)
+            assert all(nodes.node(name).coordinator.buckets() == [BUCKET] for name in nodes.names)
+            assert (await change(caller, consistent=True))["consistent"]
+            assert await caller("KEYS", "*") == ["counter"]
+
+    run(story())
+
+
+def test_flushes_and_other_changes_are_refused_during_a_conversion():
+    async def story():
+        async with serving(3, "plain") as nodes:
+            before = await filled(nodes)
+            converting = asyncio.ensure_future(change(nodes.caller("n1"), together=True))
+            await reached(nodes, "n2", Phase.FILLING)
+            coordinator = nodes.node("n2").coordinator
+            for work in (
+                coordinator.flush([BUCKET]),
+                coordinator.set_properties(BUCKET, BucketProperties(r=1)),
+            ):
+                with pytest.raises(SadikError, match="is being converted"):
+                    await work
+            assert (await converting)["together"]
+            assert await contents(nodes.caller("n2")) == before
+
+    run(story())
+
+
+def test_buckets_that_are_together_spread_evenly():
+    async def story():
+        async with serving(5, "plain") as nodes:
+            leads, holds = Counter(), Counter()
+            for number in range(20):
+                coordinator = nodes.node(nodes.names[number % 5]).coordinator
+                await coordinator.set_properties(b"b%d" % number, BucketProperties(together=True))
+                replicas = coordinator.view.preference(coordinator.properties(b"b%d" % number).partition, 3)
+                leads[replicas[0]] += 1
+                holds.update(replicas)
+            assert len(leads) == 5
+            assert set(leads.values()) <= {3, 4, 5}, leads
+            # With 16 partitions there are few sets of replicas to choose from.
+            assert set(holds.values()) <= {*range(9, 16)}, holds
+
+    run(story())
