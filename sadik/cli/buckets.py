@@ -179,10 +179,10 @@ def _as_option(ctx: click.Context, word: str) -> str:
         raise click.UsageError(
             f"{word!r} is no PROPERTY=VALUE; there are {', '.join(map(str, options))}", ctx
         )
-    if option.is_flag:
-        return (option.opts if click.BOOL.convert(value, option, ctx) else option.secondary_opts)[0]
     if not value:
         raise click.UsageError(f"{name}= needs a value", ctx)
+    if option.is_flag:
+        return (option.opts if click.BOOL.convert(value, option, ctx) else option.secondary_opts)[0]
     return option.opts[0] + ("=" if option.opts[0].startswith("--") else "") + value
 
 

@@ -18,6 +18,9 @@ def test_change_names_what_was_given_alone(sadik, scripted):
         (["--ttl-ms", "none", "--bytes", "none"], {"ttl_ms": None, "bytes_max": None}),
         (["--updates", "anywhere"], {"updates": "anywhere"}),
         (["--consistent"], {"consistent": True}),
+        (["together=true", "partition=0", "--no-lww"], {"together": True, "partition": 0, "lww": False}),
+        (["consistent=False", "ttl-ms=1d", "w=2"], {"consistent": False, "ttl_ms": 86_400_000, "w": 2}),
+        (["n=ams=2,fra=1", "bytes_max=none"], {"n": {"ams": 2, "fra": 1}, "bytes_max": None}),
         (["--updates", "default"], {"updates": None}),
         (["--no-lww", "--tags", "--siblings-max", "3"], {"lww": False, "tags": True, "siblings_max": 3}),
     ):
@@ -47,6 +50,11 @@ def test_buckets_are_listed_and_shown(sadik, scripted):
         (["set", "carts", "-w", "most"], "must be 1 to 16, not 'most', or default"),
         (["set", "carts", "-r", "0"], "must be 1 to 16"),
         (["set", "carts", "--ttl-ms", "soon"], "or none"),
+        (["set", "carts", "tgether=true"], "'tgether=true' is no PROPERTY=VALUE; there are n, r, w"),
+        (["set", "carts", "together"], "'together' is no PROPERTY=VALUE"),
+        (["set", "carts", "together=maybe"], "'maybe' is not a valid boolean"),
+        (["set", "carts", "together="], "together= needs a value"),
+        (["set", "together=true"], "say what is to change"),
         (["show", ""], "a bucket's name needs at least one byte"),
     ],
 )

@@ -81,7 +81,7 @@ class ClusterPort:
         self._others: dict[NodeId, Address] = {}
         self._linked_ms: dict[NodeId, int] = {}
         self._asking: dict[NodeId, asyncio.Task[None]] = {}
-        self._maps: dict[tuple[Targets, str], SlotMap] = {}
+        self._maps: dict[tuple[Targets, str, int | None], SlotMap] = {}
         self._view: View | None = None
         self._unfit: frozenset[NodeId] = frozenset()
         self._changed_ns = 0
@@ -107,13 +107,16 @@ class ClusterPort:
         """The present map of a bucket, for a client that has reached this node at ``host``."""
         self.look()
         view, me = self._coordinator.view, self._coordinator.node_id
-        targets = view.targets(self._coordinator.properties(bucket).n, bucket)
-        found = self._maps.get((targets, host))
+        properties = self._coordinator.properties(bucket)
+        targets = view.targets(properties.n, bucket)
+        partition = (properties.partition or 0) if properties.together else None
+        found = self._maps.get((targets, host, partition))
         if found is None:
             masters = {node: Master(node, self.id_of(node), one) for node, one in self._reached(host).items()}
             if len(self._maps) >= _MAPS_MAX:
                 self._maps.clear()
-            found = self._maps[targets, host] = SlotMap(view, targets, me, masters, self._unfit)
+            found = SlotMap(view, targets, me, masters, self._unfit, partition)
+            self._maps[targets, host, partition] = found
         return found
 
     def _reached(self, host: str) -> dict[NodeId, Address]:

@@ -51,6 +51,7 @@ class SlotMap:
         targets: Of the bucket that the map is for.
         masters: The nodes that have a port for clients of Redis Cluster, with this node among them.
         unfit: Nodes that should not coordinate.
+        partition: That of a bucket that is together. Its master gets all slots.
     Attributes:
         masters: The nodes that are up, sorted by name.
         me: The number of this node in ``masters``.
@@ -65,6 +66,7 @@ class SlotMap:
         me: NodeId,
         masters: Mapping[NodeId, Master],
         unfit: Collection[NodeId] = (),
+        partition: int | None = None,
     ) -> None:
         up = {node for node, is_up in zip(view.nodes, view.up, strict=True) if is_up and node in masters}
         self.masters = [masters[node] for node in sorted({*up, me})]
@@ -86,6 +88,8 @@ class SlotMap:
             if candidates.size and rows.size:
                 found = number[candidates[rows]]
                 owners[rows] = found[np.arange(len(rows)), (found >= 0).argmax(axis=1)]
+        if partition is not None:
+            owners[:] = owners[partition % len(owners)]
         self.owners: npt.NDArray[np.int64] = np.where(owners < 0, self.me, owners)
 
     def master_of(self, slot: int) -> Master:

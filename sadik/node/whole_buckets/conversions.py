@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from contextlib import aclosing
 from functools import partial
 from typing import Any, Final, NoReturn, TypeAlias
 
@@ -249,7 +250,8 @@ class Conversions:
         if not await until(lambda: self._view().layout.is_settled, 1000):
             raise InvalidRequest("the data of the last layout is still moving, as `sadik moves` shows")
         layout, before = self._view().layout.mark, await self._tell(name, own)
-        await self.copy_keys(source, destination, self._whole.all_keys(source))
+        async with aclosing(self._whole.all_keys(source)) as pages:
+            await self.copy_keys(source, destination, pages)
         after = await self._tell(name, own)
         if layout != self._view().layout.mark:
             raise Unavailable("the layout has changed during the copy")

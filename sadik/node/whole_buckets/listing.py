@@ -10,7 +10,7 @@ The owner lists a partition of an exact bucket, and a majority confirms the list
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncGenerator, Iterator, Sequence
 from functools import partial
 from itertools import pairwise
 from typing import Final
@@ -126,7 +126,7 @@ class Listing:
             width += width * is_whole
         return KeyPage(keys, cursor)
 
-    async def all_keys(self, bucket: bytes) -> AsyncIterator[list[bytes]]:
+    async def all_keys(self, bucket: bytes) -> AsyncGenerator[list[bytes], None]:
         """Pages of the keys that any replica has of a bucket without writes. Raises ``Unavailable``."""
         if bucket in self._exact:
             page = await self.page(bucket, 0, _STEP_KEYS)

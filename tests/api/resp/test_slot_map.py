@@ -90,3 +90,12 @@ def test_map_of_a_hundred_nodes_is_small_and_even() -> None:
     found = map_of(View(1, big, big.names[0], big.names), big.names[0])
     assert max(len(found.reply(name, 2)) for name in ("slots", "shards", "nodes")) < 128 * 1024
     assert set(Counter(found.owners.tolist()).values()) <= {9, 10, 11, 12}
+
+
+@given(up=SOME, partition=st.integers(0, 63))
+def test_the_coordinator_of_a_bucket_that_is_together_has_all_slots(up: set[NodeId], partition: int) -> None:
+    view = View(1, layout(5), NAMES[0], up)
+    spread = map_of(view, NAMES[0])
+    masters = {master.node: master for master in spread.masters}
+    found = SlotMap(view, view.targets(3), NAMES[0], masters, partition=partition)
+    assert list(found.ranges) == [(0, 16383, spread.owners[partition])]

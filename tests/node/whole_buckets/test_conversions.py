@@ -286,3 +286,80 @@ def test_buckets_that_are_together_spread_evenly():
             assert set(holds.values()) <= {*range(9, 16)}, holds
 
     run(story())
+
+
+def test_another_node_goes_on_when_the_driver_is_removed_for_good():
+    async def story():
+        async with serving(4, "plain") as nodes:
+            before = await filled(nodes)
+            await nodes.caller("n4").send(["SADIK.BUCKET", "SET", '{"together": true}'])
+            await reached(nodes, "n1", Phase.FILLING)
+            await nodes.kill("n4")
+            assert await nodes.caller("n2")("GET", "string") == "text"
+            reply = await nodes.caller("n2")("SADIK.PUT", "k", "", "v", "TIMEOUT_MS", 100)
+            assert reply.text.endswith("is being converted, as `sadik doctor` shows; nothing was done")
+            operator = nodes.node("n1").administration
+            await operator.commit(
+                (await operator.stage({"action": "leave", "node": "n4"}))["version"], force=False
+            )
+            await nodes.pass_s(5)
+            operator.remove("n4")
+            await nodes.wait_until(lambda: is_at_rest(nodes), "the conversion has ended", within_s=120)
+            assert nodes.node("n2").coordinator.properties(BUCKET).together
+            assert await contents(nodes.caller("n3")) == before
+
+    run(story())
+
+
+@pytest.mark.parametrize("seed", [0, *(pytest.param(one, marks=pytest.mark.deep) for one in range(1, 10))])
+def test_no_acknowledged_write_is_lost_among_rival_changes_crashes_and_splits(seed):
+    rng = random.Random(seed)
+
+    async def story():
+        async with serving(rng.choice([3, 4]), "plain", seed) as nodes:
+            before, replies, is_over = await filled(nodes, seed), {}, False
+
+            async def add():
+                while not is_over:
+                    number = len(replies)
+                    replies[number], caller = None, nodes.caller(rng.choice(sorted(nodes.lives)))
+                    await caller.send(
+                        ["SADD", "turns", number] if number % 2 else ["HSET", "{turns}", number, 1]
+                    )
+                    (replies[number],) = await caller.take(within_s=2)
+                    await nodes.pass_s(rng.uniform(0, 0.02))
+
+            writers = asyncio.gather(add(), add())
+            await nodes.caller("n1")("HSET", "{turns}", "first", 1)
+            for _ in range(5):
+                for name in rng.sample(nodes.names, rng.choice([1, 2])):
+                    properties = {rng.choice(["together", "consistent", "slots"]): rng.random() < 0.6}
+                    await nodes.caller(name).send(["SADIK.BUCKET", "SET", json.dumps(properties)])
+                await nodes.pass_s(rng.uniform(0, 0.25))
+                if (fault := rng.choice([None, nodes.kill, nodes.cut_off])) is not None:
+                    await fault(rng.choice(nodes.names))
+                await nodes.pass_s(rng.uniform(0, 1.5))
+                for name in [name for name in nodes.names if name not in nodes.lives]:
+                    await nodes.restart(name, agreed=False)
+                    nodes.server(name)
+                await nodes.heal()
+                await nodes.wait_until(lambda: is_at_rest(nodes), "the conversion has ended", within_s=120)
+            is_over = True
+            await writers
+            await nodes.pass_s(3)
+            await nodes.wait_until(nodes.no_hints, "all hints are delivered", within_s=60)
+            caller = nodes.caller("n2")
+            if not nodes.node("n2").coordinator.is_exact(BUCKET):
+                await caller("SADIK.QUORUM", "R", 3)
+            found = {*await caller("SMEMBERS", "turns"), *await caller("HKEYS", "{turns}")}
+            assert {str(number) for number, reply in replies.items() if reply == 1} <= found
+            refused = [
+                one
+                for one, reply in replies.items()
+                if reply != 1 and reply.text.endswith("nothing was done")
+            ]
+            assert found.isdisjoint(map(str, refused))
+            await caller("DEL", "{turns}")
+            assert await contents(caller) == before
+
+    run(story())

@@ -1,0 +1,81 @@
+"""The overview names buckets that outgrow their nodes, need ``together``, or are being converted."""
+
+from __future__ import annotations
+
+import pytest
+
+from sadik.api.disk import Disk
+from sadik.api.overview import buckets
+from sadik.node.bucket_facts import Phase
+from tests.api.overview.test_overview import by_name, overview_of
+from tests.commands.nodes import serving
+from tests.node.cluster import run
+from tests.node.whole_buckets.test_conversions import change, filled, reached
+
+
+def watch(nodes, disk=None):
+    return {name: overview_of(nodes, name, disk=disk) for name in nodes.lives}["n1"]
+
+
+async def looked_at(overview):
+    document = await overview.document()
+    by_name(document)
+    return document, [one for one in document["troubles"] if one["text"].startswith("Bucket")]
+
+
+@pytest.mark.parametrize(
+    ("free", "large", "reason"),
+    [(1 << 40, 1 << 30, ""), (100_000, 1 << 30, "than is left"), (1 << 40, 100_000, "an average other node")],
+)
+def test_a_bucket_that_outgrows_its_nodes_is_shown(monkeypatch, free, large, reason):
+    monkeypatch.setattr(buckets, "LARGE_BYTES", large)
+
+    async def story():
+        async with serving(5, "plain") as nodes:
+            caller = nodes.caller("n1")
+            await change(caller, together=True)
+            await caller.pipeline([["SET", number, "v" * 1000] for number in range(200)])
+            await nodes.pass_s(1)
+            document, troubles = await looked_at(watch(nodes, Disk(free, 1 << 41)))
+            (shown,) = document["together"]
+            assert (shown["bucket"], shown["keys"], shown["nodes"]) == (
+                "0",
+                200,
+                sorted(nodes.preference(b"k")[:3]),
+            )
+            assert 200_000 < shown["bytes"] < 250_000
+            assert (bool(shown["outgrows"]), len(troubles)) == (bool(reason), bool(reason))
+            assert all(one["text"].endswith(reason) for one in troubles)
+
+    run(story())
+
+
+@pytest.mark.parametrize(
+    ("count", "kind", "warns"), [(3, "plain", False), (4, "plain", True), (1, "exact", True)]
+)
+def test_a_bucket_whose_transactions_are_not_isolated_is_named_until_it_is_cured(count, kind, warns):
+    async def story():
+        async with serving(count, kind) as nodes:
+            caller = [nodes.caller(name) for name in reversed(nodes.names)].pop()
+            await caller.run("multi", [["SET", "a", 1], ["SET", "b", 1]])
+            overview = watch(nodes)
+            advices = [one["advice"] for one in (await looked_at(overview))[1]]
+            assert ["sadik bucket set 0 together=true" in one for one in advices] == [True] * warns
+            await change(caller, updates="spread")
+            assert not (await looked_at(overview))[1]
+
+    run(story())
+
+
+def test_a_conversion_that_waits_names_the_node():
+    async def story():
+        async with serving(3, "plain") as nodes:
+            await filled(nodes)
+            await nodes.caller("n1").send(["SADIK.BUCKET", "SET", '{"together": true}'])
+            await reached(nodes, "n3", Phase.FILLING)
+            await nodes.kill("n3")
+            await nodes.pass_s(5)
+            ((level, text, _),) = map(dict.values, (await looked_at(watch(nodes)))[1])
+            assert (level, text.endswith("n3 cannot be reached")) == ("error", True), text
+
+    run(story())
