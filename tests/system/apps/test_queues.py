@@ -110,9 +110,16 @@ def test_celery(serve):
 
     server = serve("celery")
     app = Celery("shop", broker=server.url, backend=server.url)
+    app.conf.broker_channel_error_retry = True
     task, results = app.task(name="work")(work), []
+
+    def receive():
+        # The node must not die while the worker stores a result, because Celery would drop it.
+        number = done()
+        return results[number].get(timeout=PATIENCE_S) // 2
+
     with start_worker(app, pool="threads", concurrency=2, perform_ping_check=False, loglevel="ERROR"):
-        server.both_halves(lambda number: results.append(task.delay(number)), done)
+        server.both_halves(lambda number: results.append(task.delay(number)), receive)
         assert results[-1].get(timeout=PATIENCE_S) == 2 * (2 * HALF - 1)
 
 
