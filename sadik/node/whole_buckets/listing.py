@@ -201,8 +201,8 @@ class Listing:
         ordered = sorted(found)
         if len(ordered) > count:
             # Keys of one position stay together.
-            following = min(following, _position(ordered[count - 1]) + 1)
-        chosen = {key: found[key] for key in ordered if _position(key) < following}
+            following = min(following, position_of(ordered[count - 1]) + 1)
+        chosen = {key: found[key] for key in ordered if position_of(key) < following}
         return chosen, following, following == end
 
     async def _ask(self, node: NodeId, request: ScanRequest) -> tuple[Found, bytes]:
@@ -250,7 +250,7 @@ class Listing:
                 ):
                     # Keys of one position stay together.
                     is_full = True
-                    last = min(last, _end_of(_position(after)))
+                    last = min(last, _end_of(position_of(after)))
             if is_full:
                 # If no key follows, this page is the last one. The client gets no empty page.
                 return found, last if scan(last, request.stop, 1, _STEP_BYTES, bucket.space) else b""
@@ -332,8 +332,8 @@ class Listing:
         return encode(ScanReply(list(found.values()), last))
 
 
-def _position(key: bytes) -> int:
-    return int.from_bytes(key[:8], "big") >> (64 - CURSOR_BITS)
+def position_of(digest: bytes) -> int:
+    return int.from_bytes(digest[:8], "big") >> (64 - CURSOR_BITS)
 
 
 def _end_of(position: int) -> bytes:

@@ -31,7 +31,7 @@ from sadik.node.quorums import name_of
 from sadik.node.records import Record
 from sadik.node.repair.hints import HintStore
 from sadik.node.vnode import Vnodes
-from sadik.node.whole_buckets.listing import CURSOR_BITS, Listing
+from sadik.node.whole_buckets.listing import Listing
 from sadik.node.whole_buckets.messages import (
     CountReply,
     CountRequest,
@@ -42,6 +42,7 @@ from sadik.node.whole_buckets.messages import (
     TruncateReply,
     TruncateRequest,
 )
+from sadik.node.whole_buckets.sampling import Sampling
 from sadik.storage.service import SyncService
 
 _COLLECTIONS: Final = {
@@ -66,6 +67,7 @@ class BucketRequests:
 
     Attributes:
         scan, all_keys: ``Listing.page`` and ``Listing.all_keys``.
+        random_key: ``Sampling.random_key``.
     """
 
     def __init__(
@@ -86,10 +88,10 @@ class BucketRequests:
         self._peers = peers
         self._hints = hints
         self._exact = exact.buckets
-        self._entropy = entropy
         self._timeout_ms = timeout_ms
         listing = Listing(batches, vnodes, exact, peers, timeout_ms)
         self.scan, self.all_keys = listing.page, listing.all_keys
+        self.random_key = Sampling(listing, vnodes.buckets, lambda: batches.view, entropy).random_key
         peers.serve(Kind.COUNT, self._serve_count)
         peers.serve(Kind.EXPLAIN, self._serve_explain)
         peers.serve(Kind.TRUNCATE, self._serve_truncate)
@@ -97,17 +99,6 @@ class BucketRequests:
     async def _ask(self, node: NodeId, kind: Kind, request: msgspec.Struct, reply: type[_Reply]) -> _Reply:
         payload = await self._peers.call(node, kind, encode(request), timeout_ms=self._timeout_ms)
         return decoded(payload, reply)
-
-    async def random_key(self, bucket: bytes) -> bytes | None:
-        """Some existing key: the first one after a random position, or the first of all."""
-        start = int.from_bytes(self._entropy.random_bytes(8), "big") >> (64 - CURSOR_BITS)
-        for first in (start, 0):
-            page = await self.scan(bucket, first, 1)
-            while not page.keys and page.cursor:
-                page = await self.scan(bucket, page.cursor, 1)
-            if page.keys:
-                return page.keys[0]
-        return None
 
     async def count(self, bucket: bytes) -> int:
         """The approximate number of keys in a bucket.
