@@ -107,6 +107,57 @@ def test_upgrade_and_way_back_under_load(released: Path, tmp_path: Path) -> None
 
 
 @pytest.mark.timeout(600)
+def test_way_back_from_a_bucket_that_was_together(released: Path, tmp_path: Path) -> None:
+    """The steps of the manual are enough. Until then the released version stays out."""
+    cluster = Cluster(tmp_path / "cluster", 3, options=["--partitions", "16"])
+    first, *_, last = cluster.nodes
+    keys = [b"key%d" % number for number in range(30)]
+    script = (b"EVAL", b"redis.call('INCR', KEYS[1]) return redis.call('INCR', KEYS[2])", b"2")
+
+    def change(bucket: str, **properties: bool) -> str:
+        try:
+            first.document("PATCH", f"/v1/buckets/{bucket}", properties)
+        except HttpProblem as problem:
+            return str(problem.document["detail"])
+        return ""
+
+    for node in cluster.nodes:
+        node.tree = released
+    with cluster:
+        cluster.start()
+        cluster.join(cluster.nodes[1:])
+        for database in (b"0", b"1", b"2"):
+            writes = [(b"SELECT", database), *((b"SET", key, key) for key in keys)]
+            assert {*first.pipeline(writes)} == {b"+OK"}
+        for node in cluster.nodes:
+            if node is last:
+                assert "newer version of Sadik on node n3" in change("0", together=True)
+            replace_version(cluster, node, None)
+        wait_until(lambda: not change("0", together=True), 30, "the bucket is together")
+        assert (change("1", consistent=True), change("1", consistent=False)) == ("", "")
+        assert first.request("DELETE", "/v1/buckets/2")[0] < 300
+        # Database 3 gets one coordinator by itself.
+        assert first.pipeline([(b"SELECT", b"3"), *((*script, key, b"sum") for key in keys)])[-1] == b":30"
+        assert last.stop() == 0
+        last.tree = released
+        with pytest.raises(RuntimeError):
+            last.start()
+        last.tree = None
+        last.start()
+        cluster.wait_ready()
+        wait_until(lambda: not change("0", together=False), 30, "the bucket is spread")
+        for node in cluster.nodes:
+            replace_version(cluster, node, released)
+            for database, expected in ((b"0", keys), (b"1", keys), (b"3", [b"1"] * len(keys))):
+                assert (
+                    node.pipeline([(b"SELECT", database), *((b"GET", key) for key in keys)])[1:] == expected
+                )
+            assert node.pipeline([(b"SELECT", b"2"), (b"EXISTS", *keys)])[1] == b":0"
+        for node in cluster.nodes:
+            assert node.pipeline([(b"SELECT", b"1"), (b"SET", node.name.encode(), b"v")])[1] == b"+OK"
+
+
+@pytest.mark.timeout(600)
 def test_slots_in_a_cluster_of_an_earlier_version(earlier: Path, tmp_path: Path) -> None:
     """Its data stays where it is. Cluster clients use the upgraded nodes, and slots wait for all of them."""
     cluster = Cluster(tmp_path / "cluster", 2)
