@@ -27,7 +27,7 @@ def backups_of(node: Node, resp: RespServer, files: Files, entropy: Entropy, wor
         entropy=entropy,
         worker=worker,
         pace=Pace(node.admission),
-        check=node.coordinator.pauses.check_none,
+        conversions=node.coordinator.pauses.mark,
     )
     restoring = Restoring(
         me=NodeId(node.birth.node_id),

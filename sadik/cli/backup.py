@@ -346,8 +346,8 @@ def backup(session: Session, directory: str, since: str | None, partial: bool) -
 def _hold(session: Session, nodes: dict[str, Remote], members: whole_nodes.Parts) -> list[Held]:
     """A checkpoint of each log of each process.
 
-    Old replicas give data back once a layout has settled. Where that happens between two checkpoints, a key
-    may be in neither: then all are made again.
+    Old replicas give data back once a layout has settled, and the conversion of a bucket moves its keys.
+    Where that happens between two checkpoints, a key may be in neither: then all are made again.
     """
     groups = whole_nodes.by_node(members)
     for _ in range(_TRIES):
@@ -360,7 +360,9 @@ def _hold(session: Session, nodes: dict[str, Remote], members: whole_nodes.Parts
                     named = {"process": node} if len(groups[node_of(node)]) > 1 else {}
                     document = remote.post("/v1/checkpoints", {"of": log, **named}, timeout_s=_HOLD_S)
                     held.append(Held(node, remote, log, document))
-            if _step(session) == before:
+            # The two checkpoints of the last node have all other checkpoints of data between them.
+            marks = {(one.node, one.document.get("conversions")) for one in held}
+            if len(marks) == len(nodes) and _step(session) == before:
                 return held
         except BaseException:
             for one in held:
@@ -368,7 +370,7 @@ def _hold(session: Session, nodes: dict[str, Remote], members: whole_nodes.Parts
             raise
         for one in held:
             one.release()
-    detail = "the layout keeps changing: try again when `sadik moves` says that nothing moves"
+    detail = "the layout or a bucket keeps changing: try again when `sadik moves` says that nothing moves"
     raise RemoteError({"code": "CONFLICT", "detail": detail, "outcome": "refused"})
 
 

@@ -21,7 +21,7 @@ _COUNT: Final = Setting("count", "", 1, _COPIES_MAX)
 _TIME: Final = Setting("milliseconds", "", 1, 1 << 48)
 _DEFAULT: Final = "default"
 _CONVERTING: Final = frozenset({"tags", "slots", "together", "partition", "consistent"})
-_CONVERSION_S: Final = 86_400.0
+CONVERSION_S: Final = 86_400.0
 
 
 class _Copies(click.ParamType[int | dict[str, int]]):
@@ -195,7 +195,7 @@ def _change(session: Session, /, name: str, **given: Any) -> None:
     if not changes:
         raise click.UsageError("say what is to change")
     converts = not _CONVERTING.isdisjoint(changes)
-    document = session.remote.patch(_path(name), changes, timeout_s=_CONVERSION_S if converts else None)
+    document = session.remote.patch(_path(name), changes, timeout_s=CONVERSION_S if converts else None)
     session.show(document, *tables.status(document))
 
 

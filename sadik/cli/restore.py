@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import cycle
 from typing import Any, Final
 
@@ -21,12 +22,14 @@ from sadik.backup.originals import opened
 from sadik.backup.verification import Finding, damages_of
 from sadik.cli import tables
 from sadik.cli.backup import Backup, note_reading, told
+from sadik.cli.buckets import CONVERSION_S
 from sadik.cli.remote import Document, Remote, RemoteError
 from sadik.cli.session import Asking, Session, people
 from sadik.env.clock import SystemClock
 from sadik.env.files import SystemFiles
 from sadik.errors import StorageError, WrongFormat
-from sadik.node.buckets import BucketProperties, BucketRegistry
+from sadik.node.bucket_facts import Phase
+from sadik.node.buckets import BucketProperties, BucketRegistry, spare_of
 from sadik.storage.engine import Engine
 
 _AT_ONCE: Final = 2
@@ -35,7 +38,9 @@ _PLACING: Final = ("consistent", "together", "slots", "tags")
 _PATIENCE_S: Final = 60.0
 """How long a packet is sent again that no node takes: a node starts again in less."""
 _PAUSE_S: Final = 0.5
+_LOOK_S: Final = 0.1
 _REASONS_SHOWN: Final = 8
+_JSON: Final = {"Content-Type": "application/json"}
 _BYTES: Final = {"Content-Type": "application/octet-stream"}
 
 
@@ -141,7 +146,7 @@ def restore(session: Session, directory: str) -> int:
         if not engines:
             raise WrongFormat(f"nothing in {directory} can be read")
         merged = Merged(engines)
-        set_buckets(session, merged.buckets)
+        afterwards = set_buckets(session, merged.buckets)
         run = Restore(remotes)
         columns = [TextColumn("restoring"), BarColumn(), TaskProgressColumn(), TimeRemainingColumn()]
         console = people(stderr=True)
@@ -156,6 +161,9 @@ def restore(session: Session, directory: str) -> int:
                     exact.packets(), lambda: progress.update(task, completed=exact.position), is_exact=True
                 )
             )
+    for change in afterwards:
+        change()
+    gaps = [*map(str, exact.gaps), *half_converted(merged.buckets)]
     unreadable = len(merged.unreadable | exact.unreadable)
     document = {
         "records": run.sets,
@@ -164,18 +172,20 @@ def restore(session: Session, directory: str) -> int:
         "refused": run.refused,
         "reasons": run.reasons,
         "unreadable": unreadable,
-        "gaps": [str(gap) for gap in exact.gaps],
+        "gaps": gaps,
         "damages": [damage._asdict() for damage in damages],
     }
     session.show(document, f"{tables.counted(run.sets, 'record')} merged")
     if run.hidden:
         what = tables.counted(run.hidden, "record")
-        session.note(f"{what} stay hidden: their bucket was flushed after they were written", "yellow")
+        session.note(
+            f"{what} stay hidden: their bucket was flushed or converted after they were written", "yellow"
+        )
     if run.kept:
         what = tables.counted(run.kept, "key")
         session.note(f"exact buckets keep their own values of {what}", "yellow")
-    for gap in exact.gaps:
-        session.note(str(gap), "red")
+    for gap in gaps:
+        session.note(gap, "red")
     if unreadable:
         what = tables.counted(unreadable, "key")
         session.note(f"{what} cannot be read from any copy of the backup", "red")
@@ -185,7 +195,7 @@ def restore(session: Session, directory: str) -> int:
         session.note(f"{tables.counted(run.refused, 'record')} refused", "red")
     if damages:
         session.note("the backup is damaged: data that no other node's copy has is missing", "red")
-    return 1 if run.refused or damages or exact.gaps else 0
+    return 1 if run.refused or damages or gaps else 0
 
 
 def _all(merged: Merged, hints: list[Engine]) -> Iterator[tuple[int, bytes]]:
@@ -194,13 +204,27 @@ def _all(merged: Merged, hints: list[Engine]) -> Iterator[tuple[int, bytes]]:
         yield from hinted_packets(engine, merged)
 
 
-def set_buckets(session: Session, buckets: BucketRegistry) -> None:
+def half_converted(buckets: BucketRegistry) -> Iterator[str]:
+    """The buckets whose keys were on their way back from a spare bucket when a node stopped."""
+    for name, bucket in buckets.by_name.items():
+        if bucket.conversion is not None and bucket.conversion.phase == Phase.FILLING:
+            spare = escape(spare_of(name))
+            yield f"bucket {escape(name)} was being converted, and may lack keys: export them from {spare}"
+
+
+def set_buckets(session: Session, buckets: BucketRegistry) -> list[Callable[[], None]]:
     """Give buckets their properties, unless the cluster has others for them than the defaults, or cannot have
     these: it may have other sites.
 
-    A bucket gets the placement and the kind of the backup only while it has no keys. A conversion would write
-    the keys anew, and hide all older ones of the backup.
+    A bucket gets the placement and the kind of the backup only while it has no keys, because a conversion
+    pauses the writes of its clients.
+
+    Returns:
+        The changes that must wait until the keys are restored. The conversion of a plain bucket with records,
+        even tombstones, hides all older keys.
     """
+    used = session.remote.get("/v1/buckets")["buckets"]
+    afterwards: list[Callable[[], None]] = []
     for name in buckets.listed():
         wanted = buckets.get(name).properties
         if wanted == BucketProperties():
@@ -219,8 +243,11 @@ def set_buckets(session: Session, buckets: BucketRegistry) -> None:
             _set_ordinary(session, name, wanted, known)
         if refusal:
             session.note(refusal, "yellow")
+        elif placed and escape(name) in used and not wanted.consistent:
+            afterwards.append(partial(_change, session, name, placed, otherwise))
         elif placed:
             _change(session, name, placed, otherwise)
+    return afterwards
 
 
 def _set_ordinary(session: Session, name: bytes, wanted: BucketProperties, known: BucketProperties) -> None:
@@ -250,14 +277,29 @@ def _has_keys(session: Session, name: bytes) -> bool:
 
 
 def _change(session: Session, name: bytes, document: Document, otherwise: str) -> None:
-    """Change the properties of a bucket. If the cluster refuses, say what holds ``otherwise``."""
+    """Change the properties of a bucket. If the cluster refuses, say what holds ``otherwise``.
+
+    A bucket that has got another N moves data, and the cluster refuses some changes until that is over.
+    """
     path, body = f"/v1/buckets/{escape(name)}", msgspec.json.encode(document)
-    try:
-        session.remote.ask("PATCH", path, headers={"Content-Type": "application/json"}, body=body)
-    except RemoteError as error:
-        if error.status != 400:
-            raise
-        session.note(f"bucket {escape(name)} {otherwise}: {error}", "yellow")
+    for is_last in (False, True):
+        try:
+            session.remote.ask("PATCH", path, headers=_JSON, body=body, timeout_s=CONVERSION_S)
+            return
+        except RemoteError as error:
+            if error.status != 400:
+                raise
+            if is_last:
+                session.note(f"bucket {escape(name)} {otherwise}: {error}", "yellow")
+            else:
+                asyncio.run(_wait_for_moves(session.remote))
+
+
+async def _wait_for_moves(remote: Remote) -> None:
+    for _ in range(round(_PATIENCE_S / _LOOK_S)):
+        if (await asyncio.to_thread(remote.get, "/v1/layout"))["step"] == "settled":
+            return
+        await asyncio.sleep(_LOOK_S)
 
 
 COMMANDS: Final[tuple[click.Command, ...]] = (restore,)

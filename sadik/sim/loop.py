@@ -17,7 +17,7 @@ import contextvars
 import random
 import socket
 import threading
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from functools import partial
 from typing import Any, Final, NoReturn, Protocol, TypeVar
@@ -272,14 +272,28 @@ def _nothing_real() -> Iterator[None]:
         socket.socket.__init__ = make  # type: ignore[method-assign]
 
 
-def run(story: Coroutine[Any, Any, T], factory: Callable[[], VirtualLoop] = VirtualLoop) -> T:
-    """Run a story in virtual time; what it has left behind is abandoned."""
+@contextmanager
+def in_steps(factory: Callable[[], VirtualLoop] = VirtualLoop) -> Iterator[Callable[[Awaitable[Any]], Any]]:
+    """Gives a function that runs one step of a story in virtual time. Between two steps the world stands
+    still. What the story has left behind is abandoned.
+    """
     loop = factory()
     asyncio.set_event_loop(loop)
-    try:
+
+    def step(work: Awaitable[Any]) -> Any:
         with _nothing_real():
-            return loop.run_until_complete(story)
+            return loop.run_until_complete(work)
+
+    try:
+        yield step
     finally:
         loop.abandon()
         asyncio.set_event_loop(None)
         loop.close()
+
+
+def run(story: Coroutine[Any, Any, T], factory: Callable[[], VirtualLoop] = VirtualLoop) -> T:
+    """Run a story in virtual time; what it has left behind is abandoned."""
+    with in_steps(factory) as step:
+        result: T = step(story)
+        return result

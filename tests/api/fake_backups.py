@@ -16,7 +16,8 @@ class FakeCheckpoints:
     async def begin(self, part: str) -> dict[str, Any]:
         self._fail()
         files = [{"name": f"{part}/0000000001.segment", "bytes": 5}]
-        return {"checkpoint": "c", "path": "/data", "contents": {"BIRTH": "e30="}, "files": files}
+        contents = {"BIRTH": "e30="}
+        return {"checkpoint": "c", "path": "/data", "conversions": "0", "contents": contents, "files": files}
 
     async def read(self, checkpoint: str, name: str, offset: int) -> bytes:
         self._fail()

@@ -9,8 +9,10 @@ import pytest
 
 from sadik.api.http.bodies import decode_properties, properties_document
 from sadik.cli.remote import Answer, RemoteError
-from sadik.cli.restore import set_buckets
-from sadik.node.buckets import BucketProperties, BucketRegistry
+from sadik.cli.restore import half_converted, set_buckets
+from sadik.ids import NodeId
+from sadik.node.bucket_facts import Conversion, Phase
+from sadik.node.buckets import BucketProperties, BucketRegistry, spare_of
 from sadik.storage.memory_engine import MemoryEngine
 
 
@@ -24,6 +26,9 @@ class Cluster:
         self.notes: list[str] = []
         self.remote = self
 
+    def get(self, path: str) -> object:
+        return {"buckets": ["carts"] * self.has_keys, "step": "settled"}
+
     def parsed(self, answer: Answer) -> object:
         return json.loads(answer.body)
 
@@ -35,6 +40,7 @@ class Cluster:
         headers: dict[str, str] | None = None,
         body: bytes = b"",
         query: object = None,
+        timeout_s: float | None = None,
     ) -> Answer:
         if path == "/v1/kv/carts":
             return Answer(200, {}, json.dumps({"keys": ["k"] * self.has_keys, "cursor": None}).encode())
@@ -132,3 +138,11 @@ def test_bucket_becomes_exact_without_its_other_properties_unless_it_has_keys(
     set_buckets(cluster, buckets)
     assert (cluster.properties.n, bool(cluster.properties.consistent)) == (known.n, is_exact)
     assert cluster.notes[-1].startswith(f"bucket carts {note}")
+
+
+@pytest.mark.parametrize("phase", Phase)
+def test_a_node_that_stopped_while_it_filled_a_bucket_names_the_spare_one(phase: Phase) -> None:
+    buckets = BucketRegistry(MemoryEngine())
+    buckets.convert(b"carts", Conversion(1, phase, 0, NodeId("n1"), True, b"{}"))
+    named = [gap.split()[-1].encode() for gap in half_converted(buckets)]
+    assert named == [spare_of(b"carts")] * (phase == Phase.FILLING)

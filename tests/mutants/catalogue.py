@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from tests.mutants import (
+    backups,
     causality,
     coordination,
     disks,
@@ -41,6 +42,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     *exact.MUTANTS,
     *rebuilding.MUTANTS,
     *rare_states.MUTANTS,
+    *backups.MUTANTS,
     *redirects.MUTANTS,
 )
 

@@ -16,7 +16,7 @@ import pytest
 
 from tests.api import test_accounts_as_a_model
 from tests.api.resp import test_following_moved
-from tests.backup import test_round_trips
+from tests.backup import test_every_kind, test_round_trips
 from tests.kernels import test_quorum_sites
 from tests.mutants.mutant import Mutant
 from tests.node import (
@@ -49,7 +49,14 @@ _STORIES = {
 }
 _CLAIMS = _STORIES | {
     name: value
-    for module in (test_one_cluster, test_one_cluster_moves, test_copying, test_last_copy, test_rare_states)
+    for module in (
+        test_every_kind,
+        test_one_cluster,
+        test_one_cluster_moves,
+        test_copying,
+        test_last_copy,
+        test_rare_states,
+    )
     for name, value in vars(module).items()
 }
 STORIES = frozenset(_STORIES)

@@ -322,11 +322,13 @@ class Checkpoint(TypedDict):
 
     Attributes:
         path: The data directory.
+        conversions: Changes with each conversion of a bucket. Checkpoints fit together only without one.
         contents: Small files by name, in base64.
     """
 
     checkpoint: str
     path: str
+    conversions: str
     contents: dict[str, Base64]
     files: list[CheckpointFile]
 

@@ -61,7 +61,7 @@ class Checkpoints:
     Args:
         directory: The data directory.
         parts: By the name of their directories.
-        check: Raises ``Unavailable`` while a copy of the logs would not be whole.
+        conversions: ``Pauses.mark``.
     """
 
     def __init__(
@@ -74,9 +74,9 @@ class Checkpoints:
         entropy: Entropy,
         worker: Worker,
         pace: Pace,
-        check: Callable[[], None] = lambda: None,
+        conversions: Callable[[], str] = str,
     ) -> None:
-        self._check = check
+        self._conversions = conversions
         self._directory = directory
         self._parts = parts
         self._files = files
@@ -99,7 +99,7 @@ class Checkpoints:
         """
         if part not in self._parts:
             raise InvalidRequest(f"a node has {' and '.join(self._parts)}, and no {part[:64]!r}")
-        self._check()
+        conversions = self._conversions()
         engine, sync = self._parts[part]
         if not isinstance(engine, LogEngine):
             name = engine.statistics().engine
@@ -130,6 +130,7 @@ class Checkpoints:
         return {
             "checkpoint": name,
             "path": self._directory,
+            "conversions": conversions,
             "contents": {name: base64.b64encode(data).decode() for name, data in contents.items()},
             "files": [{"name": name, "bytes": file.bytes} for name, file in files.items()],
         }

@@ -80,10 +80,10 @@ class Pauses:
         """Return when a paused bucket has changed."""
         await self._changed.setdefault(name, asyncio.Event()).wait()
 
-    def check_none(self) -> None:
-        """Raise ``Unavailable`` while any bucket is being converted."""
+    def mark(self) -> str:
+        """A text that each conversion changes. Raises ``Unavailable`` while a bucket is being converted."""
         with self.writing(self._buckets.paused):
-            pass
+            return str(sum(one.conversion.stamp for one in self._buckets.by_name.values() if one.conversion))
 
     @contextmanager
     def writing(self, names: Collection[bytes]) -> Iterator[None]:

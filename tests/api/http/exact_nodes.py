@@ -6,9 +6,8 @@ import asyncio
 import json
 from weakref import WeakKeyDictionary
 
+from sadik.api.backups import backups_of
 from sadik.api.http import HttpLimits, HttpServer, openapi
-from sadik.api.http.backup_routes import Backups
-from sadik.api.http.lines import Lines
 from sadik.metrics import Registry
 from tests.api.http_harness import Client
 from tests.api.openapi_checker import Checker
@@ -54,7 +53,6 @@ def _server(one, name):
     if life not in _servers:
         one.connect(name)
         node, resp = life.node, life.server
-        lines = Lines(node.coordinator, resp.values, resp.run, resp.find_refused, life.clock, 1 << 20)
         _servers[life] = HttpServer(
             node.coordinator,
             node.config,
@@ -63,7 +61,7 @@ def _server(one, name):
             values=resp.values,
             clock=life.clock,
             administration=node.administration,
-            backups=Backups(None, None, lines, node.administration.siblings),
+            backups=backups_of(node, resp, life.files, node.coordinator.entropy, life.worker),
             logins=resp.logins,
             client_errors=resp.instruments.client_errors,
         )

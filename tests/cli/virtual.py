@@ -1,0 +1,78 @@
+"""Runs the program ``sadik`` against a cluster in virtual time.
+
+The program is no part of the simulated world. It runs in a thread of its own, and sends one request at a
+time. Each answer is one step of the world, during which the program waits.
+"""
+
+from __future__ import annotations
+
+import io
+import json
+from collections.abc import Awaitable, Callable
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import redirect_stderr, redirect_stdout
+from queue import SimpleQueue
+from typing import Any
+from unittest.mock import patch
+
+from sadik.cli.main import main
+from sadik.cli.remote import Answer, Remote
+from tests.api.http.exact_nodes import ask
+from tests.cli.conftest import Ran
+from tests.node.cluster import Cluster
+
+_WAY_S = 0.02
+"""The time that a request takes to its node, so that the cluster goes on while the program polls."""
+Step = Callable[[Awaitable[Any]], Any]
+"""The function of ``in_steps``."""
+
+
+def sadik(step: Step, nodes: Cluster, *arguments: str, before: Callable[..., None] | None = None) -> Ran:
+    """Run the program, which asks n1 first.
+
+    Args:
+        before: Is called with node, method and target before each request.
+    """
+    requests: SimpleQueue[Any] = SimpleQueue()
+
+    def exchange(remote: Remote, method: str, target: str, headers: Any, body: Any, timeout_s: Any) -> Answer:
+        future: Future[Answer] = Future()
+        requests.put((future, remote.address.host, method, target, headers, body))
+        answer = future.result()
+        if answer.status >= 400:
+            raise remote._problem(answer.status, answer.body, method)
+        return answer
+
+    out, err = io.StringIO(), io.StringIO()
+    with (
+        patch.object(Remote, "_ask", exchange),
+        patch("asyncio.to_thread", _in_this_thread),
+        redirect_stdout(out),
+        redirect_stderr(err),
+        ThreadPoolExecutor(1) as pool,
+    ):
+        program = pool.submit(main, ["--node", "n1:80", *arguments])
+        program.add_done_callback(lambda _: requests.put(None))
+        while (request := requests.get()) is not None:
+            future, *asked = request
+            try:
+                if before is not None:
+                    before(*asked[:3])
+                future.set_result(step(_answer(nodes, *asked)))
+            except Exception as error:  # noqa: BLE001  The program's thread raises it, and so ends.
+                future.set_exception(error)
+        return Ran(program.result(), out.getvalue(), err.getvalue())
+
+
+async def _in_this_thread(function: Callable[..., Any], *arguments: Any, **named: Any) -> Any:
+    return function(*arguments, **named)
+
+
+async def _answer(nodes: Cluster, name: str, method: str, target: str, headers: Any, body: Any) -> Answer:
+    await nodes.pass_s(_WAY_S)
+    answer = await ask(nodes, name, method, target, {"Accept": "application/json", **headers}, body)
+    if target != "/v1/members":
+        return Answer(answer.status, answer.headers, answer.body)
+    # These nodes have no HTTP ports.
+    members = [{**one, "http": f"{one['node']}:80"} for one in answer.json()["members"]]
+    return Answer(answer.status, answer.headers, json.dumps({**answer.json(), "members": members}).encode())
