@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final, Protocol, TypeAlias
 
@@ -153,8 +154,12 @@ class Forwarding:
             session, commands = pipeline.session, []
             for job in jobs:
                 commands.append(self._words_of(job, scripts))
+            quorums, job = session.quorums, jobs[0]
+            if quorums is not None and job.options.r is None:
+                # The router may have dropped the connection's R.
+                quorums = replace(quorums, r=None)
             clients.append(
-                CallsOfClient(pipeline.bucket, session.protocol, commands, session.quorums, pipeline.is_part)
+                CallsOfClient(pipeline.bucket, session.protocol, commands, quorums, pipeline.is_part)
             )
         return clients
 

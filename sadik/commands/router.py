@@ -2,6 +2,7 @@
 
 Commands on different keys may run on different nodes at the same time. All commands on one key go where its
 update goes, because none may overtake another. A command that cannot keep this rule waits for the next stage.
+Exact buckets keep the order of commands on different keys, too (``ordering.py``).
 
 This module is compiled (``router.pxd``).
 """
@@ -9,11 +10,13 @@ This module is compiled (``router.pxd``).
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
 from sadik.commands.crossing import needs_isolation, switch
 from sadik.commands.job import Job, Pipeline
+from sadik.commands.ordering import Ordering
 from sadik.commands.paused import is_held_back, wait_out
 from sadik.commands.services import Services
 from sadik.commands.values import NOT_RUN
@@ -66,6 +69,11 @@ class Router:
         is_local = self._is_local
         taken: list[Job] = []
         places = None if is_local or len(pipeline.jobs) - pipeline.at == 1 else Places()
+        ordering = None
+        if places is not None and self._replication.is_linearizable:
+            # The parts of one command have no order.
+            is_ordered = pipeline.is_ordered or not pipeline.is_part
+            ordering = Ordering(self._replication, self._bucket) if is_ordered else None
         for at in range(pipeline.at, len(pipeline.jobs)):
             job = pipeline.jobs[at]
             if job.reply is not NOT_RUN:
@@ -87,6 +95,8 @@ class Router:
                     break
                 raise
             if job.is_awaited or (taken and not _fits(taken[0], job, is_local)):
+                break
+            if ordering is not None and not ordering.takes(job):
                 break
             if places is not None and not _bind(pipeline, taken, job, places):
                 break
@@ -131,6 +141,10 @@ class Router:
         replication, bucket = self._replication, self._bucket
         command, key = job.command, job.written[0]
         is_transaction = job.inner is not None
+        is_fast = job.options is not DEFAULT and job.options.r == 1
+        if is_fast and replication.is_linearizable and (job.watched or pipeline.session.watched):
+            # EXEC would find a key unchanged since WATCH, although the client has read an older value.
+            job.options = replace(job.options, r=None)
         together = job.keys if is_transaction and replication.is_linearizable else job.written
         if len(together) > 1 and (replication.is_linearizable or not pipeline.is_sent):
             group = replication.step_group(bucket, key)

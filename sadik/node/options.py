@@ -84,3 +84,5 @@ def parse_options(pairs: Iterable[tuple[str, str]]) -> Options:
 
 DEFAULT = Options()
 """The options of a request that names none."""
+ANY_ORDER = Options()
+"""The same options, for a batch whose operations on different keys need no order. Compared by identity."""

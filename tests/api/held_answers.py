@@ -50,13 +50,13 @@ class HeldWorld(World):
         while self.held:
             self.release()
 
-    def _submit(self, submit: Any, batch: columns.Batch, stops: list[int], done: Done) -> Any:
+    def _submit(self, submit: Any, batch: columns.Batch, stops: list[int], done: Done, *options: Any) -> Any:
         def answer(batch: columns.Batch, runs: Sequence[int]) -> None:
             for part in [[run] for run in runs] if self.by_run else [runs]:
                 self._hand_over(done, batch, part)
 
         self.submitted.append(batch.count)
-        return submit(batch, stops, answer)
+        return submit(batch, stops, answer, *options)
 
     def _commit(self, commit: Any, transaction: Any, options: Any, deadline_ns: int, done: Any) -> Any:
         self.commits += 1

@@ -37,7 +37,7 @@ from sadik.node import birth as births
 from sadik.node.birth import BirthRecord
 from sadik.node.copies import Copies, Unloaded, Unread
 from sadik.node.node import Node
-from sadik.node.options import Options
+from sadik.node.options import ANY_ORDER, Options
 from sadik.node.quotas import Quotas
 from sadik.node.records import Record
 from sadik.node.transaction import Transaction
@@ -554,6 +554,9 @@ class Cluster:
         for kind, key, value in operations:
             assert batch.append(kind, digest.address_name(bucket, key), value if kind == SET else b"")
         ends = [batch.count] if stops is None else list(stops)
+        if options is None and self.node(name).coordinator.is_exact(bucket):
+            # The operations are no pipeline, which would be left to the handlers.
+            options = ANY_ORDER
         self.node(name).coordinator.submit(
             batch, ends, lambda batch, runs: request.take(ends, batch, runs), options
         )

@@ -10,6 +10,7 @@ from sadik.commands.values import Failure, Reply
 from sadik.env.awaiting import result_of
 from sadik.kernels import batch as columns
 from sadik.kernels import resp
+from sadik.node.options import ANY_ORDER
 
 if TYPE_CHECKING:
     from sadik.commands.services import Services
@@ -20,7 +21,7 @@ if TYPE_CHECKING:
 async def find_refused(
     server: Services, session: Session, commands: Sequence[list[bytes]]
 ) -> tuple[int, Failure] | None:
-    """Run writes in order, as if a client had sent them together; number and reply of the first that failed.
+    """Run writes, those of one key in their order; number and reply of the first that failed.
 
     Those behind it may have been done, too.
     """
@@ -60,6 +61,6 @@ async def answered(coordinator: Coordinator, batch: columns.Batch) -> None:
     """Run a batch whose operations are answered together."""
 
     def submit(done: Callable[[None], None]) -> None:
-        coordinator.submit(batch, [batch.count], lambda batch, runs: done(None))
+        coordinator.submit(batch, [batch.count], lambda batch, runs: done(None), ANY_ORDER)
 
     await result_of(submit)

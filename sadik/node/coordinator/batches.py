@@ -44,7 +44,7 @@ from sadik.node.coordinator.refusals import encode_failures
 from sadik.node.coordinator.routing import leader, table_of
 from sadik.node.coordinator.standing_in import MissedWrites, StandIn
 from sadik.node.coordinator.updates import Updates
-from sadik.node.exact.batches import ExactBatches
+from sadik.node.exact.batches import ExactBatches, leave_to_handlers
 from sadik.node.exact.service import Exact
 from sadik.node.fitness import Fitness
 from sadik.node.instruments import CoordinatorInstruments
@@ -300,6 +300,8 @@ class Batches:
 
     def _route_exact(self, flight: Flight, span: Span, source: int) -> None:
         """Give each operation to the owner of its partition, which may be this node."""
+        if source == _CLIENT and not flight.is_part:
+            leave_to_handlers(flight, span)
         table = self._exact.table(span.bucket.name, self.view, is_passed=source == quorum.PEER)
         if not span.first:
             # The first call tells the tally where the batch comes from.

@@ -11,10 +11,11 @@ from array import array
 from collections.abc import Callable
 from functools import partial
 from itertools import pairwise
+from typing import Final
 
 from sadik.errors import Misrouted, SadikError, StorageError, Unavailable
 from sadik.kernels import batch as columns
-from sadik.kernels import packets, quorum, replica, versions
+from sadik.kernels import packets, quorum, replica, resp, versions
 from sadik.members.view import View
 from sadik.node.coordinator import refusals
 from sadik.node.coordinator.flight import Flight
@@ -27,11 +28,17 @@ from sadik.node.exact.term import Term, outcome_of
 from sadik.node.exact.voting import SOUND
 from sadik.node.instruments import CoordinatorInstruments
 from sadik.node.items import Item, key_bytes
+from sadik.node.options import ANY_ORDER
+from sadik.node.store import Span
 from sadik.node.vnode import Vnodes
 from sadik.storage.engine import ReadBatch
 
 Answer = Callable[[Flight, bytes, bytes], None]
 """Gets a batch, some of its operations, and their encoded answers."""
+
+_READS: Final = bytes(kind for kind in range(256) if not kind & columns.WRITES)
+_TIMES_LEFT: Final = frozenset(1 << 8 | resp.PLAIN.index(name) for name in ("ttl", "pttl"))
+"""TTL and PTTL in the column ``commands``."""
 
 
 def no_owner(bucket: ExactBucket, partition: int) -> Unavailable:
@@ -45,6 +52,26 @@ def no_owner(bucket: ExactBucket, partition: int) -> Unavailable:
     ):
         text += f", and {', '.join(down)} cannot be reached"
     return Misrouted(f"{text}; nothing was done")
+
+
+def leave_to_handlers(flight: Flight, span: Span) -> None:
+    """Take those commands of clients out of a batch that only a handler gets right in an exact bucket.
+
+    A batch keeps no order between keys, so it takes no pipeline with a write (``commands/ordering.py``). And
+    it would count a time to live by the clock of the client's node.
+    """
+    batch = flight.batch
+    # The first operation of a command has the number of its operations, and its row in the lowest byte.
+    commands = memoryview(batch.commands).cast("i")
+    if batch.writes and flight.options is not ANY_ORDER:
+        for first, stop in pairwise([0, *flight.stops]):
+            is_pipeline = span.first <= first < span.stop and 0 < commands[first] >> 8 < stop - first
+            if is_pipeline and batch.kinds[first:stop].translate(None, _READS):
+                batch.places[first:stop] = bytes((columns.END,)) * (stop - first)
+                batch.status[first:stop] = bytes((columns.AGAIN,)) * (stop - first)
+    if columns.LOOK in batch.kinds:
+        for i in [i for i in range(span.first, span.stop) if commands[i] in _TIMES_LEFT]:
+            refusals.end(batch, i, None)
 
 
 class ExactBatches:

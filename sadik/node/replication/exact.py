@@ -107,6 +107,11 @@ class ExactReplication:
     def commit_group(self, bucket: Bucket, key: bytes) -> Hashable:
         return self._partition_of(bucket, key)
 
+    def order_group(self, bucket: Bucket, key: bytes) -> Hashable:
+        partition = self._partition_of(bucket, key)
+        place = self._buckets[bucket.name].places()[partition]
+        return place if isinstance(place, Term) else partition
+
     def options_of_write(
         self, bucket: Bucket, key: bytes, others: Sequence[bytes] | None, options: Options
     ) -> Options:

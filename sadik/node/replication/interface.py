@@ -85,6 +85,9 @@ class Replication(Protocol):
     def commit_group(self, bucket: Bucket, key: bytes) -> Hashable:
         """A value that is equal for keys that can change in one commit."""
 
+    def order_group(self, bucket: Bucket, key: bytes) -> Hashable:
+        """A value that is equal for keys whose commands keep their order if this node runs them together."""
+
     def options_of_write(
         self, bucket: Bucket, key: bytes, others: Sequence[bytes] | None, options: Options
     ) -> Options:

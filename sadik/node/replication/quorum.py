@@ -129,6 +129,9 @@ class QuorumReplication:
             facts = self._last_facts = BucketFacts(bucket, view, self._collections)
         return facts
 
+    def order_group(self, bucket: Bucket, key: bytes) -> Hashable:
+        return key
+
     def options_of_write(
         self, bucket: Bucket, key: bytes, others: Sequence[bytes] | None, options: Options
     ) -> Options:
