@@ -18,7 +18,7 @@ from sadik.errors import CorruptRecord, StorageError
 from sadik.kernels import segment
 from sadik.node.buckets import BucketRegistry
 from sadik.storage.log_engine import LogEngine
-from sadik.storage.manifest import MANIFEST_FILE
+from sadik.storage.manifest import MANIFEST_FILE, read_manifest
 from sadik.storage.segment_file import (
     DATA_START,
     FOOTER_BYTES,
@@ -85,9 +85,10 @@ def verify(files: Files, directory: str, progress: Callable[[str], None]) -> Rep
         for log in LOGS:
             progress(f"{place}/{log}")
             _read(f"{place}/{log}", report, exact)
+            footers = _footers(files, f"{place}/{log}") if is_backup else {}
             for path in _segments(files, f"{place}/{log}"):
                 if all(path != finding.path for finding in report.findings) and (
-                    reason := _check_ends(files, path, is_sealed=is_backup)
+                    reason := _check_ends(files, path, footers.get(path))
                 ):
                     report.findings.append(Finding(path, reason))
             report.logs += 1
@@ -132,8 +133,19 @@ def _segments(files: Files, log: str) -> list[str]:
     return [f"{log}/{name}" for name in names if segment_number(name) is not None]
 
 
-def _check_ends(files: Files, path: str, *, is_sealed: bool) -> str:
-    """What is wrong with the parts of a segment that others stand in for; empty where nothing is."""
+def _footers(files: Files, log: str) -> dict[str, int]:
+    """The offset behind the records of each segment, by its path."""
+    manifest = read_manifest(files, log)
+    listed = manifest.segments if manifest else []
+    return {f"{log}/{segment_name(one.header.number)}": max(one.end, DATA_START) for one in listed}
+
+
+def _check_ends(files: Files, path: str, footer: int | None) -> str:
+    """What is wrong with the parts of a segment that others stand in for; empty where nothing is.
+
+    Args:
+        footer: The place of its footer, if it has one. A node that was killed leaves a segment without one.
+    """
     file = files.open(path)
     try:
         start, size = file.read_at(DATA_START, 0), file.size()
@@ -144,8 +156,7 @@ def _check_ends(files: Files, path: str, *, is_sealed: bool) -> str:
         header = SegmentHeader.decode(start)
         if start[:HEADER_BYTES] != start[HEADER_BYTES:]:
             return "the second copy of its header is damaged"
-        if is_sealed:
-            place = size - FOOTER_BYTES
+        if (place := size - FOOTER_BYTES) == footer:
             decode_footer(segment.Codec(header.salt).decode(end, place, place).value)
     except (CorruptRecord, ValueError):
         return "its header or its footer is damaged"

@@ -18,6 +18,7 @@ import pytest
 
 from sadik.backup.exact_copies import PACKET_RECORDS
 from sadik.sim.loop import in_steps
+from sadik.storage.compaction import Compactor
 from tests.api.http.exact_nodes import ask
 from tests.cli.virtual import Step, sadik
 from tests.commands.nodes import OK, Caller, Error, Nodes, Words, serving
@@ -213,3 +214,30 @@ def test_a_bucket_that_is_converted_between_two_checkpoints_is_whole() -> None:
         with cluster(step, 1, 2) as new:
             assert sadik(step, new, "restore", directory).code == 0
             assert step(step(client_of(new, "n1", "moved"))("MGET", *keys)) == keys
+
+
+@pytest.mark.parametrize("end", ["stop", "kill", "power cut"])
+def test_the_backup_of_a_node_that_has_crashed_is_sound(end: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The segment that took its last writes has no footer, and may have a torn end.
+
+    Compaction soon rewrites it, unless a backup comes first.
+    """
+    monkeypatch.setattr(Compactor, "next_job", lambda self, busy: None)
+    with TemporaryDirectory() as directory, in_steps(CountingLoop) as step, cluster(step, 1, 1) as nodes:
+        for life in range(3):
+            writes = [["SET", f"{life} {number}", "v" * 500] for number in range(20)]
+            assert step(step(client_of(nodes, "n1", "0")).pipeline(writes)) == [OK] * 20
+            step(end_and_start(nodes, end, random.Random(life)))
+        assert sadik(step, nodes, "backup", directory).code == 0
+        ran = sadik(step, nodes, "verify", directory)
+        assert (ran.code, "nothing is damaged" in ran.out) == (0, True), ran.out
+
+
+async def end_and_start(nodes: Nodes, end: str, rng: random.Random) -> None:
+    if end == "stop":
+        await nodes.stop("n1")
+    else:
+        disk = nodes.crash("n1")
+        if end == "power cut":
+            disk.power_cut(rng)
+    await nodes.restart("n1")
