@@ -26,7 +26,7 @@ from tests.node import (
     test_refused_members,
     test_time_passes,
 )
-from tests.node.exact import test_copying, test_last_copy, test_rare_states
+from tests.node.exact import test_catching_up, test_copying, test_endings, test_last_copy, test_rare_states
 from tests.node.moves import test_moves_of_buckets
 from tests.sim import test_one_cluster, test_one_cluster_moves
 
@@ -54,6 +54,8 @@ _CLAIMS = _STORIES | {
         test_one_cluster,
         test_one_cluster_moves,
         test_copying,
+        test_catching_up,
+        test_endings,
         test_last_copy,
         test_rare_states,
     )

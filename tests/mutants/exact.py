@@ -10,13 +10,14 @@ import msgspec
 from sadik.commands import transactions
 from sadik.ids import stamp_at
 from sadik.node.elements.marks import Marks
-from sadik.node.exact import following, upkeep, voting
+from sadik.node.exact import bucket, copying, following, term, upkeep, voting
 from sadik.node.exact.bucket import ExactBucket
 from sadik.node.exact.copying import Copying
 from sadik.node.exact.ledger import Ledger
 from sadik.node.exact.messages import Confirm
 from sadik.node.exact.term import Term
 from sadik.node.exact.voting import MIXED, SOUND, Voter
+from sadik.node.ranges import digest_range
 from sadik.node.replication.exact import ExactReplication
 from sadik.node.vnode import Vnodes
 from sadik.storage.log_files import SegmentWriter
@@ -76,10 +77,10 @@ def handlers_reply_without_a_majority() -> Iterator[None]:
 
     def at_once(self: ExactReplication, *arguments: Any) -> Any:
         waiting: list[Any] = []
-        with replaced(Term, "confirm", lambda term, *rest: waiting.append((term, *rest))):
+        with replaced(Term, "confirm", lambda *given: waiting.append(given)):
             refused = commit(self, *arguments)
-        for term, done, *rest in waiting:
-            confirm(term, lambda error: None, *rest)
+        for own, done, *rest in waiting:
+            confirm(own, lambda error: None, *rest)
             done(None)
         return refused
 
@@ -274,6 +275,58 @@ def a_salvage_prefers_an_old_sound_copy() -> Iterator[None]:
 def a_sync_leaves_no_mark() -> Iterator[None]:
     """Rot in a confirmed write looks like a torn end of the log, so the replica votes without the write."""
     with replaced(SegmentWriter, "write_mark", lambda self: None):
+        yield
+
+
+_CATCHING_UP = ("test_a_replica_that_was_away_ends_with_the_records_of_the_others",)
+_ENDINGS = ("test_requests_without_a_majority_fail_soon_and_truthfully_when_their_term_ends",)
+
+
+@mutant("A4", claims=_CATCHING_UP)
+def a_short_page_of_the_source_removes_what_lies_behind_it() -> Iterator[None]:
+    """The source's page ends before the receiver's. The source takes all further records for deleted."""
+    differences = copying.differences
+
+    def hasty(ledger: Any, ranges: Any, **named: Any) -> Any:
+        *whole, last = differences(ledger, ranges, **named)
+        prints = ranges[len(whole)].prints
+        behind = [one for at in range(0, len(prints), 32) if (one := prints[at : at + 16]) > last.reached]
+        return [*whole, last._replace(removed=last.removed + behind)]
+
+    with replaced(term, "differences", hasty), replaced(bucket, "differences", hasty):
+        yield
+
+
+@mutant("A4", claims=_CATCHING_UP)
+def a_short_page_of_the_receiver_stands_for_the_partition() -> Iterator[None]:
+    """The receiver's page ends before the source's. Deleted records behind that end stay in the copy."""
+    question = Copying.question
+
+    def to_the_end(self: Any) -> Any:
+        bits = self._ledger.partition_bits
+        self._asked = [one._replace(last=digest_range(one.partition, bits)[1]) for one in question(self)]
+        return self._asked
+
+    with replaced(Copying, "question", to_the_end):
+        yield
+
+
+@mutant("A1", claims=_ENDINGS)
+def a_term_that_retires_confirms_its_requests() -> Iterator[None]:
+    """An owner waits in vain for its last round. Requests with a longer time limit then succeed."""
+    close = Term.close
+
+    def trusting(self: Any, reason: str, *, is_clean: bool = False) -> None:
+        close(self, reason, is_clean=reason == "the owner retires")
+
+    with replaced(Term, "close", trusting):
+        yield
+
+
+@mutant("A3", claims=_ENDINGS)
+def a_divided_term_forgets_its_requests() -> Iterator[None]:
+    """The parts of a term get none of the requests that wait for a majority. So no answer ever comes."""
+    with replaced(term, "_confirm_in_all", lambda terms, waiter, error: None):
         yield
 
 

@@ -105,6 +105,20 @@ def test_a_member_that_has_lost_its_own_disk_earlier_has_heard_of_the_partitions
     run(story())
 
 
+def test_a_bucket_that_is_removed_and_made_again_has_lost_nothing():
+    async def story():
+        async with exact_cluster(4, engine="log") as one:
+            for name in ("n2", "n3"):
+                assert await call(one, "n1", "INCR", "k") == b":1\r\n"
+                one.delay = lambda: 0.003
+                await one.node(name).coordinator.remove_bucket(BUCKET)
+                await one.node(name).coordinator.set_properties(BUCKET, BucketProperties(consistent=True))
+                await at_rest(one)
+            assert not any(one.node(name).coordinator.exact.counts.salvaged for name in one.names)
+
+    run(story())
+
+
 def test_a_new_bucket_has_lost_nothing_if_its_first_elections_fail():
     async def story():
         async with cluster(3, engine="log") as one:

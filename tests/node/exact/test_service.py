@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import pytest
+
+from sadik.errors import Unavailable
 from sadik.kernels import replica, versions
+from sadik.node.buckets import BucketProperties
 from sadik.node.items import Named
-from tests.api.resp_node import bulk
-from tests.node.cluster import BUCKET, run
-from tests.node.exact.stories import at_rest, call, exact_cluster, records_at
+from tests.api.resp_node import OK, bulk
+from tests.node.cluster import BUCKET, cluster, run
+from tests.node.exact.stories import at_rest, call, exact_cluster, records_at, until_served
 
 
 def test_no_hint_repair_or_exchange_can_write_to_an_exact_bucket():
@@ -50,5 +54,35 @@ def test_an_idle_exact_bucket_stores_nothing():
             await call(one, "n2", "MGET", "k", "a", "b")
             await one.pass_s(10)
             assert [one.node(name).vnodes.ticket_last for name in one.names] == tickets
+
+    run(story())
+
+
+def test_a_bucket_stays_plain_while_a_member_without_data_is_down():
+    async def story():
+        async with cluster(4, spares=1, engine="log") as one:
+            one.crash("n4")
+            await one.pass_s(0.5)
+            with pytest.raises(Unavailable, match=r"n4 cannot be reached; nothing was done"):
+                await one.node("n1").coordinator.set_properties(BUCKET, BucketProperties(consistent=True))
+            assert await call(one, "n2", "SET", "k", "v") == OK
+            assert not any(one.node(name).coordinator.is_exact(BUCKET) for name in one.lives)
+
+    run(story())
+
+
+def test_a_new_exact_bucket_names_the_member_that_it_waits_for():
+    """The member has died right after the change."""
+
+    async def story():
+        async with cluster(4, spares=1, engine="log") as one:
+            one.crash("n4")
+            node = one.node("n1")
+            node.buckets.set_properties(BUCKET, BucketProperties(consistent=True), node.vnodes.stamp_above(0))
+            await one.pass_s(0.5)
+            for words in ("SET k v", "RPUSH l v"):
+                assert b"no owner now, and n4 cannot be reached" in await call(one, "n2", *words.split())
+            await one.restart("n4")
+            assert await until_served(one, "n2", "SET", "k", "v", within_s=2) == OK
 
     run(story())
