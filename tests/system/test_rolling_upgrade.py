@@ -202,7 +202,7 @@ def test_an_exact_bucket_waits_for_the_upgrade_of_all_nodes(earlier: Path, tmp_p
         for node in cluster.nodes:
             if node is second:
                 with pytest.raises(
-                    HttpProblem, match="consistent.* need a newer version of Sadik on node n2"
+                    HttpProblem, match=r"consistent.* need a newer version of Sadik on node n2"
                 ):
                     make_exact()
                 assert "consistent" not in first.document("GET", "/v1/buckets/1")
