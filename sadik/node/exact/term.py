@@ -142,7 +142,7 @@ class Term(Mint):
         self._minted = position.stamp
         # Round 1 is the invitation of the followers. The voters change only after a confirmed round.
         self._round = self._voters_round = 1
-        self._confirmed = 0
+        self._confirmed = self._flushed = 0
         self._entries: list[Entry] = []
         self._is_due = self._is_quick = False
         # The round whose time is being measured, and when it was sent.
@@ -208,11 +208,14 @@ class Term(Mint):
         if not self._is_due or self.is_closed:
             return
         # A round costs more than an operation does, so requests gather while a quick round is under way.
-        if self._confirmed >= self._timed_round or not self._is_quick:
+        # They also gather during the own sync, because no disk would take them before its end.
+        is_syncing = max(self._own.confirmed, self._confirmed) < self._flushed
+        if (self._confirmed >= self._timed_round or not self._is_quick) and not is_syncing:
             self._is_due = False
             if self._confirmed >= self._timed_round:
                 self._timed_round, self._timed_ns = self._round + 1, self._keeper.clock.monotonic_ns()
             self._send_round()
+            self._flushed = self._round
             self.ledger.when_durable(partial(self._count, self._own, self._round))
 
     def _send_round(self) -> None:

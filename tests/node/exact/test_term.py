@@ -19,6 +19,7 @@ from tests.node.exact.stories import (
     owners_of,
     records_at,
     replicas_of,
+    term_of,
     until_served,
 )
 
@@ -142,5 +143,22 @@ def test_exactly_one_client_gets_a_lock_in_a_split():
                     *(call(one, name, "SET", key, name, "NX") for name in one.names)
                 )
                 assert replies.count(OK) == 1, replies
+
+    run(story())
+
+
+def test_writes_that_come_during_a_slow_sync_share_the_next_round():
+    async def story():
+        async with exact_cluster(3, engine="log") as one:
+            (owner,), term = owners_of(one, b"k"), term_of(one, b"k")
+            for life in one.lives.values():
+                life.worker.delay_s = 0.3
+            await call(one, owner, "SET", "k", 0)
+            before, writes = term._round, []
+            for _ in range(10):
+                writes.append(asyncio.ensure_future(call(one, owner, "INCR", "k")))
+                await asyncio.sleep(0.025)
+            assert await asyncio.gather(*writes) == [b":%d\r\n" % number for number in range(1, 11)]
+            assert term._round == before + 2
 
     run(story())
