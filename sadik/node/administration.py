@@ -93,7 +93,7 @@ class Administration:
         """Effects of committing the staged changes now; ``duration_ms`` is a guess."""
         plan = await self._plan()
         most = plan.partition_bytes * max(plan.receives.values(), default=0)
-        buckets = at_risk(self._buckets.by_name.values())
+        buckets = at_risk(self._buckets)
         broken = [
             one for one in buckets if is_scattered(one, plan.after) and not one.is_exact and plan.changes
         ]

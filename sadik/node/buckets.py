@@ -73,7 +73,8 @@ class BucketRegistry:
             once, or soon.
         leaving: Such spaces that the engine has not retired yet.
         tagged: The rules by which buckets place their keys (``KeyPlacement.rules``).
-        paused: The buckets whose writes wait, by name.
+        paused, together, with_one: By name, the buckets whose writes wait, those that are together, and those
+            with ``updates=one``.
         newest: Gives a stamp that no value of earlier runs exceeds; until it is set, one beyond all stamps.
     """
 
@@ -95,6 +96,8 @@ class BucketRegistry:
         self._engine = engine
         self.by_name: dict[bytes, Bucket] = {}
         self.paused: dict[bytes, Bucket] = {}
+        self.together: dict[bytes, Bucket] = {}
+        self.with_one: dict[bytes, Bucket] = {}
         self._space_last = 0
         for name, value in engine.system_items():
             if not name.startswith(_PREFIX):
@@ -498,14 +501,20 @@ class BucketRegistry:
             self.tagged = self._placement.rules()
         if self._kinds is not None:
             self._kinds.add(bucket.properties)
+        _file(self.together, bucket, belongs=bool(properties.together))
+        _file(self.with_one, bucket, belongs=properties.updates == "one")
         self._note_pause(bucket)
 
     def _note_pause(self, bucket: Bucket) -> None:
         bucket.is_paused = bucket.is_held or bucket.is_converted
-        if bucket.is_paused:
-            self.paused[bucket.name] = bucket
-        else:
-            self.paused.pop(bucket.name, None)
+        _file(self.paused, bucket, belongs=bucket.is_paused)
+
+
+def _file(index: dict[bytes, Bucket], bucket: Bucket, *, belongs: bool) -> None:
+    if belongs:
+        index[bucket.name] = bucket
+    else:
+        index.pop(bucket.name, None)
 
 
 def stamp_greatest(engine: Engine, space: int) -> int:

@@ -91,7 +91,7 @@ def findings(node: Node, together: list[Together]) -> Findings:
                 "use `sadik replace` and `sadik remove`",
             )
     layout = node.members.state.layout
-    scattered = [one.name for one in at_risk(node.buckets.by_name.values()) if is_scattered(one, layout)]
+    scattered = [one.name for one in at_risk(node.buckets) if is_scattered(one, layout)]
     for number, name in enumerate(scattered[:_NAMED_MAX], 1):
         more = len(scattered) - number if number == _NAMED_MAX else 0
         yield (

@@ -189,14 +189,10 @@ def _is_open(config: NodeConfig) -> bool:
 
 
 def _shares(node: Node) -> list[Share]:
-    if not any(one.together for one in node.buckets.kinds()):
-        return []
     view, engine, shares = node.members.view, node.engine, []
-    for bucket in node.buckets.by_name.values():
+    for bucket in node.buckets.together.values():
         partition = (bucket.properties.partition or 0) % view.layout.partitions
-        if bucket.properties.together and node.members.me in view.owners(
-            partition, bucket.properties.n, bucket.name
-        ):
+        if node.members.me in view.owners(partition, bucket.properties.n, bucket.name):
             size = engine.count_bytes(bucket.space) + engine.count_bytes(bucket.space | ELEMENTS)
             shares.append(Share(bucket.name, partition, engine.count(bucket.space), size))
     return sorted(shares, key=lambda one: (-one.size, one.bucket))[:TOGETHER_MAX]

@@ -113,7 +113,7 @@ class Arrangement:
             self._retry_ns = self._node.clock.monotonic_ns() + pause_ns
             return self._failure
         log.info("layout %d: node %s goes from %d to %d processes", made.version, me, count, self._wanted)
-        for bucket in at_risk(self._node.buckets.by_name.values()) if self._wanted > 1 else ():
+        for bucket in at_risk(self._node.buckets) if self._wanted > 1 else ():
             log.warning("with %d processes, %s", self._wanted, warning(bucket.name))
         return ""
 

@@ -157,8 +157,8 @@ class BucketChanges:
             if not 0 <= properties.partition < (count := 1 << view.partition_bits):
                 raise InvalidRequest(f"partition must be 0 to {count - 1}, not {properties.partition}")
             return properties
-        others = (one.properties for one in self._buckets.by_name.values() if one.name != bucket)
-        partition = least_used(view, properties, [one for one in others if one.together])
+        others = [one.properties for name, one in self._buckets.together.items() if name != bucket]
+        partition = least_used(view, properties, others)
         return msgspec.structs.replace(properties, partition=partition)
 
     def _check_conversion(self, bucket: bytes, what: str, *, becomes_exact: bool) -> None:

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterable
 
 from sadik.members.layout import COPYING, Layout
 from sadik.members.view import order_by
-from sadik.node.buckets import Bucket
+from sadik.node.buckets import Bucket, BucketRegistry
 
 
 def cure(name: bytes) -> str:
@@ -17,9 +16,9 @@ def cure(name: bytes) -> str:
     return f"sadik bucket set {shlex.quote(text) if is_plain else 'NAME'} together=true"
 
 
-def at_risk(buckets: Iterable[Bucket]) -> list[Bucket]:
+def at_risk(buckets: BucketRegistry) -> list[Bucket]:
     """The buckets with transactions on keys of several partitions, by name."""
-    return sorted((one for one in buckets if one.properties.updates == "one"), key=lambda one: one.name)
+    return [buckets.with_one[name] for name in sorted(buckets.with_one)]
 
 
 def is_scattered(bucket: Bucket, layout: Layout) -> bool:
