@@ -200,7 +200,7 @@ def test_a_bucket_that_a_coordinator_cannot_record_fails_nobody_elses_forward(
             def refuse(bucket: Bucket) -> int:
                 raise StorageFull("the disk is full")
 
-            monkeypatch.setattr(full, "_store", refuse)
+            monkeypatch.setattr(full, "store", refuse)
             writer.send(b"SET %s w\r\n" % new)
             reader.send(b"GET %s\r\n" % old)
             assert (await writer.wait(2))[-1] == b"+OK\r\n"

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from sadik.errors import InvalidRequest, Unavailable
+from sadik.errors import Unavailable
 from sadik.node.buckets import BucketProperties
 from sadik.node.options import Options
 from tests.api.resp_node import OK, bulk
+from tests.commands.messages import served
 from tests.node.cluster import Cluster, cluster, run
 
 TAGS = BucketProperties(tags=True)
@@ -85,21 +86,15 @@ def test_script_changes_keys_with_one_tag() -> None:
     run(story())
 
 
-def test_tags_change_in_an_empty_bucket_only() -> None:
+def test_tags_change_in_a_bucket_with_keys() -> None:
     async def story() -> None:
         async with cluster(3) as one:
-            client, coordinator = one.connect("n1"), one.node("n1").coordinator
-            await client.call(b"SET", b"k", b"v")
-            with pytest.raises(InvalidRequest, match="tags can be changed in an empty bucket only"):
-                await coordinator.set_properties(b"0", TAGS)
-            await client.call(b"DEL", b"k")
-            await coordinator.set_properties(b"0", TAGS)
-            assert all(one.node(name).buckets.get(b"0").properties.tags for name in one.names)
-            await client.call(b"SET", b"k", b"v")
-            with pytest.raises(InvalidRequest, match="tags can be changed"):
-                await coordinator.set_properties(b"0", BucketProperties())
-            await coordinator.set_properties(b"0", BucketProperties(tags=True, w=3))
-            assert await client.call(b"GET", b"k") == bulk(b"v")
+            client, coordinator = (await served(one))["n1"], one.node("n1").coordinator
+            await client.call(b"SET", b"{t}k", b"v")
+            for properties in (TAGS, BucketProperties(), BucketProperties(tags=True, w=3)):
+                await coordinator.set_properties(b"0", properties)
+                assert {one.node(name).buckets.get(b"0").properties for name in one.names} == {properties}
+                assert await client.call(b"GET", b"{t}k") == bulk(b"v")
 
     run(story())
 

@@ -12,10 +12,11 @@ import logging
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
+from typing import Final
 
 import msgspec
 
-from sadik.errors import SadikError, Unavailable
+from sadik.errors import StorageError, Unavailable
 from sadik.ids import NodeId
 from sadik.members.view import View
 from sadik.node.buckets import Bucket, BucketRegistry
@@ -23,6 +24,8 @@ from sadik.node.items import digest_in_bucket
 from sadik.node.whole_buckets.pauses import LEVEL, Pauses
 
 log = logging.getLogger("sadik.buckets")
+
+_RETRY_S: Final = 1.0
 
 
 class OneCoordinator:
@@ -41,6 +44,7 @@ class OneCoordinator:
         self._buckets = buckets
         self._pauses = pauses
         self._tasks: dict[bytes, asyncio.Task[None]] = {}
+        self._unable: set[bytes] = set()
 
     def stop(self) -> None:
         for task in self._tasks.values():
@@ -48,7 +52,7 @@ class OneCoordinator:
 
     def is_needed(self, bucket: Bucket, keys: Sequence[bytes]) -> bool:
         """Return True if a transaction on some keys must wait for ``switch``."""
-        if not bucket.is_undecided or bucket.is_converted:
+        if not bucket.is_undecided or bucket.is_converted or bucket.name in self._unable:
             return False
         partition_of = self._view().partition_of
         first = partition_of(digest_in_bucket(bucket, keys[0]))
@@ -81,30 +85,31 @@ class OneCoordinator:
             await self._pauses.next_change(name)
         if not bucket.is_undecided:
             return
-        view, nodes = self._view(), [self._me, *self.linked()]
-        changes_routes = (
-            not (bucket.is_exact or view.alone) and view.targets(bucket.properties.n, name).everywhere
-        )
+        try:
+            await self._set(self._buckets.for_write(name))
+        except StorageError:
+            # A full disk must not fail the transaction. Another node coordinates it, and makes the switch.
+            self._unable.add(name)
+            asyncio.get_running_loop().call_later(_RETRY_S, self._unable.discard, name)
+
+    async def _set(self, bucket: Bucket) -> None:
+        name, view, nodes = bucket.name, self._view(), [self._me, *self.linked()]
+        has_choice = not (bucket.is_exact or view.alone)
+        changes_routes = has_choice and view.targets(bucket.properties.n, name).everywhere
         if changes_routes:
             # Two nodes must never coordinate one key at once. A node that does not answer counts as down.
             with suppress(Unavailable):
                 await self._pauses.hold(name, nodes)
-        self._set(name)
-        if changes_routes:
-            with suppress(Unavailable):
-                await self._pauses.tell(name, nodes)
-
-    def _set(self, name: bytes) -> None:
-        bucket = self._buckets.get(name)
-        if not bucket.is_undecided or bucket.is_converted:
-            return
         try:
-            # The least stamp, so that this change never undoes one of an operator.
-            self._buckets.set_properties(name, msgspec.structs.replace(bucket.properties, updates="one"))
-        except SadikError:
-            if not bucket.stored:
-                raise
-            # A full disk must not fail the transaction, because another node can coordinate it.
-            bucket.is_undecided = False
-        else:
-            log.info("bucket %s has transactions on keys of several partitions: updates=one", repr(name)[1:])
+            if bucket.is_undecided and not bucket.is_converted:
+                # The least stamp, so that this change never undoes one of an operator.
+                self._buckets.set_properties(name, msgspec.structs.replace(bucket.properties, updates="one"))
+                log.info("bucket %s has transactions on several partitions: updates=one", repr(name)[1:])
+        except StorageError:
+            await self._release(name, nodes if changes_routes else [])
+            raise
+        await self._release(name, nodes if changes_routes else [])
+
+    async def _release(self, name: bytes, nodes: Sequence[NodeId]) -> None:
+        with suppress(Unavailable):
+            await self._pauses.tell(name, nodes)
