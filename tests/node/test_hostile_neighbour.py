@@ -77,6 +77,8 @@ class Faults(logging.Handler):
     def __init__(self) -> None:
         super().__init__(logging.ERROR)
         self.found: list[str] = []
+        # Clients of earlier tests may still have threads.
+        self.addFilter(lambda record: not record.name.startswith("sadik.client"))
 
     def emit(self, record: logging.LogRecord) -> None:
         self.found.append(self.format(record))
