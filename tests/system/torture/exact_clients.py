@@ -147,7 +147,7 @@ class Client:
         except (redis.ConnectionError, redis.TimeoutError):
             link.connection_pool.disconnect()
         except redis.ResponseError as error:
-            if "UNAVAILABLE" not in str(error):
+            if not any(code in str(error) for code in ("UNAVAILABLE", "BUSY")):
                 self._findings.violations.append(Violation("X", f"{node.name} has answered: {error}"))
             elif "may have been applied" not in str(error):
                 name = "refused"
