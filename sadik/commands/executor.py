@@ -95,7 +95,9 @@ class Executor:
         session, command = pipeline.session, self.admission.find(arguments)
         if command is not None and pipeline.jobs and (session.queue is None or not command.is_queued):
             runs_now = not (command.uses_data or command.is_stateless)
-            if _runs_alone(command, arguments) or (runs_now and pipeline.is_pending):
+            if _runs_alone(command, arguments) and not _joins_subscriptions(command, pipeline):
+                return False
+            if runs_now and pipeline.is_pending:
                 return False
         job = self.admission.admit(session, command, arguments, is_new, loading)
         pipeline.jobs.append(job)
@@ -344,6 +346,12 @@ class Executor:
 
 def _runs_alone(command: Command, arguments: list[bytes]) -> bool:
     return command.runs_alone or (command.waits is not None and command.waits(arguments))
+
+
+def _joins_subscriptions(command: Command, pipeline: Pipeline) -> bool:
+    """Changes of subscriptions share a pipeline with each other."""
+    first = pipeline.jobs[0].command
+    return command.confirms and first is not None and first.confirms
 
 
 def _wait_if_null(job: Job, reply: Reply) -> Reply:

@@ -24,6 +24,7 @@ from sadik.api.resp.connection import Connection
 from sadik.api.resp.gathering import Gathering
 from sadik.api.resp.leftovers import Leftovers
 from sadik.api.resp.pipelines import Pipelines, Received
+from sadik.api.resp.pubsub import PubSub
 from sadik.commands.executor import Executor
 from sadik.commands.instruments import RespInstruments
 from sadik.commands.replies import encode
@@ -76,13 +77,14 @@ class Batcher:
         self,
         coordinator: Coordinator,
         executor: Executor,
+        pubsub: PubSub,
         instruments: RespInstruments,
         config: NodeConfig,
         clock: Clock,
     ) -> None:
         self.gathering = Gathering(self._turn, lambda: coordinator.has_others, clock, coordinator.pause)
         self.on_answered: Callable[[BatchRuns, columns.Batch, Sequence[int]], None] | None = None
-        self._pipelines = Pipelines(coordinator, executor, instruments, config, clock)
+        self._pipelines = Pipelines(coordinator, executor, pubsub, instruments, config, clock)
         self._coordinator = coordinator
         self._instruments = instruments
         self._clock = clock

@@ -72,6 +72,7 @@ class Connection(asyncio.BaseProtocol):
         rests: None of its input runs for a moment, as it was refused for a limit.
         is_metered: There is a limit on the requests that its user may make in its bucket.
         pending: Commands taken from the input that could not run yet; they run before newer input.
+        held: Published messages that wait for the confirmation of a subscription. None if none need wait.
         closing: No more input is run.
         lost: The transport is gone.
         lingering: Input is read only to be dropped, until a tick without any, or for ``linger_ticks``.
@@ -94,6 +95,7 @@ class Connection(asyncio.BaseProtocol):
         "closing",
         "data_received",
         "ended",
+        "held",
         "is_metered",
         "lane",
         "linger_ticks",
@@ -130,6 +132,7 @@ class Connection(asyncio.BaseProtocol):
         self.linger_ticks = _LINGER_TICKS_MAX
         self.lost = False
         self.pending: deque[list[bytes]] = deque()
+        self.held: bytearray | None = None
         self.over_soft_since_ns = 0
         self.active_ns = 0
         self.received = 0
@@ -268,6 +271,15 @@ class Connection(asyncio.BaseProtocol):
         self.lane.queued = True
         if self.blocked and self.transport.get_write_buffer_size() > self.server.limits.output_bytes_max:
             self.cut_off("its replies exceed the output limit")
+
+    def push(self, message: bytes) -> None:
+        """Send a published message, behind the confirmations that have not left yet."""
+        if self.held is None:
+            self.send(message)
+        elif len(self.held) > self.server.limits.output_bytes_max:
+            self.cut_off("its messages exceed the output limit")
+        else:
+            self.held += message
 
     async def send_in_parts(self, data: bytes) -> None:
         """Send a reply, or a part of one, as fast as the client reads."""

@@ -38,6 +38,8 @@ class Metered(Recipient, Protocol):
     lane: resp.Lane
     pending: deque[list[bytes]]
 
+    def send(self, data: bytes) -> None: ...
+
     def rest(self, seconds: float) -> None: ...
 
 

@@ -28,12 +28,12 @@ cdef class Asker:
     cdef Lane lane
     cdef public Round round
     cdef public Py_ssize_t sent
-    cdef public bint is_awaited, is_answered
+    cdef public bint is_awaited, is_answered, subscribes
 
 
 @cython.final
 cdef class Pipelines:
-    cdef object _coordinator, _clock, _now_ns, _done, _on_spent
+    cdef object _coordinator, _pubsub, _clock, _now_ns, _done, _on_spent
     cdef Executor _executor
     cdef HistogramChild _latency
     cdef CounterChild _bytes_out

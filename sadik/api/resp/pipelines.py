@@ -15,6 +15,8 @@ from typing import Final
 from sadik.api.resp import metering
 from sadik.api.resp.connection import Connection
 from sadik.api.resp.gathering import Gathering
+from sadik.api.resp.pubsub import PubSub
+from sadik.commands.command import Command
 from sadik.commands.executor import Executor
 from sadik.commands.instruments import RespInstruments
 from sadik.commands.job import REPLIES_BYTES, Budget, Job, Pipeline
@@ -34,6 +36,7 @@ _TOGETHER_ALONE: Final = 128
 objects of more commands do not fit into the processor's cache."""
 _PLAIN: Final = frozenset(resp.PLAIN)
 _PLAIN_MAX: Final = 8
+_SUBSCRIBES: Final = ("subscribe", "psubscribe")
 _COMMAND: Final = resp.COMMAND
 
 Received = tuple[Connection, list[bytes]]
@@ -64,13 +67,14 @@ class Asker:
         sent: The number of replies that have left.
         is_awaited: The next turn waits for the replies.
         is_answered: All replies have left.
+        subscribes: The commands begin or end subscriptions.
     """
 
     def __init__(self, connection: Connection, round_: Round) -> None:
         self.connection, self.lane = connection, connection.lane
         self.round = round_
         self.sent = 0
-        self.is_awaited = self.is_answered = False
+        self.is_awaited = self.is_answered = self.subscribes = False
 
 
 class Pipelines:
@@ -80,12 +84,14 @@ class Pipelines:
         self,
         coordinator: Coordinator,
         executor: Executor,
+        pubsub: PubSub,
         instruments: RespInstruments,
         config: NodeConfig,
         clock: Clock,
     ) -> None:
         self._coordinator = coordinator
         self._executor = executor
+        self._pubsub = pubsub
         self._latency, self._bytes_out = instruments.latency, instruments.bytes_out
         self._clock = clock
         self._now_ns = clock.monotonic_ns
@@ -107,8 +113,12 @@ class Pipelines:
             asker = pipeline.owner = Asker(connection, round_)
             pipeline.may_wait = True
             self._executor.add(pipeline, arguments, True, loading)
+            asker.subscribes = pipeline.is_closed and _confirms(pipeline.jobs[0].command)
             if session.reply_mode == "on" and not loading:
-                self._fill(pipeline, connection, asker.lane, most)
+                if asker.subscribes:
+                    self._fill_subscriptions(pipeline, connection, asker.lane)
+                else:
+                    self._fill(pipeline, connection, asker.lane, most)
             if (
                 len(pipeline.jobs) == 1
                 and pipeline.is_closed
@@ -131,7 +141,7 @@ class Pipelines:
             asker = pipeline.owner
             if not asker.is_answered:
                 asker.lane.wait()
-                if not _may_take_long(pipeline.jobs[-1]):
+                if not (asker.subscribes or _may_take_long(pipeline.jobs[-1])):
                     asker.is_awaited = True
                     round_.lanes.append(asker.lane)
         round_.unanswered = len(round_.lanes)
@@ -158,6 +168,22 @@ class Pipelines:
             command = job.command
             is_plain = command is not None and command is not first and command.name in _PLAIN
             plain = plain + 1 if is_plain and connection.uses_batch else 0
+
+    def _fill_subscriptions(self, pipeline: Pipeline, connection: Connection, lane: resp.Lane) -> None:
+        """Run all changes of subscriptions at the head of the input.
+
+        A client may subscribe, and then read a key on another connection. If the read overtook the
+        subscription, the client could miss both the value and the message that announces it.
+        """
+        pending = connection.pending
+        while len(pipeline.jobs) < _COMMANDS_MAX:
+            arguments = pending.popleft() if pending else _next_command(connection, lane)
+            if arguments is None:
+                return
+            if not _confirms(self._executor.admission.find(arguments)):
+                connection.defer([arguments], first=True)
+                return
+            self._executor.add(pipeline, arguments, True, False)
 
     def run_parts(
         self, session: Session, commands: Sequence[list[bytes]], done: Callable[[list[Reply]], None]
@@ -227,6 +253,10 @@ class Pipelines:
             connection.cut_off("an internal error")
             self._end(pipeline, asker)
             raise
+        if asker.subscribes and self._pubsub.is_telling() and _begins_subscriptions(pipeline):
+            connection.held = bytearray()
+            self._executor.spawn(self._confirm(pipeline, asker, data))
+            return
         if self._is_long(pipeline, data):
             self._executor.spawn(self._send_long(pipeline, asker, data))
             return
@@ -234,6 +264,14 @@ class Pipelines:
         self._bytes_out.value += sent
         if sent < len(data):
             connection.send(data[sent:])
+        self._end(pipeline, asker)
+
+    async def _confirm(self, pipeline: Pipeline, asker: Asker, data: bytes) -> None:
+        """Send confirmations once the other nodes know that this one has subscribers."""
+        await self._pubsub.until_told()
+        connection = asker.connection
+        held, connection.held = connection.held, None
+        connection.send(data + (held or b""))
         self._end(pipeline, asker)
 
     async def _send_long(self, pipeline: Pipeline, asker: Asker, data: bytes) -> None:
@@ -281,6 +319,14 @@ def _next_command(connection: Connection, lane: resp.Lane) -> list[bytes] | None
         connection.update_lane()
         return None
     return lane.arguments or connection.command()
+
+
+def _confirms(command: Command | None) -> bool:
+    return command is not None and command.confirms
+
+
+def _begins_subscriptions(pipeline: Pipeline) -> bool:
+    return any(job.command is not None and job.command.name in _SUBSCRIBES for job in pipeline.jobs)
 
 
 def _unanswered(pipelines: list[Pipeline]) -> list[Pipeline]:

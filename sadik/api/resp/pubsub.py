@@ -5,6 +5,9 @@ which it was published; it is stored nowhere. The node at which it
 is published sends it to every linked node that has subscribers: a node with its first subscriber says LISTEN
 to the others before the subscription is confirmed, and one that gets a message with nobody to take it answers
 it, which ends the sending until the next LISTEN. So nodes without subscribers cost nothing.
+
+A subscription counts from the moment of its command, because clients such as Celery do not wait for the
+confirmation. Only the confirmation waits for the other nodes (``pipelines.py``).
 """
 
 from __future__ import annotations
@@ -27,7 +30,7 @@ from sadik.node.rights import Right
 log = logging.getLogger("sadik.resp")
 
 _LISTEN_MS: Final = 1000
-"""Longest that a subscription waits for the other nodes; one that has not answered is asked again."""
+"""Longest that a confirmation waits for the other nodes; one that has not answered is asked again."""
 
 
 class Published(Packed, frozen=True):
@@ -53,7 +56,6 @@ class PubSub:
         self.patterns: dict[bytes, dict[int, Session]] = {}
         self._matchers: dict[bytes, Callable[[bytes], object]] = {}
         self._connections = connections
-        self._subscribing = 0
         self._peers: Peers | None = None
         self._linked: set[NodeId] = set()
         self.listening: set[NodeId] = set()
@@ -62,41 +64,43 @@ class PubSub:
 
     # Subscriptions.
 
-    async def subscribe(self, session: Session, channels: Sequence[bytes]) -> list[int]:
+    def subscribe(self, session: Session, channels: Sequence[bytes]) -> list[int]:
         """Let a session listen to channels; returns its number of subscriptions after each."""
-        return await self._subscribe(session, channels, self.channels, session.channels)
+        return self._subscribe(session, channels, self.channels, session.channels)
 
-    async def subscribe_patterns(self, session: Session, patterns: Sequence[bytes]) -> list[int]:
+    def subscribe_patterns(self, session: Session, patterns: Sequence[bytes]) -> list[int]:
         """As ``subscribe``, for all channels that match. Raises CommandError for a pattern too long."""
         matchers = {pattern: matcher(pattern) for pattern in patterns}
-        counts = await self._subscribe(session, patterns, self.patterns, session.patterns)
+        counts = self._subscribe(session, patterns, self.patterns, session.patterns)
         self._matchers.update((name, found) for name, found in matchers.items() if name in self.patterns)
         return counts
 
-    async def _subscribe(
+    def _subscribe(
         self,
         session: Session,
         names: Sequence[bytes],
         listeners: dict[bytes, dict[int, Session]],
         own: dict[bytes, None],
     ) -> list[int]:
-        self._subscribing += 1
-        try:
-            self._tell_all()
-            telling = [task for task in self._told.values() if not task.done()]
-            if telling:
-                await asyncio.wait(telling, timeout=_LISTEN_MS / 1000)
-        finally:
-            self._subscribing -= 1
         if session.id not in self._connections:
-            # Its client has gone meanwhile.
+            # Its client has gone, or is no connection of this server.
             return []
+        self._tell_all()
         counts = []
         for name in names:
             listeners.setdefault(name, {})[session.id] = session
             own[name] = None
             counts.append(session.subscriptions)
         return counts
+
+    def is_telling(self) -> bool:
+        """True while some linked node has not answered LISTEN."""
+        return not all(task.done() for task in self._told.values())
+
+    async def until_told(self) -> None:
+        """Wait until all linked nodes have answered LISTEN, but not for a silent one."""
+        if self._told:
+            await asyncio.wait(self._told.values(), timeout=_LISTEN_MS / 1000)
 
     def unsubscribe(self, session: Session, channels: Iterable[bytes]) -> list[int]:
         """End subscriptions, if there are any; returns how many the session has left after each."""
@@ -162,7 +166,7 @@ class PubSub:
             protocol = session.protocol
             if protocol not in encoded:
                 encoded[protocol] = push(words, protocol)
-            connection.send(encoded[protocol])
+            connection.push(encoded[protocol])
             receivers += 1
         return receivers
 
@@ -183,7 +187,7 @@ class PubSub:
             self._forget(node)
 
     def _has_subscribers(self) -> bool:
-        return bool(self.channels or self.patterns or self._subscribing)
+        return bool(self.channels or self.patterns)
 
     def _on_link_up(self, identity: Identity) -> None:
         self._linked.add(identity.node)

@@ -96,9 +96,9 @@ class RespServer:
         self.scripts = ScriptStore(self.limits, self._ask_others, clock.monotonic_ns)
         self.executor = Executor(self, table.COMMANDS, config, clock)
         self.values = PlainValues(self)
-        self.batcher = Batcher(coordinator, self.executor, instruments, config, clock)
         self._connections: dict[int, Connection] = {}
         self.pubsub = PubSub(self._connections)
+        self.batcher = Batcher(coordinator, self.executor, self.pubsub, instruments, config, clock)
         self._last_id = 0
         self.cluster = ClusterPort(coordinator, clock)
         self._listeners: list[Listener] = []

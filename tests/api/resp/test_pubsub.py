@@ -52,7 +52,7 @@ class Side:
 
     def __init__(self) -> None:
         self.got: list[bytes] = []
-        self.pubsub = PubSub({1: SimpleNamespace(closing=False, send=self.got.append)})
+        self.pubsub = PubSub({1: SimpleNamespace(closing=False, push=self.got.append)})
         self.session = Session(id=1, address="", local_address="", created_ms=0, authenticated=True)
 
 
@@ -73,7 +73,8 @@ def test_nodes_send_messages_only_where_somebody_listens() -> None:
         here.pubsub.publish(b"c", b"unheard", b"0")
         assert sent == []
         for name in (b"c", b"d"):
-            assert await there.pubsub.subscribe(there.session, [name]) == [1]
+            assert there.pubsub.subscribe(there.session, [name]) == [1]
+            await there.pubsub.until_told()
             for number in range(3):
                 assert here.pubsub.publish(name, b"%d" % number, b"0") == 0
             await until(lambda: len(there.got) == 3)
@@ -100,7 +101,8 @@ def test_node_of_a_version_without_publish_is_left_alone() -> None:
         here.pubsub.connect(two.a)
         await two.link()
         async with asyncio.timeout(0.9):
-            assert await here.pubsub.subscribe(here.session, [b"c"]) == [1]
+            assert here.pubsub.subscribe(here.session, [b"c"]) == [1]
+            await here.pubsub.until_told()
         assert two.b.statistics().unasked == 1
         assert here.pubsub.publish(b"c", b"x", b"0") == 1
         assert here.got == [words(b"message", b"c", b"x")]

@@ -29,18 +29,18 @@ def publish(call: Call) -> Reply:
     return server_of(call).pubsub.publish(channel, message, call.session.bucket)
 
 
-async def subscribe(call: Call) -> Reply:
+def subscribe(call: Call) -> Reply:
     """SUBSCRIBE channel [channel ...]."""
     channels = call.arguments[1:]
     _check_channels(channels)
-    counts = await server_of(call).pubsub.subscribe(call.session, channels)
+    counts = server_of(call).pubsub.subscribe(call.session, channels)
     return _confirmations(call, b"subscribe", channels, counts)
 
 
-async def psubscribe(call: Call) -> Reply:
+def psubscribe(call: Call) -> Reply:
     """PSUBSCRIBE pattern [pattern ...]."""
     patterns = call.arguments[1:]
-    counts = await server_of(call).pubsub.subscribe_patterns(call.session, patterns)
+    counts = server_of(call).pubsub.subscribe_patterns(call.session, patterns)
     return _confirmations(call, b"psubscribe", patterns, counts)
 
 
@@ -141,7 +141,7 @@ ROWS: Final = (
     ),
     Command(
         *("subscribe", -2, _LISTENING, 0, 0, 0, _GROUP, "2.0.0", "Listens to channels."),
-        awaited=subscribe,
+        handler=subscribe,
         right=Right.READ,
     ),
     Command(
@@ -151,7 +151,7 @@ ROWS: Final = (
     ),
     Command(
         *("psubscribe", -2, _LISTENING, 0, 0, 0, _GROUP, "2.0.0", "Listens to channels that match."),
-        awaited=psubscribe,
+        handler=psubscribe,
         right=Right.READ,
     ),
     Command(

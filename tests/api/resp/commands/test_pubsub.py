@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
+
 from tests.api.resp.test_pubsub import words
 from tests.api.resp_harness import decode
-from tests.api.resp_node import NIL, OK, bulk, running
+from tests.api.resp_node import NIL, OK, bulk, command, running
 from tests.node.cluster import Cluster, cluster, run
 
 
@@ -111,6 +113,45 @@ def test_subscriptions_of_all_nodes_are_told_by_each() -> None:
             await one.isolate("n3")
             assert await here.call(b"PUBSUB", b"NUMSUB", b"news", b"new") == words(b"news", 1, b"new", 0)
             assert await here.call(b"PUBSUB", b"NUMPAT") == b":1\r\n"
+
+    run(story())
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+@pytest.mark.parametrize("word", [b"SUBSCRIBE", b"PSUBSCRIBE"])
+def test_no_later_command_overtakes_subscriptions(nodes: int, word: bytes) -> None:
+    """Celery sends many subscriptions, does not wait for them, and reads the result on another connection."""
+
+    async def story() -> None:
+        async with cluster(nodes) as one:
+            await listening(one)
+            subscriber, worker = one.connect("n1"), one.connect("n1")
+            names = [b"task%d" % number for number in range(200)]
+            subscriber.send(*[command(word, name) + command(b"UNSUBSCRIBE", b"none") for name in names])
+            assert await worker.call(b"PUBLISH", names[-1], b"done") == b":1\r\n"
+            *confirmations, message = map(decode, await subscriber.wait(401))
+            assert confirmations[::2] == [[word.lower(), name, at + 1] for at, name in enumerate(names)]
+            assert message[-2:] == [names[-1], b"done"]
+
+    run(story())
+
+
+def test_messages_wait_for_the_confirmation_while_a_node_is_silent() -> None:
+    async def story() -> None:
+        async with cluster(3) as one:
+            await listening(one)
+            subscriber, worker = one.connect("n1"), one.connect("n1")
+            one.cut("n3")
+            subscriber.send(command(b"SUBSCRIBE", b"a"), command(b"PING"))
+            for text in (b"1", b"2"):
+                assert await worker.call(b"PUBLISH", b"a", text) == b":1\r\n"
+            assert subscriber.replies() == []
+            assert await subscriber.wait(4) == [
+                words(b"subscribe", b"a", 1),
+                words(b"message", b"a", b"1"),
+                words(b"message", b"a", b"2"),
+                words(b"pong", b""),
+            ]
 
     run(story())
 

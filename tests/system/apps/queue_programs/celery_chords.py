@@ -4,7 +4,6 @@ parts of each chord. The output is one JSON document.
 
 import json
 import sys
-import time
 
 import celery
 from celery.contrib.testing.worker import start_worker
@@ -30,9 +29,5 @@ results = [
     for place, parts in enumerate(sys.argv[2:])
 ]
 with start_worker(app, pool="threads", concurrency=4, perform_ping_check=False, loglevel="ERROR"):
-    # Celery reads a result without waiting until its SUBSCRIBE is confirmed, and may then miss the message.
-    deadline = time.monotonic() + 120
-    while not all(result.ready() for result in results) and time.monotonic() < deadline:
-        time.sleep(0.1)
-    collected = [result.get(timeout=1) for result in results]
+    collected = [result.get(timeout=120) for result in results]
 print(json.dumps({"version": celery.__version__, "collected": collected, "bodies": sorted(bodies)}))
