@@ -1,0 +1,87 @@
+"""Finds the parts that packages plug in: engines, hashes, transports, placements and resolvers.
+
+A package names each of its parts in an entry point. Sadik's own parts are found in the same way.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from functools import cache
+from typing import TYPE_CHECKING, Any, Final
+
+from sadik.errors import InvalidRequest
+
+if TYPE_CHECKING:
+    from importlib.metadata import EntryPoint, EntryPoints
+
+
+@dataclass(frozen=True, slots=True)
+class PartGroup:
+    """The installed parts of one kind.
+
+    Attributes:
+        group: The name of the group of entry points.
+        noun: The word for one part in messages.
+    """
+
+    group: str
+    noun: str
+
+    def names(self) -> list[str]:
+        """The names of the installed parts. None of them is imported."""
+        return sorted(_entry_points().select(group=self.group).names)
+
+    def check(self, name: str) -> None:
+        """Raise InvalidRequest unless exactly one package has a part of this name. It is not imported."""
+        self._find(name)
+
+    def load(self, name: str) -> Any:
+        """The object that the part's entry point names.
+
+        Raises:
+            InvalidRequest: No package has the part, several have it, or it cannot be imported.
+        """
+        point = self._find(name)
+        try:
+            return point.load()
+        except Exception as error:
+            raise InvalidRequest(
+                f"the {self.noun} {name!r} of the package {_package(point)} cannot be loaded: "
+                f"{type(error).__name__}: {error}"
+            ) from error
+
+    def _find(self, name: str) -> EntryPoint:
+        found = list(_entry_points().select(group=self.group, name=name))
+        if not found:
+            names = ", ".join(self.names()) or "none, not even Sadik's own, so install Sadik again"
+            raise InvalidRequest(f"there is no {self.noun} {name!r}; installed are: {names}")
+        if len({point.value for point in found}) > 1:
+            packages = " and ".join(sorted(map(_package, found)))
+            raise InvalidRequest(f"the packages {packages} each have a {self.noun} {name!r}; remove one")
+        return found[0]
+
+
+ENGINES: Final = PartGroup("sadik.engines", "storage engine")
+HASHES: Final = PartGroup("sadik.hashes", "hash")
+TRANSPORTS: Final = PartGroup("sadik.transports", "transport")
+PLACEMENTS: Final = PartGroup("sadik.placements", "placement")
+RESOLVERS: Final = PartGroup("sadik.resolvers", "resolver")
+
+
+def rescan() -> None:
+    """Look for packages again. A process otherwise looks once."""
+    _entry_points.cache_clear()
+
+
+@cache
+def _entry_points() -> EntryPoints:
+    # The import takes some 20 ms, and most commands of the command line need no part.
+    from importlib.metadata import EntryPoints, entry_points
+
+    groups = (ENGINES, HASHES, TRANSPORTS, PLACEMENTS, RESOLVERS)
+    installed = entry_points()
+    return EntryPoints(point for one in groups for point in installed.select(group=one.group))
+
+
+def _package(point: EntryPoint) -> str:
+    return point.module if point.dist is None else point.dist.name

@@ -1,0 +1,43 @@
+"""Parts are found by their entry points, and each fault of a package is named."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from sadik.errors import InvalidRequest
+from sadik.parts import RESOLVERS
+from tests.installed import installed
+
+
+def test_part_is_found_while_its_package_is_installed(tmp_path):
+    with installed(tmp_path, {"sadik.resolvers": {"mine": "json:loads"}}):
+        assert "mine" in RESOLVERS.names()
+        assert RESOLVERS.load("mine") is json.loads
+    assert "mine" not in RESOLVERS.names()
+
+
+def test_unknown_name_gets_the_installed_ones(tmp_path):
+    with (
+        installed(tmp_path, {"sadik.resolvers": {"mine": "json:loads"}}),
+        pytest.raises(InvalidRequest, match=r"there is no resolver 'mien'; installed are: .*mine"),
+    ):
+        RESOLVERS.check("mien")
+
+
+def test_broken_part_names_its_package_and_harms_no_other(tmp_path):
+    (tmp_path / "broken_part.py").write_text("1 / 0")
+    with installed(tmp_path, {"sadik.resolvers": {"bad": "broken_part:one", "good": "json:loads"}}):
+        with pytest.raises(InvalidRequest, match="'bad' of the package guest cannot be loaded: ZeroDivision"):
+            RESOLVERS.load("bad")
+        assert RESOLVERS.load("good") is json.loads
+
+
+def test_two_packages_with_one_name_are_refused(tmp_path):
+    with (
+        installed(tmp_path / "1", {"sadik.resolvers": {"mine": "json:loads"}}, "one"),
+        installed(tmp_path / "2", {"sadik.resolvers": {"mine": "json:dumps"}}, "two"),
+        pytest.raises(InvalidRequest, match="the packages one and two each have a resolver 'mine'"),
+    ):
+        RESOLVERS.load("mine")
