@@ -147,7 +147,7 @@ def main() -> None:
         update = updater(session)
         update(options.warm_up)
         loads = Loads(directory, options.seconds)
-        ports, ours = stack.enter_context(sadik(directory, NODES, "--exact-without-sync"))
+        ports, ours = stack.enter_context(sadik(directory, NODES, "--", "--exact-without-sync"))
         make_exact(ports[0])
         loads.run(ports, "SET pair:% x", 16, keys=KEYS)
 
