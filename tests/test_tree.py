@@ -336,6 +336,8 @@ def may_touch_outside(path: Path, module: str) -> bool:
         or (name_of(path) == "study/interface.py" and module == "concurrent")
         # Which keeps both out of the worlds.
         or (name_of(path) == "sim/loop.py" and module in ("socket", "threading"))
+        # An engine's sync must work on a real thread.
+        or (name_of(path) == "testing/suites/engine.py" and module == "concurrent")
         # Listeners and the errors of their addresses.
         or (component in ("api", "cli", "testing") and module == "socket")
     )

@@ -12,6 +12,8 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from sadik.storage.engine import ABSENT, ERROR, STORED, Engine, Entry, ReadBatch, Statistics, SyncRequest
+    from sadik.storage.installed import EngineSetup
+    from sadik.storage.key_value_engine import KeyValueEngine
     from sadik.storage.lmdb_engine import LmdbEngine
     from sadik.storage.log_engine import LogEngine
     from sadik.storage.memory_engine import MemoryEngine
@@ -25,6 +27,8 @@ _HOME = {
     "ReadBatch": "engine",
     "Statistics": "engine",
     "SyncRequest": "engine",
+    "EngineSetup": "installed",
+    "KeyValueEngine": "key_value_engine",
     "LmdbEngine": "lmdb_engine",
     "LogEngine": "log_engine",
     "MemoryEngine": "memory_engine",
@@ -35,7 +39,9 @@ __all__ = [
     "ERROR",
     "STORED",
     "Engine",
+    "EngineSetup",
     "Entry",
+    "KeyValueEngine",
     "LmdbEngine",
     "LogEngine",
     "MemoryEngine",

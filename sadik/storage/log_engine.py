@@ -41,6 +41,7 @@ from sadik.storage.engine import (
     SyncRequest,
 )
 from sadik.storage.inspection import inspect, inspect_failed, is_rotten
+from sadik.storage.installed import EngineSetup
 from sadik.storage.log_directory import lock_directory, recover
 from sadik.storage.log_files import NOWHERE, ClosedIndex, Damage, Log, system_digest
 from sadik.storage.maintenance import Maintenance
@@ -124,6 +125,18 @@ class LogEngine:
             lock.release()
             raise
         return engine
+
+    @classmethod
+    def open_for(cls, setup: EngineSetup) -> LogEngine:
+        """``open`` for a node."""
+        return cls.open(
+            setup.directory,
+            files=setup.files,
+            clock=setup.clock,
+            entropy=setup.entropy,
+            partitions=setup.partitions,
+            segment_bytes_max=setup.segment_bytes_max,
+        )
 
     def _start(self) -> None:
         """Copy what is readable but not known to be durable, and make it so."""

@@ -8,6 +8,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 
 from sadik.storage.engine import DIGEST_BYTES, Entry, Statistics, SyncRequest
+from sadik.storage.installed import EngineSetup
 from sadik.storage.record_engine import Record, RecordEngine, footprint
 
 
@@ -23,6 +24,11 @@ class MemoryEngine(RecordEngine):
         self._table: dict[bytes, bytes] = {}
         self._orders: defaultdict[int, _Order] = defaultdict(_Order)
         """Of each space; 0, which no bucket has, stands for all."""
+
+    @classmethod
+    def open_for(cls, setup: EngineSetup) -> MemoryEngine:
+        """An empty engine for a node."""
+        return cls()
 
     @property
     def durable_ticket(self) -> int:

@@ -1,10 +1,7 @@
-"""What engines share that store one record at a time: batches, tickets, counts per space, and the refusal of
-work.
+"""What all engines but the log share: batches, tickets, counts per space, and the refusal of work.
 
-``RecordEngine`` turns the contract of ``engine.py`` into a few plain operations that an engine over a dict or
-over a
-library can give: fetch records, apply changes all or nothing, walk in order. An engine of its own format (the
-log) does not need it.
+``RecordEngine`` turns the contract of ``engine.py`` into a few operations on records: fetch them, apply
+changes, and walk in order. ``MemoryEngine`` keeps the records as objects, and ``KeyValueEngine`` as bytes.
 """
 
 from __future__ import annotations

@@ -10,7 +10,7 @@ import pytest
 from sadik.backup.originals import opened
 from sadik.errors import CorruptRecord, WrongFormat
 from sadik.storage.log_engine import LogEngine
-from tests.storage.calls import digest
+from sadik.testing.suites.engine_calls import digest
 
 
 def content(place: Path) -> dict[str, bytes]:

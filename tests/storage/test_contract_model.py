@@ -15,8 +15,9 @@ from hypothesis.stateful import (
 
 from sadik.kernels.native.segment import FLAG_DEAD
 from sadik.storage.engine import ABSENT, STORED
-from tests.storage.calls import Item, in_order, read_batch, walk, write_batch
-from tests.storage.conftest import ENGINES, subject_of, temporary_directory
+from sadik.storage.installed import EngineSetup, open_installed
+from sadik.testing.suites.engine_calls import Item, in_order, read_batch, walk, write_batch
+from tests.storage.conftest import temporary_directory
 
 KEYS = in_order(range(12))
 keys = st.sampled_from(KEYS)
@@ -32,7 +33,7 @@ class ModelMachine(RuleBasedStateMachine):
     def __init__(self) -> None:
         super().__init__()
         self.directory = temporary_directory()
-        self.subject = subject_of(self.subject_name, f"{self.directory.name}/engine")
+        self.setup = EngineSetup(self.subject_name, f"{self.directory.name}/engine")
         self.stored: dict[bytes, Item] = {}
         self.system: dict[bytes, bytes] = {}
         self.spaces = [1, 2]
@@ -41,7 +42,7 @@ class ModelMachine(RuleBasedStateMachine):
 
     @initialize()
     def start(self) -> None:
-        self.engine = self.subject.open()
+        self.engine = open_installed(self.setup)
 
     def teardown(self) -> None:
         self.engine.close()
@@ -103,11 +104,11 @@ class ModelMachine(RuleBasedStateMachine):
     def maintain(self, bytes_max: int) -> None:
         self.engine.maintain(bytes_max)
 
-    @precondition(lambda self: self.subject.persistent)
+    @precondition(lambda self: self.subject_name != "memory")
     @rule()
     def reopen(self) -> None:
         self.engine.close()
-        self.engine = self.subject.open()
+        self.engine = open_installed(self.setup)
         self.engine.declare_spaces(self.spaces)
         self.ticket = self.engine.durable_ticket
 
@@ -144,7 +145,8 @@ class ModelMachine(RuleBasedStateMachine):
         assert self.engine.losses == 0
 
 
-@pytest.mark.parametrize("name", ENGINES)
+@pytest.mark.usefixtures("guests")
+@pytest.mark.parametrize("name", ["memory", "log", "log-small", "lmdb-small", "lmdb-unsynced", "sqlite"])
 def test_engine_equals_a_dict_whatever_the_calls(name: str) -> None:
     machine = type("Machine", (ModelMachine,), {"subject_name": name})
     run_state_machine_as_test(

@@ -15,7 +15,7 @@ import pytest
 
 from sadik.errors import StorageFull
 from sadik.storage.log_engine import LogEngine
-from tests.storage.calls import digest, walk
+from sadik.testing.suites.engine_calls import digest, walk
 
 SIZE = 1 << 20
 VALUE = 900

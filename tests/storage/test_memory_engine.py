@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from sadik.storage.engine import DIGEST_BYTES
 from sadik.storage.memory_engine import MemoryEngine, _Order
-from tests.storage.calls import LAST, digest, walk
+from sadik.testing.suites.engine_calls import LAST, digest, walk
 
 KEYS = st.integers(0, 15).map(lambda number: bytes((number,)))
 

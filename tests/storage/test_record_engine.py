@@ -10,7 +10,7 @@ from sadik.errors import CorruptRecord, InvalidRequest, StorageFailed
 from sadik.storage.engine import ABSENT, ERROR, STORED
 from sadik.storage.memory_engine import MemoryEngine
 from sadik.storage.record_engine import Record, Unreadable
-from tests.storage.calls import LAST, digest, read_batch
+from sadik.testing.suites.engine_calls import LAST, digest, read_batch
 
 
 class Rotten(MemoryEngine):

@@ -14,7 +14,7 @@ from sadik.kernels import segment
 from sadik.sim.files import CrashPoint, Fault, SimFiles
 from sadik.storage.log_engine import LogEngine
 from sadik.storage.segment_file import DATA_START, SegmentHeader, write_whole
-from tests.storage.calls import Packed, packed
+from sadik.testing.suites.engine_calls import Packed, packed
 from tests.storage.log_story import DIRECTORY, contents, digest, open_log, segments, settle
 
 POSITION = b"position"

@@ -1,0 +1,341 @@
+"""The base class of engines over an ordered store of bytes, such as SQLite or LMDB.
+
+A subclass gives six methods. This class adds the lock, checksums, counts, the index of each space, and the
+handling of a full or failed disk. The first byte of a key names one of five tables:
+
+* ``r``, digest: CRC-32, space, flags, length of the name, name, value.
+* ``m``, space, digest: nothing. It lists the digests of each space.
+* ``c``, space: its keys, records and bytes.
+* ``s``, name: a system value.
+* ``fformat``: the version of this layout.
+
+The CRC-32 covers the digest and the record. A record that fails it is an error, never absent.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import struct
+from abc import abstractmethod
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, suppress
+from typing import Final, Self
+from zlib import crc32
+
+from sadik.env.files import Files, Lock
+from sadik.errors import CorruptRecord, SadikError, StorageError, StorageFailed, StorageFull, WrongFormat
+from sadik.kernels import segment
+from sadik.storage.engine import DIGEST_BYTES, Entry, Statistics, SyncRequest
+from sadik.storage.installed import EngineSetup
+from sadik.storage.log_directory import lock_directory
+from sadik.storage.log_files import NO_ROOM
+from sadik.storage.record_engine import SYSTEM_NAME_BYTES_MAX, Record, RecordEngine, Unreadable, footprint
+from sadik.storage.spaces import Footprint, SpaceCount, Spaces
+
+FORMAT_VERSION: Final = 2
+"""Version 1 has the same records, but its writer knows no spaces of elements (``log_directory``)."""
+RECORDS: Final = b"r"
+MEMBERS: Final = b"m"
+COUNTS: Final = b"c"
+SYSTEM: Final = b"s"
+FACTS: Final = b"f"
+
+_FORMAT_KEY: Final = FACTS + b"format"
+# CRC-32 of digest and all that follows it, space, flags, length of the name.
+_HEADER: Final = struct.Struct("<IIBI")
+_CHECKED: Final = struct.Struct("<IBI")
+_COUNT: Final = struct.Struct("<QQQ")
+_SPACE: Final = struct.Struct(">I")
+_TABLE_END: Final = b"\xff" * SYSTEM_NAME_BYTES_MAX
+_MARGIN_BYTES: Final = 1 << 20
+_FULL: Final = tuple(os.strerror(code) for code in NO_ROOM)
+
+
+class KeyValueEngine(RecordEngine):
+    """A storage engine made of ``connect``, ``read``, ``walk``, ``write``, ``flush`` and ``disconnect``.
+
+    Keys have 2 to 256 bytes, and are ordered as Python orders bytes. A value may be empty. The methods may
+    raise any exception. Only ``flush`` is called on another thread.
+    """
+
+    _name: str
+    _directory: str
+    _files: Files
+    _lock: Lock
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._corrupt: dict[bytes, int] = {}
+
+    # What an engine gives.
+
+    @abstractmethod
+    def connect(self, directory: str) -> None:
+        """Open or create the store. The directory exists and is locked."""
+
+    @abstractmethod
+    def read(self, key: bytes) -> bytes | None:
+        """The value of a key, or None if the key is absent."""
+
+    @abstractmethod
+    def walk(self, first: bytes, last: bytes) -> Iterable[tuple[bytes, bytes]]:
+        """The keys from ``first`` to ``last``, both included, in order and with their values.
+
+        Give them one by one, because the caller often takes only a few. It may read meanwhile, but not write.
+        """
+
+    @abstractmethod
+    def write(self, changes: Mapping[bytes, bytes | None]) -> None:
+        """Store each value, and remove each key whose value is None. Such a key may be absent.
+
+        All changes count or none, also after an exception or a crash. When the call returns, they survive the
+        death of the process. A power cut may take the latest writes, but none before a write that it leaves.
+        """
+
+    @abstractmethod
+    def flush(self) -> None:
+        """Make all earlier writes survive a power cut. This runs on another thread, while writes go on."""
+
+    @abstractmethod
+    def disconnect(self) -> None:
+        """Close the store."""
+
+    # What follows from it.
+
+    @classmethod
+    def open_for(cls, setup: EngineSetup) -> Self:
+        """Open or create the engine in a directory, which stays locked until ``close``.
+
+        Raises:
+            DirectoryLocked: Another engine has it open.
+            WrongFormat: It has a newer format; nothing was changed.
+            StorageError: The store cannot be opened.
+        """
+        return cls()._open(setup)
+
+    def _open(self, setup: EngineSetup) -> Self:
+        self._name, self._files = setup.name, setup.files
+        self._directory = directory = os.path.abspath(setup.directory)
+        self._lock = lock_directory(self._files, directory)
+        with ExitStack() as undo:
+            undo.callback(self._lock.release)
+            try:
+                self.connect(directory)
+                undo.callback(self.disconnect)
+                self._check_format()
+                rows = self._table(COUNTS)
+                self._spaces = Spaces(
+                    {_SPACE.unpack(key)[0]: SpaceCount(*_COUNT.unpack(row)) for key, row in rows}
+                )
+                # The last process may have died before a sync, and what can be read counts as durable.
+                self.flush()
+                self._files.sync_directory(directory)
+                self._files.sync_directory(os.path.dirname(directory))
+            except SadikError:
+                raise
+            except Exception as error:
+                raise StorageError(f"cannot open {directory}: {self._told(error)}") from error
+            undo.pop_all()
+        return self
+
+    def sync_begin(self) -> SyncRequest | None:
+        self._check_open()
+        if self.durable_ticket >= self._ticket or self._failure is not None:
+            return None
+        return SyncRequest(self._ticket, self._flush)
+
+    def has_room(self) -> bool:
+        return not self._is_full(0)
+
+    def statistics(self) -> Statistics:
+        self._check_open()
+        live = self._spaces.total(garbage=False)
+        return Statistics(
+            engine=self._name,
+            keys=live.keys,
+            stored_bytes=self._stored_bytes(),
+            live_bytes=live.bytes,
+            index_bytes=0,
+            segments=1,
+            corrupt_records=len(self._corrupt),
+            corrupt_bytes=sum(self._corrupt.values()),
+            quarantined_segments=0,
+            writable=self._failure is None,
+            details={},
+        )
+
+    def _stored_bytes(self) -> int:
+        """The size of the store's files."""
+        size = 0
+        for directory, _, names in os.walk(self._directory):
+            for name in names:
+                # A store may delete files in the background.
+                with suppress(OSError):
+                    size += os.path.getsize(f"{directory}/{name}")
+        return size
+
+    def _fetch(self, digests: Iterable[bytes]) -> Iterator[Record | Unreadable | None]:
+        return map(self._fetch_one, digests)
+
+    def _fetch_one(self, digest: bytes) -> Record | Unreadable | None:
+        try:
+            raw = self.read(RECORDS + digest)
+        except Exception as error:  # noqa: BLE001  (each library has errors of its own)
+            return self._unreadable(digest, 0, self._told(error))
+        return None if raw is None else self._decode(digest, raw)
+
+    def _apply(self, changes: Sequence[tuple[bytes, Record | None]]) -> None:
+        self._apply_step(changes, ())
+
+    def _apply_system(self, name: bytes, value: bytes) -> None:
+        self._apply_step((), [(name, value)])
+
+    def _apply_step(
+        self, changes: Sequence[tuple[bytes, Record | None]], system: Sequence[tuple[bytes, bytes]]
+    ) -> None:
+        rows = {SYSTEM + name: value or None for name, value in system}
+        draft = self._spaces.draft()
+        for digest, record in dict(changes).items():
+            before = self._footprint_of(digest)
+            if before is not None:
+                draft.drop(before)
+                if record is None or record.space != before.space:
+                    rows[MEMBERS + _SPACE.pack(before.space) + digest] = None
+            rows[RECORDS + digest] = None if record is None else _encode(digest, record)
+            if record is not None:
+                draft.add(footprint(record))
+                if before is None or record.space != before.space:
+                    rows[MEMBERS + _SPACE.pack(record.space) + digest] = b""
+        for space, count in draft.changed(self._spaces):
+            # A damaged header may name a space that has not counted the record.
+            rows[COUNTS + _SPACE.pack(space)] = _COUNT.pack(*(max(0, number) for number in count))
+        self._commit(rows)
+        self._spaces = draft
+        for digest, _ in changes:
+            self._corrupt.pop(digest, None)
+
+    def _footprint_of(self, digest: bytes) -> Footprint | None:
+        """What a stored record counts for. None if it cannot be read, because a write must still mend it."""
+        try:
+            raw = self.read(RECORDS + digest)
+        except Exception:  # noqa: BLE001  (each library has errors of its own)
+            return None
+        return None if raw is None else _stored_footprint(raw)
+
+    def _commit(self, rows: Mapping[bytes, bytes | None]) -> None:
+        try:
+            self.write(rows)
+        except StorageFull:
+            raise
+        except Exception as error:
+            # A library may report a write that a full disk cut short as "Input/output error".
+            size = sum(len(value) for value in rows.values() if value)
+            if any(words in str(error) for words in _FULL) or self._is_full(size):
+                raise StorageFull(f"no room to write: {self._told(error)}") from error
+            self._failure = self._told(error)
+            raise StorageFailed(f"write failed: {self._failure}", maybe_applied=True) from error
+
+    def _walk(self, after: bytes, stop: bytes, count: int, bytes_max: int, space: int = 0) -> list[Entry]:
+        entries: list[Entry] = []
+        prefix = MEMBERS + _SPACE.pack(space) if space else RECORDS
+        if after >= stop:
+            return entries
+        try:
+            for key, raw in self.walk(prefix + after + b"\0", prefix + stop):
+                digest = key[len(prefix) :]
+                record = self._fetch_one(digest) if space else self._decode(digest, raw)
+                if isinstance(record, Record):
+                    entries.append(Entry(digest, *record))
+                    bytes_max -= len(record.value)
+                elif record is not None:
+                    entries.append(Entry(digest, 0, 0, b"", None))
+                if len(entries) == count or (entries and bytes_max <= 0):
+                    break
+        except Exception as error:
+            raise CorruptRecord(f"{self._directory} cannot be scanned: {self._told(error)}") from error
+        return entries
+
+    def _system(self) -> list[tuple[bytes, bytes]]:
+        try:
+            return self._table(SYSTEM)
+        except Exception as error:
+            raise CorruptRecord(f"the system values cannot be read: {self._told(error)}") from error
+
+    def _release(self) -> None:
+        try:
+            self.disconnect()
+        except Exception as error:
+            raise StorageFailed(f"cannot close {self._directory}: {self._told(error)}") from error
+        finally:
+            self._lock.release()
+
+    def _table(self, prefix: bytes) -> list[tuple[bytes, bytes]]:
+        return [(key[1:], value) for key, value in self.walk(prefix + b"\0", prefix + _TABLE_END)]
+
+    def _members(self) -> Iterator[bytes]:
+        """The keys that the table of members must have, by the records."""
+        for key, raw in self.walk(RECORDS + b"\0", RECORDS + _TABLE_END):
+            yield MEMBERS + _SPACE.pack(_stored_footprint(raw).space) + key[1:]
+
+    def _check_format(self) -> None:
+        if self._stored_version() != FORMAT_VERSION:
+            self._commit({_FORMAT_KEY: b"%d" % FORMAT_VERSION})
+
+    def _stored_version(self) -> int:
+        """The version of the layout; 0 for a new store. Raises WrongFormat."""
+        version = self.read(_FORMAT_KEY)
+        if version is None:
+            return 0
+        if not version.isdigit() or int(version) > FORMAT_VERSION:
+            raise WrongFormat(
+                f"{self._directory} has format {version.decode(errors='replace')}, "
+                f"this program knows {FORMAT_VERSION}"
+            )
+        return int(version)
+
+    def _flush(self) -> None:
+        try:
+            self.flush()
+        except OSError:
+            raise
+        except Exception as error:
+            raise OSError(errno.EIO, self._told(error)) from error
+
+    def _is_full(self, size: int) -> bool:
+        """Whether there is no room for ``size`` bytes and the pages around them."""
+        try:
+            return self._files.free_bytes(self._directory) < 2 * size + _MARGIN_BYTES
+        except OSError:
+            return False
+
+    def _told(self, error: Exception) -> str:
+        return f"{self._name}: {type(error).__name__}: {error}"
+
+    def _decode(self, digest: bytes, raw: bytes) -> Record | Unreadable:
+        if len(raw) < _HEADER.size:
+            return self._unreadable(digest, len(raw), f"a record of {len(raw)} bytes")
+        check, space, flags, name_bytes = _HEADER.unpack_from(raw)
+        if crc32(memoryview(raw)[4:], crc32(digest)) != check:
+            return self._unreadable(digest, len(raw), "wrong checksum")
+        start = _HEADER.size + name_bytes
+        return Record(space, flags, raw[_HEADER.size : start], raw[start:])
+
+    def _unreadable(self, digest: bytes, size: int, reason: str) -> Unreadable:
+        if digest not in self._corrupt:
+            self._corrupt[digest] = size
+            self._losses += 1
+        return Unreadable(reason)
+
+
+def _encode(digest: bytes, record: Record) -> bytes:
+    checked = _CHECKED.pack(record.space, record.flags, len(record.name)) + record.name + record.value
+    return crc32(checked, crc32(digest)).to_bytes(4, "little") + checked
+
+
+def _stored_footprint(raw: bytes) -> Footprint:
+    """What an overwritten record counted for: by its header alone, which rot in the value leaves right."""
+    if len(raw) < _HEADER.size:
+        return Footprint(0, True, 0)
+    _, space, flags, _ = _HEADER.unpack_from(raw)
+    return Footprint(space, bool(flags & segment.FLAG_DEAD), len(raw) - _HEADER.size + DIGEST_BYTES)
