@@ -223,9 +223,15 @@ def replay(
     as_json = as_json or _asked_for_json(context)
     hidden = sim_tables.hidden_kinds(disk=disk, noise=noise)
 
+    unwritten: list[OSError] = []
+
     def tell(line: str) -> None:
-        if not sim_tables.is_hidden(line, hidden):
-            print(line)
+        if not unwritten and not sim_tables.is_hidden(line, hidden):
+            try:
+                print(line)
+            except OSError as error:
+                # A simulated node is the caller, and would take a closed pipe for a fault of its own.
+                unwritten.append(error)
 
     if not as_json:
         _print_plan(plan)
@@ -236,6 +242,8 @@ def replay(
         _write_file("--history", history, b"".join(map(encode_line, records)))
     if record is not None:
         _write_file("--record", record, encode_run(result.history))
+    if unwritten:
+        raise unwritten[0]
     document = sim_tables.result_document(result)
     _show(as_json, document, sim_tables.verdict(result))
     return EXIT_OK if result.clean else EXIT_FAILED

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, assert_never
 
 from rich.console import Group, RenderableType
 from rich.table import Table
@@ -14,7 +14,7 @@ from sadik.cli.tables import counted, table
 if TYPE_CHECKING:
     from sadik.sim.campaign import Options, Summary
     from sadik.sim.checkers import Violation
-    from sadik.sim.plan import Disturbance, Plan
+    from sadik.sim.plan import Plan, Rearrangement
     from sadik.sim.profiles import Profile
     from sadik.sim.run import Result
 
@@ -268,6 +268,8 @@ def plan(one: Plan) -> list[RenderableType]:
     rows.add_row("seed", f"{one.seed} of profile {one.profile}")
     rows.add_row("cluster", f"{counted(shape.nodes, 'node')}{zones}, sync {shape.sync}")
     rows.add_row("clients", f"{one.clients}, {counted(len(one.steps), 'step')} in {one.horizon_s:g} s")
+    if shape.exact_n:
+        rows.add_row("exact", f"{counted(shape.exact_n, 'replica')}, {counted(len(one.exact_steps), 'step')}")
     rows.add_row(
         "network", f"{1000 * weather.latency_s:g} ms, {weather.bytes_per_s / 1e6:g} MB/s on the average"
     )
@@ -286,39 +288,45 @@ def _rearrangements(one: Plan) -> RenderableType:
     rows = table("layout")
     rows.add_column("at s", justify="right")
     rows.add_column("asked")
-    names = (*one.shape.names, "")
     for change in one.rearrangements:
-        node, other = names[change.node], names[change.other]
-        capacity = f" with capacity {change.capacity}" if change.capacity else ""
-        text = {
-            "join": f"{node} joins{capacity}",
-            "leave": f"{node} leaves",
-            "weight": f"{node} goes on{capacity}",
-            "replace": f"{other} replaces {node}",
-            "revert": "the change is taken back",
-        }[change.action]
         staged = "" if change.commits else ", with the next change"
-        rows.add_row(text + staged, f"{change.at_s:.3f}", names[change.asked])
+        rows.add_row(_change(one, change) + staged, f"{change.at_s:.3f}", one.shape.names[change.asked])
     return rows
+
+
+def _change(one: Plan, change: Rearrangement) -> str:
+    names = (*one.shape.names, "")
+    node, other = names[change.node], names[change.other]
+    capacity = f" with capacity {change.capacity}" if change.capacity else ""
+    match change.action:
+        case "join":
+            return f"{node} joins{capacity}"
+        case "leave":
+            return f"{node} leaves"
+        case "weight":
+            return f"{node} goes on{capacity}"
+        case "replace":
+            return f"{other} replaces {node}"
+        case "revert":
+            return "the change is taken back"
+        case "resize":
+            return f"the exact bucket gets {counted(change.copies, 'replica')}"
+    assert_never(change.action)
 
 
 def _disturbances(one: Plan) -> RenderableType:
+    from sadik.sim.words import fault_words
+
     rows = table("fault")
     for name in ("at s", "lasts s"):
         rows.add_column(name, justify="right")
-    rows.add_column("where")
-    for fault in one.disturbances:
-        rows.add_row(
-            fault.kind.replace("_", " "), f"{fault.at_s:.3f}", f"{fault.lasts_s:.3f}", _where(one, fault)
-        )
-    return rows
-
-
-def _where(one: Plan, fault: Disturbance) -> str:
+    rows.add_column("what happens")
     names = one.shape.names
-    nodes = " ".join(names[number] for number in fault.nodes)
-    others = " ".join(names[number] for number in fault.others)
-    return f"{nodes} -> {others}" if others else nodes
+    for fault in one.disturbances:
+        nodes, others = ([names[number] for number in some] for some in (fault.nodes, fault.others))
+        words = fault_words(fault.kind, nodes, others, str(fault.amount))
+        rows.add_row(fault.kind.replace("_", " "), f"{fault.at_s:.3f}", f"{fault.lasts_s:.3f}", words)
+    return rows
 
 
 def shrunk_document(before: Plan, after: Plan, result: Result, *, runs: int, path: str) -> Document:
@@ -337,7 +345,7 @@ def _sizes(one: Plan) -> Document:
         "faults": len(one.disturbances),
         "layout changes": len(one.rearrangements),
         "nodes": len(one.shape.names),
-        "steps": len(one.steps),
+        "steps": len(one.steps) + len(one.exact_steps),
     }
 
 
@@ -351,6 +359,8 @@ def shrunk(before: Plan, after: Plan, result: Result, command: str) -> list[Rend
         sizes.add_row(name, str(was[name]), str(now[name]))
     parts: list[RenderableType] = [sizes, Text()]
     parts += [*_mishaps(after), Text(), _steps(after), Text()]
+    if after.exact_steps:
+        parts += [_exact_steps(after), Text()]
     parts += [_violation(one) for one in result.violations]
     return [*parts, Text(), Text("It again, and what was said:"), Text(f"  {command}")]
 
@@ -363,6 +373,17 @@ def _steps(one: Plan) -> RenderableType:
         rows.add_row(str(step.client), one.shape.names[step.node], step.verb, keys, f"{step.pause_s:.3f}")
     if len(one.steps) > _STEPS_SHOWN:
         rows.add_row("...", "", f"and {len(one.steps) - _STEPS_SHOWN} more", "", "")
+    return rows
+
+
+def _exact_steps(one: Plan) -> RenderableType:
+    rows = table("exact client", "asks", "way", "commands")
+    rows.add_column("at s", justify="right")
+    for step in one.exact_steps[:_STEPS_SHOWN]:
+        commands = Text("; ".join(step.commands))
+        rows.add_row(str(step.client), one.shape.names[step.node], step.way, commands, f"{step.at_s:.3f}")
+    if len(one.exact_steps) > _STEPS_SHOWN:
+        rows.add_row("...", "", f"and {len(one.exact_steps) - _STEPS_SHOWN} more", "", "")
     return rows
 
 

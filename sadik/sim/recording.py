@@ -20,9 +20,8 @@ from sadik.sim.outside import true_ms
 from sadik.sim.stream import ServedStream
 from sadik.sim.trace import Trace, short_name
 from sadik.sim.witness import BUCKET, address_of, written_sets
-from sadik.sim.words import QUIET, Captions, kind_name, text
+from sadik.sim.words import QUIET, Captions, Frames, kind_name, text
 
-_PAYLOAD_BYTES_MAX: Final = 1 << 30
 _LENGTHS: Final = re.compile(rb"[*$%]\d+\r\n")
 _WORDS_SHOWN: Final = 3
 _BEGINS: Final[dict[str, FaultKind]] = {"kill": "crash", "power cut": "power_cut", "pause": "pause"}
@@ -116,7 +115,7 @@ class _RecordedStream(ServedStream):
     def __init__(self, recorder: Recorder, *facts: Any) -> None:
         super().__init__(*facts)
         self._recorder = recorder
-        self._reader = frames.Reader(_PAYLOAD_BYTES_MAX, 0, _PAYLOAD_BYTES_MAX) if self._peers else None
+        self._reader = Frames() if self._peers else None
         self._written = self._delivered = 0
         self._under_way: deque[tuple[int, list[Message]]] = deque()
 

@@ -46,7 +46,6 @@ from sadik.client.limits import Limits
 from sadik.client.replies import ErrorReply, encode
 from sadik.comms.messages import REPLY, Kind
 from sadik.errors import InvalidContext, InvalidRequest, SadikError
-from sadik.kernels import frames
 from sadik.kernels.buffers import Buffer
 from sadik.settings import UNITS
 from sadik.sim.cluster import FORMED_S, NotInTime, SimCluster, formed_disks, without_logs
@@ -58,7 +57,7 @@ from sadik.sim.operators import change_layout
 from sadik.sim.scenario import Command, Scenario, ScenarioError
 from sadik.sim.shape import Shape
 from sadik.sim.trace import Trace
-from sadik.sim.words import QUIET, Captions, Names, text
+from sadik.sim.words import QUIET, Captions, Frames, Names, text
 
 T = TypeVar("T")
 
@@ -70,7 +69,6 @@ PATIENCE_S: Final = 5.0
 SETTLE_S: Final = 60.0
 _POLL_S: Final = 0.01
 _HOUR_MS: Final = 3_600_000
-_PAYLOAD_BYTES_MAX: Final = 1 << 30
 _CLIENT: Final = re.compile(r"([A-Za-z][\w-]*)@([\w-]+)>\s+(.+)")
 _CONTEXT_VERBS: Final = (b"SADIK.PUT", b"SADIK.DEL")
 _LISTEN: Final = {
@@ -130,17 +128,14 @@ class _Listener(Trace):
     def __init__(self, now: Callable[[], float]) -> None:
         super().__init__(now)
         self.on_frame: Callable[[str, str, int, int, bytes], None] = lambda *frame: None
-        self._streams: dict[int, frames.Reader] = {}
+        self._streams: dict[int, Frames] = {}
 
     def note(self, kind: str, *facts: object) -> None:
         """Nobody reads it."""
 
     def sent(self, sender: str, receiver: str, connection: int, data: bytes, peers: bool) -> None:
         if peers:
-            reader = self._streams.setdefault(
-                connection, frames.Reader(_PAYLOAD_BYTES_MAX, 0, _PAYLOAD_BYTES_MAX)
-            )
-            for frame in reader.feed(data):
+            for frame in self._streams.setdefault(connection, Frames()).feed(data):
                 self.on_frame(sender, receiver, frame.kind, frame.request, bytes(frame.payload))
 
 

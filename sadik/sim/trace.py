@@ -11,14 +11,14 @@ from collections.abc import Callable
 from hashlib import blake2b
 
 from sadik.errors import ProtocolError
-from sadik.kernels import frames, wire
-from sadik.sim.words import Captions, Names
+from sadik.kernels import wire
+from sadik.sim.words import Captions, Frames, Names
 
 _LENGTHS = re.compile(rb"[*$%]\d+\r\n")
+_LINE_ENDS = re.compile(rb"\r\n|[\r\n]")
 _KEY_BYTES_MAX = 64
 """Of words that may be keys: longer ones are values."""
 _CLIENTS = "127.9.0."
-_PAYLOAD_BYTES_MAX = 1 << 30
 _SHOWN_BYTES = 60
 _UNHASHED_BYTES_MAX = 64 << 10
 
@@ -43,7 +43,7 @@ class Trace(wire.Log):
         self._began_s = now()
         self._moment_s = 0.0
         self._moment = ""
-        self._readers: dict[int, frames.Reader] = {}
+        self._readers: dict[int, Frames] = {}
         self.names = Names()
         self._captions = Captions(self.names)
 
@@ -105,7 +105,7 @@ class Trace(wire.Log):
     def _frames(self, sender: str, receiver: str, connection: int, data: bytes) -> str:
         reader = self._readers.get(connection)
         if reader is None:
-            reader = self._readers[connection] = frames.Reader(_PAYLOAD_BYTES_MAX, 0, _PAYLOAD_BYTES_MAX)
+            reader = self._readers[connection] = Frames()
         try:
             found = reader.feed(data)
         except ProtocolError as error:
@@ -139,7 +139,7 @@ def _operation(number: object, client: object, kind: object, key: object, node: 
 
 
 def _text(data: bytes) -> str:
-    shown = data[:_SHOWN_BYTES].replace(b"\r\n", b" ").decode("ascii", "backslashreplace")
+    shown = _LINE_ENDS.sub(b" ", data[:_SHOWN_BYTES]).decode("ascii", "backslashreplace")
     return shown + ("..." if len(data) > _SHOWN_BYTES else "")
 
 

@@ -11,14 +11,15 @@ import re
 from bisect import bisect_left, bisect_right, insort
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from typing import Final
+from typing import Final, assert_never
 
 import msgspec
 
-from sadik.comms.messages import REPLY, Failure, Kind
-from sadik.errors import ProtocolError
+from sadik.comms.compression import unpacked
+from sadik.comms.messages import REPLY, Failure, Kind, decoded
+from sadik.errors import CorruptRecord, ProtocolError
 from sadik.kernels import batch as columns
-from sadik.kernels import digest, packets, versions
+from sadik.kernels import digest, frames, packets, versions
 from sadik.kernels.buffers import Buffer
 from sadik.node.coordinator.calls import CallRequest, CallsRequest
 from sadik.node.exact.messages import (
@@ -27,6 +28,7 @@ from sadik.node.exact.messages import (
     Compare,
     Confirm,
     Copies,
+    Differences,
     End,
     Join,
     Message,
@@ -35,7 +37,9 @@ from sadik.node.exact.messages import (
 )
 from sadik.node.exact.voting import CONDITIONS, Position
 from sadik.node.moves.copy_messages import decode_page, decode_request
+from sadik.node.relays import Passed, Spread
 from sadik.node.repair.exchange_messages import decode_question, unpack
+from sadik.sim.history import FaultKind
 from sadik.sim.witness import BUCKET, address_of
 
 QUIET: Final = frozenset(
@@ -50,6 +54,7 @@ QUIET: Final = frozenset(
 _REASONS: Final = ("", " (read repair)", " (hint)", " (exchange)")
 _STATUSES: Final = ("merged", "known", "invalid", "beyond the limits", "clock", "not stored")
 _SHOWN: Final = 40
+_PAYLOAD_BYTES_MAX: Final = 1 << 30
 _OPERATIONS: Final = {
     columns.GET: "GET",
     columns.SET: "SET",
@@ -133,6 +138,21 @@ class Names:
         return f"{self._actors.get(actor, '?')}:{number}"
 
 
+class Frames:
+    """Reads the frames of one direction of a link. A compressed frame gives the frames that it holds."""
+
+    def __init__(self) -> None:
+        self._reader = frames.Reader(_PAYLOAD_BYTES_MAX, 0, _PAYLOAD_BYTES_MAX)
+
+    def feed(self, data: bytes) -> list[frames.Frame]:
+        """The frames that these bytes complete.
+
+        Raises:
+            ProtocolError: The bytes are no frames.
+        """
+        return [one for frame in self._reader.feed(data) for one in unpacked(frame, _PAYLOAD_BYTES_MAX)]
+
+
 class Captions:
     """One line for each frame; replies are told from what they answer."""
 
@@ -151,16 +171,29 @@ class Captions:
         asked = self._asked.pop((receiver, sender, request), []) if kind & REPLY else []
         try:
             words, keys = self._words(kind, payload, asked)
-        except (ProtocolError, msgspec.DecodeError) as error:
+        except (ProtocolError, CorruptRecord, msgspec.DecodeError) as error:
             return f"{kind_name(kind)}: {error}", asked
         if not kind & REPLY:
-            self._asked[sender, receiver, request] = keys
+            # The receiver of passed sets answers their coordinator, and not the relay.
+            asker = decoded(payload, Passed).origin if kind == Kind.PASSED else sender
+            self._asked[asker, receiver, request] = keys
+        if kind & ~REPLY in (Kind.CALL, Kind.CALLS):
+            return words, [key for command in keys or asked if (key := command.partition(" ")[2])]
         return words, keys or asked
 
     def _words(self, kind: int, payload: bytes, asked: list[str]) -> tuple[str, list[str]]:
         match kind:
             case Kind.SETS | Kind.REPAIRS | Kind.HINTED:
                 return self._sets(kind, payload)
+            case Kind.SPREAD:
+                spread = decoded(payload, Spread)
+                told, named = self._sets(kind, spread.packet)
+                others = " ".join(self._names.node(one.node) for one in spread.others)
+                return f"{told}, also for {others}", named
+            case Kind.PASSED:
+                passed = decoded(payload, Passed)
+                told, named = self._sets(kind, passed.packet)
+                return f"{told}, from {self._names.node(passed.origin)}", named
             case Kind.READS:
                 return self._reads(payload)
             case Kind.FORWARD:
@@ -188,7 +221,7 @@ class Captions:
     def _answer(self, kind: int, payload: bytes, asked: list[str]) -> str:
         """What a reply says of each key that was asked for."""
         if kind in (Kind.SETS, Kind.REPAIRS, Kind.HINTED):
-            words = [_STATUSES[status] for status in payload] or ["stored" for _ in asked]
+            words = [_word(_STATUSES, status) for status in payload] or ["stored" for _ in asked]
         elif kind == Kind.READS:
             words = list(self._holdings(payload, asked)) or ["the same" for _ in asked]
         else:
@@ -198,7 +231,7 @@ class Captions:
     def _sets(self, kind: int, payload: bytes) -> tuple[str, list[str]]:
         keys, words, reason, owner = self._shown(payload)
         whom = f" for {self._names.node(owner)}" if kind == Kind.HINTED else ""
-        why = "" if whom else _REASONS[reason]
+        why = "" if whom else _word(_REASONS, reason)
         return f"{kind_name(kind)}{whom} {'; '.join(words)}{why}", keys
 
     def _shown(self, packet: bytes) -> tuple[list[str], list[str], int, str]:
@@ -213,7 +246,7 @@ class Captions:
         return keys, words, reasons[0], owners[0].decode()
 
     def _reads(self, payload: bytes) -> tuple[str, list[str]]:
-        count = int.from_bytes(payload[:4], "little")
+        count = packets.decode_reads([payload])[0]
         prints = _numbers(payload[8 + 16 * count :])
         keys = [self._names.key_at(payload[8 + 16 * index : 24 + 16 * index]) for index in range(count)]
         own = ["" if prints[index] else " (has nothing)" for index in range(count)]
@@ -230,7 +263,7 @@ class Captions:
             if payload[index] == 1:
                 yield self._names.version_set(asked[index].encode(), encoded)
             else:
-                yield ("the same", "", "unreadable")[payload[index]]
+                yield _word(("the same", "", "unreadable"), payload[index])
 
     def _operations(self, payload: bytes) -> Iterator[tuple[str, str]]:
         batch, *_ = packets.decode_operations([payload])
@@ -260,6 +293,47 @@ def kind_name(kind: int) -> str:
     return f"{known} reply" if kind & REPLY else known
 
 
+def fault_words(kind: FaultKind, nodes: Sequence[str], others: Sequence[str] = (), detail: str = "") -> str:
+    """What a fault does, with the fields of ``history.Fault``."""
+    who, whom = " ".join(nodes), " ".join(others)
+    match kind:
+        case "split":
+            return f"nothing passes from {who} to {whom}"
+        case "slow":
+            return f"messages from {who} to {whom} are slow" if whom else f"{who} is slow: {detail}"
+        case "clog":
+            return f"messages from {who} to {whom} are held back"
+        case "reset":
+            return f"connections between {who} and {whom} break"
+        case "crash":
+            return f"{who} is killed"
+        case "pause":
+            return f"{who} is paused"
+        case "clock":
+            return f"the clock of {who} is off by {detail} ms"
+        case "power_cut":
+            return f"the power of {who} is cut"
+        case "sync_failed":
+            return f"a sync of {who} fails"
+        case "full":
+            return f"the disk of {who} is full"
+        case "eio":
+            return f"the disk of {who} gives errors"
+        case "flip":
+            return f"bits flip on the disk of {who}"
+        case "torn":
+            return f"a write is torn on the disk of {who}"
+        case "derived":
+            return f"{who} is killed, and its snapshots are damaged"
+        case "wiped":
+            return f"the disk of {who} is wiped"
+        case "restored":
+            return f"{who} gets an older copy of its disk"
+        case "copied":
+            return f"{who} gets a copy of the disk of {whom}"
+    assert_never(kind)
+
+
 def _exact(message: Message) -> str:
     """A message between the replicas of an exact bucket."""
     match message:
@@ -282,7 +356,15 @@ def _exact(message: Message) -> str:
             return f"end: {reason}"
         case NoOwner(_, partitions):
             return f"no owner of {partitions}"
-    return "differences"
+        case Differences():
+            return "differences"
+    assert_never(message)
+
+
+def _word(words: Sequence[str], number: int) -> str:
+    if number >= len(words):
+        raise ProtocolError(f"the number {number} has no meaning here")
+    return words[number]
 
 
 def _position(position: Position) -> str:

@@ -5,13 +5,21 @@ from __future__ import annotations
 import json
 import signal
 from collections import Counter
+from contextlib import suppress
+from dataclasses import replace
 from functools import partial
+from typing import get_args
 
 import pytest
+from rich.table import Table
 
+from sadik.cli import sim_tables
+from sadik.cli.sim import sim as sim_group
 from sadik.sim import campaign
 from sadik.sim.checkers import Violation
-from sadik.sim.plan import decode_plan
+from sadik.sim.exact.steps import ExactStep, Way
+from sadik.sim.history import FaultKind
+from sadik.sim.plan import Disturbance, Rearrangement, Rearranging, Step, Verb, decode_plan
 from sadik.sim.profiles import PROFILES, draw_plan
 from sadik.sim.run import Result
 from sadik.sim.shrink import Shrinker
@@ -186,6 +194,54 @@ def test_replay_tells_the_story_and_the_same_hash(sim):
     assert "client" in out
     assert " disk " not in out
     assert "GOSSIP" not in out
+
+
+def test_replay_tells_a_run_of_an_exact_bucket_with_one_line_for_each_event(sim):
+    code, out, _ = sim("replay", "1", "--profile", "exact")
+    assert code == 0
+    assert "the exact bucket gets" in out
+    events = out[out.index("  0.000000  ") : out.rindex("\n\nseed ")].splitlines()
+    assert any("EVAL" in line for line in events)
+    assert all(line[:10].strip().replace(".", "").isdigit() for line in events)
+
+
+def test_a_plan_with_every_kind_of_fault_change_and_step_is_told():
+    def kinds(literals):
+        return [
+            kind for one in get_args(literals) for kind in ([one] if isinstance(one, str) else kinds(one))
+        ]
+
+    plan = replace(
+        draw_plan(1, "exact", operations=10),
+        disturbances=tuple(Disturbance(kind, 1, 1, (0,), (1,)) for kind in kinds(FaultKind)),
+        rearrangements=tuple(Rearrangement(1, action, 0, 1) for action in kinds(Rearranging)),
+        steps=tuple(Step(0, 0, verb, (0,)) for verb in kinds(Verb)),
+        exact_steps=tuple(ExactStep(0, 0, 0, way, ("GET {0}a",)) for way in kinds(Way)),
+    )
+    tables = [
+        one
+        for one in sim_tables.shrunk(plan, plan, result(1), "") + sim_tables.plan(plan)
+        if isinstance(one, Table)
+    ]
+    told = {one.columns[0].header: one for one in tables}
+    assert len(set(map(str, told["layout"].columns[0].cells))) == len(plan.rearrangements)
+    assert len(set(map(str, told["fault"].columns[-1].cells))) == len(plan.disturbances)
+    assert (told["client"].row_count, told["exact client"].row_count) == (
+        len(plan.steps),
+        len(plan.exact_steps),
+    )
+
+
+def test_a_reader_who_leaves_a_replay_causes_no_fault_in_the_run(sim, monkeypatch, tmp_path):
+    def closed(line=""):
+        if line:
+            raise BrokenPipeError
+
+    sim("replay", "3", "--history", str(tmp_path / "read"), *SMALL)
+    monkeypatch.setattr("sadik.cli.sim.print", closed, raising=False)
+    with suppress(BrokenPipeError):
+        sim_group.main(["replay", "3", "--history", str(tmp_path / "left"), *SMALL], standalone_mode=False)
+    assert (tmp_path / "left").read_bytes() == (tmp_path / "read").read_bytes()
 
 
 def test_replay_with_everything(sim):

@@ -91,3 +91,19 @@ def test_recording_changes_no_seed(seed: int, profile: str) -> None:
     assert history.holdings
     assert all(one.arrived_ms == -1 or one.arrived_ms >= one.sent_ms for one in history.messages)
     assert sum(one.arrived_ms > 0 for one in history.messages) > len(history.messages) / 2
+
+
+def test_writes_between_sites_are_told_though_they_are_compressed_and_passed_on() -> None:
+    async def story(bed: Testbed) -> None:
+        await bed.set_properties(n=4, w=4)
+        await bed.sleep(5)
+        await bed.client(node=0).ask(b"cart", b"SET", b"cart", b"milk" * 500)
+
+    with recording() as histories:
+        far, near = Constant(40), Constant(1)
+        measure(story, steady(nodes=4, zones=2, sync="never"), link=[[near, far], [far, near]])
+    told = [(one.sender, one.receiver, one.kind) for one in histories[0].messages if one.keys == ("cart",)]
+    (relay,) = [receiver for _, receiver, kind in told if kind == "SPREAD"]
+    (other,) = {"n2", "n4"} - {relay}
+    assert {(relay, other, "PASSED"), (relay, "n1", "SETS reply"), (other, "n1", "SETS reply")} <= set(told)
+    assert "COMPRESSED" not in {one.kind for one in histories[0].messages}

@@ -2,11 +2,19 @@
 
 from __future__ import annotations
 
+from typing import get_args
+
 import pytest
 
 from sadik.causality import VersionSet
 from sadik.comms.messages import REPLY, Kind
-from sadik.sim.words import Captions, Names, text
+from sadik.kernels import replica
+from sadik.kernels.reference.batch import OF_CLIENTS
+from sadik.node import items
+from sadik.node.store import NOT_STORED
+from sadik.sim import words
+from sadik.sim.history import FaultKind
+from sadik.sim.words import Captions, Names, fault_words, text
 
 KEY = b"cart"
 
@@ -58,3 +66,25 @@ def test_a_damaged_frame_is_named_with_what_is_wrong() -> None:
     assert captions.caption("n1", "n2", Kind.COPY, 1, b"\xc1").startswith("COPY: ")
     assert captions.caption("n1", "n2", Kind.PING, 2, b"") == "PING"
     assert captions.caption("n2", "n1", Kind.PING | REPLY, 2, b"") == "PING reply"
+
+
+@pytest.mark.parametrize("kind", Kind, ids=lambda kind: kind.name)
+def test_each_kind_of_frame_and_its_reply_are_named_whatever_they_hold(kind: Kind) -> None:
+    captions = Captions(names())
+    for payload in (b"", b"\x00", b"\x01\x00\x00\x00" * 8, b"\xc1" * 9):
+        assert captions.caption("n1", "n2", kind, 1, payload).startswith(kind.name)
+        assert captions.caption("n2", "n1", kind | REPLY, 1, payload).startswith(f"{kind.name} reply")
+
+
+def test_each_operation_status_and_reason_of_a_frame_has_its_word() -> None:
+    assert set(words._OPERATIONS) == set(OF_CLIENTS)
+    statuses = (replica.MERGED, replica.KNOWN, replica.INVALID, replica.LIMIT, replica.CLOCK, NOT_STORED)
+    assert statuses == tuple(range(len(words._STATUSES)))
+    assert tuple(range(len(words._REASONS))) == (items.WRITE, items.READ_REPAIR, items.HINT, items.EXCHANGE)
+
+
+def test_each_kind_of_fault_has_words_of_its_own_that_name_its_node() -> None:
+    kinds = [kind for group in get_args(FaultKind) for kind in get_args(group)]
+    told = {fault_words(kind, ["n1"], ["n2"], "5") for kind in kinds}
+    assert len(told) == len(kinds) > 10
+    assert all("n1" in one for one in told)
