@@ -1,7 +1,7 @@
 """Clients that time what they are told: the load of a ``Testbed``.
 
-Each client has one connection and one request at a time. Requests are due at times that do not depend on the
-answers, and are timed from there: whoever waits behind a slow answer waits, too.
+Requests are due at times that do not depend on the answers, and each is sent when it is due. A connection has
+one request at a time, so a client whose connection is busy takes another one from a pool.
 """
 
 from __future__ import annotations
@@ -9,8 +9,10 @@ from __future__ import annotations
 import asyncio
 import random
 from collections import defaultdict, deque
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from copy import copy
 from dataclasses import dataclass, field
+from itertools import count
 from typing import Final, NamedTuple
 
 import numpy as np
@@ -36,6 +38,9 @@ _GONE: Final = Lost("no answer in time", sent=True)
 _TICK_S: Final = 0.001
 """Of the clocks by which nodes order writes."""
 _FILL_KEYS: Final = 200
+_RESERVE: Final = 2
+"""A pool begins with so many clients for each request that is due while one of them connects."""
+_SPARES_MAX: Final = 2000
 _NEVER: Final = float("inf")
 
 
@@ -104,8 +109,8 @@ class Answers:
         self.samples += others.samples
         self.failed += others.failed
         self.stale += others.stale
-        for count, reads in others.siblings.items():
-            self.siblings[count] = self.siblings.get(count, 0) + reads
+        for seen, reads in others.siblings.items():
+            self.siblings[seen] = self.siblings.get(seen, 0) + reads
 
     @property
     def count(self) -> int:
@@ -210,12 +215,21 @@ class Ledger:
 
 
 class Journal:
-    """Writes the requests of one client into a history."""
+    """Writes the requests of one client into a history.
 
-    def __init__(self, history: History, client: int) -> None:
+    Args:
+        free: Numbers that no client of the history has yet.
+    """
+
+    def __init__(self, history: History, client: int, free: Iterator[int] | None = None) -> None:
         self._history = history
         self._client = client
+        self._free = free or count(client + 1)
         self._writes = 0
+
+    def another(self) -> Journal:
+        """The journal of a further connection. In a history, a client has one request at a time."""
+        return Journal(self._history, next(self._free), self._free)
 
     def ask(self, key: bytes, kind: Kind, node: str, now_ms: float, value: bytes | None) -> Operation:
         """A request is sent now."""
@@ -284,27 +298,61 @@ class Client:
         self._began_s = loop.now_s
         self._routes: Routes | None = None
         self._connections: dict[Address, Connection] = {}
-        self._due_s = 0.0
+
+    @property
+    def address(self) -> Address:
+        """The node or balancer that the client asks first."""
+        return self._addresses[0]
+
+    def twin(self) -> Client:
+        """The same client with connections of its own, which are not open yet. Both have one policy."""
+        twin = copy(self)
+        twin._addresses, twin._connections = list(self._addresses), {}
+        twin._journal = None if self._journal is None else self._journal.another()
+        return twin
 
     async def run(
-        self, act: Act, per_s: float, until_s: float, rng: random.Random, rate: Rate | None = None
+        self,
+        act: Act,
+        per_s: float,
+        until_s: float,
+        rng: random.Random,
+        rate: Rate | None = None,
+        pool: Pool | None = None,
     ) -> None:
-        """Act at random times, so often on average; or a part of that, as ``rate`` says."""
+        """Act at random times, so often on average; or a part of that, as ``rate`` says.
+
+        No act waits for an earlier one.
+
+        Args:
+            pool: Has this client, and those that may act in its place while it is busy.
+        """
+        lender = pool or Pool([self])
+        acts: deque[asyncio.Future[None]] = deque()
+
+        async def act_once(chances: Chances) -> None:
+            client = lender.take(self)
+            await act(client, chances)
+            lender.give(client)
+
         due_s = self._began_s = self._loop.now_s
         while (due_s := due_s + rng.expovariate(per_s)) < until_s:
             if rate is not None and rng.random() >= rate(due_s - self._began_s):
                 continue
             if due_s > self._loop.now_s:
                 await asyncio.sleep(due_s - self._loop.now_s)
-            self._due_s = due_s
-            await act(self, rng)
+            # With a shared generator, the order of the answers would change what later acts draw.
+            acts.append(asyncio.ensure_future(act_once(random.Random(rng.getrandbits(64)))))
+            while acts[0].done():
+                acts.popleft().result()
+        await asyncio.gather(*acts)
 
     async def get(self, key: bytes) -> bytes | None:
         """GET; None where there is nothing, or no answer."""
-        latest_s, began_s, sent_s = self._ledger.latest_s(key), self._begin(), self._loop.now_s
+        latest_s, began_s = self._ledger.latest_s(key), self._loop.now_s
         reply = await self.ask(key, b"GET", key)
         values = [reply] if isinstance(reply, bytes) else []
-        self._note(self._told.reads, reply, began_s, self._lag(key, values, latest_s, sent_s))
+        self._note(self._told.reads, reply, began_s, self._lag(key, values, latest_s, began_s))
         return values[0] if values else None
 
     def _lag(self, key: bytes, values: Sequence[bytes], latest_s: float, sent_s: float) -> tuple[int, float]:
@@ -341,7 +389,7 @@ class Client:
 
     async def read(self, key: bytes) -> Reply | None:
         """SADIK.GET: all siblings, and their context for ``put``; None without an answer."""
-        latest_s, began_s, sent_s = self._ledger.latest_s(key), self._begin(), self._loop.now_s
+        latest_s, began_s = self._ledger.latest_s(key), self._loop.now_s
         reply = await self.ask(key, b"SADIK.GET", key)
         reads = self._told.reads
         if isinstance(reply, ErrorReply | Lost):
@@ -349,11 +397,11 @@ class Client:
             return None
         shown = read_reply(reply)
         self._note(
-            reads, reply, began_s, self._lag(key, [one.value for one in shown.siblings], latest_s, sent_s)
+            reads, reply, began_s, self._lag(key, [one.value for one in shown.siblings], latest_s, began_s)
         )
-        count = len(shown.siblings)
-        reads.siblings[count] = reads.siblings.get(count, 0) + 1
-        if count > 1 and self._policy is not None and self._policy.resolves(shown.siblings):
+        seen = len(shown.siblings)
+        reads.siblings[seen] = reads.siblings.get(seen, 0) + 1
+        if seen > 1 and self._policy is not None and self._policy.resolves(shown.siblings):
             await self.put(key, shown.context, max(len(one.value) for one in shown.siblings))
         return shown
 
@@ -366,17 +414,12 @@ class Client:
         return await self._change(key, number, words(value))
 
     async def _change(self, key: bytes, number: int, words: Sequence[bytes]) -> bool:
-        began_s, sent_s = self._begin(), self._loop.now_s
+        began_s = self._loop.now_s
         reply = await self.ask(key, *words)
         done = self._note(self._told.writes, reply, began_s)
         if done:
-            self._ledger.acknowledge(number, key, sent_s, self._loop.now_s)
+            self._ledger.acknowledge(number, key, began_s, self._loop.now_s)
         return done
-
-    def _begin(self) -> float:
-        """When the present request was due: the first one of an act may be late."""
-        due_s, self._due_s = self._due_s or self._loop.now_s, 0.0
-        return due_s
 
     def _note(
         self, answers: Answers, reply: object, began_s: float, lag: tuple[int, float] = (0, 0.0)
@@ -436,10 +479,9 @@ class Client:
         if not self._routed:
             await self._connect(self._addresses[0])
             return
-        self._routes = Routes.decode(await self._send(self._addresses[0], b"SADIK.LAYOUT"))
-        for place in self._routes.places:
-            if place.address is not None:
-                await self._connect(place.address)
+        if self._routes is None:
+            self._routes = Routes.decode(await self._send(self._addresses[0], b"SADIK.LAYOUT"))
+        await asyncio.gather(*(self._connect(one.address) for one in self._routes.places if one.address))
 
     def _holder(self, routes: Routes, key: bytes) -> Address:
         primaries = routes.primaries_of(self._bucket, key, digest.address_digest(self._bucket, key))
@@ -472,6 +514,44 @@ class Client:
                 return Lost(str(error), sent=False)
             self._connections[address] = found
         return found
+
+
+class Pool:
+    """Idle clients of one node, as an application keeps them in a pool of connections.
+
+    The pool opens a spare client when it lends its last one. So a request waits for a new connection only
+    in a burst, or if the node stands still. That wait counts as latency.
+    """
+
+    def __init__(self, clients: Iterable[Client]) -> None:
+        self._idle = dict.fromkeys(clients)
+        self._spare: asyncio.Future[None] | None = None
+
+    async def open(self, per_s: float) -> None:
+        """Connect the clients, and as many spare ones as this rate needs while a further one connects."""
+        loop, first = asyncio.get_running_loop(), next(iter(self._idle))
+        began_s = loop.time()
+        await asyncio.gather(*(one.open() for one in self._idle))
+        # If an attempt has timed out, its time says nothing about the distance.
+        if (took_s := loop.time() - began_s) < PATIENCE_S:
+            wanted = min(int(_RESERVE * per_s * took_s), _SPARES_MAX)
+            await asyncio.gather(*(self._open(first.twin()) for _ in range(wanted - len(self._idle))))
+
+    def take(self, wanted: Client) -> Client:
+        """The wanted client if it is idle, else another one. It is busy until ``give``."""
+        client = wanted if wanted in self._idle else next(reversed(self._idle), None) or wanted.twin()
+        self._idle.pop(client, None)
+        if not self._idle and (self._spare is None or self._spare.done()):
+            self._spare = asyncio.ensure_future(self._open(wanted.twin()))
+        return client
+
+    def give(self, client: Client) -> None:
+        """A client is idle again."""
+        self._idle[client] = None
+
+    async def _open(self, spare: Client) -> None:
+        await spare.open()
+        self.give(spare)
 
 
 def _give_up(answer: asyncio.Future[object]) -> None:

@@ -20,7 +20,7 @@ from contextlib import contextmanager
 from copy import deepcopy
 from dataclasses import replace
 from functools import partial
-from itertools import product
+from itertools import count, product
 from typing import Any, Final, Literal, TypeVar
 
 import msgspec
@@ -35,7 +35,7 @@ from sadik.sim.balancer import balance
 from sadik.sim.cluster import FORMED_S, SimCluster, formed_disks, without_logs
 from sadik.sim.history import Fault, History, Recovery, Setup, StoredSet
 from sadik.sim.latency import Draws, Exponential, Latency
-from sadik.sim.load import Act, Client, Journal, Ledger, Load, Rate
+from sadik.sim.load import Act, Client, Journal, Ledger, Load, Pool, Rate
 from sadik.sim.loop import Process, VirtualLoop, run
 from sadik.sim.network import Weather
 from sadik.sim.node import RESP_PORT, SimNode
@@ -179,6 +179,7 @@ class Testbed:
         self._client_link = client_link
         self._ledgers: dict[bytes, Ledger] = {}
         self._clients = 0
+        self._journals = count()
         self._works: list[asyncio.Future[object]] = []
         self._site_of = {node.host: number % self.sites for number, node in enumerate(self.nodes)}
         for site in range(self.sites):
@@ -307,7 +308,8 @@ class Testbed:
         if through == "balancer":
             addresses = [self._balancer(site or 0, addresses)]
         ledger = self._ledgers.setdefault(bucket, Ledger())
-        journal = None if self._history is None else Journal(self._history, number)
+        history, free = self._history, self._journals
+        journal = None if history is None else Journal(history, next(free), free)
         routed = through == "layout"
         return Client(
             self._loop,
@@ -347,7 +349,7 @@ class Testbed:
         name: str = "",
     ) -> Load:
         """Have clients act for a while, ``per_s`` times in a second together; what they were told. Their
-        connections are open before.
+        connections are open before. Each act begins when it is due, whatever the earlier ones wait for.
 
         Args:
             site: Where the clients are, and the nodes that they ask; None: at the first one, and all nodes.
@@ -358,14 +360,17 @@ class Testbed:
         told = Load()
         crowd = [self.client(told, bucket=bucket, site=site, through=through) for _ in range(clients)]
         processes = [Process(f"client {number}", _CLIENTS_HOST % (site or 0)) for number in range(clients)]
+        addresses = dict.fromkeys(one.address for one in crowd)
+        pools = {address: Pool(one for one in crowd if one.address == address) for address in addresses}
         await self.together(
-            *(self._loop.spawn(process, one.open()) for process, one in zip(processes, crowd, strict=True))
+            *(self.at_site(site or 0, one.open(per_s / len(pools))) for one in pools.values())
         )
         until_s = self.now_s + seconds
         works = []
         for number, (process, one) in enumerate(zip(processes, crowd, strict=True)):
             rng = random.Random(f"{self._seed}/{site}/{bucket!r}/{name or self.now_s}/{number}")
-            works.append(self._loop.spawn(process, one.run(act, per_s / clients, until_s, rng, rate)))
+            acts = one.run(act, per_s / clients, until_s, rng, rate, pools[one.address])
+            works.append(self._loop.spawn(process, acts))
         await self.together(*works)
         for work in self._works:
             if work.done() and not work.cancelled():
@@ -435,11 +440,11 @@ class Testbed:
     def differing(self, keys: Iterable[bytes]) -> dict[bytes, int]:
         """Those of some keys of bucket 0 whose copies are not equal yet, and the bytes that these lack."""
         view = self.cluster.up()[0].node.members.view
-        count = view.effective_n(self.cluster.shape.n)
+        replicas = view.effective_n(self.cluster.shape.n)
         asked: dict[str, list[bytes]] = {node.name: [] for node in self.nodes}
         places = {self.cluster.shape.digest(key): key for key in keys}
         for place in places:
-            for name in view.preference(view.partition_of(place), count):
+            for name in view.preference(view.partition_of(place), replicas):
                 asked[str(name)].append(place)
         found: dict[bytes, list[bytes]] = {place: [] for place in places}
         for node in self.cluster.up():

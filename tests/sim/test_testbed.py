@@ -6,8 +6,8 @@ import pytest
 
 from sadik.errors import InvalidRequest
 from sadik.sim.latency import Constant, Exponential
-from sadik.sim.load import Load, Mixed
-from sadik.sim.testbed import Testbed, measure, steady
+from sadik.sim.load import Chances, Client, Load, Mixed
+from sadik.sim.testbed import Testbed, Through, measure, recording, steady
 
 FAR = [[Constant(0.5), Constant(40)], [Constant(40), Constant(0.5)]]
 
@@ -119,3 +119,87 @@ def test_an_error_of_a_fault_ends_the_load() -> None:
 
     with pytest.raises(IndexError):
         measure(story, steady(nodes=3))
+
+
+def three_sites(far_ms: float) -> list[list[Constant]]:
+    return [[Constant(0.25 if one == other else far_ms / 2) for other in range(3)] for one in range(3)]
+
+
+@pytest.mark.parametrize("through", ["node", "balancer"])
+@pytest.mark.parametrize(("far_ms", "clients"), [(80, 1), (80, 30), (1400, 30)])
+def test_a_request_does_not_wait_for_an_earlier_one_of_its_client(
+    far_ms: float, clients: int, through: Through
+) -> None:
+    """Reads need one copy, which is at home. Writes need all three sites."""
+
+    async def story(bed: Testbed) -> Load:
+        await bed.set_properties(r=1, w=3)
+        return await bed.load(Mixed(), per_s=100, seconds=4, clients=clients, site=0, through=through)
+
+    load = measure(story, steady(nodes=3, zones=3, sync="never"), link=three_sites(far_ms))
+    home_ms = 0.5 if through == "node" else 1
+    assert load.reads.failed == load.writes.failed == 0
+    assert load.reads.quantile_ms(0.95) == pytest.approx(home_ms, abs=0.05)
+    assert load.reads.mean_ms < 1.2 * home_ms
+    assert load.writes.quantile_ms(0.95) == pytest.approx(far_ms + home_ms, abs=0.1)
+
+
+def test_a_client_that_knows_the_layout_does_not_wait_for_connections_to_far_nodes() -> None:
+    async def story(bed: Testbed) -> Load:
+        await bed.set_properties(r=1, w=3)
+        return await bed.load(Mixed(), per_s=50, seconds=4, clients=5, site=0, through="layout")
+
+    load = measure(story, steady(nodes=3, zones=3, sync="never"), link=three_sites(1000))
+    assert max(load.reads.times_ms) == pytest.approx(1000, abs=1)
+    assert max(load.writes.times_ms) == pytest.approx(2000, abs=1)
+
+
+def test_requests_to_a_node_that_stands_still_are_timed_from_when_they_were_due() -> None:
+    """Most of them need a new connection, and the node does not greet it during the pause."""
+
+    async def story(bed: Testbed) -> Load:
+        async def stop() -> None:
+            await bed.sleep(0.5)
+            bed.nodes[0].pause()
+            await bed.sleep(1)
+            bed.nodes[0].resume()
+
+        bed.meanwhile(stop())
+        return await bed.load(Mixed(reads=1), per_s=100, seconds=1.4, clients=1)
+
+    reads = measure(story, steady(nodes=1), link=Constant(0.25)).reads
+    held = [one for one in reads.samples if one.due_s > 0.5]
+    assert len(held) > 60
+    assert [one.time_ms for one in held] == pytest.approx([1000 * (1.5 - one.due_s) for one in held], abs=5)
+
+
+def test_the_latency_of_answers_changes_neither_the_requests_nor_their_times() -> None:
+    def asked(link_ms: float) -> list[tuple[float, float]]:
+        found: list[tuple[float, float]] = []
+
+        async def story(bed: Testbed) -> None:
+            async def act(client: Client, rng: Chances) -> None:
+                began_s = bed.now_s
+                await client.get(b"key")
+                found.append((began_s, rng.random()))
+
+            await bed.load(act, per_s=100, seconds=1, clients=2, name="same")
+
+        measure(story, steady(nodes=3), link=Constant(link_ms))
+        return [(round(at_s - min(found)[0], 6), drawn) for at_s, drawn in sorted(found)]
+
+    assert asked(0.1) == asked(50)
+
+
+def test_requests_at_the_same_time_are_those_of_different_clients_in_a_history() -> None:
+    async def story(bed: Testbed) -> None:
+        await bed.load(Mixed(), per_s=200, seconds=1, clients=1)
+        await bed.client().get(b"key")
+
+    with recording() as histories:
+        measure(story, steady(nodes=3), link=Constant(10))
+    ended_ms: dict[int, float] = {}
+    for one in histories[0].operations:
+        assert one.start_ms >= ended_ms.get(one.client, 0)
+        ended_ms[one.client] = one.end_ms
+    assert len(ended_ms) > 5

@@ -8,7 +8,7 @@ import pytest
 
 from sadik.errors import InvalidRequest
 from sadik.sim.latency import Constant
-from sadik.sim.load import Mixed
+from sadik.sim.load import Client, Load, Mixed
 from sadik.sim.testbed import Testbed, measure, steady
 from sadik.sim.work import Costs
 from sadik.study import Options
@@ -55,8 +55,12 @@ def test_a_full_node_does_what_its_processor_allows(costs: Costs, per_s: float) 
     """Ten clients form two batches that take turns."""
 
     async def story(bed: Testbed) -> float:
-        began_s = bed.now_s
-        told = await bed.load(Mixed(reads=1), per_s=1e6, seconds=0.001, clients=10)
+        async def read_on(client: Client) -> None:
+            for _ in range(100):
+                await client.get(b"key")
+
+        began_s, told = bed.now_s, Load()
+        await bed.together(*(read_on(bed.client(told)) for _ in range(10)))
         assert bed.processors["n1"].busy_s == pytest.approx(bed.now_s - began_s, rel=0.05)
         return told.reads.count / (bed.now_s - began_s)
 

@@ -18,8 +18,8 @@ def test_a_quorum_of_two_waits_for_the_next_site_and_one_of_three_for_the_farthe
     assert reads["r=3 w=1"] > 80
     assert writes["r=1 w=3"] > 80
     assert max(reads["r=local w=local"], writes["r=local w=local"]) < 5
-    # A node gathers requests while others are under way.
-    assert reads["r=local w=each"] < 40
+    means = dict(zip(table.column("quorum"), table.column("read_mean_ms"), strict=True))
+    assert means["r=local w=each"] < 1.5 * means["r=local w=local"], "slow writes do not hold up reads"
     assert writes["r=local w=each"] > 80
     strict = [row for row in table.rows if row[1] not in ("r=1 w=1", "pr=1 pw=1", "r=local w=local")]
     assert {row[table.columns.index("stale")] for row in strict} == {0}
