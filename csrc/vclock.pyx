@@ -1,4 +1,4 @@
-# Vector clocks as sorted C arrays; contract in sadik/kernels/native/vclock.pyi.
+# Vector clocks as sorted C arrays; contract in sadik/kernels/native/vclock.pyi. Merge and comparison are in clock_walk.pxd.
 #
 # The first 64 bits of an actor decide nearly every comparison, and equal names are mostly the same object, so a merge rarely
 # looks into a string. Pairs hold their names as counted pointers: strs are never part of a cycle, so the class needs
@@ -14,6 +14,7 @@ from libc.stdint cimport UINT64_MAX, int64_t, uint8_t, uint16_t, uint32_t, uint6
 from libc.string cimport memcmp, memcpy
 
 from buffers cimport PyBuffer_Release, acquire
+from clock_walk cimport LEFT_MORE, RIGHT_MORE, compare_clocks, merge_clocks
 
 from typing import Literal
 
@@ -22,6 +23,8 @@ from sadik.errors import CorruptRecord, InvalidRequest
 
 cdef extern from "Python.h":
     const char* PyUnicode_AsUTF8AndSize(object text, Py_ssize_t* size) except NULL
+    # Only reads the UTF-8 form that a str has kept since `set_actor`, so it cannot fail.
+    const char* kept_text "PyUnicode_AsUTF8AndSize"(PyObject* text, Py_ssize_t* size) noexcept nogil
     bint PyUnicode_CheckExact(object text)
     object PyUnicode_DecodeUTF8(const char* text, Py_ssize_t size, const char* errors)
 
@@ -38,11 +41,7 @@ cdef enum:
     KIND_STR = 1
     NAME_BYTES_MAX = 65535
 
-# Results of `relation`, as bits: what one side has and the other has not.
-cdef enum:
-    LEFT_MORE = 1
-    RIGHT_MORE = 2
-
+# By the relation of two clocks.
 cdef tuple ORDER_NAMES = ("equal", "after", "before", "concurrent")
 
 
@@ -53,16 +52,11 @@ cdef struct Pair:
     int64_t time_ms
 
 
-cdef const char* text_of(const Pair* pair, Py_ssize_t* size) noexcept:
-    # The UTF-8 form was made, and is kept by the str, since the pair was.
-    try:
-        return PyUnicode_AsUTF8AndSize(<object>pair.name, size)
-    except BaseException:
-        size[0] = 0
-        return b""
+cdef inline const char* text_of(const Pair* pair, Py_ssize_t* size) noexcept nogil:
+    return kept_text(pair.name, size)
 
 
-cdef int order_of_names(const Pair* left, const Pair* right) noexcept:
+cdef int order_of_names(const Pair* left, const Pair* right) noexcept nogil:
     cdef Py_ssize_t left_size, right_size
     cdef const char* left_text = text_of(left, &left_size)
     cdef const char* right_text = text_of(right, &right_size)
@@ -72,7 +66,7 @@ cdef int order_of_names(const Pair* left, const Pair* right) noexcept:
     return order
 
 
-cdef inline int order_of(const Pair* left, const Pair* right) noexcept:
+cdef inline int order_of(const Pair* left, const Pair* right) noexcept nogil:
     """Below, at or above 0: ints first, then by number or code points."""
     if left.name == right.name:
         return (left.order > right.order) - (left.order < right.order)
@@ -81,6 +75,23 @@ cdef inline int order_of(const Pair* left, const Pair* right) noexcept:
     if left.order != right.order:
         return -1 if left.order < right.order else 1
     return order_of_names(left, right)
+
+
+cdef inline int by_actor(const uint8_t* left, const uint8_t* right) noexcept nogil:
+    return order_of(<const Pair*>left, <const Pair*>right)
+
+
+cdef inline int by_counter(const uint8_t* left, const uint8_t* right) noexcept nogil:
+    cdef uint64_t ours = (<const Pair*>left).counter, theirs = (<const Pair*>right).counter
+    return -1 if ours < theirs else ours > theirs
+
+
+cdef inline int by_counter_and_time(const uint8_t* left, const uint8_t* right) noexcept nogil:
+    cdef int64_t ours = (<const Pair*>left).time_ms, theirs = (<const Pair*>right).time_ms
+    cdef int order = by_counter(left, right)
+    if order:
+        return order
+    return -1 if ours < theirs else ours > theirs
 
 
 cdef int set_actor(Pair* pair, object actor) except -1:
@@ -213,26 +224,10 @@ cdef class VectorClock:
 
     cdef int relation(self, VectorClock other) noexcept:
         """LEFT_MORE and RIGHT_MORE as they apply, by counters."""
-        cdef const Pair* left = self.pairs_at
-        cdef const Pair* right = other.pairs_at
-        cdef const Pair* left_stop = left + self.count
-        cdef const Pair* right_stop = right + other.count
-        cdef int order, result = 0
-        while left < left_stop and right < right_stop and result != LEFT_MORE | RIGHT_MORE:
-            order = order_of(left, right)
-            if order < 0:
-                result |= LEFT_MORE
-            elif order > 0:
-                result |= RIGHT_MORE
-            elif left.counter != right.counter:
-                result |= LEFT_MORE if left.counter > right.counter else RIGHT_MORE
-            left += order <= 0
-            right += order >= 0
-        if left < left_stop:
-            result |= LEFT_MORE
-        if right < right_stop:
-            result |= RIGHT_MORE
-        return result
+        return compare_clocks(
+            <const uint8_t*>self.pairs_at, self.count, <const uint8_t*>other.pairs_at, other.count,
+            sizeof(Pair), by_actor, by_counter,
+        )
 
     @staticmethod
     def from_pairs(pairs):
@@ -271,49 +266,25 @@ cdef class VectorClock:
 
     def merge(self, VectorClock other not None):
         cdef VectorClock clock
-        cdef const Pair* left = self.pairs_at
-        cdef const Pair* right = other.pairs_at
-        cdef const Pair* left_stop = left + self.count
-        cdef const Pair* right_stop = right + other.count
-        cdef bint left_lacks = False, right_lacks = False, right_wins
-        cdef int order
+        cdef Py_ssize_t i, count
+        cdef int relation
         if self is other or other.count == 0:
             return self
         if self.count == 0:
             return other
         clock = new_clock(self.count + other.count)
-        while left < left_stop and right < right_stop:
-            order = order_of(left, right)
-            if order < 0:
-                right_lacks = True
-                clock.take(left)
-                left += 1
-            elif order > 0:
-                left_lacks = True
-                clock.take(right)
-                right += 1
-            else:
-                right_wins = right.counter > left.counter or (
-                    right.counter == left.counter and right.time_ms > left.time_ms
-                )
-                left_lacks |= right_wins
-                right_lacks |= not right_wins and (left.counter != right.counter or left.time_ms != right.time_ms)
-                clock.take(right if right_wins else left)
-                left += 1
-                right += 1
-        if left < left_stop:
-            right_lacks = True
-        while left < left_stop:
-            clock.take(left)
-            left += 1
-        if right < right_stop:
-            left_lacks = True
-        while right < right_stop:
-            clock.take(right)
-            right += 1
-        if not left_lacks:
+        count = merge_clocks(
+            <const uint8_t*>self.pairs_at, self.count, <const uint8_t*>other.pairs_at, other.count,
+            sizeof(Pair), by_actor, by_counter_and_time, <uint8_t*>clock.pairs_at, &relation,
+        )
+        if not relation & RIGHT_MORE:
             return self
-        return clock if right_lacks else other
+        if not relation & LEFT_MORE:
+            return other
+        for i in range(count):
+            Py_XINCREF(clock.pairs_at[i].name)
+        clock.count = count
+        return clock
 
     def compare(self, VectorClock other not None):
         return ORDER_NAMES[self.relation(other)]

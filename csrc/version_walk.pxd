@@ -4,6 +4,7 @@ cimport cython
 from libc.stdint cimport int64_t, uint8_t, uint64_t
 from libc.string cimport memcmp, memcpy
 
+from clock_walk cimport LEFT_MORE, compare_clocks, merge_clocks
 from version_set cimport (
     ENTRY_BYTES,
     FLAG_TOMBSTONE,
@@ -53,29 +54,20 @@ cdef inline const uint8_t* newest_head(
     return found
 
 
+cdef inline int by_actor(const uint8_t* left, const uint8_t* right) noexcept nogil:
+    return -1 if actor_of(left) < actor_of(right) else actor_of(left) > actor_of(right)
+
+
+cdef inline int by_stamp(const uint8_t* left, const uint8_t* right) noexcept nogil:
+    return -1 if stamp_of(left) < stamp_of(right) else stamp_of(left) > stamp_of(right)
+
+
 cdef inline Py_ssize_t unite(
     const uint8_t* left, Py_ssize_t left_count, const uint8_t* right, Py_ssize_t right_count, uint8_t* out
 ) noexcept nogil:
     """Entries known to either side, the greater stamp of each; returns how many. `out=NULL` only counts."""
-    cdef const uint8_t* left_stop = left + left_count * ENTRY_BYTES
-    cdef const uint8_t* right_stop = right + right_count * ENTRY_BYTES
-    cdef const uint8_t* taken
-    cdef Py_ssize_t count = 0
-    while left < left_stop or right < right_stop:
-        if right == right_stop or (left < left_stop and actor_of(left) < actor_of(right)):
-            taken = left
-            left += ENTRY_BYTES
-        elif left == left_stop or actor_of(right) < actor_of(left):
-            taken = right
-            right += ENTRY_BYTES
-        else:
-            taken = left if stamp_of(left) >= stamp_of(right) else right
-            left += ENTRY_BYTES
-            right += ENTRY_BYTES
-        if out != NULL:
-            memcpy(out + count * ENTRY_BYTES, taken, ENTRY_BYTES)
-        count += 1
-    return count
+    cdef int relation
+    return merge_clocks(left, left_count, right, right_count, ENTRY_BYTES, by_actor, by_stamp, out, &relation)
 
 
 cdef inline uint64_t seen_by(
@@ -174,15 +166,9 @@ cdef struct Walk:
 
 cdef inline bint is_below(Set* left, Set* right) noexcept nogil:
     """True when `right` has heard of everything that `left` has."""
-    cdef Py_ssize_t i, cursor = 0
-    cdef const uint8_t* entry = left.entries
-    if left.entry_count > right.entry_count:
-        return False
-    for i in range(left.entry_count):
-        if seen_by(right.entries, right.entry_count, &cursor, actor_of(entry)) < stamp_of(entry):
-            return False
-        entry += ENTRY_BYTES
-    return True
+    return left.entry_count <= right.entry_count and not LEFT_MORE & compare_clocks(
+        left.entries, left.entry_count, right.entries, right.entry_count, ENTRY_BYTES, by_actor, by_stamp
+    )
 
 
 cdef inline void walk_values(Set* left, Set* right, Walk* walk, uint8_t* out_head, uint8_t* out_body) noexcept nogil:

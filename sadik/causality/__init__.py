@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from sadik.causality.clock import HybridClock
-    from sadik.causality.context import context_key, decode_context, encode_context
+    from sadik.causality.context import context_clock, context_key, decode_context, encode_context
     from sadik.causality.vclock import Actor, Order, VectorClock
     from sadik.causality.versions import Value, VersionSet
 
@@ -22,6 +22,7 @@ __all__ = [
     "Value",
     "VectorClock",
     "VersionSet",
+    "context_clock",
     "context_key",
     "decode_context",
     "encode_context",
@@ -34,6 +35,7 @@ HOMES = {
     "Value": "versions",
     "VectorClock": "vclock",
     "VersionSet": "versions",
+    "context_clock": "context",
     "context_key": "context",
     "decode_context": "context",
     "encode_context": "context",

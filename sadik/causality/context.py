@@ -29,6 +29,7 @@ from typing import Final, NamedTuple
 from blake3 import blake3
 
 from sadik.arguments import several
+from sadik.causality.vclock import VectorClock, clock_of_entries
 from sadik.errors import InvalidContext, InvalidRequest
 from sadik.kernels import versions
 
@@ -138,6 +139,28 @@ def decode_whole(context: str | bytes, digest: bytes, key: bytes) -> tuple[list[
     except InvalidRequest as error:
         raise InvalidContext(f"the context does not hold a history: {error}") from None
     return entries, form.floor
+
+
+def context_clock(context: str | bytes) -> VectorClock:
+    """The vector clock of the writes that a context covers.
+
+    This needs neither the key nor the cluster, so it does not notice all damage.
+
+    Raises:
+        InvalidContext: It does not have the form of a context.
+    """
+    if not isinstance(context, str | bytes):
+        raise InvalidContext(f"a context is bytes or text, not {type(context).__name__}")
+    if not context:
+        return VectorClock()
+    body = from_text(context)[:-MAC_BYTES] if len(context) <= TEXT_BYTES_MAX else b""
+    form = form_of(body) if len(body) > HEADER_BYTES else None
+    if form is None:
+        raise InvalidContext("the context is damaged, or of a newer format")
+    try:
+        return clock_of_entries(ENTRY.iter_unpack(body[form.first :]))
+    except InvalidRequest as error:
+        raise InvalidContext(f"the context is damaged: {error}") from None
 
 
 def form_of(body: bytes) -> Form | None:

@@ -1,4 +1,4 @@
-"""Vector clocks as Dynamo 4.4 describes them, for study and standalone use.
+"""Vector clocks as Dynamo 4.4 describes them.
 
     >>> from sadik.causality import VectorClock
     >>> first = VectorClock().increment("Sx")
@@ -8,14 +8,17 @@
     >>> left.merge(right).increment("Sx")
     VectorClock({'Sx': 2, 'Sy': 1, 'Sz': 1})
 
-The class is the kernel's own, so that a merge costs no more than it must. The store does not use it: a
-clock of server ids cannot keep apart two clients that write through one server; see ``VersionSet``.
+The class is the kernel's own, so that a merge costs no more than it must. Nodes merge and compare their
+clocks with the same native code. A clock alone cannot keep apart two clients that write through one node, so
+a node stores it in a ``VersionSet``.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Literal, TypeAlias
 
+from sadik.ids import stamp_ms
 from sadik.kernels import vclock
 
 Actor: TypeAlias = int | str
@@ -28,4 +31,9 @@ else:
 
 PAIRS_MAX = vclock.PAIRS_MAX
 
-__all__ = ["PAIRS_MAX", "Actor", "Order", "VectorClock"]
+__all__ = ["PAIRS_MAX", "Actor", "Order", "VectorClock", "clock_of_entries"]
+
+
+def clock_of_entries(entries: Iterable[tuple[int, int]]) -> VectorClock:
+    """The clock of a node's pairs of actor and stamp. A stamp is the counter, and gives the pair's time."""
+    return VectorClock.from_pairs([(actor, stamp, stamp_ms(stamp)) for actor, stamp in entries])

@@ -21,6 +21,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, TypeAlias
 
 from sadik.arguments import several
+from sadik.causality.vclock import VectorClock, clock_of_entries
 from sadik.kernels import versions
 
 if TYPE_CHECKING:
@@ -64,6 +65,11 @@ class VersionSet:
     def context(self) -> list[tuple[int, int]]:
         """What a reader of this set has seen: its entries, to be handed to the ``event`` that answers it."""
         return versions.context(self.encoded)
+
+    @property
+    def clock(self) -> VectorClock:
+        """The entries as a vector clock. The counter of an actor is the stamp of its latest known write."""
+        return clock_of_entries(self.entries)
 
     @property
     def values(self) -> list[Value]:

@@ -7,6 +7,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
+from sadik.causality.context import context_clock
+from sadik.causality.vclock import VectorClock
 from sadik.client.replies import ErrorReply
 from sadik.errors import (
     ClockError,
@@ -97,6 +99,11 @@ class Reply:
     @property
     def values(self) -> list[bytes]:
         return [sibling.value for sibling in self.siblings]
+
+    @property
+    def clock(self) -> VectorClock:
+        """The vector clock of the context. Clocks of one key tell which read has seen more."""
+        return context_clock(self.context)
 
 
 class StaleRead(Unavailable):

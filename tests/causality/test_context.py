@@ -8,6 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from sadik.causality import VectorClock, context_clock
 from sadik.causality import context as module
 from sadik.causality.context import (
     ENTRIES_MAX,
@@ -148,3 +149,19 @@ def test_size_is_bounded_and_a_read_never_fails_for_it() -> None:
     assert decode_context(text, DIGEST, KEY) == many[:ENTRIES_MAX]
     with pytest.raises(InvalidContext, match="longer"):
         decode_context(text + b"A", DIGEST, KEY)
+
+
+@pytest.mark.parametrize("extras", [{}, {"hint": 5}, {"hint": 5, "floor": 2}])
+def test_context_gives_its_clock(extras: dict[str, int]) -> None:
+    context = encode_context(ENTRIES, DIGEST, KEY, **extras)
+    assert context_clock(context) == context_clock(context.decode()) == VectorClock(dict(ENTRIES))
+    assert context_clock(encode_context([], DIGEST, KEY, **extras)) == VectorClock()
+
+
+@pytest.mark.parametrize(
+    "context",
+    [None, "AQ", "not a context", "A" * 40, "A" * 4000, encode_context([(1, 1), (1, 2)], DIGEST, KEY)],
+)
+def test_other_text_gives_no_clock(context: str) -> None:
+    with pytest.raises(InvalidContext):
+        context_clock(context)

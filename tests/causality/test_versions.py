@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
-from sadik.causality import VersionSet
+from sadik.causality import VectorClock, VersionSet
 from sadik.errors import CorruptRecord, InvalidRequest
 
 
@@ -47,3 +49,17 @@ def test_equal_sets_have_equal_bytes() -> None:
     other = VersionSet().event(actor=2, stamp=11, payload=b"b")
     assert {one | other: 1}[other | one | other] == 1
     assert one.merge(one).encoded == one.encoded
+
+
+_ENTRIES = st.dictionaries(
+    st.sampled_from([0, 1, 2, 1 << 63, (1 << 64) - 1]), st.integers(1, 3).map(lambda n: n << 16)
+)
+
+
+@given(_ENTRIES, _ENTRIES)
+def test_sets_merge_and_compare_as_their_clocks_do(ours: dict[int, int], theirs: dict[int, int]) -> None:
+    left, right = VersionSet.of(sorted(ours.items())), VersionSet.of(sorted(theirs.items()))
+    assert left.clock == VectorClock(ours)
+    assert (left | right).clock.pairs() == (left.clock | right.clock).pairs()
+    assert left.descends(right) == left.clock.descends(right.clock)
+    assert [time_ms for _, _, time_ms in left.clock.pairs()] == [stamp >> 16 for _, stamp in left.entries]

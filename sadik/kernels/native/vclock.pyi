@@ -12,8 +12,8 @@ The bytes, little-endian, pinned by test vectors::
        kind 0, int:      u64
        kind 1, str:      length u16 | UTF-8
 
-A clock of server ids cannot tell two clients apart that write through the same server: the store itself uses
-version sets (``versions``), which can. Tests show the difference.
+The entries of a version set (``versions``) are such a clock, too. Both kernels merge and compare clocks with
+the same code, ``csrc/clock_walk.pxd``.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
