@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import click
 from rich.text import Text
 
 from sadik.cli.fitting import FittingTable
 from sadik.cli.session import people
+from sadik.cli.tables import counted
 from sadik.errors import InvalidRequest
+
+if TYPE_CHECKING:
+    from sadik.study.histories.verdicts import Verdict
 
 _LINES_SHOWN: Final = 12
 
@@ -63,6 +67,7 @@ def history(
     FILE is a run file of Sadik, or a history of Jepsen or Porcupine.
     """
     from sadik.sim.recording import encode_run
+    from sadik.study.histories import exact
     from sadik.study.histories.formats import read_history
     from sadik.study.histories.scenarios import scenario_of
     from sadik.study.histories.verdicts import excerpt, judge, story
@@ -81,6 +86,7 @@ def history(
     if unknown := [name for name in required if name not in names]:
         raise click.UsageError(f"--require: there is no model {unknown[0]}; there are {', '.join(names)}")
     stories = {one.model: story(one.example, is_timed=found.is_timed) for one in verdicts if one.example}
+    stories |= {one.model: exact.story(one.requests) for one in verdicts if one.requests}
     scenarios: dict[str, str] = {}
     if out is not None and found.run is not None:
         try:
@@ -91,6 +97,8 @@ def history(
                     if text := scenario_of(found.run, one, versions=versions, age_ms=age_ms):
                         scenarios[one.model] = str(Path(out, f"{name}.txt"))
                         Path(scenarios[one.model]).write_text(text, "utf-8")
+                elif one.requests:
+                    Path(out, f"{name}.jsonl").write_bytes(encode_run(exact.excerpt(found.run, one.requests)))
         except OSError as error:
             raise click.UsageError(f"--out: cannot write {error.filename}: {error.strerror}") from None
     if as_json or context.find_root().params.get("as_json"):
@@ -102,27 +110,43 @@ def history(
                 "judged": one.judged,
                 "broken": one.broken,
                 "unjudged": one.unjudged,
+                "causes": one.causes,
                 "example": [access.number for access in one.example],
+                "exact_example": [request.number for request in one.requests],
                 "story": stories.get(one.model, []),
                 "scenario": scenarios.get(one.model),
             }
             for one in verdicts
         ]
-        print(json.dumps({"models": models, "keys_left_out": found.left_out}, indent=2))
+        print(json.dumps({"models": models, "keys_left_out": found.left_out, "notes": found.notes}, indent=2))
     else:
         table = FittingTable("model", "verdict", "broken by", "not judged")
         for one in verdicts:
             broken = f"{one.broken:,} of {one.judged:,} {one.unit}" if one.judged else "-"
-            table.add_row(one.model, one.word, broken, f"{one.unjudged:,} {one.unit}" if one.unjudged else "")
+            table.add_row(
+                one.model, one.word, broken, counted(one.unjudged, one.unit[:-1]) if one.unjudged else ""
+            )
         people().print(table)
-        if found.left_out:
-            people().print(f"Keys that expire or are updated in place are left out: {found.left_out:,}.")
+        for line in [*_omissions(verdicts), *found.notes]:
+            people().print(Text(line))
         _tell(stories, "ms" if found.is_timed else "events")
         if out is not None and stories:
             print()
             for model in stories:
                 print(f"{model}: {scenarios.get(model, 'no scenario was found, so repeat the seed')}")
-    return int(any(names[name].word != "kept" or names[name].unjudged for name in required))
+    return int(any(names[name].word != "kept" for name in required))
+
+
+def _omissions(verdicts: list[Verdict]) -> list[str]:
+    """A sentence for each cause for which some model has not judged something."""
+    counts: dict[str, dict[str, int]] = {}
+    for one in verdicts:
+        for cause, count in one.causes.items():
+            counts.setdefault(cause, {})[one.unit.removesuffix("s")] = count
+    return [
+        f"Not judged ({', '.join(counted(count, unit) for unit, count in units.items())}): {cause}."
+        for cause, units in counts.items()
+    ]
 
 
 def _tell(stories: dict[str, list[str]], unit: str) -> None:

@@ -24,7 +24,9 @@ from sadik.sim.changes import Change
 from sadik.sim.exact.steps import ExactRequest
 from sadik.sim.inner_records import Bound as Bound
 from sadik.sim.inner_records import Holding, Message
+from sadik.sim.inner_records import MemberSeen as MemberSeen
 from sadik.sim.inner_records import Mended as Mended
+from sadik.sim.inner_records import Suspicion as Suspicion
 from sadik.sim.queues import QueueRequest
 
 NEVER: Final = -1
@@ -60,6 +62,9 @@ class Setup:
         detect_within_ms: Until a node that is silent is taken for down; 0 where suspicions are not recorded.
         false_suspicions_max: How often nodes that no fault touches may be taken for down.
         forgets: It lasts so long by the nodes' clocks that they forget deletes.
+        sites: The site of each of ``nodes``; empty for one site.
+        clients: The names of clients by their numbers, if they have any.
+        title: What the run shows, in words. bug: The name of the bug that was planted.
     """
 
     seed: int = 0
@@ -79,6 +84,13 @@ class Setup:
     detect_within_ms: float = 0
     false_suspicions_max: int = 0
     forgets: bool = False
+    sites: tuple[str, ...] = ()
+    clients: tuple[str, ...] = ()
+    title: str = ""
+    bug: str = ""
+
+    def client_name(self, number: int) -> str:
+        return self.clients[number] if 0 <= number < len(self.clients) else f"c{number}"
 
 
 class Seen(NamedTuple):
@@ -122,6 +134,7 @@ class Operation:
         batch: Operations sent as one have the same number; -1 for one alone.
         attempts: How often it was sent; a write sent twice may be there twice.
         told_ms: When the answer left the node that was asked; -1 where nobody knows.
+        words: The command as a scenario has it; empty in other runs.
     """
 
     number: int
@@ -155,6 +168,7 @@ class Operation:
     attempts: int = 1
     told_ms: float = NEVER
     base: bytes | None = None
+    words: str = ""
 
     @property
     def writes(self) -> bool:
@@ -236,32 +250,6 @@ class Run:
     end_ms: float = NEVER
     actors: tuple[int, ...] = ()
     member: bool = True
-
-
-@dataclass(slots=True)
-class Suspicion:
-    """``node`` was down in the eyes of ``by``, which had no link to it.
-
-    Attributes:
-        counted_ms: When ``by`` reckoned with it again: after it had heard its gossip over the new link.
-    """
-
-    by: str
-    node: str
-    start_ms: float
-    end_ms: float = NEVER
-    counted_ms: float = NEVER
-
-
-@dataclass(slots=True)
-class MemberSeen:
-    """What ``by`` knew of a member when it looked at it."""
-
-    by: str
-    node: str
-    at_ms: float
-    incarnation: int
-    state: str = "alive"
 
 
 @dataclass(slots=True)
@@ -577,7 +565,7 @@ def decode_lines(lines: Iterable[bytes]) -> History:
     than once (when sent, when answered) is what its last line says.
 
     Raises:
-        ValueError: A line is not a record.
+        ValueError: A line is not a record, or two different operations have one number.
     """
     history = History()
     operations: dict[int, Operation] = {}
@@ -590,6 +578,9 @@ def decode_lines(lines: Iterable[bytes]) -> History:
         except (msgspec.DecodeError, KeyError) as error:
             raise ValueError(f"line {number} is not a record of a history: {error}") from error
         if isinstance(record, Operation):
+            known = operations.get(record.number, record)
+            if (known.client, known.key, known.start_ms) != (record.client, record.key, record.start_ms):
+                raise ValueError(f"line {number}: an earlier operation has the number {record.number}, too")
             operations[record.number] = record
         else:
             history.add(record)

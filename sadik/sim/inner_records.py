@@ -43,6 +43,32 @@ class Holding:
 
 
 @dataclass(slots=True)
+class Suspicion:
+    """``node`` was down in the eyes of ``by``, which had no link to it.
+
+    Attributes:
+        counted_ms: When ``by`` reckoned with it again: after it had heard its gossip over the new link.
+    """
+
+    by: str
+    node: str
+    start_ms: float
+    end_ms: float = -1
+    counted_ms: float = -1
+
+
+@dataclass(slots=True)
+class MemberSeen:
+    """What ``by`` knew of a member when it looked at it."""
+
+    by: str
+    node: str
+    at_ms: float
+    incarnation: int
+    state: str = "alive"
+
+
+@dataclass(slots=True)
 class Mended:
     """``node`` stored what others knew of a key in the place of a record that it could not read."""
 

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from sadik.cli.main import main
+from sadik.sim.exact.steps import ExactRequest
 from sadik.sim.history import History, Operation, Seen, Setup
 from sadik.sim.recording import encode_run
 
@@ -29,6 +30,37 @@ def test_a_required_model_decides_the_exit_code(check):
     assert out.count("p1> GET register: 1") == 1
     required = ("Regular register", "causal", "at-most-100-ms-behind")
     assert [check(EXAMPLE, "--require", model)[0] for model in required] == [0, 1, 1]
+
+
+def test_what_was_not_judged_is_not_kept_in_text_json_and_exit_code(check, tmp_path):
+    operations = [
+        Operation(0, 0, 0, 0, b"k", "read", "n1", 0, 1, "done"),
+        Operation(1, 0, 0, 1, b"expiring", "blind", "n1", 2, 3, "done", value=b"v", ttl_ms=50),
+        Operation(2, 0, 0, 1, b"expiring", "read", "n1", 4, 5, "done", values=(Seen(b"x"),)),
+    ]
+    (path := tmp_path / "run").write_bytes(encode_run(History(operations=operations)))
+    out = " ".join(check(path)[1].split())
+    assert "kept" not in out
+    assert "Not judged (1 read, 1 key): the key expires" in out
+    models = json.loads(check(path, "--json")[1])["models"]
+    assert {(one["verdict"], one["unjudged"], *one["causes"].values()) for one in models} == {
+        ("partly judged", 1, 1)
+    }
+    assert {check(path, "--require", one["model"])[0] for one in models} == {1}
+
+
+def test_a_counter_example_of_an_exact_bucket_is_told_and_written(check, tmp_path):
+    requests = [
+        ExactRequest(
+            number, number, "n1", number, ("INCR {0}n",), replies=[1], end_ms=number + 1, outcome="done"
+        )
+        for number in range(2)
+    ]
+    (tmp_path / "run").write_bytes(encode_run(History(exact=requests)))
+    code, out, _ = check(tmp_path / "run", "--out", tmp_path / "out", "--require", "linearizable")
+    assert (code, out.count("> INCR {0}n: 1")) == (1, 2)
+    found = json.loads(check(tmp_path / "out/linearizable.jsonl", "--json")[1])["models"][-1]
+    assert (found["verdict"], found["exact_example"]) == ("broken", [0, 1])
 
 
 def test_a_counter_example_is_a_run_file_that_breaks_its_model(check, tmp_path):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
@@ -18,6 +19,19 @@ _READS: Final = (
     "LLEN",
 )
 NO_KEY: Final = "ERR no such key"
+_FORMS: Final = re.compile(
+    re.sub(
+        r"@(\w+)",
+        r"\\{\\d+\\}[\1]",
+        # "@ab" is a key that ends with one of these letters.
+        r"(GET|GETDEL) @abnz|MGET( @ab)+|MSET( @ab \S+)+|SET @abz \S+( NX)?( PX \d+)?|(GETSET|APPEND) @ab \S+"
+        r"|DELEX @ab IFEQ \S+|RENAME @ab @ab|INCR @n|INCRBY @n -?\d+"
+        r"|(DEL|UNLINK|EXISTS)( @abnhslm)+|PEXPIRE @abnhslm \d+"
+        r"|(HGET|HDEL) @h \S+|(HGETALL|HLEN) @h|HSET @h( (?!n )\S+ \S+)+|HINCRBY @h n -?\d+"
+        r"|SMEMBERS @s|SISMEMBER @s \S+|(SADD|SREM) @s( \S+)+"
+        r"|(LLEN|LPOP) @lm|LRANGE @lm 0 -1|[LR]PUSH @lm \S+|BLPOP @lm [\d.]+|LMOVE @lm @lm LEFT RIGHT",
+    )
+)
 
 
 class Held(NamedTuple):
@@ -38,6 +52,11 @@ Keys = dict[str, Held]
 def keys_of(words: Sequence[str]) -> list[str]:
     """The keys of a command. Only keys begin with a brace."""
     return [word for word in words if word.startswith("{")]
+
+
+def knows(command: str) -> bool:
+    """Whether ``run`` gives the reply of a server to this command, whatever other such commands have done."""
+    return _FORMS.fullmatch(command) is not None
 
 
 def writes(words: Sequence[str]) -> bool:

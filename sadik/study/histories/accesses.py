@@ -2,15 +2,26 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from math import inf, nextafter
-from typing import Literal
+from typing import Final, Literal, NamedTuple
 
 from sadik.errors import InvalidRequest
-from sadik.sim.history import History, decode_lines
+from sadik.sim.changes import Change
+from sadik.sim.checkers.linearizability import groups_of
+from sadik.sim.exact import model
+from sadik.sim.exact.steps import ExactRequest
+from sadik.sim.history import History, Operation, decode_lines
+from sadik.sim.queues import QueueRequest
 
 Kind = Literal["read", "write", "cas", "append"]
+
+_UPDATED: Final = "the key expires, or has other commands than plain reads and writes"
+_TWICE: Final = "a write of the key was sent twice, and may count twice"
+_FLUSHED: Final = "a flush began before the answer"
+_TYPED: Final = "the key is a counter, a collection or a queue"
 
 
 @dataclass(slots=True, eq=False)
@@ -39,20 +50,44 @@ class Access:
         self.end = max(self.end, nextafter(self.start, inf))
 
 
+class Gap(NamedTuple):
+    """A part of a history that no model can judge.
+
+    Attributes:
+        cause: A clause about one of the keys or reads.
+        keys: Those of which something is missing.
+    """
+
+    cause: str
+    reads: int
+    keys: frozenset[bytes]
+
+
 @dataclass(slots=True)
 class Accesses:
     """A history to check.
 
     Attributes:
         is_timed: Times are milliseconds. Otherwise they only give the order.
-        left_out: Keys that are no registers, such as keys that expire.
+        left_out: The number of keys that are no registers, such as keys that expire.
         run: The run file, if the history is one.
+        exact: The requests of an exact bucket, in the order of their starts.
+        notes: A sentence for each other part of the file that is left out. Such a part changes no verdict.
     """
 
     accesses: list[Access]
     is_timed: bool = True
     left_out: int = 0
     run: History | None = field(default=None, repr=False)
+    exact: list[ExactRequest] = field(default_factory=list)
+    gaps: list[Gap] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list)
+
+
+def is_cut_short(text: str) -> bool:
+    """Whether a run file ends with half a line, as a run leaves it that has died."""
+    whole, _, last = text.rstrip().rpartition("\n")
+    return bool(whole) and not last.endswith("}]")
 
 
 def read_run(text: str) -> History:
@@ -61,30 +96,48 @@ def read_run(text: str) -> History:
     Raises:
         InvalidRequest: The text is none.
     """
-    lines = [line.encode() + b"\n" for line in text.rstrip().split("\n")]
-    # Blank lines keep their numbers, and a run that died may have left half of its last line.
-    whole = [line.strip() + b"\n" if line.strip() else b"" for line in lines]
-    if len(whole) > 1 and not whole[-1].endswith(b"}]\n"):
-        whole.pop()
+    # Blank lines keep their numbers.
+    lines = [line.strip().encode() + b"\n" if line.strip() else b"" for line in text.rstrip().split("\n")]
+    if is_cut_short(text):
+        lines.pop()
+    setups = [number for number, line in enumerate(lines, 1) if line.startswith(b'["Setup"')]
+    if len(setups) > 1:
+        raise InvalidRequest(f"line {setups[1]} begins a second run; a run file has one Setup")
     try:
-        return decode_lines(whole)
+        return decode_lines(lines)
     except ValueError as error:
         raise InvalidRequest(str(error)) from None
 
 
 def of_run(history: History) -> Accesses:
-    """The plain reads and writes of a run, until its first flush."""
+    """The plain reads and writes of a run until its first flush, its exact requests, and what is neither.
+
+    Raises:
+        InvalidRequest: A request contradicts itself, or the model of exact buckets does not know it.
+    """
+    _check(history)
     until_ms = min((one.start_ms for one in history.flushes if one.outcome != "refused"), default=inf)
-    asked = [one for one in history.operations if one.outcome != "refused" and one.start_ms < until_ms]
-    # An update builds on a value that the history may not show. A write that was sent twice may count twice.
-    odd = {one.key for one in asked if one.builds or one.ttl_ms >= 0 or (one.writes and one.attempts > 1)}
+    counting = [
+        one
+        for one in history.operations
+        if one.outcome == "done" or (one.writes and one.outcome == "unknown")
+    ]
+    asked = [one for one in counting if one.start_ms < until_ms]
+    # An update builds on a value that the history may not show.
+    odd = {one.key for one in asked if one.builds or one.ttl_ms >= 0}
+    twice = {one.key for one in asked if one.writes and one.attempts > 1} - odd
+    missing: dict[str, list[tuple[bytes, bool]]] = defaultdict(list)
     accesses = []
-    for one in asked:
+    for one in counting:
         is_done = one.outcome == "done" and one.end_ms < until_ms
-        if one.key not in odd and (is_done or one.writes):
+        if one.key in odd or one.key in twice:
+            missing[_UPDATED if one.key in odd else _TWICE].append((one.key, not one.writes))
+        elif one.start_ms >= until_ms or not (is_done or one.writes):
+            missing[_FLUSHED].append((one.key, not one.writes))
+        else:
             access = Access(
                 one.number,
-                f"c{one.session}",
+                history.setup.client_name(one.session),
                 one.key,
                 "write" if one.writes else "read",
                 one.start_ms,
@@ -94,7 +147,72 @@ def of_run(history: History) -> Accesses:
                 one.node,
             )
             accesses.append(access)
-    return Accesses(accesses, left_out=len(odd), run=history)
+    typed: list[Change | QueueRequest] = [*history.changes, *history.queued]
+    for other in typed:
+        if other.outcome != "refused":
+            missing[_TYPED].append((other.key, other.outcome == "done" and other.verb in ("look", "browse")))
+    for one_access, (start, end) in zip(
+        accesses, _apart([(it.start, it.end) for it in accesses]), strict=True
+    ):
+        one_access.start, one_access.end = start, end
+    exact = _exact_of(history)
+    idle = len(history.operations) - len(counting) + len(history.exact) - len(exact)
+    return Accesses(
+        accesses,
+        left_out=len(odd | twice),
+        run=history,
+        exact=exact,
+        gaps=[
+            Gap(cause, sum(is_read for _, is_read in some), frozenset(key for key, _ in some))
+            for cause, some in missing.items()
+        ],
+        notes=without_effect(idle),
+    )
+
+
+def without_effect(count: int) -> list[str]:
+    """The note on requests that neither change nor show anything."""
+    return [f"Refused requests and reads without an answer are left out: {count:,}."] if count else []
+
+
+def _check(history: History) -> None:
+    requests: list[Operation | ExactRequest] = [*history.operations, *history.exact]
+    for one in requests:
+        name = f"{'operation' if isinstance(one, Operation) else 'exact request'} {one.number}"
+        if one.outcome == "done" and one.end_ms < one.start_ms:
+            raise InvalidRequest(f"{name} is done, and has no end_ms at or after its start_ms")
+        if isinstance(one, ExactRequest):
+            watch = [f"GET {one.watched[0]}"] if one.watched else []
+            for command in [*(one.commands or [""]), *watch]:
+                if not model.knows(command):
+                    raise InvalidRequest(f"{name} has the command {command!r}, which the model does not know")
+        elif one.writes and one.value is None and not (one.deletes or one.builds or one.outcome == "refused"):
+            raise InvalidRequest(f"{name} is a write without a value")
+
+
+def _exact_of(history: History) -> list[ExactRequest]:
+    """The exact requests that tell or change something, with times for ``checkers.linearizability``."""
+    some = sorted((one for group in groups_of(history.exact) for one in group), key=lambda one: one.number)
+    spans = _apart([(one.start_ms, one.end_ms if one.outcome == "done" else inf) for one in some])
+    # For that search a request precedes only those that begin after its end.
+    timed = [
+        replace(one, start_ms=start, end_ms=nextafter(end, -inf) if end < inf else one.end_ms)
+        for one, (start, end) in zip(some, spans, strict=True)
+    ]
+    return sorted(timed, key=lambda one: one.start_ms)
+
+
+def _apart(spans: Sequence[tuple[float, float]]) -> list[tuple[float, float]]:
+    """Move equal times apart, so that a span without length precedes the later ones of its instant."""
+    moved = list(spans)
+    free = -inf
+    for place in sorted(range(len(spans)), key=lambda place: spans[place][0]):
+        start, end = spans[place]
+        is_instant, start = end <= nextafter(start, inf), max(start, free)
+        moved[place] = start, max(end, nextafter(start, inf))
+        if is_instant:
+            free = moved[place][1]
+    return moved
 
 
 def by_key(accesses: Sequence[Access]) -> dict[bytes, list[Access]]:

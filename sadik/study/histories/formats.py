@@ -4,15 +4,29 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from math import inf
-from typing import Any, Final
+from decimal import Decimal
+from itertools import accumulate, islice
+from math import inf, nextafter
+from typing import Any, Final, NamedTuple
 
 from sadik.decoding import text_of
 from sadik.errors import InvalidRequest
-from sadik.study.histories.accesses import Access, Accesses, Kind, of_run, read_run
+from sadik.study.histories.accesses import (
+    Access,
+    Accesses,
+    Kind,
+    is_cut_short,
+    of_run,
+    read_run,
+    without_effect,
+)
 
 _TOKEN: Final = re.compile(r'"(?:[^"\\]|\\.)*"|;[^\n]*|#\{|[\[\](){}]|[^\s,\[\](){}";]+|"')
-_LOGGED: Final = re.compile(r"(?:^|\s)(\d+)\s+(:(?:invoke|ok|fail|info))\s+(:[\w-]+)\s+([^\t]*)")
+_LOGGED: Final = re.compile(r"(?:^|\s)(\S+)\s+(:(?:invoke|ok|fail|info))\s+(\S+)\s*([^\t]*)")
+_EVENTFUL: Final = re.compile(r"(?<!\S):(?:invoke|ok|fail)\b(?!-)")
+_TIME: Final = re.compile(r"-?\d{1,20}(\.\d{1,20})?([eE][+-]?\d{1,2})?")
+_BIG: Final = re.compile(r"-?\d+N")
+_NEMESIS: Final = (":nemesis", "nemesis", '"nemesis"')
 _CLOSING: Final = {"[": "]", "(": ")", "{": "}", "#{": "}"}
 _KINDS: Final[dict[str, Kind]] = {
     ":read": "read",
@@ -37,10 +51,17 @@ def read_history(data: bytes) -> Accesses:
     text = text_of(data).replace("\r\n", "\n")
     if re.match(r'\s*\[\s*"', text):
         found = of_run(read_run(text))
+        found.notes += ["The last line is cut short, and is left out."] * is_cut_short(text)
+    elif re.match(r'[\s\[]*\{\s*"[^"\n]*"\s*:\s*["\d\[{n]', text):
+        raise InvalidRequest("has JSON objects; the history of another store must be EDN, or Jepsen's log")
+    elif re.match(r"(?:\s|;[^\n]*\n|[\[(]|#[\w./-]+)*+\{", text):
+        found = _paired(list(_maps(text)))
     else:
-        is_edn = re.match(r"(?:\s|;[^\n]*\n|[\[(]|#[\w./-]+)*+\{", text)
-        found = _paired(list(_maps(text) if is_edn else _log_lines(text)))
-    if not found.accesses and not found.left_out:
+        events = list(_log_lines(text))
+        found = _paired(events)
+        if others := sum(bool(line.strip()) for line in text.split("\n")) - len(events):
+            found.notes.append(f"Lines of the log that are no operations are left out: {others:,}.")
+    if not (found.accesses or found.exact or found.gaps):
         raise InvalidRequest("has no reads or writes of a run file, of Jepsen or of Porcupine")
     return found
 
@@ -53,7 +74,7 @@ def _forms(text: str, line: int = 1) -> Iterator[tuple[int, Any]]:
     maps = position = 0
     for match in _TOKEN.finditer(text):
         token, line, position = match[0], line + text.count("\n", position, match.start()), match.start()
-        form: Any = None if token == "nil" else token
+        form: Any = None if token == "nil" else token[:-1] if _BIG.fullmatch(token) else token
         began = line
         if token in _CLOSING:
             if len(open_forms) == _DEPTH_MAX:
@@ -61,6 +82,8 @@ def _forms(text: str, line: int = 1) -> Iterator[tuple[int, Any]]:
             open_forms.append((token, line, []))
             maps += token == "{"
             continue
+        if token.startswith("#_"):
+            raise InvalidRequest(f"line {line} has a #_, which is not supported")
         if token[0] in ";#":
             # A comment, or the tag of a record.
             continue
@@ -70,7 +93,9 @@ def _forms(text: str, line: int = 1) -> Iterator[tuple[int, Any]]:
             opening, began, form = open_forms.pop()
             if opening == "{":
                 maps -= 1
-                form = dict(zip(map(str, form[::2]), form[1::2], strict=False))
+                if len(form) % 2:
+                    raise InvalidRequest(f"line {began} has a map with a key that has no value")
+                form = dict(zip(map(str, form[::2]), form[1::2], strict=True))
         if open_forms and (maps or not isinstance(form, dict)):
             open_forms[-1][2].append(form)
         else:
@@ -80,69 +105,165 @@ def _forms(text: str, line: int = 1) -> Iterator[tuple[int, Any]]:
 
 
 def _maps(text: str) -> Iterator[Event]:
-    return ((line, form) for line, form in _forms(text) if isinstance(form, dict))
+    for line, form in _forms(text):
+        if isinstance(form, dict):
+            yield line, form
+        elif form != []:
+            # The vector around the maps has given all of them away.
+            raise InvalidRequest(f"line {line} begins something that is no map of an operation")
 
 
 def _log_lines(text: str) -> Iterator[Event]:
+    unclear, count = 0, 0
     for number, line in enumerate(text.split("\n"), 1):
         if found := _LOGGED.search(line):
-            value = next(_forms(found[4], number), (0, None))[1]
-            yield number, {":process": found[1], ":type": found[2], ":f": found[3], ":value": value}
+            event = {":process": found[1], ":type": found[2], ":f": found[3]}
+            if found[1] not in _NEMESIS:
+                event.update((":value", form) for _, form in islice(_forms(found[4], number), 1))
+            count += 1
+            yield number, event
+        elif "{" not in line and _EVENTFUL.search(line.partition(" - ")[2][:20]):
+            unclear = unclear or number
+    if count and unclear:
+        raise InvalidRequest(f"line {unclear} is not an operation of the form PROCESS :TYPE :F VALUE")
 
 
 def _paired(events: list[Event]) -> Accesses:
-    """Join each invocation with its completion. The nemesis has no number, and is left out."""
-    events = [one for one in events if str(one[1].get(":process")).isdigit()]
-    is_timed = all(re.fullmatch(r"\d{1,20}", str(event.get(":time"))) for _, event in events)
+    """Join each invocation with its completion."""
+    for line, event in events:
+        if event.get(":process") is None or _is_collection(event[":process"]):
+            raise InvalidRequest(f"line {line} has a map without the number or name of a :process")
+    clients = [one for one in events if one[1][":process"] not in _NEMESIS]
+    times = _times(clients)
     waiting: dict[str, tuple[int, float, dict[str, Any]]] = {}
-    accesses: list[Access | None] = []
-    for place, (line, event) in enumerate(events):
+    latest: dict[str, float] = {}
+    calls: list[_Call] = []
+    for place, (line, event) in enumerate(clients):
         client, outcome = event[":process"], event.get(":type")
-        at = int(event[":time"]) / 1e6 if is_timed else place
+        at = times[place] if times else place
         if outcome not in (":invoke", ":ok", ":fail", ":info"):
             raise InvalidRequest(f"line {line} has the :type {outcome}, not :invoke, :ok, :fail or :info")
         if (outcome == ":invoke") == (client in waiting):
             state = "still waits for an answer" if client in waiting else "has invoked nothing"
             raise InvalidRequest(f"line {line}: process {client} {state}")
+        if at < latest.get(client, -inf):
+            raise InvalidRequest(f"line {line}: the :time of process {client} goes back")
+        latest[client] = at
         if outcome == ":invoke":
             waiting[client] = (line, at, event)
             continue
         began, start, asked = waiting.pop(client)
+        for name in (":f", ":key"):
+            if event.get(name, asked.get(name)) != asked.get(name):
+                raise InvalidRequest(f"line {line} answers line {began}, and has another {name}")
         if outcome != ":fail":
-            accesses.append(
-                _access(began, start, *((at, event) if outcome == ":ok" else (inf, asked)), asked)
+            calls.append(_Call(began, start, asked, *((at, event) if outcome == ":ok" else (inf, None))))
+    calls += [_Call(line, start, asked, inf, None) for line, start, asked in waiting.values()]
+    counting = [one for one in calls if one.kind != "read" or one.told is not None]
+    accesses = [_access(one) for one in counting]
+    _check_together(counting, accesses)
+    notes = without_effect(sum(event[":type"] == ":invoke" for _, event in clients) - len(counting))
+    if len(events) > len(clients):
+        notes.append(f"Lines of the nemesis are left out: {len(events) - len(clients):,}.")
+    return Accesses(sorted(accesses, key=lambda one: one.start), bool(times), notes=notes)
+
+
+def _times(events: list[Event]) -> list[float]:
+    """The ms of each event since the first one; empty unless all have a time.
+
+    No two of them are equal: of two events with one :time, the earlier line gets the earlier time.
+    """
+    if not all(_TIME.fullmatch(str(event.get(":time"))) for _, event in events):
+        return []
+    given = [Decimal(event[":time"]) for _, event in events]
+    order = sorted(range(len(given)), key=given.__getitem__)
+    rising = accumulate(
+        (float((given[place] - given[order[0]]) / 1_000_000) for place in order),
+        lambda before, at: max(at, nextafter(before, inf)),
+    )
+    return [at for _, at in sorted(zip(order, rising, strict=True))]
+
+
+class _Call(NamedTuple):
+    """An invocation with its line, and its completion if that is :ok."""
+
+    line: int
+    start: float
+    asked: dict[str, Any]
+    end: float
+    told: dict[str, Any] | None
+
+    @property
+    def kind(self) -> Kind:
+        name = self.asked.get(":f")
+        if str(name) not in _KINDS:
+            raise InvalidRequest(
+                f"line {self.line} has the :f {name}; the known ones are {', '.join(_KINDS)}"
             )
-    accesses += [_access(line, start, inf, asked, asked) for line, start, asked in waiting.values()]
-    return Accesses(sorted(filter(None, accesses), key=lambda one: one.start), is_timed)
+        return _KINDS[str(name)]
+
+    @property
+    def has_pair(self) -> bool:
+        """Whether its value is [key value], as in Jepsen's tests of independent keys."""
+        given: Any = self.asked.get(":value")
+        return ":key" not in self.asked and _is_pair(given) and (self.kind != "cas" or _is_pair(given[1]))
 
 
-def _access(
-    line: int, start: float, end: float, told: dict[str, Any], asked: dict[str, Any]
-) -> Access | None:
-    """None for a read without an answer."""
-    kind = _KINDS.get(str(asked.get(":f")))
-    if kind is None:
+def _access(call: _Call) -> Access:
+    line, asked, told, kind = call.line, call.asked, call.told or {}, call.kind
+    if ":value" not in (told if kind == "read" else asked):
         raise InvalidRequest(
-            f"line {line} has the :f {asked.get(':f')}; the known ones are {', '.join(_KINDS)}"
+            f"line {line} has a {asked[':f']} {'whose answer has' if kind == 'read' else 'with'} no :value"
         )
-    key = asked.get(":key", "register")
-    given: Any = asked.get(":value")
-    value: Any = told.get(":value") if kind == "read" else given
-    # Jepsen's tests of independent keys have [key value].
-    if ":key" not in asked and _is_pair(given) and (kind != "cas" or _is_pair(given[1])):
-        if not _is_pair(value):
-            raise InvalidRequest(f"line {line} asks for a key, and its answer has no [key value]")
+    key, given, answer = asked.get(":key", "register"), asked.get(":value"), told.get(":value")
+    value: Any = answer if kind == "read" else given
+    if kind != "read" and answer not in (None, given) and (kind == "cas" or given is None):
+        raise InvalidRequest(f"line {line} has a {asked[':f']} whose answer has another :value")
+    if call.has_pair:
+        if not _is_pair(value) or value[0] != asked[":value"][0]:
+            raise InvalidRequest(f"line {line} asks for a key, and its answer has no [key value] of that key")
         key, value = value
     if kind == "cas" and not _is_pair(value):
         raise InvalidRequest(f"line {line} has a :cas without [old new]")
     seen, written = value if kind == "cas" else (value, None) if kind == "read" else (None, value)
-    if kind == "read" and end == inf:
-        return None
-    shown = _bytes(seen)
-    client = f"p{asked[':process']}"
-    return Access(
-        line, client, _bytes(key) or b"", kind, start, end, _bytes(written), (shown,) if shown else ()
+    if _is_collection(seen) or _is_collection(written):
+        hint = "; a read of a key is invoked with [key nil]" if kind == "read" and given is None else ""
+        raise InvalidRequest(
+            f"line {line} has a collection as a value, and the models are of registers{hint}"
+        )
+    if kind == "append" and not str(written).startswith('"'):
+        raise InvalidRequest(f"line {line} appends {written or 'nil'}; only strings can be appended")
+    shown, client = (
+        _bytes(seen),
+        f"p{asked[':process']}" if asked[":process"].isdigit() else asked[":process"],
     )
+    return Access(
+        line,
+        client,
+        _bytes(key) or b"",
+        kind,
+        call.start,
+        call.end,
+        _bytes(written),
+        (shown,) if shown else (),
+    )
+
+
+def _check_together(calls: list[_Call], accesses: list[Access]) -> None:
+    """Refuse operations that are understood one by one, but would make a wrong history together."""
+    lines = {one.has_pair or ":key" in one.asked: one.line for one in reversed(calls)}
+    if len(lines) > 1:
+        raise InvalidRequest(f"line {lines[True]} names a key, and line {lines[False]} names none")
+    if any(one.value and one.value.startswith(b":") for one in accesses):
+        return
+    for one in accesses:
+        if one.seen and one.seen[0].startswith(b":"):
+            word = one.seen[0].decode()
+            raise InvalidRequest(f"line {one.number} finds the keyword {word}; an absent key must be nil")
+
+
+def _is_collection(form: Any) -> bool:
+    return isinstance(form, list | dict)
 
 
 def _is_pair(form: Any) -> bool:

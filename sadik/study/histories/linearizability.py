@@ -13,6 +13,7 @@ from math import inf
 from typing import Final
 
 from sadik.study.histories.accesses import Access, is_distinct
+from sadik.study.histories.reads import unwritten
 
 STEPS_MAX: Final = 300_000
 """States that a search may try."""
@@ -22,7 +23,9 @@ def is_linearizable(accesses: Sequence[Access], steps_max: int = STEPS_MAX) -> b
     """None if the search has reached its limit. A read that shows siblings is not linearizable."""
     if any(len(one.seen) > 1 for one in accesses):
         return False
-    return _by_groups(accesses) if is_distinct(accesses) else _by_search(accesses, steps_max)
+    if is_distinct(accesses):
+        return _by_groups(accesses)
+    return False if unwritten(accesses) else _by_search(accesses, steps_max)
 
 
 def _by_groups(accesses: Sequence[Access]) -> bool:
@@ -70,6 +73,10 @@ def _next_states(
 ) -> list[tuple[int, bytes | None]]:
     """The states after each access that may come next; the most urgent one last."""
     found: list[tuple[float, int, bytes | None]] = []
+    # Of several equal writes of unknown outcome any one may stand for the others.
+    guesses: dict[tuple[bytes | None, ...], tuple[float, int, bytes | None]] = {}
+    wanted: set[tuple[bytes, ...]] = set()
+    has_appends = False
     first_end, left = inf, ~placed & ((1 << len(ordered)) - 1)
     while left:
         bit = left & -left
@@ -82,8 +89,22 @@ def _next_states(
         if one.kind == "read" and fits:
             # A read changes nothing, so no order needs it later.
             return [(placed | bit, value)]
+        if one.kind in ("read", "cas"):
+            wanted.add(one.seen)
         if one.kind == "append":
+            has_appends = True
             found.append((one.end, placed | bit, (value or b"") + (one.value or b"") or None))
         elif one.kind == "write" or (one.kind == "cas" and fits):
-            found.append((one.end, placed | bit, one.value))
+            if one.end < inf:
+                found.append((one.end, placed | bit, one.value))
+            elif one.value != value:
+                guesses.setdefault(
+                    (one.value, *[value] * (one.kind == "cas")), (inf, placed | bit, one.value)
+                )
+    # An order needs a write of unknown outcome only right before an access that depends on its value.
+    found += [
+        guess
+        for guess in guesses.values()
+        if has_appends or (() if guess[2] is None else (guess[2],)) in wanted
+    ]
     return [state[1:] for state in sorted(found, key=lambda state: -state[0])]

@@ -36,14 +36,41 @@ class Lag(NamedTuple):
     @property
     def age(self) -> float:
         """The time from the end of the first missed write to the start of the read."""
-        return self.read.start - min(one.end for one in self.missed)
+        # Equal times were moved apart by less than a nanosecond.
+        return round(self.read.start - min(one.end for one in self.missed), 6)
 
 
 def unwritten(accesses: Sequence[Access]) -> list[Access]:
-    """Reads that show a value which no write had begun to write."""
-    starts = {(one.key, one.value): one.start for one in accesses if one.kind == "write"}
+    """Reads that show a value which no write had begun to write, and each cas that has found such a value.
+
+    Values may repeat. With appends, a value counts as written if it consists of written parts.
+    """
+    whole: dict[bytes, dict[bytes, float]] = defaultdict(dict)
+    appended: dict[bytes, dict[bytes, float]] = defaultdict(dict)
+    for one in accesses:
+        if one.value is not None:
+            starts = (appended if one.kind == "append" else whole)[one.key]
+            starts[one.value] = min(one.start, starts.get(one.value, inf))
+    sizes = {key: sorted(set(map(len, parts))) for key, parts in appended.items()}
+
+    def is_written(key: bytes, value: bytes, before: float) -> bool:
+        # Each entry is the length of a beginning of the value, whose rest consists of appended parts.
+        lengths, known = [len(value)], set()
+        while lengths:
+            length = lengths.pop()
+            if whole[key].get(value[:length], inf) < before or (value and not length):
+                return True
+            for size in sizes.get(key, ()):
+                rest = length - size
+                if rest >= 0 and rest not in known and appended[key].get(value[rest:length], inf) < before:
+                    known.add(rest)
+                    lengths.append(rest)
+        return False
+
     return [
-        one for one in accesses if any(starts.get((one.key, value), inf) >= one.end for value in one.seen)
+        one
+        for one in accesses
+        if one.end < inf and not all(is_written(one.key, value, one.end) for value in one.seen)
     ]
 
 

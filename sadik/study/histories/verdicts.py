@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from math import inf
 from typing import Final
 
+from sadik.sim.exact.steps import ExactRequest
 from sadik.sim.history import History
 from sadik.sim.words import text
+from sadik.study.histories import exact
 from sadik.study.histories.accesses import Access, Accesses, by_key, is_distinct
 from sadik.study.histories.linearizability import is_linearizable
 from sadik.study.histories.reads import GUARANTEES, broken_guarantees, lags, unwritten
@@ -20,6 +23,14 @@ _TRIED: Final = 3
 """Violations from which a counter-example is made. The smallest one is kept."""
 _SHRINKING_STEPS: Final = 20_000
 _AFTERMATH_MS: Final = 50
+_ACROSS_KEYS: Final = ("monotonic writes", "writes follow reads", "causal")
+
+_REPEATED: Final = "the values of the key do not name their writes"
+_NO_ORDER: Final = "no order of the exact requests of the key was found"
+_INVENTED: Final = "the value was never written"
+_TOO_LONG: Final = f"the history has more than {WRITES_MAX:,} writes"
+_UNTIMED: Final = "some lines have no :time in nanoseconds"
+_GAVE_UP: Final = "the search for an order has reached its limit"
 
 Breaks = Callable[[Sequence[Access]], bool]
 
@@ -33,6 +44,8 @@ class Verdict:
         judged, broken: How many of these were judged, and how many break the model.
         unjudged: How many could not be judged.
         example: Accesses that break the model by themselves.
+        causes: Why reads or keys were not judged, and how many for each cause.
+        requests: Exact requests that break the model by themselves, if there is no ``example``.
     """
 
     model: str
@@ -41,10 +54,15 @@ class Verdict:
     broken: int
     unjudged: int
     example: Sequence[Access] = field(default=(), repr=False)
+    causes: Mapping[str, int] = field(default_factory=dict, repr=False)
+    requests: Sequence[ExactRequest] = field(default=(), repr=False)
 
     @property
     def word(self) -> str:
-        return "broken" if self.broken else "not judged" if not self.judged else "kept"
+        """Only a model that was judged everywhere is ``kept``."""
+        if self.broken:
+            return "broken"
+        return "not judged" if not self.judged else "partly judged" if self.unjudged else "kept"
 
 
 def judge(history: Accesses, *, versions: int = 1, age_ms: float = 100) -> list[Verdict]:
@@ -54,23 +72,42 @@ def judge(history: Accesses, *, versions: int = 1, age_ms: float = 100) -> list[
         versions, age_ms: The bounds of staleness: a read may miss so many writes, and for so long.
     """
     keys = by_key(history.accesses)
+    answers = {key: is_linearizable(own) for key, own in keys.items()}
+    groups = exact.judged(history.exact, history.run.setup.skew_ms if history.run else 0)
     distinct = {key for key, own in keys.items() if is_distinct(own)}
     named = [one for one in history.accesses if one.key in distinct]
-    reads, judged = (sum(one.kind == "read" for one in some) for some in (history.accesses, named))
+    reads = [one for one in history.accesses if one.kind == "read"]
+    invented = [one for one in unwritten(history.accesses) if one.kind == "read"]
+    total = len(reads) + sum(one.reads for one in groups) + sum(gap.reads for gap in history.gaps)
 
-    def verdict(
+    # A linearizable key keeps all other models. So its reads are judged, even if its values repeat.
+    hidden: Counter[str] = Counter({gap.cause: gap.reads for gap in history.gaps})
+    for group in groups:
+        if not group.is_linearizable:
+            hidden[_NO_ORDER] += group.reads
+    unnamed = hidden + Counter(_REPEATED for one in reads if one.key not in distinct and not answers[one.key])
+    unnamed[_INVENTED] = sum(one.key in distinct for one in invented)
+
+    # But a client may learn of a write through such a key, and miss it at a key that is not linearizable.
+    chained = unnamed.copy()
+    if not all(answers[key] for key in distinct):
+        chained[_REPEATED] = sum(one.key not in distinct for one in reads)
+
+    def verdict(model: str, broken: int, example: Sequence[Access], causes: Counter[str]) -> Verdict:
+        return Verdict(model, "reads", total - causes.total(), broken, causes.total(), example, dict(+causes))
+
+    def by_reads(
         model: str, find: Callable[[Sequence[Access]], list[Access]], broken: list[Access]
     ) -> Verdict:
         example = _smallest(named, broken, find, one_key=model not in GUARANTEES)
-        return Verdict(model, "reads", judged, len(broken), reads - judged, example)
+        return verdict(model, len(broken), example, chained if model in _ACROSS_KEYS else unnamed)
 
-    invented = unwritten(named)
-    verdicts = [Verdict("written values", "reads", judged, len(invented), reads - judged, invented[:1])]
-    if len(named) - judged > WRITES_MAX:
-        verdicts += [Verdict(name, "reads", 0, 0, reads) for name in GUARANTEES]
+    verdicts = [verdict("written values", len(invented), invented[:1], hidden)]
+    if sum(one.kind != "read" for one in named) > WRITES_MAX:
+        verdicts += [verdict(name, 0, (), Counter({_TOO_LONG: total})) for name in GUARANTEES]
     else:
         for name, broken in broken_guarantees(named).items():
-            verdicts.append(verdict(name, partial(_breaking, name), broken))
+            verdicts.append(by_reads(name, partial(_breaking, name), broken))
     bounds = {
         f"at most {versions} version{'s' * (versions != 1)} behind": partial(_stale, versions, inf),
         f"at most {age_ms:g} ms behind": partial(_stale, inf, age_ms),
@@ -79,18 +116,41 @@ def judge(history: Accesses, *, versions: int = 1, age_ms: float = 100) -> list[
     for model, find in bounds.items():
         is_known = history.is_timed or " ms " not in model
         verdicts.append(
-            verdict(model, find, find(named)) if is_known else Verdict(model, "reads", 0, 0, reads)
+            by_reads(model, find, find(named))
+            if is_known
+            else verdict(model, 0, (), Counter({_UNTIMED: total}))
         )
-    answers = [(is_linearizable(own), own) for own in keys.values()]
+    return [*verdicts, _on_linearizability(history, answers, groups)]
+
+
+def _on_linearizability(
+    history: Accesses, answers: Mapping[bytes, bool | None], groups: Sequence[exact.Group]
+) -> Verdict:
+    keys = by_key(history.accesses)
     failing = sorted(
-        (own for answer, own in answers if answer is False), key=lambda own: (not is_distinct(own), len(own))
+        (own for key, own in keys.items() if answers[key] is False),
+        key=lambda own: (not is_distinct(own), len(own)),
     )
-    undecided = sum(answer is None for answer, _ in answers)
+    # A key whose judged part is broken is broken. Each other key with a gap is not judged.
+    open_keys = {key: gap.cause for gap in history.gaps for key in gap.keys if answers.get(key) is not False}
+    open_keys |= {key: _GAVE_UP for key, answer in answers.items() if answer is None}
+    causes = Counter(open_keys.values())
+    causes[_GAVE_UP] += sum(one.keys for one in groups if one.is_linearizable is None)
+    total = len(keys.keys() | open_keys.keys()) + sum(one.keys for one in groups)
+    disordered = [one for one in groups if one.is_linearizable is False]
     example = min(map(_not_linearizable, failing[:_TRIED]), key=len, default=[])
-    return [
-        *verdicts,
-        Verdict("linearizable", "keys", len(keys) - undecided, len(failing), undecided, example),
-    ]
+    requests = [] if example else min(map(exact.example, disordered[:_TRIED]), key=len, default=[])
+    broken = len(failing) + sum(one.keys for one in disordered)
+    return Verdict(
+        "linearizable",
+        "keys",
+        total - causes.total(),
+        broken,
+        causes.total(),
+        example,
+        dict(+causes),
+        requests,
+    )
 
 
 def _breaking(guarantee: str, accesses: Sequence[Access]) -> list[Access]:
@@ -144,6 +204,8 @@ def _not_linearizable(accesses: Sequence[Access]) -> list[Access]:
 
     if is_distinct(accesses):
         return _shrunk(accesses, breaks)
+    if invented := unwritten(accesses):
+        return invented[:1]
 
     def until(end: float) -> list[Access]:
         begun = [one for one in accesses if one.start < end and (one.end <= end or one.kind != "read")]

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from math import inf
 
 import pytest
 
 from sadik.errors import InvalidRequest
+from sadik.sim.changes import Change
 from sadik.sim.history import Flush, History, Operation
 from sadik.sim.recording import encode_run
 from sadik.study.histories.accesses import of_run, read_run
+from sadik.study.histories.formats import read_history
+from sadik.study.histories.verdicts import judge
 
 
 def operation(number, kind, outcome="done", key=b"k", **more):
@@ -46,3 +50,52 @@ def test_a_run_file_may_lack_its_last_line_end_or_half_of_its_last_line():
     assert read_run(text[:-20]).operations == HISTORY.operations[:-1]
     with pytest.raises(InvalidRequest, match="line 2 is not a record"):
         read_run(text.replace("Operation", "Other", 1))
+
+
+def test_all_that_is_left_out_of_a_run_is_a_gap_or_a_note():
+    look = Change(0, "n1", 0, b"t1", "look", end_ms=1, outcome="done")
+    twice = operation(8, "blind", key=b"twice", value=b"d", attempts=2)
+    found = of_run(
+        replace(HISTORY, changes=[look], operations=[*HISTORY.operations, replace(twice, start_ms=0)])
+    )
+    assert [(gap.reads, *gap.keys) for gap in found.gaps] == [
+        (0, b"expiring"),
+        (1, b"k"),
+        (0, b"twice"),
+        (1, b"t1"),
+    ]
+    assert found.notes == ["Refused requests and reads without an answer are left out: 2."]
+    cut = read_history(encode_run(HISTORY)[:-20])
+    assert "The last line is cut short, and is left out." in cut.notes
+
+
+@pytest.mark.parametrize(("kinds", "word"), [(("blind", "read"), "broken"), (("read", "blind"), "kept")])
+def test_requests_of_one_instant_count_in_their_order(kinds, word):
+    operations = [
+        Operation(
+            number, number, number, 0, b"k", kind, "n1", 5, 5, "done", value=b"v" if kind == "blind" else None
+        )
+        for number, kind in enumerate(kinds)
+    ]
+    assert judge(of_run(History(operations=operations)))[-1].word == word
+
+
+@pytest.mark.parametrize(
+    ("text", "complaint"),
+    [
+        (encode_run(HISTORY) * 2, "line 10 begins a second run"),
+        (
+            encode_run(History(operations=[operation(0, "read"), operation(0, "read", key=b"j")])),
+            "the number 0, too",
+        ),
+        (encode_run(History(operations=[operation(0, "blind")])), "operation 0 is a write without a value"),
+        (
+            encode_run(History(operations=[replace(operation(0, "read"), end_ms=-1)])),
+            "is done, and has no end_ms",
+        ),
+    ],
+    ids=["two-runs", "one-number", "no-value", "no-end"],
+)
+def test_a_run_file_that_contradicts_itself_is_refused(text, complaint):
+    with pytest.raises(InvalidRequest, match=complaint):
+        read_history(text)

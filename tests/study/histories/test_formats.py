@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import random
 from math import inf
 
 import pytest
 
 from sadik.errors import InvalidRequest
 from sadik.study.histories.formats import read_history
+from sadik.study.histories.verdicts import judge
+from tests.study.histories.examples import drawn
 
 EDN = """; A vector of records, with independent keys.
 [#jepsen.history.Op{:type :invoke, :f :write, :value [7 1], :process 0, :time 1000000}
@@ -31,6 +34,55 @@ KEYS = """{:process 3, :type :invoke, :f :get, :key "a", :value nil}
 """
 
 
+def edn(*events: str) -> str:
+    """A map for each event, such as ``1 invoke write 3 :time 5``."""
+    form = "{{:process {} :type :{} :f :{} :value {}}}\n"
+    return "".join(form.format(*one.split(" ", 3)) for one in events)
+
+
+def words_of(text: str) -> dict[str, str]:
+    return {one.model: one.word for one in judge(read_history(text.encode())) if " ms " not in one.model}
+
+
+@pytest.mark.parametrize("first_ns", [0, 1_700_000_000_000_000_000])
+@pytest.mark.parametrize("lines_a_tick", [1, 3, 100])
+def test_a_coarse_clock_changes_no_verdict_because_the_order_of_the_lines_counts(first_ns, lines_a_tick):
+    rng, found = random.Random(1), set()
+    for _ in range(150):
+        accesses = drawn(rng, 5)
+        events = []
+        for one in accesses:
+            value = (one.value or (*one.seen, b"nil")[0]).decode()
+            events.append((one.start, rng.random(), f"{one.number} invoke {one.kind} {value}"))
+            if one.end < inf:
+                events.append((one.end, rng.random(), f"{one.number} ok {one.kind} {value}"))
+        lines = [line for *_, line in sorted(events)]
+        timed = [f"{line} :time {first_ns + place // lines_a_tick}" for place, line in enumerate(lines)]
+        assert read_history(edn(*timed).encode()).is_timed
+        expected = words_of(edn(*lines))
+        assert words_of(edn(*timed)) == expected, timed
+        found.add(expected["linearizable"])
+    assert found == {"kept", "broken"}
+
+
+def test_different_times_count_before_the_order_of_the_lines():
+    write = ("1 invoke write 1 :time 1.5e6", "1 ok write 1N :time 2000000N")
+    assert (
+        words_of(edn("2 invoke read nil :time 3e6", "2 ok read 1 :time 4e6", *write))["linearizable"]
+        == "kept"
+    )
+
+
+def test_a_process_may_have_a_name_and_all_that_is_left_out_has_a_note():
+    named = edn(":a invoke write 1", ":a ok write 1", "2 invoke read nil", "2 ok read 1")
+    assert set(words_of(named).values()) == {"kept"}
+    assert read_history(EDN.encode()).notes == ["Lines of the nemesis are left out: 1."]
+    assert read_history(LOG.encode()).notes == [
+        "Refused requests and reads without an answer are left out: 2.",
+        "Lines of the log that are no operations are left out: 1.",
+    ]
+
+
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 @pytest.mark.parametrize(
     ("text", "is_timed", "expected"),
@@ -39,9 +91,9 @@ KEYS = """{:process 3, :type :invoke, :f :get, :key "a", :value nil}
             EDN,
             True,
             [
-                (b"7", "write", 3, b"1", ()),
+                (b"7", "write", 2, b"1", ()),
                 (b"7", "cas", inf, b"2", (b"1",)),
-                (b"7", "read", 6, None, (b"2",)),
+                (b"7", "read", 5, None, (b"2",)),
             ],
         ),
         (LOG, False, [(b"register", "write", inf, b"3", ())]),
@@ -67,6 +119,31 @@ def test_each_format_is_read(text, is_timed, expected, encoding):
         ("{:process 1\n", "line 1 has a { that is never closed"),
         ("{:process 1]", "] without its partner"),
         ("{" * 200, "nested too deeply"),
+        ("{:process 1 :type}", "line 1 has a map with a key that has no value"),
+        ("{:history []}", "line 1 has a map without the number or name of a :process"),
+        ('[{"process": 1, "type": "invoke"}]', "has JSON objects"),
+        ("#_{:process 1}", "has a #_"),
+        (edn("1 invoke write 1") + "[1 :ok]", "line 2 begins something that is no map"),
+        (edn("1 invoke read nil", "1 ok write 1"), "line 2 answers line 1, and has another :f"),
+        (
+            edn("1 invoke read nil :time 9", "1 ok read nil :time 8"),
+            "line 2: the :time of process 1 goes back",
+        ),
+        (edn("1 invoke read nil") + "{:process 1 :type :ok :f :read :result 3}", "answer has no :value"),
+        ("{:process 1 :type :invoke :f :write :v 3}", "has a :write with no :value"),
+        (edn("1 invoke write nil", "1 ok write 3"), "whose answer has another :value"),
+        (edn("1 invoke cas [1 2]", "1 ok cas false"), "whose answer has another :value"),
+        (edn("1 invoke read nil", "1 ok read [7 1]"), "is invoked with \\[key nil\\]"),
+        (edn("1 invoke read [7 nil]", "1 ok read [8 1]"), "no \\[key value\\] of that key"),
+        (edn("1 invoke read [7 nil]", "1 ok read [7 [1 2 3]]"), "a collection as a value"),
+        (edn("1 invoke write {:x 1}"), "a collection as a value"),
+        (edn("1 invoke append 1"), "only strings can be appended"),
+        (edn("1 invoke write [7 1]", "2 invoke write 1"), "line 1 names a key, and line 2 names none"),
+        (
+            edn("1 invoke read nil", "1 ok read :not-found"),
+            "the keyword :not-found; an absent key must be nil",
+        ),
+        (LOG + "INFO  jepsen.util - 2\t:ok\n", "line 7 is not an operation of the form"),
     ],
 )
 def test_a_file_that_is_no_history_is_refused_with_its_line(text, complaint):

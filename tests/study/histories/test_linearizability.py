@@ -37,8 +37,31 @@ def test_histories_of_up_to_seven_operations_agree_with_brute_force(distinct):
     assert min(answers[True], answers[False]) > 1000
 
 
+def test_histories_with_many_unknown_outcomes_agree_with_brute_force():
+    rng, answers = random.Random(2), Counter()
+    for _ in range(3000):
+        accesses = drawn(rng, 7, distinct=False)
+        for one in accesses:
+            one.kind = "write" if one.kind == "append" and rng.random() < 0.8 else one.kind
+            one.value = None if one.kind == "write" and rng.random() < 0.2 else one.value
+            one.end = inf if one.kind != "read" and rng.random() < 0.6 else one.end
+        answers[expected := by_all_orders(accesses)] += 1
+        assert is_linearizable(accesses) == expected, accesses
+    assert min(answers[True], answers[False]) > 300
+
+
+def test_writes_of_unknown_outcome_do_not_hide_a_stale_read_from_the_search():
+    unknown = [f"c{number} w x {number % 20} @0-inf" for number in range(60)]
+    assert (
+        is_linearizable(told("; ".join([*unknown, "a w x old", "a w x new", "a r x 3", "a r x old"])), 100)
+        is False
+    )
+
+
 def test_a_search_gives_up_at_its_limit():
-    accesses = told("; ".join([*(f"c{number} w x {number % 9} @0-5" for number in range(10)), "a r x 9"]))
+    accesses = told(
+        "; ".join([*(f"c{number} w x {number % 9} @0-5" for number in range(10)), "a r x 7", "a r x 8"])
+    )
     assert is_linearizable(accesses, 100) is None
     assert is_linearizable(accesses) is False
 

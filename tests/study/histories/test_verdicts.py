@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 
 from sadik.sim.latency import Exponential
 from sadik.sim.load import Mixed
 from sadik.sim.testbed import measure, recording, steady
+from sadik.study.histories import verdicts
 from sadik.study.histories.accesses import Accesses, of_run
+from sadik.study.histories.linearizability import is_linearizable
 from sadik.study.histories.verdicts import excerpt, judge, story
 from tests.study.histories.examples import told
 
@@ -35,15 +39,58 @@ def test_an_anomaly_breaks_its_model_and_no_weaker_one(text, broken):
     assert {one.model for one in judge(Accesses(told(text))) if one.broken} == broken
 
 
-def test_repeated_values_are_judged_by_linearizability_alone():
-    *others, last = judge(Accesses(told("a w x 1; a r x 1; a w x 1; a w x 2; b r x 1; b w x 3; b r x 3")))
+def test_repeated_values_without_an_order_are_not_judged_by_the_weaker_models():
+    written, *others, last = judge(
+        Accesses(told("a w x 1; a r x 1; a w x 1; a w x 2; b r x 1; b w x 3; b r x 3"))
+    )
     assert {(one.word, one.unjudged) for one in others} == {("not judged", 3)}
+    assert written.word == "kept"
     assert story(last.example) == [
         "     0.0 to 1.0      a> SET x 1: OK",
         "    20.0 to 21.0     a> SET x 1: OK",
         "    30.0 to 31.0     a> SET x 2: OK",
         "    40.0 to 41.0     b> GET x: 1",
     ]
+
+
+def words_of(text):
+    return {one.model: one.word for one in judge(Accesses(told(text)))}
+
+
+def test_a_linearizable_key_keeps_all_models_though_its_values_repeat():
+    assert set(words_of("a w x 1; a w x 2; a w x 1; b r x 1").values()) == {"kept"}
+
+
+def test_a_chain_through_repeated_values_is_not_judged():
+    """b learns of x through y, and misses x."""
+    words = words_of("a w y 1; a w x 1; a w y 2; a w y 2; b r y 2; b r x")
+    assert (words["causal"], words["monotonic writes"]) == ("partly judged", "partly judged")
+    assert words["read your writes"] == "kept"
+
+
+@pytest.mark.parametrize("values", [3, 18])
+def test_an_unwritten_value_after_many_unknown_writes_is_broken_and_keeps_nothing(values):
+    unknown = [f"c{number} w y {number % values} @0-inf" for number in range(18)]
+    words = words_of("; ".join(["a w x 1", "a r x 1", *unknown, "a r y 99"]))
+    assert (words.pop("written values"), words.pop("linearizable")) == ("broken", "broken")
+    assert set(words.values()) == {"partly judged"}
+
+
+def test_a_search_that_gives_up_keeps_nothing(monkeypatch):
+    monkeypatch.setattr(verdicts, "is_linearizable", partial(is_linearizable, steps_max=100))
+    writes = [f"c{number} w y {number % 9} @0-5" for number in range(10)]
+    _, *others = judge(Accesses(told("; ".join([*writes, "a r y 7", "a r y 8", "a w x 1", "a r x 1"]))))
+    assert {one.word for one in others} == {"partly judged"}
+    assert others[-1].causes == {"the search for an order has reached its limit": 1}
+
+
+@pytest.mark.parametrize(
+    ("shown", "word"), [("abc", "kept"), ("bc", "kept"), ("abx", "broken"), ("ba", "broken")]
+)
+def test_an_appended_value_is_written_if_its_parts_are(shown, word):
+    accesses = told(f"a w x a @0-5; b w x b @0-5; c w x c @0-5; a r x {shown}")
+    accesses[1].kind = accesses[2].kind = "append"
+    assert judge(Accesses(accesses))[0].word == word
 
 
 def run(quorum):

@@ -1,0 +1,85 @@
+"""The exact requests of a run file are judged, and one wrong reply among them is found."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from sadik.errors import InvalidRequest
+from sadik.sim.exact import model
+from sadik.sim.exact.steps import ExactRequest
+from sadik.sim.history import History
+from sadik.sim.profiles import draw_plan
+from sadik.sim.recording import encode_run
+from sadik.sim.run import run_seed
+from sadik.study.histories import exact
+from sadik.study.histories.formats import read_history
+from sadik.study.histories.verdicts import judge
+
+
+def verdicts_of(history):
+    return judge(read_history(encode_run(history)))
+
+
+def request(number, start_ms, end_ms, command, reply):
+    return ExactRequest(
+        number, number, "n1", start_ms, (command,), replies=[reply], end_ms=end_ms, outcome="done"
+    )
+
+
+@pytest.fixture(scope="module")
+def run():
+    history = run_seed(1, "exact", operations=50).history
+    return History(history.setup, exact=history.exact)
+
+
+def test_the_shipped_code_keeps_all_models(run):
+    verdicts = verdicts_of(run)
+    assert {one.word for one in verdicts} == {"kept"}
+    assert verdicts[0].judged > 10
+    assert verdicts[-1].judged == len(
+        {key for one in run.exact if one.outcome == "done" for key in exact.keys_of(one)}
+    )
+
+
+def test_a_wrong_reply_breaks_linearizability_and_its_counter_example_does_so_again(run):
+    read = next(
+        one for one in run.exact if one.outcome == "done" and not model.writes(one.commands[0].split())
+    )
+    wrong = replace(run, exact=[replace(one, replies=["wrong"]) if one is read else one for one in run.exact])
+    *others, last = verdicts_of(wrong)
+    assert last.word == "broken"
+    assert {one.word for one in others} == {"partly judged"}
+    assert any(line.endswith(": wrong") for line in exact.story(last.requests))
+    assert len(last.requests) <= read.number + 1
+    assert verdicts_of(exact.excerpt(wrong, last.requests))[-1].word == "broken"
+
+
+@pytest.mark.parametrize(
+    ("write_ms", "read_ms", "word"),
+    [((0, 5), (5, 9), "broken"), ((5, 5), (5, 5), "broken"), ((0, 5), (4, 9), "kept")],
+)
+def test_a_request_precedes_those_that_begin_at_its_end(write_ms, read_ms, word):
+    requests = [request(0, *write_ms, "SET {0}a v", "OK"), request(1, *read_ms, "GET {0}a", None)]
+    assert verdicts_of(History(exact=requests))[-1].word == word
+
+
+def test_a_search_that_gives_up_keeps_nothing(monkeypatch):
+    search = exact.search
+    monkeypatch.setattr(exact, "search", lambda requests, skew_ms: search(requests, skew_ms, 1))
+    requests = [request(0, 0, 1, "SET {0}a v", "OK"), request(1, 2, 3, "GET {0}a", "v")]
+    assert {one.word for one in verdicts_of(History(exact=requests))} == {"not judged"}
+
+
+def test_the_model_knows_each_command_that_seeds_draw():
+    steps = [step for seed in range(20) for step in draw_plan(seed, "exact").exact_steps]
+    assert [one for step in steps for one in step.commands if not model.knows(one)] == []
+
+
+@pytest.mark.parametrize(
+    "command", ["GET cart", "ZADD {0}s 1 m", "SET {0}a v XX", "LRANGE {0}l 0 1", "INCR {0}a", ""]
+)
+def test_a_command_that_the_model_does_not_know_is_refused(command):
+    with pytest.raises(InvalidRequest, match="which the model does not know"):
+        verdicts_of(History(exact=[request(0, 0, 1, command, "OK")]))
