@@ -87,19 +87,22 @@ def can_stop(session: Session, node: str) -> None:
 @click.option(
     "--partition", type=click.IntRange(0), metavar="P", help="Show the nodes of this partition, in order."
 )
+@click.option("--tokens", is_flag=True, help="List all tokens clockwise, if the placement is tokens.")
 @click.pass_obj
-def ring(session: Session, partition: int | None) -> None:
+def ring(session: Session, partition: int | None, tokens: bool) -> None:
     """How much of the data each node holds.
 
     "replicas" counts the partitions that a node has a copy of, and "first" those for which it is the first
     choice. "share" is its part of all copies, and "asked" the part that its capacity asks for.
     """
-    document = session.remote.get("/v1/layout")
-    if partition is None:
+    if tokens and partition is not None:
+        raise click.UsageError("give either --partition or --tokens")
+    document = session.remote.get("/v1/layout/tokens" if tokens else "/v1/layout")
+    if partition is None and not tokens:
         session.show(document, *tables.ring(document))
         return
     try:
-        parts = tables.partition(document, partition)
+        parts = tables.tokens(document) if partition is None else tables.partition(document, partition)
     except ValueError as error:
         raise click.UsageError(str(error)) from None
     session.show(document, *parts)
@@ -112,9 +115,29 @@ def ring(session: Session, partition: int | None) -> None:
     help="Drop the planned changes. If there are none, and the last commit is still copying data, return to "
     "the layout before it. Nothing is lost.",
 )
+@click.option(
+    "--placement",
+    metavar="NAME",
+    help="Plan to change the placement: balanced, tokens, copysets, or one that a package has added.",
+)
+@click.option(
+    "--vnodes",
+    type=click.IntRange(1),
+    metavar="T",
+    help="Plan to give each node T tokens, or to put it into T copysets.",
+)
 @click.pass_obj
-def plan(session: Session, revert: bool) -> None:
-    """Show what the planned changes would move, and which wishes cannot be met."""
+def plan(session: Session, revert: bool, placement: str | None, vnodes: int | None) -> None:
+    """Show what the planned changes would move, and which wishes cannot be met.
+
+    The chance of loss says how often some nodes, chosen at random, hold all copies of some key.
+    """
+    wanted = {name: it for name, it in (("placement", placement), ("vnodes", vnodes)) if it is not None}
+    if wanted:
+        if revert:
+            raise click.UsageError("--revert does not go with --placement or --vnodes")
+        _stage(session, {"action": "placement", **wanted})
+        return
     remote = session.remote
     document = remote.delete("/v1/layout/stage") if revert else remote.get("/v1/layout/plan")
     session.show(document, *tables.plan(document))

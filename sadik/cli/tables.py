@@ -7,6 +7,7 @@ that an older or newer node does not send is shown as missing, never as an error
 from __future__ import annotations
 
 import base64
+import struct
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
@@ -122,7 +123,8 @@ def ring(document: Document) -> list[RenderableType]:
     held = sum(node.get("partitions") or 0 for node in nodes) or 1
     capacity = sum(node.get("capacity") or 0 for node in nodes) or 1
     rows = table("node", "up", "zone", "host", spare=("", "host", "zone", "first"))
-    for name in ("capacity", "replicas", "first", "share", "asked"):
+    figures = ("capacity", "tokens") if any("tokens" in node for node in nodes) else ("capacity",)
+    for name in (*figures, "replicas", "first", "share", "asked"):
         rows.add_column(name, justify="right")
     rows.add_column("")
     for node in nodes:
@@ -133,7 +135,7 @@ def ring(document: Document) -> list[RenderableType]:
             Text("yes" if up else "no", style="green" if up else "red"),
             shown(node.get("zone")),
             shown(node.get("host")),
-            shown(node.get("capacity")),
+            *(shown(node.get(name)) for name in figures),
             shown(node.get("partitions")),
             shown(node.get("first")),
             f"{share:.1%}",
@@ -145,7 +147,45 @@ def ring(document: Document) -> list[RenderableType]:
         f"layout {shown(document.get('version'))}: {shown(document.get('partitions'))} partitions, "
         f"each on {width} of {counted(len(nodes), 'node')}"
     )
+    if document.get("placement", "balanced") != "balanced":
+        head += f", placed by {_placement(document)}"
     return [Text(head), rows, *_staged(document.get("staged") or [])]
+
+
+def tokens(document: Document) -> list[RenderableType]:
+    """All tokens clockwise, each with its node and its range: the part of the ring since the token before.
+
+    Raises:
+        ValueError: The layout has no tokens.
+    """
+    found = [one for (one,) in struct.iter_unpack("<Q", base64.b64decode(document["tokens"]))]
+    if not found:
+        raise ValueError(
+            f"layout {document['version']} has no tokens; its placement is {document['placement']}"
+        )
+    owners = struct.iter_unpack("<H", base64.b64decode(document["owners"]))
+    # Not a table, which takes seconds for some thousand rows.
+    lines = [
+        f"{token:016x}  {((token - before) % 2**64 or 2**64) / 2**64:9.4%}  {document['nodes'][owner]}"
+        for token, before, (owner,) in zip(found, [found[-1], *found[:-1]], owners, strict=True)
+    ]
+    return [Text(f"{'token':16}  {'range':>9}  node", style="bold"), Text("\n".join(lines))]
+
+
+def _placement(document: Mapping[str, Any]) -> str:
+    vnodes = f" with {counted(document['vnodes'], 'vnode')}" if document.get("vnodes") else ""
+    return f"{document.get('placement')}{vnodes}"
+
+
+def _loss(document: Document) -> list[RenderableType]:
+    """The chance of a loss after a plan, and before it if that is another one."""
+    if not (loss := document.get("loss")) or not loss["after"]["dead"]:
+        return []
+    before, after = loss["before"], loss["after"]
+    text = f"chance of loss with {counted(after['dead'], 'dead node')}: {100 * after['chance']:.3g}%"
+    if before["dead"] == after["dead"] and before != after:
+        text += f" (now {100 * before['chance']:.3g}%)"
+    return [Text(text)]
 
 
 def partition(document: Document, number: int) -> list[RenderableType]:
@@ -179,7 +219,7 @@ def plan(document: Document) -> list[RenderableType]:
     under_way = [Text(f"under way: {going}", style="yellow")] if going else []
     if not changes:
         nothing = Text("Nothing is planned. `sadik join NODE` plans to give data to a member of the cluster.")
-        return [*under_way, nothing]
+        return [*under_way, nothing, *_loss(document)]
     if document.get("refusal"):
         refused = Text(f"This cannot be committed: {document['refusal']}", style="red")
         return [*under_way, *_staged(changes), refused]
@@ -198,7 +238,7 @@ def plan(document: Document) -> list[RenderableType]:
             size(node["bytes"]),
         )
     head = f"from layout {shown(document.get('base_version'))} to {document['version']}; partitions held:"
-    parts: list[RenderableType] = [*under_way, *_staged(changes), Text(head), rows]
+    parts: list[RenderableType] = [*under_way, *_staged(changes), Text(head), rows, *_loss(document)]
     parts += [Text(f"not met: {violation}", style="yellow") for violation in document["violations"]]
     parts += [Text(f"warning: {one}", style="yellow") for one in document.get("warnings", ())]
     takes = document.get("duration_ms")
@@ -404,6 +444,8 @@ def change(document: Mapping[str, Any]) -> str:
             return f"replace {document.get('node')} with {document.get('with')}"
         case "weight":
             return f"weight {document.get('node')}: capacity {document.get('capacity')}"
+        case "placement":
+            return f"placement {_placement(document)}"
         case action:
             capacity = f" with capacity {document['capacity']}" if document.get("capacity") else ""
             return f"{action} {document.get('node')}{capacity}"

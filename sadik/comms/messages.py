@@ -24,7 +24,7 @@ from sadik.kernels.buffers import Buffer
 PROTOCOL_VERSION: Final = 3
 """In every header. Nodes of different versions refuse each other's first frame, and say so in their logs."""
 
-LEVEL: Final = 5
+LEVEL: Final = 6
 """Feature level of this version, told by gossip. Nodes of one protocol version work together whatever levels
 they have: what came with a level is used once all of them have it (``Members.check_level``).
 
@@ -34,6 +34,7 @@ they have: what came with a level is used once all of them have it (``Members.ch
         buckets with slots; lists, streams and blocking pops; nodes of several processes; exact buckets
     4   any commands in order in one CALLS; MULTI as one step; marks of watched keys; HTTP's writes in CALLS
     5   pauses and conversions of buckets; the properties together and updates=one
+    6   other placements than balanced
 """
 
 DATA: Final = 0

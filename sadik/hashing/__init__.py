@@ -4,8 +4,8 @@
     ring = Ring.from_nodes(["amber", "birch", "cedar"])
     ring.preference_list(b"some key", 2)        # the two nodes that keep it, nearest first
 
-Sadik's own nodes place no key by a ``Ring``. They place keys by the layout (``sadik.members.layout``), which
-an operator changes. The rings are for programs of others, and for the studies that compare both.
+With the placement ``tokens`` a ``Ring`` makes the layout of Sadik's own nodes
+(``sadik.members.placements.tokens``).
 
 Names are loaded when first used.
 """

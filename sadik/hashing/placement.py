@@ -1,7 +1,6 @@
 """The three partitioning strategies of Dynamo 6.2, for a ``Ring``: which node owns which token.
 
-They are pure functions. Sadik's own nodes do not use them: ``sadik.members.assignment`` places partitions on
-nodes.
+They are pure functions. A cluster with the placement ``tokens`` uses the second.
 
 1. ``RandomTokens(vnodes)``: T random tokens a node; a token's range reaches back to the token before.
    Ranges are uneven, and change whenever a node comes or goes.

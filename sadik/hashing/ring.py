@@ -5,8 +5,7 @@
     ring.preference_list(b"key", 3, up={"amber", "birch", "dogwood"})   # ("birch", "amber", "dogwood")
     larger = ring.join(Node("elm", zone="north"))        # a new ring; this one never changes
 
-Programs of others and the studies use it. Sadik's own nodes place keys by the layout
-(``sadik.members.layout``).
+Programs of others and the studies use it, and the placement ``tokens`` makes a cluster's layout with it.
 
 Batches go through ``kernel`` (``sadik.kernels.ring``), which knows nodes as indexes into ``nodes``.
 """

@@ -1,4 +1,4 @@
-"""Assigns partitions to nodes, for each new layout. Every node computes the same assignment.
+"""Assigns partitions to nodes for the placement ``balanced``. Every node computes the same assignment.
 
 This is Dynamo's third strategy (6.2), extended by replicas, hosts, zones and capacities. It moves little
 data. ``Board`` is the table of partitions and their replicas, on which the assignment is made in four steps:
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 Matrix = npt.NDArray[np.int64]
 Mask = npt.NDArray[np.bool_]
 
-_FREE: Final = -1
+FREE: Final = -1
 _NEVER: Final = 1 << 62
 
 
@@ -57,10 +57,23 @@ def place(
             names.
     Cost: at 1024 partitions 0.2 s, at worst 0.7 s; at 16384 partitions and 100 nodes 2 to 5 s.
     """
-    width = min(replicas, len(nodes))
+    names, rows = before or ((), np.empty((partitions, 0), dtype=np.uint16))
+    return place_from(nodes, renumbered(names, rows, nodes), min(replicas, len(nodes)))
+
+
+def renumbered(
+    names: Sequence[NodeId], assignment: npt.NDArray[np.uint16], nodes: Sequence[LayoutNode]
+) -> Matrix:
+    """An assignment in numbers of ``names``, in numbers of ``nodes``; ``FREE`` for a node that is gone."""
+    numbers = {node.node: number for number, node in enumerate(nodes)}
+    return np.array([numbers.get(name, FREE) for name in names], dtype=np.int64)[assignment]
+
+
+def place_from(nodes: Sequence[LayoutNode], kept: Matrix, width: int) -> npt.NDArray[np.uint16]:
+    """As ``place``, from the result of ``renumbered``. There are at least ``width`` nodes."""
+    partitions = len(kept)
     board = Board(nodes, partitions, width)
-    if before is not None:
-        board.keep(*before)
+    board.keep(kept)
     board.due = np.array(fair_shares(nodes, partitions, board.bounds, board.load.tolist()), dtype=np.int64)
     board.prune()
     board.fill()
@@ -74,7 +87,7 @@ class Board:
     """Partitions and their replicas while a layout is made.
 
     Attributes:
-        rows: Node of each replica or ``_FREE``, shape (Q, width); its order is kept.
+        rows: Node of each replica or ``FREE``, shape (Q, width); its order is kept.
         holds: True where a node has a replica of a partition, shape (Q, nodes).
         hosts, zones: Replicas of a partition in each group, shapes (Q, hosts) and (Q, zones).
         load, due: Replicas a node has and should have.
@@ -90,26 +103,23 @@ class Board:
         seed = ",".join(f"{node.node}={node.capacity}" for node in nodes)
         self.salt = scores_of([seed], partitions)[:, 0]
         self.shuffled: list[int] = np.argsort(self.salt, kind="stable").tolist()
-        self.rows: Matrix = np.full((partitions, width), _FREE, dtype=np.int64)
+        self.rows: Matrix = np.full((partitions, width), FREE, dtype=np.int64)
         self.holds: Mask = np.zeros((partitions, len(nodes)), dtype=np.bool_)
         self.hosts: Matrix = np.zeros((partitions, len(self.bounds.host_low)), dtype=np.int64)
         self.zones: Matrix = np.zeros((partitions, len(self.bounds.zone_low)), dtype=np.int64)
         self.load: Matrix = np.zeros(len(nodes), dtype=np.int64)
         self.due: Matrix = np.zeros(len(nodes), dtype=np.int64)
 
-    def keep(self, names: Sequence[NodeId], assignment: npt.NDArray[np.uint16]) -> None:
-        """Start with an assignment in numbers of ``names``; nodes that are gone leave free places."""
-        numbers = {name: number for number, name in enumerate(self.names)}
-        number = np.array([numbers.get(name, _FREE) for name in names], dtype=np.int64)
-        kept = number[assignment]
+    def keep(self, kept: Matrix) -> None:
+        """Start with an assignment that may have free places, and another width."""
         width = self.rows.shape[1]
         if kept.shape[1] > width:
             # There are fewer nodes than replicas now: all that are left fit, after free places are closed up.
-            kept = np.take_along_axis(kept, np.argsort(kept == _FREE, axis=1, kind="stable"), axis=1)[
+            kept = np.take_along_axis(kept, np.argsort(kept == FREE, axis=1, kind="stable"), axis=1)[
                 :, :width
             ]
         self.rows[:, : kept.shape[1]] = kept
-        partitions, slots = np.nonzero(self.rows != _FREE)
+        partitions, slots = np.nonzero(self.rows != FREE)
         held = self.rows[partitions, slots]
         self.holds[partitions, held] = True
         np.add.at(self.hosts, (partitions, self.bounds.host_of[held]), 1)
@@ -117,11 +127,11 @@ class Board:
         self.load = np.bincount(held, minlength=len(self.names))
 
     def put(self, partition: int, slot: int, node: int) -> None:
-        """Put a node, or ``_FREE``, in the place of its present holder."""
+        """Put a node, or ``FREE``, in the place of its present holder."""
         old = int(self.rows[partition, slot])
         self.rows[partition, slot] = node
         for one, step in ((old, -1), (node, 1)):
-            if one != _FREE:
+            if one != FREE:
                 self.holds[partition, one] = step > 0
                 self.hosts[partition, self.bounds.host_of[one]] += step
                 self.zones[partition, self.bounds.zone_of[one]] += step
@@ -141,26 +151,21 @@ class Board:
         for partition in np.nonzero(self._excess(slice(None)))[0].tolist():
             while (excess := self._excess_of(partition)) > 0:
                 turn = self.turn(partition)
-                slots = [slot for slot, node in enumerate(self.rows[partition].tolist()) if node != _FREE]
+                slots = [slot for slot, node in enumerate(self.rows[partition].tolist()) if node != FREE]
                 # Most behind last, so that of those that help alike the one furthest above its share goes.
                 slots.sort(key=lambda slot: -int(turn[self.rows[partition, slot]]))
                 left = {slot: self._excess_without(partition, slot) for slot in slots}
                 best = min(slots, key=left.__getitem__)
                 assert left[best] < excess, "bounds can always be met"
-                self.put(partition, best, _FREE)
-
-    def _lacking(self, partitions: slice) -> tuple[Matrix, Matrix]:
-        """Replicas that each host, and with them each zone, must get for the least numbers of its hosts."""
-        hosts = np.maximum(self.bounds.host_low - self.hosts[partitions], 0)
-        return hosts, hosts @ self.bounds.zone_hosts
+                self.put(partition, best, FREE)
 
     def _excess(self, partitions: slice) -> Matrix:
         """Replicas of each partition that cannot stay, as far as one pass tells."""
         bounds = self.bounds
         zones = self.zones[partitions]
-        _, lacking = self._lacking(partitions)
+        _, lacking = bounds.lacking(self.hosts[partitions])
         needed = np.maximum(lacking, bounds.zone_low - zones).sum(axis=1)
-        free = (self.rows[partitions] == _FREE).sum(axis=1)
+        free = (self.rows[partitions] == FREE).sum(axis=1)
         excess: Matrix = np.maximum(needed - free, 0)
         excess += np.maximum(self.hosts[partitions] - bounds.host_high, 0).sum(axis=1)
         excess += np.maximum(zones + lacking - bounds.zone_high, 0).sum(axis=1)
@@ -171,18 +176,18 @@ class Board:
 
     def _excess_without(self, partition: int, slot: int) -> int:
         node = int(self.rows[partition, slot])
-        self.put(partition, slot, _FREE)
+        self.put(partition, slot, FREE)
         excess = self._excess_of(partition)
         self.put(partition, slot, node)
         return excess
 
     def fill(self) -> None:
         """Give every free place to the allowed node whose turn it is."""
-        open_rows = (self.rows == _FREE).any(axis=1)
+        open_rows = (self.rows == FREE).any(axis=1)
         for partition in self.shuffled:
             if not open_rows[partition]:
                 continue
-            slots = np.nonzero(self.rows[partition] == _FREE)[0]
+            slots = np.nonzero(self.rows[partition] == FREE)[0]
             # The order is left to chance, too.
             for slot in np.roll(slots, int(self.salt[partition]) % len(slots)).tolist():
                 self.put(partition, slot, self._next(partition, self._addable(partition)))
@@ -194,18 +199,9 @@ class Board:
 
     def _addable(self, partition: int) -> Mask:
         """Nodes that may take a free place of a partition, so that the others can still be filled."""
-        bounds = self.bounds
-        hosts, zones = self.hosts[partition], self.zones[partition]
-        lacking, by_hosts = (found[0] for found in self._lacking(slice(partition, partition + 1)))
-        needed = np.maximum(by_hosts, bounds.zone_low - zones)
-        for_host = (lacking > 0)[bounds.host_of]
-        # A zone keeps room for those of its hosts that must get one.
-        for_zone = zones + by_hosts < bounds.zone_high
-        if needed.sum() >= (self.rows[partition] == _FREE).sum():
-            # Every free place is spoken for, by a zone or by certain hosts of it.
-            for_zone &= needed > by_hosts
-        room = (hosts < bounds.host_high)[bounds.host_of]
-        allowed: Mask = room & (for_host | for_zone[bounds.zone_of]) & ~self.holds[partition]
+        free = int((self.rows[partition] == FREE).sum())
+        addable = self.bounds.addable(self.hosts[partition], self.zones[partition], free)
+        allowed: Mask = addable & ~self.holds[partition]
         return allowed
 
     def swappable(self, partitions: npt.NDArray[np.intp], node: int) -> Mask:
@@ -267,7 +263,7 @@ def shortest_chain(sources: Mask, sinks: Mask, takers: Callable[[int], Mask]) ->
     """Numbers from a source to a sink, each followed by one of its ``takers``; empty when there is no such
     chain.
     """
-    came_from: dict[int, int] = dict.fromkeys(np.nonzero(sources)[0].tolist(), _FREE)
+    came_from: dict[int, int] = dict.fromkeys(np.nonzero(sources)[0].tolist(), FREE)
     queue = list(came_from)
     for node in queue:
         for taker in np.nonzero(takers(node))[0].tolist():
@@ -277,7 +273,7 @@ def shortest_chain(sources: Mask, sinks: Mask, takers: Callable[[int], Mask]) ->
             queue.append(taker)
             if sinks[taker]:
                 chain = [taker]
-                while (giver := came_from[chain[-1]]) != _FREE:
+                while (giver := came_from[chain[-1]]) != FREE:
                     chain.append(giver)
                 return chain[::-1]
     return []

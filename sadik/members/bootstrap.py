@@ -15,12 +15,12 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from sadik.comms.link import HANDSHAKE_TOO_LONG
 from sadik.comms.links import Links
-from sadik.comms.messages import Kind, Packed, decoded, encode
+from sadik.comms.messages import LEVEL, Kind, Packed, Unsigned, decoded, encode
 from sadik.comms.peers import Peers
 from sadik.comms.transport import Identity
 from sadik.env.entropy import Entropy
@@ -29,6 +29,7 @@ from sadik.errors import CorruptRecord, ProtocolError, SadikError, Unavailable
 from sadik.ids import NodeId, node_of
 from sadik.members.layout import REPLICAS_DEFAULT, Layout, LayoutNode
 from sadik.members.persistence import ALIVE, LAYOUT, MEMBERS, load_layout, load_members
+from sadik.members.placements import BALANCED, Placement
 from sadik.members.staging import LayoutState
 from sadik.members.state import MemberTable
 from sadik.settings import Address
@@ -65,6 +66,7 @@ class NodeFacts:
         partitions, replicas, hash: Properties of the cluster. Only a founder uses ``replicas``.
         host, zone, capacity: Present labels and weight. The layout has the ones that the node had when it was
             brought in.
+        placement: The placement that the node's options name, if any. Only a founder uses it.
         shared: As ``Member.shared``.
     """
 
@@ -82,12 +84,14 @@ class NodeFacts:
     replicas: int = REPLICAS_DEFAULT
     await_layout: bool = False
     shared: tuple[str, str] | None = None
+    placement: Placement | None = None
 
 
 class JoinRequest(Packed, frozen=True):
-    """JOIN: the question of a node that is not born yet."""
+    """JOIN: the question of a node that is not born yet, with its feature level."""
 
     node: NodeId
+    level: Unsigned = 0
 
 
 class JoinAnswer(Packed, frozen=True):
@@ -136,8 +140,16 @@ def open_layout(facts: NodeFacts, stored: Mapping[str, bytes]) -> LayoutState:
         first = Layout.founded(alone, facts.partitions, facts.replicas)
     else:
         first = Layout.empty(facts.partitions, facts.replicas)
+    if facts.founder:
+        first = replace(first, placement=facts.placement or BALANCED)
     state = LayoutState(Layout.empty(facts.partitions, facts.replicas) if LAYOUT in stored else first)
     load_layout(state, stored)
+    if state.layout.version and facts.placement not in (None, state.layout.placement):
+        log.warning(
+            "the cluster's placement is %s, not %s: the options count only when a cluster is founded, "
+            "and `sadik plan --placement` changes it",
+            *(state.layout.placement, facts.placement),
+        )
     return state
 
 
@@ -230,7 +242,7 @@ async def join(
             if node in (me, _NOBODY) or not transport.is_up(node):
                 continue
             try:
-                request = encode(JoinRequest(me))
+                request = encode(JoinRequest(me, LEVEL))
                 reply = await peers.call(node, Kind.JOIN, request, timeout_ms=JOIN_TIMEOUT_MS)
                 answer = decode_answer(reply)
             except SadikError as error:

@@ -33,6 +33,7 @@ from sadik.errors import InvalidRequest, LimitReached, ProtocolError
 from sadik.hashing.digest import BLAKE3
 from sadik.ids import MEMBER_PATTERN, NodeId, node_of, process_name
 from sadik.members.copies import Copies
+from sadik.members.placements.choice import BALANCED, Placement
 from sadik.members.preference import preference_order
 from sadik.members.processes import counts_of, to_nodes, to_processes
 
@@ -56,6 +57,8 @@ STEP_NEWS: Final = ("new replicas get their data", "reads go to the new replicas
 _FORMAT: Final = 1
 _FORMAT_MOVING: Final = 2
 """Of a layout that is not settled: it has further fields."""
+_FORMAT_PLACED: Final = 3
+"""Of a layout whose placement is not the default: it has all fields."""
 _LABEL: Final = re.compile(r"[A-Za-z0-9._-]{1,64}")
 _MEMBER: Final = re.compile(MEMBER_PATTERN)
 
@@ -99,6 +102,11 @@ class _Moving(_Stored, frozen=True, array_like=True):
     takes_back: bool = False
 
 
+class _Placed(_Moving, frozen=True, array_like=True):
+    placement: Placement = BALANCED
+    seeds: tuple[tuple[NodeId, str], ...] = ()
+
+
 @dataclass(frozen=True, eq=False)
 class Layout:
     """One version of the map from partitions to nodes. Never changes.
@@ -114,6 +122,8 @@ class Layout:
         step: COPYING, SWITCHED or SETTLED.
         resized: Buckets whose N changes, as long as ``before`` counts.
         takes_back: This one was made to take ``before`` back while its data was copied.
+        placement: It has made the assignment, and makes the next one.
+        seeds: The nodes whose seed (``Task.seeds``) is not their name, sorted, each with its seed.
     Raises:
         InvalidRequest: Anything of this does not hold, or a limit of this module is passed.
     """
@@ -127,9 +137,12 @@ class Layout:
     step: int = SETTLED
     resized: tuple[Resized, ...] = ()
     takes_back: bool = False
+    placement: Placement = BALANCED
+    seeds: tuple[tuple[NodeId, str], ...] = ()
 
     def __post_init__(self) -> None:
         _check_shape(self)
+        _check_placement(self)
         _check_step(self)
         for node in self.nodes:
             check_node(node)
@@ -163,9 +176,9 @@ class Layout:
             ProtocolError: Bytes that ``encoded`` never gives.
         """
         try:
-            stored = msgspec.msgpack.decode(data, type=_Moving)
-            if stored.format not in (_FORMAT, _FORMAT_MOVING):
-                raise ProtocolError(f"a layout of format {stored.format}, not {_FORMAT} or {_FORMAT_MOVING}")
+            stored = msgspec.msgpack.decode(data, type=_Placed)
+            if not _FORMAT <= stored.format <= _FORMAT_PLACED:
+                raise ProtocolError(f"a layout of format {stored.format}, not {_FORMAT} to {_FORMAT_PLACED}")
             width = _width(stored.replicas, stored.nodes)
             flat = np.frombuffer(stored.assignment, dtype="<u2").astype(np.uint16)
             layout = cls(
@@ -178,6 +191,8 @@ class Layout:
                 stored.step,
                 stored.resized,
                 stored.takes_back,
+                stored.placement,
+                stored.seeds,
             )
         except (*DECODE_ERRORS, ValueError) as error:
             raise ProtocolError(f"not a layout: {error}") from None
@@ -190,9 +205,12 @@ class Layout:
         """MessagePack, identical for equal layouts everywhere."""
         facts = (self.version, self.partitions, self.replicas, self.nodes)
         flat = self.assignment.astype("<u2").tobytes()
+        moving = (self.step, self.before.encoded if self.before else b"", self.resized, self.takes_back)
+        if self.placement != BALANCED:
+            placed = (self.placement, self.seeds)
+            return msgspec.msgpack.encode(_Placed(_FORMAT_PLACED, *facts, flat, *moving, *placed))
         if self.before is None:
             return msgspec.msgpack.encode(_Stored(_FORMAT, *facts, flat))
-        moving = (self.step, self.before.encoded, self.resized, self.takes_back)
         return msgspec.msgpack.encode(_Moving(_FORMAT_MOVING, *facts, flat, *moving))
 
     @cached_property
@@ -200,9 +218,10 @@ class Layout:
         """Digest of what this version is once it is settled: the same in all of its steps."""
         if self.before is None:
             return self.digest
-        return self._settled().digest
+        return self.settled().digest
 
-    def _settled(self) -> Layout:
+    def settled(self) -> Layout:
+        """This version when all of its data is in its place."""
         return replace(self, step=SETTLED, before=None, resized=(), takes_back=False)
 
     @cached_property
@@ -238,7 +257,7 @@ class Layout:
         """The next step of a layout that is not settled."""
         assert self.before is not None, "a settled layout has no further step"
         step = self.step + 1
-        return self._settled() if step == SETTLED else replace(self, step=step)
+        return self.settled() if step == SETTLED else replace(self, step=step)
 
     def reverted(self) -> Layout:
         """The layout before, as a version of its own that takes this one back.
@@ -250,7 +269,7 @@ class Layout:
             self.before,
             version=self.version + 1,
             step=SWITCHED,
-            before=self._settled(),
+            before=self.settled(),
             resized=tuple(Resized(one.bucket, one.after, one.before) for one in self.resized),
             takes_back=True,
         )
@@ -330,6 +349,11 @@ class Layout:
         """Number of a node, -1 for one that is not in the layout."""
         return self._numbers.get(node, -1)
 
+    def seeds_of(self, nodes: Iterable[LayoutNode]) -> tuple[str, ...]:
+        """The seed of each of some whole nodes."""
+        inherited = dict(self.seeds)
+        return tuple(inherited.get(node.node, node.node) for node in nodes)
+
     def held(self) -> npt.NDArray[np.int64]:
         """Partitions of each node as any replica, and as the first: int64, shape (2, len(nodes))."""
         columns = (self.assignment.reshape(-1), self.assignment[:, :1].reshape(-1))
@@ -346,6 +370,7 @@ class Layout:
             "step": STEP_NAMES[self.step],
             "partitions": self.partitions,
             "replicas": self.replicas,
+            **self.placement.as_document(),
             "nodes": [
                 {
                     "node": node.node,
@@ -364,7 +389,7 @@ class Layout:
 
     @classmethod
     def from_document(cls, document: Mapping[str, Any]) -> Layout:
-        """Layout of a document that ``as_document`` has made; further fields are ignored.
+        """Layout of a document that ``as_document`` has made, without seeds; further fields are ignored.
 
         Raises:
             ProtocolError: Not such a document.
@@ -376,7 +401,9 @@ class Layout:
             )
             flat = np.frombuffer(base64.b64decode(document["assignment"]), dtype="<u2").astype(np.uint16)
             rows = flat.reshape(document["partitions"], _width(document["replicas"], nodes))
-            return cls(document["version"], document["partitions"], document["replicas"], nodes, rows)
+            placement = Placement(document.get("placement", BALANCED.name), document.get("vnodes", 0))
+            facts = (document["version"], document["partitions"], document["replicas"], nodes, rows)
+            return cls(*facts, placement=placement)
         except (KeyError, TypeError, ValueError) as error:
             raise ProtocolError(f"not a layout document: {error}") from None
 
@@ -450,6 +477,18 @@ def _check_shape(layout: Layout) -> None:
     ascending = np.sort(rows, axis=1)
     if rows.size and (int(rows.max()) >= count or (ascending[:, 1:] == ascending[:, :-1]).any()):
         raise InvalidRequest("a partition is assigned to a node twice, or to one that is not there")
+
+
+def _check_placement(layout: Layout) -> None:
+    layout.placement.check()
+    if not layout.seeds:
+        return
+    inherited = dict(layout.seeds)
+    if layout.placement == BALANCED or not inherited.keys() <= layout.processes.keys():
+        raise InvalidRequest("only nodes of the layout have seeds, and none with the placement balanced")
+    seeds = {inherited.get(node, node) for node in layout.processes}
+    if len(seeds) < len(layout.processes) or not all(0 < len(seed) <= 80 for seed in seeds):
+        raise InvalidRequest("each node of a layout has a seed of its own, of 1 to 80 characters")
 
 
 def _check_step(layout: Layout) -> None:

@@ -50,7 +50,7 @@ from sadik.members.ordering import Ordering
 from sadik.members.own_record import OwnRecord, admission
 from sadik.members.persistence import ALIVE, Persistence
 from sadik.members.plan import Plan
-from sadik.members.staging import Change, LayoutState
+from sadik.members.staging import PLACEMENTS_LEVEL, Change, LayoutState
 from sadik.members.state import Member, as_document, presence, refusal
 from sadik.members.statistics import MembersStatistics
 from sadik.members.view import View
@@ -232,7 +232,10 @@ class Members:
 
         Raises:
             InvalidRequest: It does not fit, or the node that comes in is no member.
+            Unavailable: It changes the placement, and some member may not know of placements.
         """
+        if change.placement is not None:
+            self.check_level(PLACEMENTS_LEVEL, f"changes to the placement {change.placement.name}")
         self.state.stage(self._complete(change))
         self.local_change()
 
@@ -243,8 +246,12 @@ class Members:
 
     async def plan_ahead(self) -> None:
         """Have what ``plan`` shows made beside the event loop."""
+        await self.compute(self.state.plan_ahead())
+
+    async def compute(self, work: Work) -> None:
+        """Have work done beside the event loop. Its errors are dropped."""
         made = asyncio.get_running_loop().create_future()
-        self._compute(self.state.plan_ahead(), made.set_result)
+        self._compute(work, made.set_result)
         await made
 
     def plan(self, partition_bytes: int = 0) -> Plan:
@@ -381,7 +388,15 @@ class Members:
         """The refusal of a run of a node that has told of too old a version; empty for any other run."""
         if self._outdated.get(identity.node) != identity.actor:
             return ""
-        return f"node {identity.node} needs a newer version of Sadik, because it cannot read all buckets"
+        return self._needs_newer(identity.node)
+
+    def _needs_newer(self, node: NodeId) -> str:
+        placement = self.state.other_placement
+        what = "all buckets" if placement is None else f"a layout with the placement {placement.name}"
+        return f"node {node} needs a newer version of Sadik, because it cannot read {what}"
+
+    def _lacks_placements(self, level: int) -> bool:
+        return level < PLACEMENTS_LEVEL and self.state.other_placement is not None
 
     def _on_up(self, identity: Identity) -> None:
         if identity.cluster_id != self.facts.cluster_id or identity.node == self.me:
@@ -421,7 +436,8 @@ class Members:
         return reply
 
     def _on_join(self, sender: NodeId, payload: bytes) -> bytes:
-        decoded(payload, JoinRequest)
+        if self._lacks_placements(decoded(payload, JoinRequest).level):
+            raise InvalidRequest(self._needs_newer(sender))
         layout = self.state.layout
         if not layout.version:
             raise Unavailable(f"node {self.me} has not heard of its cluster's layout itself yet")
@@ -520,8 +536,11 @@ class Members:
 
     def _learn(self, node: NodeId, message: bytes, asked_ns: int | None = None) -> Learned:
         learned = self._gossip.learn(node, message)
-        if self._gossip.levels[node] < self.level_needed() and (identity := self._links.get(node)):
-            # That node would ignore the properties, and so misplace keys, or answer without an owner.
+        level = self._gossip.levels[node]
+        is_outdated = level < self.level_needed() or self._lacks_placements(level)
+        if is_outdated and (identity := self._links.get(node)):
+            # That node would ignore the properties or the layout, and so misplace keys, or answer without an
+            # owner.
             if not self._why_outdated(identity):
                 self._outdated[node] = identity.actor
                 log.warning("%s", self._why_outdated(identity), extra={"subject": node})

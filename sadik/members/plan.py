@@ -19,6 +19,8 @@ import numpy.typing as npt
 from sadik.hashing.digest import BLAKE3
 from sadik.ids import NodeId
 from sadik.members.copies import Copies, owners_of
+from sadik.members.loss import chance_of_loss
+from sadik.members.placements import BALANCED
 from sadik.members.shares import Bounds, fair_shares
 
 if TYPE_CHECKING:
@@ -28,6 +30,8 @@ if TYPE_CHECKING:
 
 _TOLERANCE = 2
 """A plan reports a node that holds more partitions than this above or below its share by capacity."""
+_ROUGH_TOLERANCE = 0.2
+"""Other placements than the default are not exact. They may also be off by this part of a node's share."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -43,6 +47,7 @@ class Plan:
         violations: Texts for people: the demands that the new layout does not meet, and the reasons for which
             its data will wait. None of them prevents a commit.
         refusal: The reason why the plan cannot be committed, or empty.
+        chances: ``chance_of_loss`` before and after.
     """
 
     version: int
@@ -52,6 +57,7 @@ class Plan:
     receives: dict[NodeId, int]
     violations: list[str]
     refusal: str
+    chances: tuple[float, float]
     partition_bytes: int = 0
 
     def in_words(self) -> str:
@@ -68,6 +74,8 @@ class Plan:
                 told.append(f"{change.other} took the place of {change.node}")
             elif change.action == "weight":
                 told.append(f"{change.node} has capacity {change.capacity}")
+            elif change.action == "placement":
+                told.append(f"the placement is {change.placement}")
         return "; ".join(told)
 
     @property
@@ -103,6 +111,10 @@ class Plan:
             ],
             "moves": moves,
             "bytes": moves * self.partition_bytes,
+            "loss": {
+                "before": {"dead": self.before.width, "chance": self.chances[0]},
+                "after": {"dead": self.after.width, "chance": self.chances[1]},
+            },
             "violations": self.violations,
             "refusal": self.refusal or None,
         }
@@ -117,7 +129,8 @@ def compare(before: Layout, after: Layout, changes: Sequence[Change], refusal: s
     gained = gains(before.by_node, after.by_node, after.replicas)
     receives = {node: len(partitions) for node, partitions in gained.items()}
     unmet = violations(after.by_node)
-    return Plan(before.version + 1, tuple(changes), before, after, receives, unmet, refusal)
+    chances = chance_of_loss(before), chance_of_loss(after)
+    return Plan(before.version + 1, tuple(changes), before, after, receives, unmet, refusal, chances)
 
 
 def owners_change(before: Layout, after: Layout, copies: Copies, copies_before: Copies = 0) -> list[int]:
@@ -204,14 +217,22 @@ def _uneven(layout: Layout, bounds: Bounds) -> list[str]:
     total = sum(node.capacity for node in layout.nodes)
     held = layout.held()[0].tolist()
     asked = [round(slots * node.capacity / total) for node in layout.nodes]
-    off = [number for number, count in enumerate(held) if abs(count - asked[number]) > _TOLERANCE]
+    rough = 0 if layout.placement == BALANCED else _ROUGH_TOLERANCE
+
+    def is_off(count: int, share: int) -> bool:
+        return abs(count - share) > max(_TOLERANCE, rough * share)
+
+    off = [number for number, count in enumerate(held) if is_off(count, asked[number])]
     if not off:
         return []
     worst = max(off, key=lambda number: abs(held[number] - asked[number]))
     more = f", and {len(off) - 1} other nodes are off too" if len(off) > 1 else ""
     fair = fair_shares(layout.nodes, layout.partitions, bounds, held)
-    best = all(abs(count - share) <= _TOLERANCE for count, share in zip(held, fair, strict=True))
-    why = "distinct nodes, hosts and zones allow no better" if best else "a better placement was not found"
+    why = "distinct nodes, hosts and zones allow no better"
+    if any(map(is_off, held, fair)):
+        why = (
+            f"the placement {layout.placement} is so uneven" if rough else "a better placement was not found"
+        )
     return [
         f"node {layout.names[worst]} holds {held[worst]} replicas and its capacity asks for {asked[worst]}"
         f"{more}: {why}"

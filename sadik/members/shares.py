@@ -71,6 +71,32 @@ class Bounds:
             *(host_low, host_high, zone_low, zone_high),
         )
 
+    def lacking(self, hosts: npt.NDArray[np.int64]) -> tuple[npt.NDArray[np.int64], npt.NDArray[np.int64]]:
+        """Replicas that each host, and with them each zone, must get for the least numbers of its hosts."""
+        lacking = np.maximum(self.host_low - hosts, 0)
+        if not self.host_low.any():
+            # The usual case. The product is slow for many hosts and zones.
+            return lacking, np.zeros((*hosts.shape[:-1], len(self.zone_low)), dtype=np.int64)
+        return lacking, lacking @ self.zone_hosts
+
+    def addable(
+        self, hosts: npt.NDArray[np.int64], zones: npt.NDArray[np.int64], free: int
+    ) -> npt.NDArray[np.bool_]:
+        """Nodes whose host and zone may take one of ``free`` places, so that the others can still be filled.
+
+        Args:
+            hosts, zones: Replicas in each group so far: of one partition, or a row for each of several.
+        """
+        lacking, by_hosts = self.lacking(hosts)
+        needed = np.maximum(by_hosts, self.zone_low - zones)
+        # A zone keeps room for those of its hosts that must get one.
+        for_zone = zones + by_hosts < self.zone_high
+        # Every free place may be spoken for, by a zone or by certain hosts of it.
+        for_zone &= (needed.sum(axis=-1, keepdims=True) < free) | (needed > by_hosts)
+        for_host = (lacking > 0) | for_zone[..., self.zone_of_host]
+        allowed: npt.NDArray[np.bool_] = ((hosts < self.host_high) & for_host)[..., self.host_of]
+        return allowed
+
 
 def _spread(
     low: npt.NDArray[np.int64], high: npt.NDArray[np.int64], width: int

@@ -14,7 +14,7 @@ from the old layout and the changes alone, so two commits of the same changes ma
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final, Literal
 
@@ -23,8 +23,19 @@ import msgspec
 from sadik.decoding import DECODE_ERRORS
 from sadik.errors import InvalidRequest, LimitReached, ProtocolError, Unavailable
 from sadik.ids import PROCESSES_MAX, NodeId, node_of
-from sadik.members.assignment import place
-from sadik.members.layout import CAPACITY_DEFAULT, COPYING, NODES_MAX, Layout, LayoutNode, Resized, check_node
+from sadik.members.assignment import renumbered
+from sadik.members.layout import (
+    CAPACITY_DEFAULT,
+    COPYING,
+    NODES_MAX,
+    REPLICAS_DEFAULT,
+    Layout,
+    LayoutNode,
+    Resized,
+    check_node,
+)
+from sadik.members.placements import BALANCED, Placement, Task
+from sadik.members.placements.placing import PlacementFailed, assignment_of
 from sadik.members.plan import Plan, compare
 from sadik.members.summary import Summary
 from sadik.members.view import orders_of
@@ -32,16 +43,21 @@ from sadik.members.view import orders_of
 STAGED_MAX: Final = 2 * NODES_MAX
 """The most changes that may be staged until the next commit. Changes that were taken back count, too."""
 
+PLACEMENTS_LEVEL: Final = 6
+"""Feature level of nodes that know of placements (``comms.messages.LEVEL``)."""
+
 _STAMP_MAX: Final = 1 << 63
 
-Action = Literal["join", "leave", "weight", "replace", "revert"]
+Action = Literal["join", "leave", "weight", "replace", "placement", "revert"]
+
+_NO_NODE: Final = NodeId("")
 
 
 class Change(msgspec.Struct, frozen=True, array_like=True):
     """One staged change.
 
     Attributes:
-        node: The node to change.
+        node: The node to change; empty for a change of the placement.
         capacity: New capacity of a node that joins or whose weight changes; 0 for the default, or for the
             capacity of the replaced node.
         host, zone: Labels of the node that comes in (join, replace).
@@ -49,6 +65,7 @@ class Change(msgspec.Struct, frozen=True, array_like=True):
         stamp: Greater than the stamps of all changes that the staging node knew of. The change of a node with
             the greatest stamp counts.
         processes: Number of processes of the node that comes in (join, replace).
+        placement: The placement of the next layout (placement).
     """
 
     action: Action
@@ -59,18 +76,28 @@ class Change(msgspec.Struct, frozen=True, array_like=True):
     other: NodeId = NodeId("")
     stamp: int = 0
     processes: int = 1
+    placement: Placement | None = None
+
+    @classmethod
+    def of_placement(cls, placement: Placement) -> Change:
+        """The change to another placement."""
+        return cls("placement", _NO_NODE, placement=placement)
 
     @property
     def packed(self) -> tuple[object, ...]:
         """The fields for messages and files. Nodes of older versions compare these bytes with their own, so
-        one process is left out.
+        the defaults of the last two are left out.
         """
         fields = msgspec.structs.astuple(self)
-        return fields[:-1] if self.processes == 1 else fields
+        if self.placement is not None:
+            return fields
+        return fields[:-2] if self.processes == 1 else fields[:-1]
 
     def as_document(self) -> dict[str, Any]:
         """JSON document with ``action``, ``node`` and the fields that the action has."""
         fields = {"capacity": self.capacity, "host": self.host, "zone": self.zone, "with": self.other}
+        if self.placement is not None:
+            fields |= self.placement.as_document()
         return {"action": self.action, "node": self.node, **{name: it for name, it in fields.items() if it}}
 
 
@@ -103,6 +130,8 @@ def changed_nodes(layout: Layout, changes: Iterable[Change]) -> tuple[LayoutNode
     coming: dict[NodeId, LayoutNode] = {}
     for change in sorted(changes, key=lambda item: item.node):
         _check_whole(change)
+        if change.action == "placement":
+            continue
         processes |= _coming(change)
         known = change.node in layout.names
         if (change.action == "join") == known:
@@ -129,7 +158,17 @@ def changed_nodes(layout: Layout, changes: Iterable[Change]) -> tuple[LayoutNode
     return after
 
 
+def changed_placement(layout: Layout, changes: Iterable[Change]) -> Placement:
+    """The placement after ``changes``."""
+    return next((one.placement for one in changes if one.placement is not None), layout.placement)
+
+
 def _check_whole(change: Change) -> None:
+    if change.placement is not None:
+        change.placement.check()
+    is_placement = change.action == "placement"
+    if is_placement != (change.placement is not None) or (is_placement and change.node):
+        raise InvalidRequest("a change names either a node or a placement")
     for name in (change.node, change.other):
         if node_of(name) != name:
             raise InvalidRequest(f"{name} is a process of node {node_of(name)}: name the node")
@@ -154,23 +193,58 @@ def _add(
     coming[name] = LayoutNode(name, change.host, change.zone, capacity)
 
 
+def first_layout(
+    nodes: Iterable[LayoutNode],
+    partitions: int,
+    replicas: int = REPLICAS_DEFAULT,
+    placement: Placement = BALANCED,
+) -> Layout:
+    """The layout of a new cluster of these nodes. Raises InvalidRequest as ``next_layout``."""
+    joins = [Change("join", node.node, node.capacity, node.host, node.zone) for node in nodes]
+    return next_layout(replace(Layout.empty(partitions, replicas), placement=placement), joins)
+
+
 def next_layout(layout: Layout, changes: Collection[Change]) -> Layout:
-    """The next version of the layout, with ``changes`` made and as few moves as possible. Its data is still
-    to be copied, unless no node can have data.
+    """The next version of the layout, with ``changes`` made by its placement. Its data is still to be copied,
+    unless no node can have data.
 
     A node that replaces another takes over exactly its partitions, as far as labels and capacities allow it.
 
     Raises:
         InvalidRequest: As ``changed_nodes``.
+        PlacementFailed: The placement is not installed here, or is faulty.
     Cost: as ``assignment.place``.
     """
     nodes = changed_nodes(layout, changes)
     heirs = {change.node: change.other for change in changes if change.action == "replace"}
-    before = [heirs.get(name, name) for name in layout.by_node.names]
-    rows = place(nodes, layout.partitions, layout.replicas, before=(before, layout.by_node.assignment))
+    whole, placement = layout.by_node, changed_placement(layout, changes)
+    kept = renumbered([heirs.get(name, name) for name in whole.names], whole.assignment, nodes)
+    seeds = {} if placement == BALANCED else _seeds(whole, heirs, nodes)
+    task = Task(
+        nodes=nodes,
+        seeds=tuple(seeds.get(node.node, node.node) for node in nodes),
+        partitions=layout.partitions,
+        replicas=min(layout.replicas, len(nodes)),
+        vnodes=placement.vnodes,
+        before=kept,
+    )
+    rows = assignment_of(placement.name, task)
     counts = layout.processes | {node: count for one in changes for node, count in _coming(one).items()}
-    after = Layout(layout.version + 1, layout.partitions, layout.replicas, nodes, rows).with_processes(counts)
+    facts = (layout.version + 1, layout.partitions, layout.replicas, nodes, rows)
+    after = Layout(*facts, placement=placement, seeds=tuple(seeds.items())).with_processes(counts)
     return replace(after, before=layout, step=COPYING) if layout.nodes else after
+
+
+def _seeds(layout: Layout, heirs: Mapping[NodeId, NodeId], nodes: Sequence[LayoutNode]) -> dict[NodeId, str]:
+    """The seeds of those ``nodes`` whose seed is not their name, sorted."""
+    old = zip(layout.names, layout.seeds_of(layout.nodes), strict=True)
+    seeds = {heirs.get(name, name): seed for name, seed in old}
+    taken = set(seeds.values())
+    for node in nodes:
+        if node.node not in seeds:
+            # A node may come back after its heir has got its seed.
+            seeds[node.node] = f"{node.node}+{layout.version}" if node.node in taken else node.node
+    return {node.node: seeds[node.node] for node in nodes if seeds[node.node] != node.node}
 
 
 def plan_of(layout: Layout, staged: tuple[Change, ...]) -> Plan:
@@ -183,6 +257,8 @@ def plan_of(layout: Layout, staged: tuple[Change, ...]) -> Plan:
     else:
         try:
             after = next_layout(layout, staged)
+        except PlacementFailed as error:
+            refusal = str(error)
         except InvalidRequest as error:
             # Each change was checked when it was staged. But changes that were staged on two nodes at once
             # may contradict each other.
@@ -205,6 +281,16 @@ class LayoutState:
     def staged(self) -> tuple[Change, ...]:
         """Changes that the next commit makes, by node."""
         return tuple(self._staged[node] for node in sorted(self._staged) if not _reverted(self._staged[node]))
+
+    @property
+    def other_placement(self) -> Placement | None:
+        """A placement whose name is part of this state, or None. Below ``PLACEMENTS_LEVEL`` nodes cannot read
+        such a state.
+        """
+        if (staged := self._staged.get(_NO_NODE)) and staged.placement is not None:
+            return staged.placement
+        layouts = filter(None, (self.layout, self.layout.before))
+        return next((layout.placement for layout in layouts if layout.placement != BALANCED), None)
 
     def digest(self) -> bytes:
         """Digest of 16 bytes, equal where everything known is equal."""
@@ -266,6 +352,8 @@ class LayoutState:
     def stage(self, change: Change) -> None:
         """Stage a change, in place of an earlier one for the same node. This sets the change's stamp.
 
+        A change to the present placement takes back the staged change of the placement.
+
         Raises:
             InvalidRequest: The change does not fit the layout, or the other staged changes.
             Unavailable: This node has not heard of its cluster's layout yet.
@@ -274,7 +362,12 @@ class LayoutState:
             # Otherwise this node's first version would compete with the founder's.
             raise Unavailable("this node has not heard of the cluster's layout yet")
         if change.action == "revert":
-            raise InvalidRequest("a change is a join, leave, weight or replace")
+            raise InvalidRequest("a change is a join, leave, weight, replace or placement")
+        if change.placement == self.layout.placement:
+            if all(staged.placement is None for staged in self.staged):
+                raise InvalidRequest(f"the placement is {change.placement} already")
+            self._put([Change("revert", _NO_NODE)])
+            return
         others = [staged for staged in self.staged if staged.node != change.node]
         changed_nodes(self.layout, [*others, change])
         self._put([change])

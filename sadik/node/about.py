@@ -7,6 +7,7 @@ from typing import Any
 
 from sadik.config import NodeConfig
 from sadik.members.membership import Members
+from sadik.members.placements import tokens
 from sadik.node import whole_nodes
 from sadik.node.birth import BirthRecord
 from sadik.node.buckets import BucketRegistry
@@ -74,9 +75,12 @@ class About:
 
     def layout(self) -> dict[str, Any]:
         """The layout: owners of each partition, their addresses, staged changes."""
-        return self._described(
-            self._members.state.as_document(), whole_nodes.members(self._members.members())
-        )
+        document, layout = self._members.state.as_document(), self._members.state.layout.by_node
+        if layout.placement.name == tokens.NAME:
+            counts = tokens.token_counts(layout.nodes, layout.placement.vnodes)
+            for node, count in zip(document["nodes"], counts, strict=True):
+                node["tokens"] = count
+        return self._described(document, whole_nodes.members(self._members.members()))
 
     def _described(self, document: dict[str, Any], members: list[dict[str, Any]]) -> dict[str, Any]:
         """A layout's document, with what is known of each node."""

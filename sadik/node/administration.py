@@ -8,6 +8,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace
+from functools import partial
 from itertools import islice
 from typing import Any, Final
 from urllib.parse import quote
@@ -20,8 +21,9 @@ from sadik.ids import NodeId, node_of, process_name
 from sadik.members.layout import COPYING
 from sadik.members.membership import Members
 from sadik.members.move_reports import changes_of, most_away
+from sadik.members.placements import Placement, tokens
 from sadik.members.plan import Plan
-from sadik.members.staging import Change
+from sadik.members.staging import Change, changed_placement
 from sadik.node import whole_nodes
 from sadik.node.about import About
 from sadik.node.buckets import BucketProperties, BucketRegistry
@@ -89,6 +91,12 @@ class Administration:
         """The layout and its staged changes."""
         return self._about.layout()
 
+    async def tokens(self) -> dict[str, Any]:
+        """All tokens of the layout; none unless its placement is ``tokens``."""
+        layout = self._members.state.layout
+        await self._members.compute(partial(tokens.ring_of, layout))
+        return tokens.as_document(layout)
+
     async def plan(self) -> dict[str, Any]:
         """Effects of committing the staged changes now; ``duration_ms`` is a guess."""
         plan = await self._plan()
@@ -113,14 +121,20 @@ class Administration:
         return f"the data of layout {layout.version} is still moving{reason and f'. It waits: {reason}'}"
 
     async def stage(self, change: Mapping[str, Any]) -> dict[str, Any]:
-        """Stage ``{"action", "node", "capacity"?, "with"?}`` for the next commit.
+        """Stage ``{"action", "node", "capacity"?, "with"?}`` or ``{"action": "placement", "placement"?,
+        "vnodes"?}`` for the next commit.
 
         Raises:
             InvalidRequest: It is no such change, or does not fit the layout.
+            Unavailable: As ``Members.stage``.
         """
-        unknown = sorted(set(change) - {"action", "node", "capacity", "with"})
-        if unknown:
-            raise InvalidRequest(f"a change has no {unknown[0]!r}")
+        is_placement = change.get("action") == "placement"
+        fields = {"placement", "vnodes"} if is_placement else {"node", "capacity", "with"}
+        if unknown := sorted(set(change) - {"action", *fields}):
+            raise InvalidRequest(f"a change{' of the placement' * is_placement} has no {unknown[0]!r}")
+        if is_placement:
+            self._members.stage(Change.of_placement(self._placement(change)))
+            return await self.plan()
         try:
             made = msgspec.convert(
                 (
@@ -137,6 +151,15 @@ class Administration:
             raise InvalidRequest(f"this is no change of the layout: {error}") from None
         self._members.stage(msgspec.structs.replace(made, processes=self._processes_coming(made)))
         return await self.plan()
+
+    def _placement(self, change: Mapping[str, Any]) -> Placement:
+        """The placement that a change names. With vnodes alone it is the one that is planned or in use."""
+        name, vnodes, state = change.get("placement"), change.get("vnodes"), self._members.state
+        if name is None and vnodes is None:
+            raise InvalidRequest("a change of the placement needs 'placement' or 'vnodes'")
+        if name is None:
+            name = changed_placement(state.layout, state.staged).name
+        return Placement.chosen(name, vnodes)
 
     def _processes_coming(self, change: Change) -> int:
         """The number of processes with which a change brings a node in. The node corrects it afterwards."""

@@ -15,11 +15,13 @@ from sadik.testing.cluster import Cluster, ClusterError, Node
 
 if TYPE_CHECKING:
     from sadik.testing.suites.engine import EngineSuite as EngineSuite
+    from sadik.testing.suites.placement import PlacementSuite as PlacementSuite
 
 __all__ = ["Cluster", "ClusterError", "Node"]
 
 _SUITES = {
     "EngineSuite": "engine",
+    "PlacementSuite": "placement",
 }
 """The module of each suite in ``suites/``."""
 

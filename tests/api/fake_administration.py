@@ -6,6 +6,8 @@ from collections.abc import Mapping
 from typing import Any
 
 from sadik.errors import InvalidRequest
+from sadik.members.layout import Layout
+from sadik.members.placements import tokens
 
 
 class NoSiblings:
@@ -142,12 +144,16 @@ class FakeAdministration:
             "version": self.version,
             "partitions": 2,
             "replicas": 3,
+            "placement": "balanced",
             "step": "settled",
             "width": 1,
             "nodes": [{**node, "up": True, "partitions": 2, "first": 2, "share": 1.0}],
             "assignment": "AAAAAA==",
             "staged": self.staged,
         }
+
+    async def tokens(self) -> dict[str, Any]:
+        return {**tokens.as_document(Layout.empty(2)), "version": self.layout()["version"]}
 
     async def plan(self) -> dict[str, Any]:
         self._fail()
@@ -159,6 +165,7 @@ class FakeAdministration:
             "nodes": [{"node": "n2", "before": 0, "after": 1, "receives": 1, "bytes": 0}],
             "moves": 1,
             "bytes": 0,
+            "loss": {"before": {"dead": 1, "chance": 1.0}, "after": {"dead": 2, "chance": 1.0}},
             "violations": ["partition 0 has one host"],
             "refusal": None,
             "duration_ms": 0,

@@ -1,18 +1,16 @@
-"""Answers of the HTTP API about the nodes of a cluster, as JSON documents. ``documents.py`` has all others.
+"""Answers of the HTTP API about the nodes of a cluster, as JSON documents.
 
-Later versions may add members.
+``layout_documents.py`` and ``documents.py`` have all others. Later versions may add members.
 """
 
 from __future__ import annotations
 
 from typing import Final, Literal, NotRequired, TypedDict
 
-from sadik.api.http.documents import Base64, Facts, Hexadecimal, Positive
+from sadik.api.http.documents import Facts, Hexadecimal
+from sadik.api.http.layout_documents import Layout, Plan, Step, Tokens
 
-Step = Literal["copying", "switching", "settled"]
-
-
-# Members, and the layout.
+# Members.
 
 
 class CanStop(TypedDict):
@@ -61,92 +59,6 @@ class Members(TypedDict):
     """All members."""
 
     members: list[Member]
-
-
-_Replacing = TypedDict("_Replacing", {"with": NotRequired[str]})
-
-
-class StagedChange(_Replacing):
-    """A planned change of the layout.
-
-    Attributes:
-        with: The node that takes the place of `node`.
-    """
-
-    action: Literal["join", "leave", "weight", "replace"]
-    node: str
-    capacity: NotRequired[Positive]
-
-
-class LayoutNode(TypedDict):
-    """A node of the layout.
-
-    Attributes:
-        partitions: Number of partitions that the node holds.
-        first: Number of those for which it is the first replica.
-        share: Part of all replicas, 0 to 1.
-    """
-
-    node: str
-    host: str
-    zone: str
-    peer: str
-    resp: str
-    http: str
-    capacity: int
-    up: bool
-    partitions: int
-    first: int
-    share: float
-
-
-class Layout(TypedDict):
-    """The nodes that hold each partition.
-
-    Attributes:
-        assignment: Numbers of nodes, uint16 little-endian, `width` for each partition.
-    """
-
-    version: int
-    partitions: int
-    replicas: int
-    width: int
-    step: Step
-    nodes: list[LayoutNode]
-    assignment: Base64
-    staged: list[StagedChange]
-
-
-class PlanNode(TypedDict):
-    """Number of partitions of a node before and after a commit, and of those that it receives."""
-
-    node: str
-    before: int
-    after: int
-    receives: int
-    bytes: int
-
-
-class Plan(TypedDict):
-    """Effects of a commit of the planned changes.
-
-    Attributes:
-        duration_ms: An estimate, by the latest pace.
-        under_way: The move that a commit waits for, or empty.
-    """
-
-    version: int
-    name: str
-    base_version: int
-    changes: list[StagedChange]
-    nodes: list[PlanNode]
-    moves: int
-    bytes: int
-    violations: list[str]
-    warnings: NotRequired[list[str]]
-    refusal: str | None
-    duration_ms: int
-    under_way: str
 
 
 # Moves, hints and repair.
@@ -586,5 +498,16 @@ class History(TypedDict):
     marks: list[Mark]
 
 
-CLUSTER_DOCUMENTS: Final = (CanStop, Members, Layout, Plan, Moves, Hints, RepairStatus, Overview, History)
+CLUSTER_DOCUMENTS: Final = (
+    CanStop,
+    Members,
+    Layout,
+    Tokens,
+    Plan,
+    Moves,
+    Hints,
+    RepairStatus,
+    Overview,
+    History,
+)
 """All of them; those that they contain follow by themselves."""

@@ -91,6 +91,7 @@ def paths() -> Json:
             )
         },
         Route.LAYOUT.template: layout,
+        Route.TOKENS.template: _read("readTokens", "The tokens of all nodes on the ring", "Tokens"),
         Route.PLAN.template: _read("readPlan", "What a commit would do now", "Plan"),
         Route.STAGE.template: {
             "post": _order("stageChange", "Plan a change of the layout", "Change", "Plan"),

@@ -18,6 +18,7 @@ from sadik.api.http.bodies import decode_document
 from sadik.api.http.paths import Route
 from sadik.api.http.problems import Problem
 from sadik.errors import InvalidRequest
+from sadik.members.placements import VNODES_MAX
 
 if TYPE_CHECKING:
     from sadik.node.administration import Administration
@@ -34,13 +35,21 @@ class Change(RequestBody, frozen=True):
     """A change of the layout to plan.
 
     Attributes:
+        node: Every action but ``placement`` needs it.
         with: The node that takes the place of ``node``.
+        placement: For the action ``placement``: its name. Without it, only the vnodes change.
     """
 
-    action: Literal["join", "leave", "weight", "replace"]
-    node: Annotated[str, msgspec.Meta(min_length=1)]
+    action: Literal["join", "leave", "weight", "replace", "placement"]
+    node: Annotated[str, msgspec.Meta(min_length=1)] | None = None
     capacity: Annotated[int, msgspec.Meta(ge=1)] | None = None
     with_: str | None = msgspec.field(name="with", default=None)
+    placement: Annotated[str, msgspec.Meta(min_length=1, max_length=64)] | None = None
+    vnodes: Annotated[int, msgspec.Meta(ge=1, le=VNODES_MAX)] | None = None
+
+    def __post_init__(self) -> None:
+        if self.node is None and self.action != "placement":
+            raise ValueError("Object missing required field `node`")
 
 
 class CommitOrder(RequestBody, frozen=True):
@@ -111,6 +120,8 @@ async def answer(
                 return await steer("remove", removal.node)
         case Route.LAYOUT:
             return await steer("layout")
+        case Route.TOKENS:
+            return await administration.tokens()
         case Route.PLAN:
             return await steer("plan")
         case Route.STAGE if method == "DELETE":

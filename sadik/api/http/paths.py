@@ -50,6 +50,7 @@ class Route(Enum):
     MEMBERS = ("/v1/members", _FACTS)
     REMOVE = ("/v1/members/remove", _OPERATE)
     LAYOUT = ("/v1/layout", _FACTS)
+    TOKENS = ("/v1/layout/tokens", _FACTS)
     PLAN = ("/v1/layout/plan", _FACTS)
     STAGE = ("/v1/layout/stage", _OPERATE | {"DELETE": Right.OPERATE})
     COMMIT = ("/v1/layout/commit", _OPERATE)

@@ -86,6 +86,7 @@ CLUSTER = (
     Route.CAN_STOP,
     Route.MEMBERS,
     Route.LAYOUT,
+    Route.TOKENS,
     Route.PLAN,
     Route.HINTS,
     *ORDERS,

@@ -4,6 +4,7 @@ import { h } from "./elements.js";
 import { moves } from "./moves.js";
 import { order, read } from "./node.js";
 import { table } from "./tables.js";
+import { ring } from "./tokens.js";
 import { bytes, count, counted, duration, share } from "./units.js";
 import { worker } from "./work.js";
 
@@ -26,7 +27,12 @@ export function layoutView(cluster) {
       "section",
       {},
       h("h2", {}, `Layout ${layout.version}`),
-      h("p", {}, `${counted(layout.partitions, "partition")}, each on ${counted(held, "node")}.`),
+      h(
+        "p",
+        {},
+        `${counted(layout.partitions, "partition")}, each on ${counted(held, "node")}.`,
+        layout.placement !== "balanced" && ` The placement is ${placement(layout)}.`,
+      ),
       overview.moves.running && h("ul", { class: "work" }, moves(overview.moves)),
       isCopying &&
         !layout.staged.length &&
@@ -36,6 +42,7 @@ export function layoutView(cluster) {
           `Go back to layout ${overview.moves.base_version}`,
         ),
       holders(cluster),
+      ring(cluster),
     ),
     h(
       "section",
@@ -81,6 +88,7 @@ const holders = ({ layout }) =>
       ["Host", "", ({ host }) => host],
       ["Zone", "", ({ zone }) => zone || "–"],
       ["Capacity", "number", ({ capacity }) => capacity],
+      ...(layout.placement === "tokens" ? [["Tokens", "number", ({ tokens }) => count(tokens)]] : []),
       ["Partitions", "number", ({ partitions }) => count(partitions)],
       ["Share", "number", (one) => share(one.share)],
     ],
@@ -152,7 +160,16 @@ function change(cluster) {
   );
 }
 
-function inWords({ action, node, with: other, capacity }) {
+const placement = ({ placement: name, vnodes }) => (vnodes ? `${name} with ${counted(vnodes, "vnode")}` : name);
+
+function loss({ before, after }) {
+  const now = before.dead === after.dead ? ` (now ${share(before.chance)})` : "";
+  return `Chance of loss with ${counted(after.dead, "dead node")}: ${share(after.chance)}${now}.`;
+}
+
+function inWords(change) {
+  const { action, node, with: other, capacity } = change;
+  if (action === "placement") return `Change the placement to ${placement(change)}`;
   if (action === "replace") return `Replace ${node} by ${other}`;
   if (action === "weight") return `Give ${node} capacity ${capacity}`;
   return `${ACTIONS[action]} ${node}${capacity ? ` with capacity ${capacity}` : ""}`;
@@ -194,6 +211,7 @@ function planned(cluster, plan) {
         plan.nodes,
       ),
       h("p", {}, `${counted(plan.moves, "replica")} to move, ${bytes(plan.bytes)}, in about ${took}.`),
+      h("p", {}, loss(plan.loss)),
       [...plan.violations, ...(plan.warnings ?? [])].map((one) =>
         h("p", { class: "warning" }, `${one[0].toUpperCase()}${one.slice(1)}.`),
       ),

@@ -1,0 +1,37 @@
+"""The task that a placement gets."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+import numpy as np
+import numpy.typing as npt
+
+if TYPE_CHECKING:
+    # Layouts import this package.
+    from sadik.members.layout import LayoutNode
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Task:
+    """All that a placement knows.
+
+    Attributes:
+        nodes: Sorted by name. A node's place here is its number. Each has ``node`` (its name), ``host``,
+            ``zone`` and ``capacity`` (100 by default).
+        seeds: The text that a placement should hash for each node. It is the node's name, or the seed of the
+            node that it has replaced, so that it inherits the partitions.
+        partitions: The number of partitions.
+        replicas: The number of nodes that each partition gets. There are at least as many nodes.
+        vnodes: The operator's ``--vnodes``, or 0.
+        before: The replicas of each partition until now, as numbers of ``nodes``; -1 for a node that has
+            left. int64, one row for each partition. A first layout has no columns.
+    """
+
+    nodes: tuple[LayoutNode, ...]
+    seeds: tuple[str, ...]
+    partitions: int
+    replicas: int
+    vnodes: int
+    before: npt.NDArray[np.int64]

@@ -1,0 +1,44 @@
+"""The placement ``copysets`` keeps the different sets of replicas few."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from sadik.members.loss import chance_of_loss, replica_sets
+from sadik.members.placements import Placement
+from sadik.members.staging import Change, first_layout
+from tests.members.layouts import changed, layout_of, nodes_of
+
+
+@pytest.mark.parametrize(("vnodes", "partitions"), [(1, 256), (3, 256), (3, 4096), (8, 1024)])
+def test_the_number_of_sets_is_that_of_the_paper_whatever_the_partitions(vnodes, partitions):
+    """The paper has P N / R sets for P permutations."""
+    layout = first_layout(nodes_of(30), partitions, 3, Placement("copysets", vnodes))
+    assert 0.9 * vnodes * 10 <= len(replica_sets(layout)) <= vnodes * 10
+
+
+def test_sets_stay_few_and_loads_even_through_many_changes():
+    rng = random.Random(1)
+    layout = changed(layout_of(nodes_of(12), 256), Change.of_placement(Placement.chosen("copysets")))
+    for turn in range(25):
+        leaves = len(layout.nodes) > 6 and rng.random() < 0.4
+        change = (
+            Change("leave", rng.choice(layout.names)) if leaves else Change("join", f"x{turn}", zone="z0")
+        )
+        layout = changed(layout, change)
+        held = layout.held()[0]
+        assert len(replica_sets(layout)) <= len(layout.nodes)
+        assert held.max() <= 1.1 * held.mean()
+
+
+def test_a_loss_is_far_rarer_than_with_the_default():
+    default = layout_of(nodes_of(30), 1024)
+    assert chance_of_loss(default) == pytest.approx(0.22, abs=0.01)
+    assert chance_of_loss(changed(default, Change.of_placement(Placement.chosen("copysets")))) < 0.008
+
+
+def test_a_small_node_gets_a_part():
+    layout = first_layout(nodes_of(8, capacities=(100,) * 7 + (10,)), 512, 3, Placement.chosen("copysets"))
+    assert layout.held()[0][-1] == pytest.approx(512 * 3 / 71, rel=0.3)
