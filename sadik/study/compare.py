@@ -14,12 +14,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any, Final
 
 from sadik.errors import InvalidRequest
 from sadik.study import experiment
 from sadik.study.interface import Options, Table
-from sadik.study.round_trips import read_round_trips
+from sadik.study.round_trips import read_round_trips, skipped_lines
 from sadik.study.setting import Setting
 
 INPUT: Final = "round trips between sites in ms, as CSV"
@@ -31,7 +32,8 @@ def run(options: Options) -> Table:
     given = values_of(options.vary)
     if all(len(values) == 1 for values in given.values()):
         raise InvalidRequest("name the values to compare, such as --vary r=1,2 --vary w=1,2")
-    return experiment_of(given, options.input).run(options)
+    table = experiment_of(given, options.input).run(options)
+    return replace(table, notes=[*table.notes, *skipped_lines(options.input)])
 
 
 def values_of(vary: Sequence[str]) -> dict[str, list[Any]]:

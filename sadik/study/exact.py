@@ -23,7 +23,7 @@ from sadik.sim.testbed import Testbed, measure, steady
 from sadik.study import sites
 from sadik.study.interface import Cell, Options, Plot, Table
 from sadik.study.intervals import Estimate, mean_of, quantile_of, share_of
-from sadik.study.round_trips import RoundTrips, read_round_trips
+from sadik.study.round_trips import RoundTrips, read_round_trips, skipped_lines
 
 SECONDS: Final = 90
 INPUT: Final = sites.INPUT
@@ -75,7 +75,7 @@ def run(options: Options) -> Table:
         for times in ([one.reads.times_ms for one in before], [one.writes.times_ms for one in before]):
             row += [mean_of(times), quantile_of(times, 0.99)]
         rows.append([*row, _stale(before), _failed(cut), _stale(cut), _failed(first), _failed(others)])
-    return Table(_COLUMNS, rows)
+    return Table(_COLUMNS, rows, skipped_lines(options.input))
 
 
 def _stale(loads: Sequence[Load]) -> Estimate:

@@ -26,7 +26,7 @@ from sadik.study.compare import experiment_of, values_of
 from sadik.study.experiment import FIGURES
 from sadik.study.interface import Options, Plot, Table, random_of
 from sadik.study.intervals import Estimate, quantile_of, share_of
-from sadik.study.round_trips import RoundTrips
+from sadik.study.round_trips import RoundTrips, skipped_lines
 from sadik.study.setting import Outcome, Setting, on_cluster
 from sadik.study.traces import Line, Trace, read_trace
 
@@ -97,7 +97,7 @@ def run(options: Options) -> Table:
     for number, name in enumerate(experiment.settings):
         figures = figures_of(played[number * count : (number + 1) * count])
         rows.append((name, *experiment.cells[name], *figures.values()))
-    notes = _notes(trace, times_s, count, parts[0].setting)
+    notes = [*_notes(trace, times_s, count, parts[0].setting), *trace.notes, *skipped_lines(options.input)]
     return Table(("setting", *experiment.varied, *figures), rows, notes)
 
 

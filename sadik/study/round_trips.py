@@ -5,12 +5,15 @@ from __future__ import annotations
 import csv
 import io
 import re
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import Container, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
+from unicodedata import normalize
 
 from sadik.decoding import text_of
 from sadik.errors import InvalidRequest
 from sadik.sim.latency import Exponential, Latency, Shifted
+from sadik.study.csv_files import DELIMITERS, UNITS_PER_S, Skipped, name_and_unit, quoted, unit_of
 
 SITES_MAX: Final = 12
 ROUND_TRIP_MS_MAX: Final = 1500
@@ -19,8 +22,17 @@ WITHIN_MS: Final = 0.4
 """Between nodes of one site, where the table leaves it out."""
 
 _JITTER: Final = Exponential(0.05)
-_NOTHING: Final = frozenset({"", "-", "–", "—", "x", "n/a"})
-_TIME: Final = re.compile(r"((?:[0-9]+(?:[.,][0-9]*)?|[.,][0-9]+)(?:e[+-]?[0-9]{1,3})?)\s*(?:ms)?", re.I)
+_NOTHING: Final = frozenset({"", "-", "–", "—", "x", "n/a", "na", "nan", "null"})
+_TIME: Final = re.compile(r"((?:[0-9]+(?:[.,][0-9]*)?|[.,][0-9]+)(?:e[+-]?[0-9]{1,3})?)\s*([^\W\d]*)", re.I)
+_FROM: Final = frozenset({"from", "source", "src", "origin"})
+_TO: Final = frozenset({"to", "destination", "dest", "dst", "target"})
+_TIME_WORDS: Final = (
+    {"avg", "average", "mean", "median", "p50"},
+    {"rtt", "round", "roundtrip", "latency", "ping"},
+    {*UNITS_PER_S},
+    {"median", "p50"},
+)
+"""Each set narrows the columns of a list that may have its round trips."""
 
 
 class RoundTrips(NamedTuple):
@@ -38,84 +50,245 @@ class RoundTrips(NamedTuple):
         return RoundTrips(self.names[:count], [row[:count] for row in self.times_ms[:count]])
 
 
-def read_round_trips(data: bytes) -> RoundTrips:
-    """A matrix of round trips, as spreadsheets and people write one.
+class _Row(NamedTuple):
+    number: int
+    text: str
+    cells: list[str]
 
-    Columns are parted by commas, semicolons or tabs, and rows come in any order. A time may have a decimal
-    comma. One that is left out is that of the way back, or within a site ``WITHIN_MS``.
+
+class _Cell(NamedTuple):
+    """A time as it is written, and its line."""
+
+    text: str
+    line: int
+
+
+class _Written(NamedTuple):
+    """The sites of a file, the time of each pair that has one, and the unit that the header names."""
+
+    names: list[str]
+    cells: dict[tuple[str, str], _Cell]
+    unit: str
+
+
+def read_round_trips(data: bytes) -> RoundTrips:
+    """A matrix of round trips, or a list with a line for each pair, as spreadsheets and people write them.
+
+    Columns are parted by commas, semicolons, tabs or bars, and rows come in any order. A time may have a
+    decimal comma and a unit. One that is left out is that of the way back, or within a site ``WITHIN_MS``.
 
     Raises:
         InvalidRequest: It is none; the text says where.
     """
-    rows = _rows_of(data)
-    names = rows[0][1:] if rows else []
-    if rows and not names:
-        raise InvalidRequest("round trips need columns, with commas, semicolons or tabs between them")
-    if not 2 <= len(names) <= SITES_MAX or len(set(names)) < len(names) or "" in names:
-        raise InvalidRequest(f"round trips need 2 to {SITES_MAX} sites with distinct names in the first row")
-    cells: dict[str, list[str]] = {}
-    spellings = {name.casefold(): name for name in names}
-    for written, *times in rows[1:]:
-        name = written if written in names else spellings.get(written.casefold(), "")
-        if not name:
-            raise InvalidRequest(f"round trips have a row for {written!r}, and no such column")
-        if name in cells:
-            raise InvalidRequest(f"round trips have two rows for {name!r}")
-        if len(times) > len(names):
-            raise InvalidRequest(f"round trips of {name!r}: {len(times)} cells for {len(names)} sites")
-        cells[name] = times + [""] * (len(names) - len(times))
-    if missing := [name for name in names if name not in cells]:
-        raise InvalidRequest(f"round trips have a column for {missing[0]!r}, and no such row")
-    _check_points(cells)
-    times_ms = [
-        [_time(cells[one][there], cells[other][here], one, other) for there, other in enumerate(names)]
-        for here, one in enumerate(names)
-    ]
-    return RoundTrips(names, times_ms)
+    return _read(data, Skipped())
 
 
-def _rows_of(data: bytes) -> list[list[str]]:
-    """Cells without the blanks around them, and without rows and columns in which nothing stands."""
-    if data.startswith(b"PK\x03\x04"):
+def skipped_lines(data: bytes | None) -> list[str]:
+    """Sentences on the lines that ``read_round_trips`` skips; none without a file."""
+    skipped = Skipped()
+    if data is not None:
+        _read(data, skipped)
+    return list(skipped.notes("the round trips"))
+
+
+def _read(data: bytes, skipped: Skipped) -> RoundTrips:
+    rows = _table(_rows_of(data), skipped)
+    written = _of_list(rows) if _is_list(rows) else _of_matrix(rows)
+    _check_points(written.cells)
+    names = written.names
+    return RoundTrips(names, [[_time_ms(written, one, other) for other in names] for one in names])
+
+
+def _rows_of(data: bytes) -> list[_Row]:
+    """The lines that have any text, parted by the delimiter that gives most numbers."""
+    if data.startswith((b"PK\x03\x04", b"\xd0\xcf\x11\xe0")):
         raise InvalidRequest("round trips are a spreadsheet: save it as CSV")
     try:
-        text = text_of(data)
         # Excel tells itself so which character it has used.
-        text = re.sub(r"\Asep=.\r?\n", "", text)
-        header = next(filter(str.strip, text.splitlines()), "")
-        delimiter = max(",;\t", key=header.count)
-        lines = csv.reader(io.StringIO(text, newline=""), delimiter=delimiter, skipinitialspace=True)
-        rows = [[cell.strip() for cell in row] for row in lines]
+        text = re.sub(r'\A"?sep=."?(?=[\r\n])', "", text_of(data))
+        ways = [list(_parted(text, delimiter)) for delimiter in DELIMITERS]
     except InvalidRequest as error:
         raise InvalidRequest(f"the file of round trips {error}") from None
     except csv.Error as error:
         raise InvalidRequest(f"round trips are no CSV: {error}") from None
-    rows = [row for row in rows if any(row)]
-    width = max((index for row in rows for index, cell in enumerate(row, 1) if cell), default=0)
-    return [row[:width] for row in rows]
+    if text.lstrip().startswith(("{", "[[", "[{", "[\n")):
+        raise InvalidRequest("round trips are JSON: write them as CSV, with a line from,to,ms for each pair")
+
+    def merit(rows: list[_Row]) -> tuple[int, int]:
+        cells = [cell for row in rows for cell in row.cells if cell]
+        return sum(map(_is_time, cells)), len(cells)
+
+    return max(ways, key=merit)
 
 
-def _check_points(cells: dict[str, list[str]]) -> None:
+def _parted(text: str, delimiter: str) -> Iterator[_Row]:
+    lines = csv.reader(io.StringIO(text, newline=""), delimiter=delimiter, skipinitialspace=True)
+    for cells in lines:
+        line = delimiter.join(cells).strip(delimiter + " ")
+        # Markdown has a rule below the header.
+        if line.strip(delimiter + " \t-:+="):
+            yield _Row(lines.line_num, line, [" ".join(normalize("NFC", cell).split()) for cell in cells])
+
+
+def _is_time(cell: str) -> bool:
+    found = _TIME.fullmatch(cell)
+    return found is not None and (not found[2] or unit_of(found[2]) in UNITS_PER_S)
+
+
+def _table(rows: list[_Row], skipped: Skipped) -> list[_Row]:
+    """The rows without titles, comments and notes, and without empty columns at their sides."""
+    filled = [[cell for cell in row.cells if cell] for row in rows]
+    labels = Counter(cells[0].casefold() for cells in filled if cells)
+    inner = {cell.casefold() for cells in filled for cell in cells[1:] if not _is_time(cell)}
+    kept: list[_Row] = []
+    for place, (row, cells) in enumerate(zip(rows, filled, strict=True)):
+        is_site = bool(cells) and cells[0].casefold() in inner
+        names_sites = any(cell.casefold() in labels for cell in cells[1:])
+        if kept and row.cells == kept[0].cells:
+            skipped.add("repeated headers", row.number, row.text)
+        elif row.text.startswith("#") and not is_site and (kept or not _is_header(cells, labels)):
+            skipped.add("comments", row.number, row.text)
+        elif kept and len(cells) < 2 and not is_site:
+            skipped.add("notes", row.number, row.text)
+        elif kept or names_sites or _is_header(cells, labels) or _begins_table(filled[place : place + 2]):
+            kept.append(row)
+        else:
+            skipped.add("titles", row.number, row.text)
+    if rows and not kept:
+        if max(map(len, filled)) < 2:
+            raise InvalidRequest("round trips need columns, with commas, semicolons or tabs between them")
+        kept = rows
+    used = [place for row in kept for place, cell in enumerate(row.cells) if cell] or [0]
+    return [row._replace(cells=row.cells[min(used) : max(used) + 1]) for row in kept]
+
+
+def _is_header(cells: Sequence[str], labels: Container[str]) -> bool:
+    """Whether a line names the columns of a list, or sites that have rows."""
+    is_matrix = len(cells) > 2 and all(cell.casefold() in labels for cell in cells[1:])
+    return is_matrix or _ends(cells) is not None
+
+
+def _begins_table(rows: Sequence[Sequence[str]]) -> bool:
+    """Whether the first of two lines has a time after two names, or is as wide as a second one with times."""
+    first, second = rows[0], rows[-1]
+    return len(first) > 2 and (_is_time(first[2]) or (len(first) == len(second) and _is_time(second[-1])))
+
+
+def _ends(header: Sequence[str]) -> tuple[int, int] | None:
+    """The places of the columns ``from`` and ``to``, if a header has both."""
+    words = [name_and_unit(cell)[0].split("_") for cell in header]
+    one, other = ([place for place, some in enumerate(words) if end & set(some)] for end in (_FROM, _TO))
+    return (one[0], other[0]) if one and other and one[0] != other[0] else None
+
+
+def _is_list(rows: Sequence[_Row]) -> bool:
+    """In a list, two sites stand before each time."""
+    if not rows:
+        return False
+    columns = {cell.casefold() for cell in rows[0].cells[1:]}
+    if len(rows) > 2 and all(row.cells[0].casefold() in columns for row in rows[1:]):
+        return False
+    pairs = sum(
+        len(cells) > 2 and cells[1].lower() not in _NOTHING and not _is_time(cells[1]) and _is_time(cells[2])
+        for _, _, cells in rows
+    )
+    return _ends(rows[0].cells) is not None or 2 * pairs >= len(rows)
+
+
+def _of_list(rows: Sequence[_Row]) -> _Written:
+    header = [] if any(map(_is_time, rows[0].cells)) else rows[0].cells
+    ends = _ends(header) or (0, 1)
+    width = len(header) or 3
+    place = _column_of_times(header, ends) if header else 2
+    spellings: dict[str, str] = {}
+    cells: dict[tuple[str, str], _Cell] = {}
+    for number, _, row in rows[bool(header) :]:
+        if any(row[width:]):
+            raise InvalidRequest(f"round trips, line {number}: {len(row)} cells for {width} columns")
+        row += [""] * (width - len(row))
+        one, other = (spellings.setdefault(row[end].casefold(), row[end]) for end in ends)
+        if not one or not other:
+            raise InvalidRequest(f"round trips, line {number}: a site has no name")
+        if row[place].lower() not in _NOTHING:
+            known = cells.setdefault((one, other), _Cell(row[place], number))
+            if known.text != row[place]:
+                raise InvalidRequest(
+                    f"round trip from {one} to {other} has two times, in lines {known.line} and {number}"
+                )
+    if not 2 <= len(spellings) <= SITES_MAX:
+        raise InvalidRequest(f"round trips need 2 to {SITES_MAX} sites, and name {len(spellings)}")
+    return _Written(list(spellings.values()), cells, name_and_unit(header[place])[1] if header else "")
+
+
+def _column_of_times(header: Sequence[str], ends: tuple[int, int]) -> int:
+    """The place of the round trips in a list. Of several figures for each pair, that is the usual one."""
+    titles = {place: name_and_unit(cell) for place, cell in enumerate(header) if place not in ends}
+    words = {place: {*name.split("_"), unit} for place, (name, unit) in titles.items()}
+    found = list(words)
+    for wanted in _TIME_WORDS:
+        found = [place for place in found if words[place] & wanted] or found
+    if len(found) != 1:
+        raise InvalidRequest(f"round trips need one column 'rtt_ms', and have {', '.join(header)[:200]}")
+    if re.search("one_?way", titles[found[0]][0]):
+        raise InvalidRequest(f"round trips: {header[found[0]]!r} is one way; give the times there and back")
+    return found[0]
+
+
+def _of_matrix(rows: Sequence[_Row]) -> _Written:
+    corner, *names = rows[0].cells if rows else [""]
+    while names and not names[-1]:
+        names.pop()
+    labels = [row.cells[0] for row in rows[1:]]
+    if labels and all(_is_time(one) and (one not in names or _is_time(corner)) for one in labels):
+        raise InvalidRequest("round trips need the names of the sites in the first row and column")
+    if corner and len(rows) == len(names) + 2 and corner in labels:
+        # R writes no cell above the names of the rows.
+        corner, names = "", [corner, *names]
+    if not 2 <= len(names) <= SITES_MAX:
+        raise InvalidRequest(f"round trips need 2 to {SITES_MAX} sites in the first row, not {len(names)}")
+    if len(set(names)) < len(names) or "" in names:
+        raise InvalidRequest(f"round trips need distinct names in the first row, not {quoted(rows[0].text)}")
+    cells: dict[tuple[str, str], _Cell] = {}
+    missing = dict.fromkeys(names)
+    spellings = {name.casefold(): name for name in names}
+    for number, _, (written, *times) in rows[1:]:
+        name = written if written in names else spellings.get(written.casefold(), "")
+        if not name:
+            raise InvalidRequest(f"round trips have a row for {quoted(written)}, and no such column")
+        if name not in missing:
+            raise InvalidRequest(f"round trips have two rows for {name!r}")
+        if any(times[len(names) :]):
+            raise InvalidRequest(f"round trips of {name!r}: {len(times)} cells for {len(names)} sites")
+        del missing[name]
+        for other, text in zip(names, times, strict=False):
+            if text.lower() not in _NOTHING:
+                cells[name, other] = _Cell(text, number)
+    if missing:
+        raise InvalidRequest(f"round trips have a column for {next(iter(missing))!r}, and no such row")
+    return _Written(names, cells, name_and_unit(corner)[1])
+
+
+def _check_points(cells: Mapping[tuple[str, str], _Cell]) -> None:
     """Raise InvalidRequest where a point or comma may part thousands."""
-    every = [(name, cell) for name, row in cells.items() for cell in row]
-    has_commas = any("," in cell for _, cell in every)
-    for name, cell in every:
-        if (has_commas and "." in cell) or re.fullmatch(r"1,[0-5]\d\d", cell):
-            raise InvalidRequest(f"round trips of {name!r}: {cell!r} may be a fraction or a thousand")
+    has_commas = any("," in cell.text for cell in cells.values())
+    for (name, _), (text, _) in cells.items():
+        if re.fullmatch(r"1,[0-5]\d\d ?(ms)?", text) or (has_commas and re.match(r"[1-9]\d*\.\d{3}", text)):
+            raise InvalidRequest(f"round trips of {name!r}: {text!r} may be a fraction or a thousand")
 
 
-def _time(cell: str, back: str, one: str, other: str) -> float:
-    """Of one way; ``back`` is the cell of the way back."""
-    if cell.lower() in _NOTHING:
+def _time_ms(written: _Written, one: str, other: str) -> float:
+    cell = written.cells.get((one, other)) or written.cells.get((other, one))
+    if cell is None:
         if one == other:
             return WITHIN_MS
-        cell = back
-    if cell.lower() in _NOTHING:
         raise InvalidRequest(f"round trip from {one} to {other} is missing")
-    found = _TIME.fullmatch(cell)
-    time_ms = float(found[1].replace(",", ".")) if found else -1
+    time_ms = -1.0
+    if (found := _TIME.fullmatch(cell.text)) and _is_time(cell.text):
+        per_s = UNITS_PER_S.get(unit_of(found[2]) or written.unit, 1000)
+        time_ms = round(float(found[1].replace(",", ".")) * 1000 / per_s, 9)
     if not 0 <= time_ms <= ROUND_TRIP_MS_MAX:
         raise InvalidRequest(
-            f"round trip from {one} to {other}: {cell!r} is no time from 0 to {ROUND_TRIP_MS_MAX} ms"
+            f"round trip from {one} to {other}: {quoted(cell.text)} is no time from 0 to "
+            f"{ROUND_TRIP_MS_MAX} ms (line {cell.line})"
         )
     return time_ms

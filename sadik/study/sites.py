@@ -30,10 +30,10 @@ from sadik.sim.load import Load, Mixed
 from sadik.sim.testbed import Testbed, measure, steady
 from sadik.study.interface import Cell, Options, Plot, Table
 from sadik.study.intervals import Estimate, mean_of, quantile_of, ratio_of, share_of
-from sadik.study.round_trips import RoundTrips, read_round_trips
+from sadik.study.round_trips import RoundTrips, read_round_trips, skipped_lines
 
 SECONDS: Final = 200
-INPUT: Final = "round trips in ms as CSV: names of sites in the first row and column, a number for each pair"
+INPUT: Final = "round trips in ms as CSV: a matrix with the names of the sites, or lines of from,to,ms"
 NODES: Final = 2
 """At each site."""
 OTHER_NODES: Final = (1, 3)
@@ -152,7 +152,7 @@ def run(options: Options) -> Table:
         "distribution": Table(("quorum", "share", "read_ms", "write_ms"), curves),
     }
     note = f"Plots without an axis of sites are of {', '.join(chosen.names)}."
-    return Table(table.columns, table.rows, [note], parts)
+    return Table(table.columns, table.rows, [note, *skipped_lines(options.input)], parts)
 
 
 def _figures(runs: Sequence[_Found]) -> list[Estimate]:

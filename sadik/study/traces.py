@@ -15,7 +15,6 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
 from hashlib import blake2b
 from itertools import chain
-from math import isfinite
 from pathlib import Path
 from typing import IO, Final, NamedTuple, cast
 
@@ -24,19 +23,26 @@ import zstandard
 from sadik.decoding import UTF16_MARKS
 from sadik.errors import InvalidRequest
 from sadik.sim.playback import OPERATIONS
+from sadik.study.csv_files import DELIMITERS, UNITS_PER_S, Skipped, name_and_unit, quoted
+from sadik.study.trace_cells import Times, whole_number
 
 _TWITTER: Final = ("timestamp", "key", "key_size", "value_size", "client_id", "operation", "ttl")
 """The columns of a trace without a header."""
+_RECORDED: Final = (*_TWITTER, "site")
+"""The columns of ``sadik record``. A part of such a file may lack the header."""
 _NEEDED: Final = ("timestamp", "key", "operation")
+_NUMBERS: Final = ("key_size", "value_size", "op_count")
 _NAMES: Final = {
-    "time": "timestamp",
-    "op_time": "timestamp",
-    "anonymized_key": "key",
-    "size": "value_size",
-    "client": "client_id",
-    "op": "operation",
+    "timestamp": ("timestamp", "op_time", "time", "ts", "time_stamp", "datetime", "date_time"),
+    "key": ("key", "anonymized_key"),
+    "operation": ("operation", "op", "command", "cmd"),
+    "key_size": ("key_size", "keysize", "key_bytes"),
+    "value_size": ("value_size", "size", "valuesize", "value_bytes", "bytes"),
+    "op_count": ("op_count",),
+    "client_id": ("client_id", "client", "clientid"),
+    "site": ("site",),
 }
-"""Other names of columns."""
+"""The columns that are read, and the names that a header may have for each. An earlier name counts first."""
 _WORDS: Final = {
     **{word: word for word in OPERATIONS},
     "get_lease": "get",
@@ -45,8 +51,12 @@ _WORDS: Final = {
 }
 _PACKED: Final = {b"PK\x03\x04": "zip", b"BZh": "bzip2", b"\xfd7zXZ": "xz"}
 _LINE_MAX: Final = 100_000
-_SECONDS_MAX: Final = 1e11
-"""Unix times in milliseconds are greater."""
+_COMMENT: Final = "#"
+_UNIX_S_MIN: Final = 1e9
+"""An earlier time counts from the beginning of its trace, so its size does not show its unit."""
+_TITLES_MAX: Final = 30
+_TITLE_CELLS_MAX: Final = 3
+"""A line with more cells is a header, even if its names are unknown."""
 
 
 class Line(NamedTuple):
@@ -68,12 +78,14 @@ class Trace(NamedTuple):
         is_cut: The file has more.
         is_coarse: All times are whole seconds.
         last_share: The part of the last second's requests that ``lines`` has, if times are whole seconds.
+        notes: Sentences on the lines that were skipped, and on a unit that was assumed.
     """
 
     lines: list[Line]
     is_cut: bool
     is_coarse: bool
     last_share: float = 1.0
+    notes: Sequence[str] = ()
 
 
 def read_trace(path: str, count: int, sample: float = 1.0) -> Trace:
@@ -84,10 +96,11 @@ def read_trace(path: str, count: int, sample: float = 1.0) -> Trace:
     Raises:
         InvalidRequest: The file cannot be read, or is no trace. The text names the file, and the line.
     """
+    reader = _Reader()
     try:
         with ExitStack() as stack:
             file = sys.stdin.buffer if path == "-" else stack.enter_context(Path(path).open("rb"))
-            found = _first(_lines(_rows(stack.enter_context(_text(file, stack)))), count, sample)
+            found = _first(reader.lines(stack.enter_context(_text(file, stack))), count, sample)
     except InvalidRequest as error:
         raise InvalidRequest(f"{path}: {error}") from None
     except (gzip.BadGzipFile, EOFError, zlib.error, zstandard.ZstdError) as error:
@@ -96,7 +109,7 @@ def read_trace(path: str, count: int, sample: float = 1.0) -> Trace:
         raise InvalidRequest(f"cannot read {path}: {error.strerror}") from None
     if not found.lines:
         raise InvalidRequest(f"{path} has no requests" + (" of the sampled keys" if sample < 1 else ""))
-    return found
+    return found._replace(notes=reader.notes(found.lines[0].time_s))
 
 
 def _first(lines: Iterator[tuple[Line, int]], count: int, sample: float) -> Trace:
@@ -141,81 +154,178 @@ def _text(file: IO[bytes], stack: ExitStack) -> IO[str]:
     return io.TextIOWrapper(source, encoding, errors="backslashreplace")
 
 
-def _rows(text: IO[str]) -> Iterator[tuple[int, list[str]]]:
-    """The number and the cells of each line that is neither blank nor a comment."""
-    delimiter = ""
+def _numbered(text: IO[str]) -> Iterator[tuple[int, str]]:
+    """The number and the text of each line that is not blank."""
     for number, whole in enumerate(iter(lambda: text.readline(_LINE_MAX), ""), 1):
         if len(whole) == _LINE_MAX or "\0" in whole:
             raise InvalidRequest(f"line {number} is no text of a CSV file; binary traces cannot be read")
         # Files that were put together have further byte order marks.
         line = whole.strip("\ufeff \n")
-        if line.strip(",;\t") and not line.startswith("#") and not re.fullmatch("sep=.", line):
-            delimiter = delimiter or max(",;\t", key=line.count)
-            cells = line.split(delimiter)
-            if line.count('"') > 1:
-                cells = next(csv.reader([line], delimiter=delimiter, skipinitialspace=True))
-            yield number, [cell.strip() for cell in cells]
+        if line.strip(DELIMITERS + ' "') and not re.fullmatch('"?sep=."?', line):
+            yield number, line
 
 
-def _lines(rows: Iterator[tuple[int, list[str]]]) -> Iterator[tuple[Line, int]]:
-    """Each line, and the number of requests that it stands for."""
-    first = next(rows, None)
-    if first is None:
-        return
-    header = first[1] if _is_header(first[1]) else None
-    columns = _TWITTER if header is None else _columns(header)
-    for number, cells in rows if header else chain([first], rows):
-        if cells == header:
-            continue
-        if header is None and len(cells) > len(columns):
-            # Some of Twitter's keys have commas.
-            cells = [cells[0], ",".join(cells[1:-5]), *cells[-5:]]
+def _cells(line: str, delimiter: str) -> list[str]:
+    cells = line.split(delimiter)
+    if line.count('"') > 1:
+        cells = next(csv.reader([line], delimiter=delimiter, skipinitialspace=True))
+    return [cell.strip() for cell in cells]
+
+
+def _split(line: str) -> tuple[str, list[str]]:
+    """The delimiter that a line has most often, and its cells."""
+    delimiter = max(DELIMITERS, key=re.sub(r'"[^"]*"', "", line).count)
+    return delimiter, _cells(line, delimiter)
+
+
+def _places(header: Sequence[str]) -> dict[str, list[int]]:
+    """For each column that is read and that a header has, the places of its best name."""
+    ranks: dict[str, dict[tuple[int, bool], list[int]]] = {}
+    for place, (name, unit) in enumerate(map(name_and_unit, header)):
+        word = f"{name}_bytes".lstrip("_") if unit == "bytes" and name in ("", "key", "value") else name
+        for column, names in _NAMES.items():
+            if word in names:
+                ranks.setdefault(column, {}).setdefault((names.index(word), bool(unit)), []).append(place)
+    return {column: places[min(places)] for column, places in ranks.items()}
+
+
+def _needed(cells: Sequence[str]) -> int:
+    """How many of the needed columns a line names."""
+    return len(_places(cells).keys() & _NEEDED)
+
+
+def _has_operation(cells: Sequence[str]) -> bool:
+    return any(cell.lower() in _WORDS for cell in cells)
+
+
+class _Reader:
+    """Reads the lines of one file. The first line of the table gives the delimiter and the columns."""
+
+    def __init__(self) -> None:
+        self._skipped = Skipped()
+        self._times = Times("")
+        self._delimiter = ","
+        self._header: list[str] = []
+        self._columns: Sequence[str] = _TWITTER
+
+    def lines(self, text: IO[str]) -> Iterator[tuple[Line, int]]:
+        """Each line, and the number of requests that it stands for."""
+        rest = _numbered(text)
+        for number, line in chain(self._begin(rest), rest):
+            cells = _cells(line, self._delimiter)
+            if cells == self._header:
+                self._skipped.add("repeated headers", number, line)
+            elif line.startswith(_COMMENT) and not self._is_request(cells):
+                self._skipped.add("comments", number, line)
+            else:
+                found, count = self._request(number, cells)
+                if not count:
+                    self._skipped.add("lines with an op_count of 0", number, line)
+                yield found, count
+
+    def notes(self, first_s: float) -> tuple[str, ...]:
+        """What was skipped or assumed until now, in a trace that begins at this time."""
+        notes = self._skipped.notes("the trace")
+        if self._times.is_guessed and self._times.form != "seconds":
+            return (*notes, f"The timestamps were read as Unix times in {self._times.form}.")
+        if self._times.is_guessed and self._header and first_s < _UNIX_S_MIN:
+            return (*notes, "The timestamps were read as seconds. A column timestamp_ms has milliseconds.")
+        return notes
+
+    def _begin(self, lines: Iterator[tuple[int, str]]) -> list[tuple[int, str]]:
+        """Read the titles and the header. Returns the first request if there is no header."""
+        titles: list[tuple[int, str]] = []
+        for number, line in lines:
+            self._delimiter, cells = _split(line)
+            if _needed(cells) == len(_NEEDED):
+                self._read_header(number, cells)
+                return []
+            if line.startswith(_COMMENT):
+                self._skipped.add("comments", number, line)
+            elif (len(cells) > 2 and _has_operation(cells)) or len(titles) == _TITLES_MAX:
+                self._check_titles(titles, is_request=_has_operation(cells))
+                if len(cells) == len(_RECORDED) and _has_operation(cells[5:6]) and cells[-1]:
+                    self._columns = _RECORDED
+                return [(number, line)]
+            else:
+                titles.append((number, line))
+                self._skipped.add("titles", number, line)
+        self._check_titles(titles, is_request=False)
+        return []
+
+    def _check_titles(self, titles: Sequence[tuple[int, str]], *, is_request: bool) -> None:
+        """Raise InvalidRequest if a line above the first request is a part of the table, or none follows."""
+        for number, line in titles:
+            delimiter, cells = _split(line)
+            filled = sum(map(bool, cells))
+            if filled > 2 and cells[0][:1].isdigit():
+                self._delimiter = delimiter
+                self._request(number, cells)
+            elif _needed(cells) > 1 or filled + _needed(cells) > _TITLE_CELLS_MAX:
+                self._read_header(number, cells)
+        if titles and not is_request:
+            number, line = titles[0]
+            cause = "is neither a header nor a request with commas, semicolons or tabs between its cells"
+            raise InvalidRequest(f"line {number} {cause}: {quoted(line)}")
+
+    def _read_header(self, number: int, cells: list[str]) -> None:
+        places = _places(cells)
+        for name in _NEEDED:
+            if len(places.get(name, ())) != 1:
+                has = ", ".join(cells)[:200]
+                raise InvalidRequest(f"line {number}: the header needs one column {name!r}, and has {has}")
+        names = {found[0]: name for name, found in places.items()}
+        self._header = cells
+        self._columns = [names.get(place, quoted(cell)) for place, cell in enumerate(cells)]
+        unit = name_and_unit(cells[places["timestamp"][0]])[1]
+        self._times = Times(unit if unit in UNITS_PER_S else "")
+
+    def _request(self, number: int, cells: list[str]) -> tuple[Line, int]:
         try:
-            if len(cells) != len(columns):
-                raise InvalidRequest(
-                    f"it has {len(cells)} of the {len(columns)} columns {', '.join(columns)}"
-                )
-            yield _line(dict(zip(columns, cells, strict=True)))
+            return self._line(self._named(cells))
         except InvalidRequest as error:
             raise InvalidRequest(f"line {number}: {error}") from None
 
+    def _is_request(self, cells: Sequence[str]) -> bool:
+        """Whether a line that begins like a comment is a request, because a name may begin so."""
+        if self._columns[0] in ("timestamp", "operation", *_NUMBERS):
+            return False
+        named = dict(zip(self._columns, cells, strict=False))
+        return _has_operation(cells[1:]) or named.get("timestamp", "")[:1].isdigit()
 
-def _name(cell: str) -> str:
-    name = re.sub(r"[ -]", "_", cell.lower())
-    return _NAMES.get(name, name)
+    def _named(self, cells: list[str]) -> dict[str, str]:
+        columns = self._columns
+        while len(cells) > len(columns) and not cells[-1] and not _has_operation(cells[-2:-1]):
+            cells.pop()
+        if columns is _TWITTER and len(cells) > len(columns):
+            # Some of Twitter's keys have commas.
+            cells = [cells[0], self._delimiter.join(cells[1:-5]), *cells[-5:]]
+        if len(cells) > len(columns):
+            raise InvalidRequest(
+                f"it has {len(cells)} cells for {len(columns)} columns; "
+                f"a cell with {self._delimiter!r} needs quotes"
+            )
+        if any(name in _NAMES for name in columns[len(cells) :]):
+            advice = "" if self._header else "; other columns need a header"
+            if cells[-1].startswith('"'):
+                advice = "; a cell in quotes must end in its line"
+            raise InvalidRequest(
+                f"it has {len(cells)} of the {len(columns)} columns {', '.join(columns)}{advice}"
+            )
+        return dict(zip(columns, cells, strict=False))
 
-
-def _is_header(cells: Sequence[str]) -> bool:
-    return not cells[0][:1].isdigit() and any(_name(cell) in _NEEDED for cell in cells)
-
-
-def _columns(header: Sequence[str]) -> list[str]:
-    columns = [_name(cell) for cell in header]
-    for name in _NEEDED:
-        if columns.count(name) != 1:
-            raise InvalidRequest(f"the header needs one column {name!r}, and has {', '.join(header)[:200]}")
-    return columns
-
-
-def _line(cells: dict[str, str]) -> tuple[Line, int]:
-    operation = _WORDS.get(cells["operation"].lower())
-    if operation is None:
-        raise InvalidRequest(f"the operation {cells['operation'][:40]!r} is none of {', '.join(OPERATIONS)}")
-    try:
-        time_s = float(cells["timestamp"].replace(",", "."))
-    except ValueError:
-        time_s = -1
-    if not (isfinite(time_s) and 0 <= time_s < _SECONDS_MAX):
-        raise InvalidRequest(f"the timestamp {cells['timestamp'][:40]!r} is no time in seconds")
-    key, client, site = (cells.get(name, "") for name in ("key", "client_id", "site"))
-    if not key:
-        raise InvalidRequest("the key is empty")
-    sizes = _number(cells, "key_size", len(key)), _number(cells, "value_size", 100)
-    return Line(time_s, key, *sizes, client, operation, site), _number(cells, "op_count", 1)
-
-
-def _number(cells: dict[str, str], name: str, default: int) -> int:
-    cell = cells.get(name, "")
-    if cell and not (cell.isascii() and cell.isdigit() and len(cell) < 19):
-        raise InvalidRequest(f"{name} {cell[:40]!r} is no whole number")
-    return int(cell) if cell else default
+    def _line(self, cells: dict[str, str]) -> tuple[Line, int]:
+        operation = _WORDS.get(cells["operation"].lower())
+        if operation is None:
+            raise InvalidRequest(
+                f"the operation {quoted(cells['operation'])} is none of {', '.join(OPERATIONS)}"
+            )
+        time_s = self._times.seconds(cells["timestamp"])
+        key, client, site = (cells.get(name, "") for name in ("key", "client_id", "site"))
+        if not key:
+            raise InvalidRequest("the key is empty")
+        key_bytes, value_bytes, count = (
+            whole_number(name, cells.get(name, ""), default)
+            for name, default in zip(_NUMBERS, (len(key), 100, 1), strict=True)
+        )
+        return Line(time_s, key, key_bytes, value_bytes, client, operation, site), count

@@ -30,7 +30,7 @@ def test_wrong_words_are_named(words, complaint):
 
 def test_quorums_are_compared_on_round_trips_of_ones_own():
     words = ["w=Local,each", "per-s=20", "keys=10"]
-    local, each = compare.run(Options(effort=0.2, repetitions=1, vary=words, input=SITES)).column(
-        "write_mean_ms"
-    )
+    table = compare.run(Options(effort=0.2, repetitions=1, vary=words, input=b"Monday\n" + SITES))
+    assert table.notes[-1].startswith("Skipped titles in the round trips: 1.")
+    local, each = table.column("write_mean_ms")
     assert local < 30 < 60 < each

@@ -51,7 +51,8 @@ def test_all_quorums_run_unless_some_are_named(run) -> None:
     lines = ["0.5,k,10,1,get,", "9999.5,k,90000,1,set,", "10000,k,10,1,get,"]
     table = run(lines, "w=2", sites=None)
     assert table.column("setting") == ["r=1", "r=2", "r=3"]
-    assert [note.split(" s ")[0] for note in table.notes[1:]] == [
+    assert table.notes[-1].startswith("The timestamps were read as seconds.")
+    assert [note.split(" s ")[0] for note in table.notes[1:-1]] == [
         "Pauses of more than 2",
         "Values of more than 60,000 bytes were shortened to that size: 1.",
     ]

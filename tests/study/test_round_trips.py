@@ -5,9 +5,10 @@ from __future__ import annotations
 import pytest
 
 from sadik.errors import InvalidRequest
-from sadik.study.round_trips import WITHIN_MS, read_round_trips
+from sadik.study.round_trips import WITHIN_MS, read_round_trips, skipped_lines
 
 PLAIN = "site,ams,fra,nyc\nams,0.4,5.5,82\nfra,5.5,0.4,87\nnyc,82,87,0.4\n"
+LIST = "from,to,ms\nams,fra,5.5\nams,nyc,82\nnyc,fra,87\n"
 MEANT = (["ams", "fra", "nyc"], [[0.4, 5.5, 82], [5.5, 0.4, 87], [82, 87, 0.4]])
 
 
@@ -25,6 +26,7 @@ def with_decimal_commas(delimiter: str) -> str:
         PLAIN.replace("0.4", '"0,4"').replace("5.5", '"5,5"'),
         PLAIN.replace("0.4", ""),
         PLAIN.replace("0.4", "-"),
+        PLAIN.replace("0.4", "NaN"),
         PLAIN.replace("\n", ",\n") + ",,,,\n",
         PLAIN.replace("82", "8.2E+01").replace("\nams", "\nAMS"),
         PLAIN.replace("82", "82 ms").replace("5.5", "5.5ms"),
@@ -32,6 +34,20 @@ def with_decimal_commas(delimiter: str) -> str:
         "\n" + "\n".join(PLAIN.split("\n")[i] for i in (0, 3, 1, 2)),
         "site,ams,fra,nyc\nams\nfra,5.5\nnyc,82,87,\n",
         "site,ams,fra,nyc\nams,,5.5,82\nfra,,,87\nnyc,,,\n",
+        "Round trips, measured on Monday, by ping\n\n# in ms\n" + PLAIN + "Source: our monitoring\n",
+        "Round trips, in ms\n" + with_decimal_commas(";"),
+        PLAIN.replace("site", "#"),
+        PLAIN.replace("site,", ""),
+        "," + PLAIN.replace("\n", "\n,"),
+        "| | ams | fra | nyc |\n|---|--:|--:|--:|\n| ams | | 5.5 | 82 |\n| fra | | | 87 |\n| nyc | | | |\n",
+        PLAIN.replace("82", "0.082 s").replace("0.4", "400 µs"),
+        LIST,
+        LIST.partition("\n")[2],
+        "Monday\n# " + LIST + "fra,AMS,5.5\nams,ams,0.4\n",
+        LIST.replace(",", ";").replace(".", ","),
+        LIST.replace("from,to,ms", "site a,site b,round trip"),
+        "rtt_s,src,dst\n0.0055,ams,fra\n0.082,ams,nyc\n0.087,fra,nyc\n",
+        "source,target,min_ms,avg_ms,loss\nams,fra,5,5.5,0\nams,nyc,80,82,0\nfra,nyc,85,87,0\n",
     ],
 )
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
@@ -50,16 +66,24 @@ def test_one_table_in_many_forms(text: str, encoding: str) -> None:
         (b"site a b\na 0 1\nb 1 0\n", "commas, semicolons or tabs"),
         (b"site,a,b\na,0,1\n", "a column for 'b', and no such row"),
         (b"site,a,b\na,0,1\nb,1,0\nc,1,1\n", "a row for 'c', and no such column"),
-        (b"from,to,ms\na,b,5\n", "a row for 'a', and no such column"),
+        (b"from,to,ms\na,b,5\na,c,5\n", "from b to c is missing"),
+        (b"from,to,ms\na,b,5\na,b,6\n", "from a to b has two times, in lines 2 and 3"),
+        (b"from,to,ms\na,b,far\n", r"'far' is no time from 0 to 1500 ms \(line 2\)"),
+        (b"from,to,ms\na,b,5,5\n", "line 2: 4 cells for 3 columns"),
+        (b"from,to,ms\na,,5\n", "line 2: a site has no name"),
+        (b"from,to,min,max\na,b,5,6\n", "need one column 'rtt_ms', and have from, to, min, max"),
+        (b"from,to,one_way_ms\na,b,5\n", "'one_way_ms' is one way"),
+        (b"0,5,7\n5,0,9\n7,9,0\n", "need the names of the sites"),
+        (b'{"a": {"b": 5}}', "are JSON"),
         (b"site,a,b\na,0,1\na,1,0\n", "two rows for 'a'"),
         (b"site,a,b\na,0,1,5\nb,1,0\n", "round trips of 'a': 3 cells for 2 sites"),
         (b"site,a,b\na,0,\nb,,0\n", "from a to b is missing"),
         (b"site,a,b\na,0,near\nb,1,0\n", "from a to b: 'near' is no time"),
-        (b"site,a,b\na,0,nan\nb,1,0\n", "from a to b: 'nan' is no time"),
+        (b"site,a,b\na,0,inf\nb,1,0\n", "from a to b: 'inf' is no time"),
         (b"site,a,b\na,0,-1\nb,1,0\n", "from a to b: '-1' is no time"),
         (b"site,a,b\na,0,1501\nb,1,0\n", "from a to b: '1501' is no time from 0 to 1500 ms"),
         (b"site;a;b\na;0,4;1.200\nb;1;0\n", "of 'a': '1.200' may be a fraction or a thousand"),
-        (b'site,a,b\na,0,"1,200"\nb,1,0\n', "of 'a': '1,200' may be a fraction or a thousand"),
+        (b'site,a,b\na,0.4,"1,200"\nb,1,0\n', "of 'a': '1,200' may be a fraction or a thousand"),
         ("site,a,é\na,0,1\né,1,0\n".encode("cp1252"), "is not UTF-8 in line 1: save it as UTF-8"),
         (b"PK\x03\x04rest", "are a spreadsheet: save it as CSV"),
         (b"\xff\xfe\x00", "UTF-8"),
@@ -69,3 +93,22 @@ def test_what_is_no_table_of_round_trips_is_told_in_a_line(data: bytes, said: st
     with pytest.raises(InvalidRequest, match=said) as caught:
         read_round_trips(data)
     assert "\n" not in str(caught.value)
+
+
+def test_each_way_of_a_list_has_its_own_time() -> None:
+    assert read_round_trips(b"a,b,5\nb,a,7\n") == (["a", "b"], [[0.4, 5], [7, 0.4]])
+
+
+@pytest.mark.parametrize("names", [("1", "2"), ("#1", "#2"), ("from", "to")])
+def test_a_site_may_have_any_name(names: tuple[str, str]) -> None:
+    text = "site,{0},{1}\n{0},0.4,5\n{1},5,0.4\n".format(*names)
+    assert read_round_trips(text.encode()) == (list(names), [[0.4, 5], [5, 0.4]])
+
+
+def test_skipped_lines_are_counted() -> None:
+    assert skipped_lines(PLAIN.encode()) == skipped_lines(None) == []
+    assert skipped_lines(f"Monday\n{LIST}#ams,sfo,123\n#fra,sfo,128\nBy ping\n".encode()) == [
+        "Skipped titles in the round trips: 1. The first is line 1: 'Monday'.",
+        "Skipped comments in the round trips: 2. The first is line 6: '#ams,sfo,123'.",
+        "Skipped notes in the round trips: 1. The first is line 8: 'By ping'.",
+    ]

@@ -42,6 +42,14 @@ FORMS = {
     "comments and blank lines": b"# mine\n\n" + TWITTER + b"\n",
     "two files": b"".join(codecs.BOM_UTF8 + HEADER + line for line in TWITTER.splitlines(True)),
     "out of order": b"".join(reversed(TWITTER.splitlines(True))),
+    "title": b"Requests of Monday\n\n" + TWITTER,
+    "titles and header": b"Monday, Paris, cluster 2, by hand\n2026-01-05;;\n" + HEADER + TWITTER,
+    "header as a comment": b"# " + HEADER + TWITTER,
+    "last comma": TWITTER.replace(b"\n", b",\n"),
+    "no ttl": b"0,ns:u:aaa,8,120,7,get\n1,ns:u:bbb,8,35,9,set\n",
+    "floats of pandas": b"0.0,ns:u:aaa,8.0,1.2e2,7,get,0\n1.0,ns:u:bbb,8.0,35.00,9,set,3600\n",
+    "units": b"ts (ms)|Key|KeyBytes|Size in bytes|ClientId|cmd\n"
+    b"0|ns:u:aaa|8|120 B|7|get\n1000|ns:u:bbb|8|35|9|set",
     "gzip": gzip.compress(codecs.BOM_UTF8 + TWITTER),
     "zstd": b"".join(map(zstandard.compress, TWITTER.splitlines(True))),
 }
@@ -49,7 +57,76 @@ FORMS = {
 
 @pytest.mark.parametrize("form", FORMS)
 def test_forms_of_one_trace(read, form: str) -> None:
-    assert read(FORMS[form]) == Trace(LINES, is_cut=False, is_coarse=True)
+    assert read(FORMS[form])._replace(notes=()) == Trace(LINES, is_cut=False, is_coarse=True)
+
+
+@pytest.mark.parametrize(
+    ("column", "cell", "time_s"),
+    [
+        ("time", "12.3456", 12.3456),
+        ("time", "12,345", 12.345),
+        ("time", "1,800,000,000.25", 1_800_000_000.25),
+        ("time", "1.800.000.000,25", 1_800_000_000.25),
+        ("time", "1 800", 1800),
+        ("time", "1800000000250", 1_800_000_000.25),
+        ("time", "1800000000250000", 1_800_000_000.25),
+        ("time", "1800000000250000000", 1_800_000_000.25),
+        ("time", "250 ms", 0.25),
+        ("timestamp_ms", "250", 0.25),
+        ("Time [µs]", "250000", 0.25),
+        ("time", "2027-01-15T08:00:00.250Z", 1_800_000_000.25),
+        ("time", "2027-01-15 09:00:00,250+01:00", 1_800_000_000.25),
+        ("time", "2027/01/15 08:00:00.250000000 UTC", 1_800_000_000.25),
+        ("time", "2027-01-15 08:00:00", 1_800_000_000),
+    ],
+)
+def test_forms_of_a_time(read, column: str, cell: str, time_s: float) -> None:
+    (line,) = read(f"{column};key;op\n{cell};k;get\n".encode()).lines
+    assert line.time_s == pytest.approx(time_s, abs=1e-6, rel=0)
+
+
+@pytest.mark.parametrize(
+    ("cell", "size"),
+    [("10.0", 10), ("10,0", 10), ("1,200", 1200), ("1.200", 1200), ("1 000", 1000), ("NA", 100)],
+)
+def test_forms_of_a_size(read, cell: str, size: int) -> None:
+    assert read(f"time;key;op;size\n0;k;get;{cell}\n".encode()).lines[0].value_bytes == size
+
+
+def test_a_key_may_begin_like_a_comment(read) -> None:
+    found = read(b"key,op,time_s\n#python,get,0.5\n# lunch, as usual, is quiet\n#rust,set,1\n")
+    assert [one.key for one in found.lines] == ["#python", "#rust"]
+    assert found.notes == (
+        "Skipped comments in the trace: 1. The first is line 3: '# lunch, as usual, is quiet'.",
+    )
+
+
+def test_skipped_lines_and_assumed_units_are_told(read) -> None:
+    header = b"time,key,op,op_count\n"
+    data = (
+        b"Monday\nParis\n"
+        + header
+        + b"#1,k,get,1\n1800000000250,k,get,0\n"
+        + header
+        + b"1800000000251,k,get,1"
+    )
+    assert read(data).notes == (
+        "Skipped titles in the trace: 2. The first is line 1: 'Monday'.",
+        "Skipped comments in the trace: 1. The first is line 4: '#1,k,get,1'.",
+        "Skipped lines with an op_count of 0 in the trace: 1. The first is line 5: '1800000000250,k,get,0'.",
+        "Skipped repeated headers in the trace: 1. The first is line 6: 'time,key,op,op_count'.",
+        "The timestamps were read as Unix times in milliseconds.",
+    )
+    assert "were read as seconds" in read(b"time,key,op\n250,k,get\n").notes[0]
+    assert read(TWITTER).notes == read(b"time_s,key,op\n250,k,get\n").notes == ()
+
+
+def test_a_recorded_trace_keeps_its_sites_without_the_header(read) -> None:
+    assert read(b"0,k,1,5,n1:7,set,60,paris\n").lines == [Line(0, "k", 1, 5, "n1:7", "set", "paris")]
+
+
+def test_a_further_column_with_a_similar_name_is_skipped(read) -> None:
+    assert read(b"time_ms,cmd,time,key,op\n7,EXISTS,2,k,get\n").lines == [Line(2, "k", 1, 100, "", "get", "")]
 
 
 def test_standard_input(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -68,7 +145,7 @@ def test_a_line_of_meta_stands_for_several_requests(read) -> None:
 
 
 def test_three_columns_are_enough(read) -> None:
-    assert read(b"op;time;key\nget;0,25;abc\n") == Trace(
+    assert read(b"op;time (s);key\nget;0,25;abc\n") == Trace(
         [Line(0.25, "abc", 3, 100, "", "get", "")], False, False
     )
 
@@ -91,9 +168,25 @@ def test_a_sample_has_all_requests_of_some_keys(read) -> None:
         (HEADER, "has no requests"),
         (TWITTER + b"2,k,1\n", "line 3: it has 3 of the 7 columns timestamp, key,"),
         (TWITTER + b"2,k,1,1,1,scan,0\n", "line 3: the operation 'scan' is none of get,"),
-        (b"nan,k,1,1,1,get,0\n", "line 1: the timestamp 'nan' is no time in seconds"),
-        (b"1800000000000,k,1,1,1,get,0\n", "'1800000000000' is no time in seconds"),
-        (b"2026-01-01,k,1,1,1,get,0\n", "is no time in seconds"),
+        (b"2,k,1,1,1,scan,0\n" + TWITTER, "line 1: the operation 'scan' is none of get,"),
+        (b"key,op,time\n#tag,scan,1\n", "line 2: the operation 'scan'"),
+        (b"nan,k,1,1,1,get,0\n", "line 1: the timestamp 'nan' is neither a number nor a time of ISO 8601"),
+        (b"01/02/2026 10:00,k,1,1,1,get,0\n", "is neither a number nor a time of ISO 8601; write"),
+        (b"2026-01-01,k,1,1,1,get,0\n", "'2026-01-01' has no time of day"),
+        (b"10:00:01,k,1,1,1,get,0\n", "'10:00:01' has no date"),
+        (b"-1,k,1,1,1,get,0\n", "'-1' is below 0"),
+        (b"2026-13-01T10:00,k,1,1,1,get,0\n", "month must be in 1..12"),
+        (TWITTER + b"1800000000000,k,1,1,1,get,0\n", "is in milliseconds, and earlier ones in seconds"),
+        (b"time,key,op\n2026-01-01T10:00Z,k,get\n2026-01-01T10:00,k,get\n", "without a zone, and earlier"),
+        (b"time_s,key,op\n1800000000000,k,get\n", "too great for a time in seconds"),
+        (b"0,k,1,10.5,1,get,0\n", "value_size '10.5' is no whole number"),
+        (b"0,k,1,1.000,1,get,0\n", "value_size '1.000' may be 1 or 1000"),
+        (b"0,k,get\n", "other columns need a header"),
+        (b"time,key,op\n0,a,b,get\n", "line 2: it has 4 cells for 3 columns; a cell with ',' needs quotes"),
+        (b'time,key,op\n0,"a\nb",get\n', "a cell in quotes must end in its line"),
+        (b"time key op\n0 k get\n", "line 1 is neither a header nor a request with commas"),
+        (b"Monday\nwhen,key,op\n0,k,get\n", "line 2: the header needs one column 'timestamp'"),
+        (b"a,b,c,d,e,f,g\n" + TWITTER, "line 1: the header needs one column 'timestamp'"),
         (b"0,k,1,-5,1,get,0\n", "value_size '-5' is no whole number"),
         (b"0,,1,5,1,get,0\n", "the key is empty"),
         (b"key,op,size,op_count,key_size\n1,GET,1,1,1\n", "the header needs one column 'timestamp'"),

@@ -1,0 +1,106 @@
+"""The times and sizes of a trace, as programs and spreadsheets write them."""
+
+from __future__ import annotations
+
+import re
+from datetime import UTC, datetime
+from typing import Final
+
+from sadik.errors import InvalidRequest
+from sadik.study.csv_files import UNITS_PER_S, quoted, unit_of
+
+_NUMBER: Final = re.compile(r"\+?((?:[0-9]+[.,]?[0-9]*|[.,][0-9]+)(?:[eE][+-]?[0-9]{1,2})?)\s*([^\W\d]*)")
+_GROUPED: Final = re.compile(r"[1-9][0-9]{0,2}([,.'’ \xa0\u202f])[0-9]{3}(?:\1[0-9]{3})*")
+_ISO: Final = re.compile(r"[0-9]{4}(?:[-/][0-9]{2}[-/][0-9]{2}[T ]|[0-9]{4}T)[0-9]{2}", re.I)
+_MISSING: Final = frozenset({"", "-", "na", "n/a", "nan", "null", "none", "\\n"})
+_SECONDS_MAX: Final = 1e11
+"""A Unix time in seconds is less, and one in a smaller unit is greater."""
+_WHOLE_MAX: Final = 10**18
+_WORDS: Final = {"s": "seconds", "ms": "milliseconds", "us": "microseconds", "ns": "nanoseconds"}
+
+
+class Times:
+    """Turns the timestamps of one trace into seconds.
+
+    Args:
+        unit: What the header says; empty if it names none.
+    Attributes:
+        is_guessed: The unit of some timestamp was taken from its size.
+        form: How the timestamps are written, in words; empty before the first one.
+    """
+
+    def __init__(self, unit: str) -> None:
+        self._unit = unit
+        self.is_guessed = False
+        self.form = ""
+
+    def seconds(self, cell: str) -> float:
+        """Raises InvalidRequest, also for a form that cannot be compared with that of earlier timestamps."""
+        time_s, form = self._read(cell)
+        if form != (self.form or form):
+            raise InvalidRequest(
+                f"the timestamp {quoted(cell)} is in {form}, and earlier ones in {self.form}"
+            )
+        self.form = form
+        return time_s
+
+    def _read(self, cell: str) -> tuple[float, str]:
+        text = cell
+        if grouped := _GROUPED.match(cell):
+            mark, rest = grouped[1], cell[grouped.end() :]
+            # A single point or comma parts the fraction.
+            is_fraction = mark in ".," and cell.count(".") + cell.count(",") == 1
+            if not is_fraction and not rest[:1].isdigit() and mark not in rest:
+                text = grouped[0].replace(mark, "") + rest
+        found = _NUMBER.fullmatch(text)
+        if found is None or (found[2] and unit_of(found[2]) not in UNITS_PER_S):
+            return _of_date(cell)
+        number = float(found[1].replace(",", "."))
+        if unit := unit_of(found[2]) or self._unit:
+            if number / UNITS_PER_S[unit] < _SECONDS_MAX:
+                return number / UNITS_PER_S[unit], "numbers with a unit"
+            raise InvalidRequest(f"the timestamp {quoted(cell)} is too great for a time in {_WORDS[unit]}")
+        self.is_guessed = True
+        for unit, per_s in UNITS_PER_S.items():
+            if number / per_s < _SECONDS_MAX:
+                return number / per_s, _WORDS[unit]
+        raise InvalidRequest(f"the timestamp {quoted(cell)} is too great for a Unix time")
+
+
+def _of_date(cell: str) -> tuple[float, str]:
+    if not _ISO.match(cell):
+        if re.match(r"[0-9]{1,2}:[0-9]{2}", cell):
+            cause = "has no date"
+        elif re.fullmatch(r"[0-9]{4}-[0-9]{2}-[0-9]{2}", cell):
+            cause = "has no time of day"
+        elif re.match(r"-[0-9.]", cell):
+            cause = "is below 0"
+        else:
+            cause = "is neither a number nor a time of ISO 8601"
+        raise InvalidRequest(f"the timestamp {quoted(cell)} {cause}; write 12.5, or 2026-01-31T09:00:12.5Z")
+    try:
+        time = datetime.fromisoformat(re.sub(r" ?(UTC|GMT|Z)$", "Z", cell.upper().replace("/", "-")))
+    except ValueError as error:
+        cause = "" if "isoformat" in str(error) else f": {error}"
+        raise InvalidRequest(f"the timestamp {quoted(cell)} is no time of ISO 8601{cause}") from None
+    if time.tzinfo is None:
+        return time.replace(tzinfo=UTC).timestamp(), "ISO 8601 without a zone"
+    return time.timestamp(), "ISO 8601 with a zone"
+
+
+def whole_number(name: str, cell: str, default: int) -> int:
+    """A size or a count, or the default where the cell has none. Raises InvalidRequest."""
+    if cell.isascii() and cell.isdigit() and len(cell) < 19:
+        return int(cell)
+    if cell.lower() in _MISSING:
+        return default
+    if re.fullmatch(r"[1-9][0-9]{0,2}[.,]000", cell):
+        small = cell[:-4]
+        raise InvalidRequest(f"{name} {cell!r} may be {small} or {small}000; write one of these")
+    grouped = _GROUPED.fullmatch(cell)
+    found = _NUMBER.fullmatch(cell.replace(grouped[1], "") if grouped else cell)
+    if found and (not found[2] or unit_of(found[2]) == "bytes"):
+        number = float(found[1].replace(",", "."))
+        if number.is_integer() and number < _WHOLE_MAX:
+            return int(number)
+    raise InvalidRequest(f"{name} {quoted(cell)} is no whole number from 0 to 10^18")
