@@ -39,7 +39,7 @@ help:
 	@echo 'make test-all real processes and many examples, too; what must pass before a merge'
 	@echo 'make check    ruff, mypy, and the rules of the tree'
 	@echo 'make audit    known holes of the packages that are installed here; asks pypi.org'
-	@echo 'make bench    micro benchmarks, and what grows with the data (TESTS=benchmarks/growth -k expire)'
+	@echo 'make bench    the four hot paths, then micro benchmarks and what grows with the data (TESTS=benchmarks/hot_paths)'
 	@echo 'make debug    kernels with every check on, and their tests; make build goes back'
 	@echo 'make torture  the tests that take minutes each'
 	@echo 'make mutants  known bugs planted one at a time: what notices each, after how many seeds (ARGS="--mutant Z4 --jobs 2")'
@@ -101,12 +101,16 @@ audit: build
 	$(PIP) pip-audit
 	$(BIN)/python -m pip_audit --skip-editable
 
-$(BENCH): $(TEST)
-	$(INSTALL) '.[bench]'
+$(BENCH): pyproject.toml tests/constraints.txt | build
+	$(INSTALL) '.[hot-paths]' --constraint tests/constraints.txt
 	@touch $@
 
+MEASURE := $(BIN)/python -m pytest --benchmark-enable --timeout 1800 --benchmark-columns median,iqr,rounds
+
+# pytest prints its tables at its end, so the hot paths have a run of their own.
 bench: build $(BENCH)
-	$(BIN)/python -m pytest $(or $(TESTS),benchmarks/micro benchmarks/growth) --benchmark-enable --timeout 1800
+	$(if $(TESTS),,$(MEASURE) benchmarks/hot_paths)
+	$(MEASURE) $(or $(TESTS),benchmarks/micro benchmarks/growth)
 
 debug: $(TEST)
 	@rm -f $(BUILT)

@@ -2,14 +2,13 @@
 
 Measured: batches of 1000 keys on 100 nodes with 256 vnodes each (25600 tokens, 0.3 MB, and 0.8 MB of lists
 once all are known), with and without zones; keys that come again (in cache) and keys always new.
-Against uhashring's closest call on the same numbers of nodes and vnodes (``range`` of three distinct nodes, a
-key at a time, from a string) and the plain twin. A batch's time divided by 1000 is the time of a key.
+Against the plain twin; ``benchmarks/hot_paths`` has uhashring. A batch's time divided by 1000 is the time
+of a key.
 Not measured: making the packed keys (the protocol parsers do), sending anything anywhere.
 """
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Callable
 from typing import Any
 
@@ -56,16 +55,6 @@ def test_keys_to_lists(benchmark: Any, zones: int) -> None:
     run, lists = lookup(make(zones))
     benchmark(run)
     benchmark.extra_info["checksum"] = int(lists.astype(np.uint64).sum())
-
-
-def test_keys_to_lists_by_uhashring(benchmark: Any) -> None:
-    uhashring = pytest.importorskip("uhashring")
-    ring = uhashring.HashRing(nodes=[f"node{i}" for i in range(NODES)], vnodes=VNODES)
-    keys = [key.decode() for key in KEYS]
-    lists = benchmark.pedantic(
-        lambda: [list(ring.range(key, size=N)) for key in keys], rounds=10, warmup_rounds=1
-    )
-    benchmark.extra_info["checksum"] = Counter(len(nodes) for nodes in lists)[N]
 
 
 def test_names_of_one_key(benchmark: Any) -> None:

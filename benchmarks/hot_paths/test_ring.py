@@ -1,0 +1,68 @@
+"""Hot path 1: from a key to its three nodes, by a search in sorted tokens.
+
+Each round hashes 1,000 keys, and finds their nodes on a ring of 100 nodes with 256 tokens each. Sadik gets
+the keys packed, as its parsers give them, and writes node numbers. The others take one key at a time.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from typing import Any
+
+import numpy as np
+import pytest
+from blake3 import blake3
+
+from sadik.hashing import Ring
+from sadik.kernels.native import digest
+
+pytestmark = pytest.mark.benchmark(group="1. ring lookup in sorted tokens: 1,000 keys")
+
+COUNT, VNODES, N = 1000, 256, 3
+NODES = [f"node{number}" for number in range(100)]
+KEYS = [b"user%012d" % number for number in range(COUNT)]
+
+
+@pytest.fixture(scope="module")
+def ring() -> Ring:
+    return Ring.from_nodes(NODES, VNODES)
+
+
+def test_sadik(benchmark: Any, ring: Ring) -> None:
+    data = b"".join(KEYS)
+    lengths = np.full(COUNT, len(KEYS[0]), np.int64)
+    starts = np.arange(COUNT, dtype=np.int64) * len(KEYS[0])
+    digests, tokens = bytearray(16 * COUNT), bytearray(8 * COUNT)
+    lists = np.empty((COUNT, N), dtype=np.uint32)
+
+    def look_up() -> None:
+        digest.digest_many(COUNT, data, starts, lengths, digests)
+        digest.tokens(COUNT, digests, tokens)
+        ring.kernel.preference_many(COUNT, tokens, N, lists)
+
+    benchmark(look_up)
+    assert lists.tolist() == plain_lists(ring.tokens.tolist(), ring.owners.tolist())
+
+
+def plain_lists(tokens: list[int], owners: list[int]) -> list[list[int]]:
+    lists = []
+    for key in KEYS:
+        position = bisect_left(tokens, int.from_bytes(blake3(key).digest(8), "big"))
+        nodes: list[int] = []
+        while len(nodes) < N:
+            if (owner := owners[position % len(owners)]) not in nodes:
+                nodes.append(owner)
+            position += 1
+        lists.append(nodes)
+    return lists
+
+
+def test_plain_python(benchmark: Any, ring: Ring) -> None:
+    assert len(benchmark(plain_lists, ring.tokens.tolist(), ring.owners.tolist())) == COUNT
+
+
+def test_uhashring(benchmark: Any) -> None:
+    ring = pytest.importorskip("uhashring").HashRing(nodes=NODES, vnodes=VNODES)
+    keys = [key.decode() for key in KEYS]
+    lists = benchmark(lambda: [list(ring.range(key, size=N)) for key in keys])
+    assert {len(nodes) for nodes in lists} == {N}
