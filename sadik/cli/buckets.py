@@ -68,6 +68,13 @@ _PROPERTIES: Final = (
         ["--lww/--no-lww"], default=None, help="Keep only the newest value. Concurrent writes are lost."
     ),
     click.Option(
+        ["--resolver"],
+        metavar="NAME",
+        callback=lambda context, parameter, value: 0 if value == _DEFAULT else value,
+        help="Makes one value of siblings, for GET and the Python client: newest, oldest, greatest, or one "
+        "that a package has installed on the nodes.",
+    ),
+    click.Option(
         ["--ttl-ms"],
         type=Maybe(_TIME),
         metavar="MS",

@@ -254,7 +254,12 @@ def _set_ordinary(session: Session, name: bytes, wanted: BucketProperties, known
     ordinary, own = _ordinary(wanted), _ordinary(known)
     if own == BucketProperties() != ordinary:
         verb = "keeps" if wanted.consistent else "gets"
-        _change(session, name, properties_document(ordinary), f"{verb} the default properties")
+        document = properties_document(ordinary)
+        # A cluster that lacks the resolver must still get the other properties.
+        resolver = document.pop("resolver", None)
+        _change(session, name, document, f"{verb} the default properties")
+        if resolver:
+            _change(session, name, {"resolver": resolver}, "stays without its resolver")
     elif ordinary not in (own, BucketProperties()):
         session.note(f"bucket {escape(name)} keeps the properties that it has here", "yellow")
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 from sadik.causality.context import context_clock
@@ -86,15 +86,25 @@ class Reply:
     Attributes:
         siblings: All values of the key, newest first; none for a key that does not exist.
         context: Stands for exactly this; a write with it replaces exactly this. Opaque.
+        resolved: The result of the bucket's resolver for several siblings, or its error; else None.
     """
 
     siblings: tuple[Sibling, ...]
     context: bytes
+    resolved: bytes | ErrorReply | None = field(default=None, repr=False)
 
     @property
     def value(self) -> bytes | None:
-        """The newest value, None where there is none."""
-        return self.siblings[0].value if self.siblings else None
+        """The value of the key, or None. The bucket's resolver makes it of siblings: by default the newest.
+
+        Raises:
+            InvalidRequest: The node lacks the resolver, or the resolver has failed.
+        """
+        if self.resolved is None:
+            return self.siblings[0].value if self.siblings else None
+        if isinstance(self.resolved, ErrorReply):
+            raise failure_of(self.resolved)
+        return self.resolved
 
     @property
     def values(self) -> list[bytes]:
@@ -174,6 +184,8 @@ def read_reply(reply: object) -> Reply:
     match reply:
         case [bytes(context), [*values]]:
             return Reply(tuple(_sibling(value) for value in values), context)
+        case [bytes(context), [*values], bytes() | ErrorReply() | None as resolved]:
+            return Reply(tuple(_sibling(value) for value in values), context, resolved)
     raise ProtocolError("the node's answer is not that of SADIK.GET")
 
 

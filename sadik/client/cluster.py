@@ -111,6 +111,7 @@ class Cluster:
     Attributes:
         stale: Counted by the sessions.
         is_exact: A node has said that the bucket is exact. It stays so for good.
+        has_resolver: A node has said that the bucket has a resolver. Reads ask for its result from then on.
     Args:
         seeds: Where to begin, and what is left when no other node can be reached; at least one.
     """
@@ -133,7 +134,7 @@ class Cluster:
         self._pools = {seed: self._pool(seed) for seed in self._seeds}
         self._retired: list[Pool] = []
         self._routes: Routes | None = None
-        self.is_exact = False
+        self.is_exact = self.has_resolver = False
         self._surprised = asyncio.Event()
         self._requests = self._retries = self._unknown = self.stale = 0
         self._refreshes = self._refreshes_failed = 0
@@ -460,6 +461,7 @@ class Cluster:
         if self._routes is not None and self._routes.cluster != routes.cluster:
             raise ProtocolError("it belongs to another cluster now")
         self.is_exact |= routes.is_exact
+        self.has_resolver |= routes.has_resolver
         if self._routes is not None and routes.version < self._routes.version:
             return
         self._routes = routes

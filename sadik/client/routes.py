@@ -35,6 +35,7 @@ class _Document(msgspec.Struct):
     placement: str = "digests"
     consistent: bool = False
     partition: int | None = None
+    resolver: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,6 +64,7 @@ class Routes:
         node_count: Number of nodes. A node has a place for each of its processes.
         partitions: Q, a power of two.
         is_exact: The client's bucket is exact.
+        has_resolver: The client's bucket has another resolver than the default.
     """
 
     __slots__ = (
@@ -72,6 +74,7 @@ class Routes:
         "_shift",
         "_width",
         "cluster",
+        "has_resolver",
         "is_exact",
         "node_count",
         "partitions",
@@ -91,6 +94,7 @@ class Routes:
         *,
         is_exact: bool = False,
         partition: int | None = None,
+        has_resolver: bool = False,
     ) -> None:
         """Take the parts of a layout.
 
@@ -102,6 +106,7 @@ class Routes:
         self._placement, self._partition = placement, partition
         self.cluster = cluster
         self.is_exact = is_exact
+        self.has_resolver = has_resolver
         self.version = version
         self.partitions = partitions
         self.places = places
@@ -147,6 +152,7 @@ class Routes:
             found.placement,
             is_exact=found.consistent,
             partition=None if found.partition is None else found.partition % partitions,
+            has_resolver=bool(found.resolver),
         )
 
     def primaries_of(self, bucket: bytes, key: bytes, digest: bytes) -> array[int]:

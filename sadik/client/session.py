@@ -134,7 +134,8 @@ class Session:
         return dict(zip(keys, found, strict=True))
 
     def _read_operation(self, name: bytes, extra: Sequence[bytes], *, may_be_old: bool) -> Operation:
-        request = encode([b"SADIK.GET", name, *extra])
+        # Nodes of earlier versions refuse RESOLVE, and no bucket of theirs has a resolver.
+        request = encode([b"SADIK.GET", name, *extra, *[b"RESOLVE"] * self._cluster.has_resolver])
         return Operation(self._digest(name), request, writes=False, key=name, may_be_old=may_be_old)
 
     def _compares(self, operation: Operation) -> bool:

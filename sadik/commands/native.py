@@ -21,6 +21,7 @@ from sadik.client.replies import ErrorReply
 from sadik.commands.arguments import as_text, check_value_bytes, default_expiry_ms, option_word
 from sadik.commands.call import Call
 from sadik.commands.command import Command
+from sadik.commands.error_replies import refusal
 from sadik.commands.strings import always_blind
 from sadik.commands.values import OK, Failure, Reply
 from sadik.comms.messages import Packed, decoded, encode
@@ -42,6 +43,7 @@ _DELETE_OPTIONS: Final = frozenset({"w", "pw", "timeout_ms", "only"})
 _WRITE_OPTIONS: Final = _DELETE_OPTIONS | {"ttl_ms"}
 _CONDITIONS: Final = {b"NEW": Condition(none_of=(ANY,)), b"KNOWN": Condition(one_of=(ANY,))}
 _UNCHANGED: Final = b"UNCHANGED"
+_RESOLVE: Final = b"RESOLVE"
 
 
 def _options(first: int, allowed: frozenset[str], arguments: list[bytes]) -> Options:
@@ -62,17 +64,31 @@ def _options(first: int, allowed: frozenset[str], arguments: list[bytes]) -> Opt
     return options
 
 
-def get(call: Call) -> Reply:
-    """SADIK.GET key [R n] [PR n] [TIMEOUT_MS n]: ``[context, [[value, stamp_ms, expires_at_ms or -1],
-    ...]]``, newest first.
+def _options_of_get(arguments: list[bytes]) -> Options:
+    if len(arguments) == 2:
+        return DEFAULT
+    return _options(0, _READ_OPTIONS, [word for word in arguments[2:] if word.upper() != _RESOLVE])
 
-    A key without values still has a context where it was deleted, or its bucket flushed.
+
+def get(call: Call) -> Reply:
+    """SADIK.GET key [R n] [PR n] [TIMEOUT_MS n] [RESOLVE]: ``[context, [[value, stamp_ms, expires_at_ms or
+    -1], ...]]``, newest first.
+
+    A key without values still has a context where it was deleted, or its bucket flushed. RESOLVE adds the
+    result of the bucket's resolver: a value, an error, or null if the first value stands for the key.
     """
     record = call.record
     values: Reply = [
         [value.payload, stamp_ms(value.stamp), value.expires_at_ms] for value in record.siblings()
     ]
-    return [call.server.coordinator.encode_context(record), values]
+    reply: list[Reply] = [call.server.coordinator.encode_context(record), values]
+    if len(call.arguments) > 2 and _RESOLVE in map(bytes.upper, call.arguments[2:]):
+        try:
+            reply.append(call.transaction.resolved(record))
+        except InvalidRequest as error:
+            # The client needs the siblings and their context to replace them.
+            reply.append(refusal(error))
+    return reply
 
 
 def put(call: Call) -> Reply:
@@ -299,7 +315,7 @@ WRITE: Final = Command(
 ROWS: Final = (
     Command(
         *("sadik.get", -2, _READ, 1, 1, 1, _GROUP, "0.1.0", "Shows all values, and their context.", get),
-        options=partial(_options, 2, _READ_OPTIONS),
+        options=_options_of_get,
     ),
     Command(
         *("sadik.put", -4, _WRITE, 1, 1, 1, _GROUP, "0.1.0", "Replaces what its context has seen.", put),

@@ -34,7 +34,7 @@ they have: what came with a level is used once all of them have it (``Members.ch
         buckets with slots; lists, streams and blocking pops; nodes of several processes; exact buckets
     4   any commands in order in one CALLS; MULTI as one step; marks of watched keys; HTTP's writes in CALLS
     5   pauses and conversions of buckets; the properties together and updates=one
-    6   other placements than balanced
+    6   other placements than balanced; the property resolver
 """
 
 DATA: Final = 0

@@ -109,6 +109,7 @@ class About:
             "placement": "slots" if properties.slots else "tags" if properties.tags else "digests",
             **({"partition": properties.partition} if properties.together else {}),
             **({"consistent": True} if properties.consistent else {}),
+            **({"resolver": properties.resolver} if properties.resolver else {}),
         }
 
     def expiring(self, bucket: bytes) -> int:

@@ -13,6 +13,7 @@ from sadik.node.quorums import Quorum
 SIBLINGS_CEILING: Final = 64
 LIMIT_MAX: Final = 1 << 60
 """Greatest limit of requests a second, or of bytes."""
+_NAME_CHARACTERS_MAX: Final = 255
 
 
 class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=False):
@@ -40,6 +41,8 @@ class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True, 
             a transaction needs ``one`` (``whole_buckets/one_coordinator.py``).
         requests_per_second, bytes_max: What all clients together may do in the cluster (``quotas.py``); a
             number, or not there, likewise.
+        resolver: The name of the function that makes one value of siblings (``causality/resolvers.py``). Not
+            there: readers see the newest.
     """
 
     n: Copies = 3
@@ -58,6 +61,7 @@ class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True, 
     consistent: bool | msgspec.UnsetType = msgspec.UNSET
     together: bool | msgspec.UnsetType = msgspec.UNSET
     partition: int | msgspec.UnsetType | None = msgspec.UNSET
+    resolver: str | msgspec.UnsetType | None = msgspec.UNSET
 
 
 def are_updates_anywhere(properties: BucketProperties) -> bool:
@@ -88,6 +92,12 @@ def check_properties(properties: BucketProperties) -> None:
         raise InvalidRequest(f"partition must be the number of a partition, not {properties.partition}")
     if properties.updates == "one" and properties.w == "local":
         raise InvalidRequest("updates=one does not go with w=local, because each site coordinates its own")
+    if isinstance(properties.resolver, str):
+        if not 1 <= len(properties.resolver) <= _NAME_CHARACTERS_MAX:
+            raise InvalidRequest(f"resolver must be a name of 1 to {_NAME_CHARACTERS_MAX} characters")
+        if properties.lww or properties.consistent:
+            name = "lww" if properties.lww else "consistent"
+            raise InvalidRequest(f"resolver does not go with {name}, because such a bucket keeps no siblings")
     if properties.consistent:
         for name in ("r", "w", "pr", "pw", "updates"):
             if getattr(properties, name) and getattr(properties, name) not in ("one", "spread"):

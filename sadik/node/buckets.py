@@ -19,6 +19,7 @@ from typing import Any, Final
 
 import msgspec
 
+from sadik.causality import resolvers
 from sadik.decoding import DECODE_ERRORS
 from sadik.errors import InvalidRequest, LimitReached, ProtocolError, StorageError
 from sadik.kernels import digest, versions
@@ -43,6 +44,7 @@ from sadik.node.bucket_facts import Bucket as Bucket
 from sadik.node.bucket_properties import BucketProperties as BucketProperties
 from sadik.node.bucket_properties import check_properties as check_properties
 from sadik.node.key_placement import KeyPlacement
+from sadik.node.resolving import Resolvers
 from sadik.storage.engine import DIGEST_BYTES, Engine
 
 log = logging.getLogger("sadik.buckets")
@@ -75,6 +77,9 @@ class BucketRegistry:
         tagged: The rules by which buckets place their keys (``KeyPlacement.rules``).
         paused, together, with_one: By name, the buckets whose writes wait, those that are together, and those
             with ``updates=one``.
+        unbatched: By name, the buckets whose commands no kernel may run: paused ones, and those with a
+            resolver.
+        resolvers: Makes one value of siblings.
         newest: Gives a stamp that no value of earlier runs exceeds; until it is set, one beyond all stamps.
     """
 
@@ -98,6 +103,8 @@ class BucketRegistry:
         self.paused: dict[bytes, Bucket] = {}
         self.together: dict[bytes, Bucket] = {}
         self.with_one: dict[bytes, Bucket] = {}
+        self.unbatched: dict[bytes, Bucket] = {}
+        self.resolvers = Resolvers(self._resolver_of)
         self._space_last = 0
         for name, value in engine.system_items():
             if not name.startswith(_PREFIX):
@@ -188,6 +195,12 @@ class BucketRegistry:
         """The bucket that has the keys of a bucket now: its spare bucket while it is being filled again."""
         conversion = self.get(name).conversion
         return spare_of(name) if conversion is not None and conversion.phase == Phase.FILLING else name
+
+    def _resolver_of(self, bucket: Bucket) -> str:
+        """The name of a bucket's resolver, or empty. A spare bucket is read in the place of a paused one."""
+        if self.paused and bucket.name.startswith(SPARE_PREFIX):
+            bucket = next((one for one in self.paused.values() if spare_of(one.name) == bucket.name), bucket)
+        return bucket.properties.resolver or ""
 
     def newborn(self, name: bytes) -> BucketProperties:
         """The properties that a bucket has before anything is stored of it."""
@@ -311,6 +324,8 @@ class BucketRegistry:
         kept["partition"] = known.partition
         missing = {one: value for one, value in kept.items() if getattr(properties, one) is msgspec.UNSET}
         properties = msgspec.structs.replace(properties, **missing)
+        if properties.resolver in (None, resolvers.DEFAULT):
+            properties = msgspec.structs.replace(properties, resolver=msgspec.UNSET)
         if not properties.together:
             properties = msgspec.structs.replace(properties, partition=msgspec.UNSET)
         if properties.together or (properties.w == "local" and known.updates == properties.updates == "one"):
@@ -508,6 +523,7 @@ class BucketRegistry:
     def _note_pause(self, bucket: Bucket) -> None:
         bucket.is_paused = bucket.is_held or bucket.is_converted
         _file(self.paused, bucket, belongs=bucket.is_paused)
+        _file(self.unbatched, bucket, belongs=bucket.is_paused or bool(bucket.properties.resolver))
 
 
 def _file(index: dict[bytes, Bucket], bucket: Bucket, *, belongs: bool) -> None:

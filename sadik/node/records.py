@@ -69,6 +69,10 @@ class Journal(Mint):
     def before_change(self, record: Record, ends_key: bool) -> None:
         """Called before a record changes. ``ends_key`` says that the change ends the key's elements."""
 
+    def resolved(self, record: Record) -> bytes | None:
+        """The value that the bucket's resolver makes of a key's siblings; None stands for the newest."""
+        return None
+
 
 class Record:
     """The version set of one key, or of one element of a collection.
@@ -173,10 +177,14 @@ class Record:
             self._view = self._payload = None
 
     def _plain(self) -> bytes | None:
-        """The payload of the plain value that ``_look`` has found."""
+        """The payload of the plain value that ``_look`` has found, or the one that stands for siblings."""
         if self._payload is None and self._value_stop:
             text = self.stored
-            self._payload = text[self._payload_at : self._value_stop]
+            # Bytes 4 and 5 of a version set count its values.
+            if (text[4] != 1 or text[5]) and self.owner is None and self.journal is not None:
+                self._payload = self.journal.resolved(self)
+            if self._payload is None:
+                self._payload = text[self._payload_at : self._value_stop]
         return self._payload
 
     @property
@@ -187,18 +195,21 @@ class Record:
 
     @property
     def value(self) -> versions.Value | None:
-        """The newest live value, or None: what RESP shows. That of a counter is its sum.
+        """The newest live value, or None: what RESP shows.
+
+        Its payload is the sum of a counter, or what the bucket's resolver makes of siblings.
 
         Raises:
             CorruptRecord: The stored bytes cannot be read.
             WrongType: It is a collection.
+            InvalidRequest: The resolver is missing, or has failed.
         """
         payload = self._shown()
         if payload is None:
             return None
         value = self._whole_view().value
-        if not self._has_total:
-            return value
+        if value is not None and not self._has_total:
+            return value if value.payload == payload else value._replace(payload=payload)
         shown = value or versions.Value(0, versions.stamp_max(self.stored), 0, 0, -1, b"", b"")
         return shown._replace(expires_at_ms=self._expires_at_ms, payload=payload)
 
@@ -241,7 +252,7 @@ class Record:
 
     @property
     def payload(self) -> bytes:
-        """The newest live payload, ``b""`` where there is none. Raises as ``value``."""
+        """The payload of ``value``, ``b""`` where there is none. Raises as ``value``."""
         return self._shown() or b""
 
     @property
@@ -281,7 +292,8 @@ class Record:
 
     def rewrite(self, payload: bytes, expires_if_new_ms: int) -> None:
         """Replace the value, and keep its expiry and metadata. Raises as ``value`` and ``put``."""
-        if self._shown() is None:
+        self._look()
+        if (self.seen_kind or not self._value_stop) and self._shown() is None:
             self._write(None, 0, payload, expires_if_new_ms, b"")
         else:
             self._write(None, 0, payload, self._expires_at_ms, self._metadata())
@@ -299,6 +311,11 @@ class Record:
                 raise WrongType
             # The head of an emptied collection would hide the counter.
             self._write(None, _TOMBSTONE, b"", -1, b"")
+        elif self._value_stop and not self._has_total:
+            # Totals add to the newest sibling, so another value must first replace the siblings.
+            shown = self._plain()
+            if shown != self.stored[self._payload_at : self._value_stop]:
+                self._write(None, 0, shown or b"", self._expires_at_ms, self._metadata())
         self._look()
         stamp = self._stamp_above(max(versions.stamp_max(self.stored), self.bottom))
         written = typed.increment(self.stored, self.bottom, self.mint.actor, stamp, units)

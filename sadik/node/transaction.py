@@ -243,6 +243,10 @@ class Transaction(Journal):
             elements = self._elements_of(record)
             elements.members, elements.is_ended = None, True
 
+    def resolved(self, record: Record) -> bytes | None:
+        """The result of the bucket's resolver (``records.Journal``)."""
+        return self._store.buckets.resolvers.resolve(self.bucket, record)
+
     # Whole collections.
 
     def members(self, owner: Record, kind: int) -> kernel.Members | None:

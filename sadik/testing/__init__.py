@@ -16,12 +16,14 @@ from sadik.testing.cluster import Cluster, ClusterError, Node
 if TYPE_CHECKING:
     from sadik.testing.suites.engine import EngineSuite as EngineSuite
     from sadik.testing.suites.placement import PlacementSuite as PlacementSuite
+    from sadik.testing.suites.resolver import ResolverSuite as ResolverSuite
 
 __all__ = ["Cluster", "ClusterError", "Node"]
 
 _SUITES = {
     "EngineSuite": "engine",
     "PlacementSuite": "placement",
+    "ResolverSuite": "resolver",
 }
 """The module of each suite in ``suites/``."""
 

@@ -9,7 +9,7 @@ import pytest
 import redis
 
 from sadik.client import SyncClient
-from tests.system.cluster_harness import Cluster, ClusterNode
+from tests.system.cluster_harness import Cluster, ClusterNode, HttpProblem
 from tests.system.versions import RELEASED, built, replace_version
 
 pytestmark = pytest.mark.deep
@@ -83,6 +83,10 @@ def test_nodes_of_the_last_release_are_upgraded_one_after_another(tmp_path: Path
         for node in cluster.nodes:
             replace_version(cluster, node, None)
             done = use_all_nodes(cluster, [0, 1], done)
+            if node is not cluster.nodes[-1]:
+                with pytest.raises(HttpProblem, match=r"a resolver need a newer version of Sadik on .*n3"):
+                    node.document("PATCH", "/v1/buckets/2", {"resolver": "oldest"})
+        assert cluster[0].document("PATCH", "/v1/buckets/2", {"resolver": "oldest"})["resolver"] == "oldest"
 
 
 @pytest.mark.timeout(600)

@@ -161,6 +161,8 @@ class BucketProperties(Struct, forbid_unknown_fields=True):
         updates: The coordinators of writes whose answer depends on the old value, such as INCR. ``spread``:
             one for each key. ``one``: the same for all keys. ``anywhere``: any node that holds the key. Null
             is ``spread`` until the first transaction on keys of several partitions, and ``one`` from then on.
+        resolver: The installed function that makes one value of siblings, for Redis' commands and the Python
+            client. Null is ``newest``, which answers leave out.
         use: Only in answers, for a bucket with limits.
     """
 
@@ -180,6 +182,7 @@ class BucketProperties(Struct, forbid_unknown_fields=True):
     requests_per_second: Positive | None = None
     bytes_max: Positive | None = None
     updates: Literal["anywhere", "one", "spread"] | None = None
+    resolver: str | None = None
     use: Use | UnsetType = UNSET
 
 

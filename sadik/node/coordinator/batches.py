@@ -222,8 +222,8 @@ class Batches:
         try:
             found = ticket = 0
             if self._admit(flight):
-                if source == _CLIENT and self._vnodes.buckets.paused:
-                    refusals.leave_paused(flight.batch)
+                if source == _CLIENT and self._vnodes.buckets.unbatched:
+                    refusals.leave_unbatched(flight.batch)
                 found = self.route(flight, source)
                 ticket = self._apply(flight, source)
             self.ask(flight, ticket)

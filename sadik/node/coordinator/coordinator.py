@@ -103,6 +103,7 @@ class Coordinator(Calls):
         self.has_others = not view.alone
         self._check_level: Callable[[int, str], None] = lambda level, what: None
         self._check_told_level = self._check_level
+        vnodes.buckets.resolvers.node = node
         self._buckets = vnodes.buckets
         self._context_key = context_key
         self._ticker: asyncio.TimerHandle | None = None

@@ -92,8 +92,16 @@ def leave(batch: columns.Batch, first: int) -> None:
             latest[index] = links[latest[index]]
 
 
-def leave_paused(batch: columns.Batch) -> None:
-    """Leave the operations from the first paused bucket on to the handlers, which can wait."""
+def leave_unbatched(batch: columns.Batch) -> None:
+    """Leave the operations of some buckets to the handlers.
+
+    Only a handler calls a bucket's resolver. And only a handler can wait, so all operations from the first
+    paused bucket on are left.
+    """
+    for span in batch.spans:
+        if span.bucket.properties.resolver:
+            batch.places[span.first : span.stop] = bytes((columns.END,)) * (span.stop - span.first)
+            batch.status[span.first : span.stop] = bytes((columns.AGAIN,)) * (span.stop - span.first)
     if firsts := [span.first for span in batch.spans if span.bucket.is_paused]:
         leave(batch, firsts[0])
 

@@ -8,10 +8,12 @@ from typing import Final
 
 import msgspec
 
+from sadik.causality.resolvers import load_resolver
 from sadik.env.awaiting import until
 from sadik.errors import InvalidRequest, LimitReached, SadikError, Unavailable
 from sadik.members.copies import Copies, sites_of
 from sadik.members.view import View, order_by
+from sadik.node import resolving
 from sadik.node.buckets import SPARE_PREFIX, BucketProperties, check_properties
 from sadik.node.exact.records import ExactRecords
 from sadik.node.exact.service import BUCKETS_MAX
@@ -62,6 +64,8 @@ class BucketChanges:
     def level_needed(self) -> int:
         """The feature level of nodes that can read the properties of all buckets."""
         kinds = self._buckets.kinds()
+        if any(one.resolver for one in kinds):
+            return resolving.LEVEL
         if any(one.together for one in kinds):
             return pauses.LEVEL
         return LEVEL if any(one.consistent or one.slots or one.updates == "anywhere" for one in kinds) else 0
@@ -97,7 +101,8 @@ class BucketChanges:
         bucket is converted before this returns (``conversions.py``).
 
         Raises:
-            InvalidRequest: A property is out of range, or N changes while data moves.
+            InvalidRequest: A property is out of range, this node lacks the resolver, or N changes while data
+                moves.
             QuorumMissed, Unavailable: Too few nodes agree to another N, or a conversion has failed.
         """
         known, layout = self._buckets.get(bucket), self._view().layout
@@ -106,6 +111,9 @@ class BucketChanges:
         properties = self._with_partition(bucket, self._buckets.completed(bucket, properties))
         check_properties(properties)
         self._check_sites(properties)
+        if properties.resolver and properties.resolver != known.properties.resolver:
+            load_resolver(properties.resolver)
+            self.check_level(resolving.LEVEL, "buckets with a resolver")
         if properties.updates == "anywhere":
             self.check_level(LEVEL, "updates anywhere")
         elif properties.updates:

@@ -203,7 +203,7 @@ SYNTAX: Final = {
     "sadik.del": f"key context {_WRITE} {_ONLY}",
     "sadik.exec": "key transaction",
     "sadik.explain": "key",
-    "sadik.get": f"key {_READ}",
+    "sadik.get": f"key {_READ} [RESOLVE]",
     "sadik.guard": "key {TAKE | RETURN}",
     "sadik.layout": "",
     "sadik.lend": "key {LEFT | RIGHT} count",
