@@ -21,6 +21,7 @@ from typing import Any, ClassVar, Final, Literal, get_args
 
 from sadik.errors import InvalidRequest
 from sadik.ids import PROCESSES_MAX, NodeId, process_name
+from sadik.parts import ENGINES
 from sadik.settings import NAME_PATTERN, Address, Component, Setting, setting, settings_of
 
 __all__ = [
@@ -54,7 +55,8 @@ PARTITIONS_DEFAULT: Final = 1024
 """Q of a new cluster: 100 nodes still hold about 30 of the 3072 replicas each, so loads stay even."""
 RESP_CLUSTER_DEFAULT: Final = Address("127.0.0.1", 7382)
 
-EngineName = Literal["log", "memory", "lmdb"]
+EngineName = str
+"""The name of an entry point in the group ``sadik.engines``."""
 SyncMode = Literal["always", "interval", "never"]
 
 
@@ -281,10 +283,11 @@ class StorageConfig(Component):
 
     engine: EngineName = setting(
         "log",
-        "choice",
+        "text",
         "Where the data is kept. log: in append-only files. memory: in memory only, so it is lost when the "
-        "node ends. lmdb: in LMDB; needs sadik[lmdb].",
-        choices=get_args(EngineName),
+        "node ends. lmdb: in LMDB; needs sadik[lmdb]. Any other name is the engine of an installed package.",
+        choices=("log", "memory", "lmdb"),
+        pattern=NAME_PATTERN,
     )
     sync: SyncMode = setting(
         "interval",
@@ -650,6 +653,8 @@ class NodeConfig(Component):
         Component.__post_init__(self)
         if self.partitions is not None and self.partitions & (self.partitions - 1):
             raise InvalidRequest(f"partitions must be a power of two, not {self.partitions}")
+        if self.storage.engine != "log":
+            ENGINES.check(self.storage.engine)
         self._check_sizes()
         self._check_times()
         self._check_addresses()

@@ -96,7 +96,7 @@ def test_signs_of_life_are_sent_within_the_time_out():
         ({"node_id": ""}, "node_id must be text"),
         ({"node_id": "n" * 65}, "node_id must be text"),
         ({"node_id": "n\n"}, "node_id must be text"),
-        ({"engine": "rocks"}, "engine must be one of log, memory, lmdb, not 'rocks'"),
+        ({"engine": "rocks"}, "there is no storage engine 'rocks'; installed are: lmdb, log, memory"),
         ({"data": ""}, "data must be a path"),
         ({"resp_output_soft_bytes_max": 65 * MIB}, "resp_output_soft_bytes_max (68157440) must not be more"),
         ({"http": Address("127.0.0.1", 7379)}, "resp and http are both 127.0.0.1:7379"),

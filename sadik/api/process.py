@@ -60,6 +60,7 @@ from sadik.node.node import EngineOpener, Node
 from sadik.node.quotas import Quotas
 from sadik.settings import Address, doubt_about_secret
 from sadik.storage.engine import Engine
+from sadik.storage.installed import HINTS, EngineSetup, open_installed, opener_of
 
 log = logging.getLogger("sadik.process")
 
@@ -99,10 +100,17 @@ def run(
 
 
 def open_engine(
-    config: NodeConfig, birth: BirthRecord, files: Files, clock: Clock, entropy: Entropy
+    config: NodeConfig,
+    birth: BirthRecord,
+    files: Files,
+    clock: Clock,
+    entropy: Entropy,
+    opener: Callable[[EngineSetup], Engine] = open_installed,
 ) -> Engine:
     """The configured storage engine on the node's directory."""
-    return _open(config, files, clock, entropy, "log", config.storage.segment_bytes_max, birth.partitions)
+    name, segment_bytes = config.storage.engine, config.storage.segment_bytes_max
+    directory = f"{config.data_directory}/{name}"
+    return opener(EngineSetup(name, directory, files, clock, entropy, birth.partitions, segment_bytes))
 
 
 def open_hint_engine(
@@ -112,6 +120,7 @@ def open_hint_engine(
     clock: Clock,
     entropy: Entropy,
     tables: int = _HINT_TABLES,
+    opener: Callable[[EngineSetup], Engine] = open_installed,
 ) -> Engine:
     """The storage engine for hints, in a directory of its own.
 
@@ -122,38 +131,8 @@ def open_hint_engine(
     segment_bytes = min(
         config.storage.segment_bytes_max, max(16 << 20, config.limits.set_bytes_max + (2 << 20))
     )
-    return _open(config, files, clock, entropy, "hints", segment_bytes, tables)
-
-
-def _open(
-    config: NodeConfig,
-    files: Files,
-    clock: Clock,
-    entropy: Entropy,
-    name: str,
-    segment_bytes_max: int,
-    tables: int,
-) -> Engine:
-    match config.storage.engine:
-        case "memory":
-            from sadik.storage.memory_engine import MemoryEngine
-
-            return MemoryEngine()
-        case "lmdb":
-            from sadik.storage.lmdb_engine import LmdbEngine
-
-            return LmdbEngine.open(f"{config.data_directory}/{'lmdb' if name == 'log' else name}")
-        case _:
-            from sadik.storage.log_engine import LogEngine
-
-            return LogEngine.open(
-                f"{config.data_directory}/{name}",
-                files=files,
-                clock=clock,
-                entropy=entropy,
-                partitions=tables,
-                segment_bytes_max=segment_bytes_max,
-            )
+    directory = f"{config.data_directory}/{HINTS}"
+    return opener(EngineSetup(config.storage.engine, directory, files, clock, entropy, tables, segment_bytes))
 
 
 def tcp_transport(
@@ -198,6 +177,8 @@ async def join_cluster(
         The birth record, not written yet, and the cluster's shared state (members, layout, buckets), empty
         for a founder; ``(None, {})`` for a directory that has a record, or without seed nodes.
     """
+    # An engine that cannot be loaded must not leave its name in a birth record.
+    opener_of(config.storage.engine)
     if not config.seed_nodes:
         return None, {}
     if config.storage.engine != "memory":

@@ -23,6 +23,7 @@ from sadik.errors import CorruptRecord, InvalidRequest, StorageFull, WrongFormat
 from sadik.hashing.digest import BLAKE3
 from sadik.ids import NodeId, node_of
 from sadik.members.bootstrap import away_ms
+from sadik.parts import ENGINES
 from sadik.storage.engine import Engine
 from sadik.storage.log_files import NO_ROOM
 from sadik.storage.segment_file import replace_file
@@ -43,8 +44,6 @@ Versions without slots do not know this hash. So they refuse the cluster and its
 """
 _OURS = (FILE_NAME, "LOCK", "lost+found", ".DS_Store")
 """Names that an empty directory may have; systems put the last two there."""
-_ENGINES = ("log", "lmdb")
-"""Engines that store anything; each has a directory of its name."""
 
 
 class BirthRecord(msgspec.Struct, frozen=True):
@@ -181,7 +180,8 @@ def _read_either(files: Files, directory: str) -> BirthRecord | None:
             return _read(files, path)
         except WrongFormat as error:
             refusal = error
-    copy = next((one for engine in _ENGINES if (one := _read_copy(files, directory, engine))), None)
+    # Each engine has a directory of its name.
+    copy = next((one for engine in ENGINES.names() if (one := _read_copy(files, directory, engine))), None)
     if copy is not None:
         log.warning("%s is missing or damaged, and is made again from its copy", path)
         write(files, directory, copy)

@@ -12,11 +12,13 @@ from functools import partial
 from sadik.sim.cluster import SimCluster, entries_of
 from sadik.sim.faults import Fault as DiskFault
 from sadik.sim.files import UNLIMITED, SimFiles
+from sadik.sim.guest_engine import JOURNAL
 from sadik.sim.history import REPLACED, Fault, FaultKind, History
 from sadik.sim.network import Weather
 from sadik.sim.node import SimNode
 from sadik.sim.plan import Disturbance
 from sadik.sim.sometimes import Sometimes
+from sadik.storage.installed import HINTS
 
 DOWN: tuple[FaultKind, ...] = ("crash", "power_cut", "derived", "wiped", "restored", "copied")
 """What a node is started again after."""
@@ -216,9 +218,14 @@ class Nemesis:
         if not node.up:
             return False
         store = "hints" if one.amount % 4 == 0 else "data"
-        node.disk.inject(DiskFault("sync", errno.EIO, path=_FILES[store], loses=bool(one.amount % 2)))
+        node.disk.inject(DiskFault("sync", errno.EIO, path=self._files_of(store), loses=bool(one.amount % 2)))
         node.disk.script.on_fault = partial(self._on_disk_fault, node.name)
         return store
+
+    def _files_of(self, store: str) -> str:
+        """The files that take the writes of the engine of data, or of hints."""
+        engine = self._cluster.shape.engine
+        return _FILES[store] if engine == "log" else f"*/{engine if store == 'data' else HINTS}/{JOURNAL}"
 
     def _on_disk_fault(self, name: str, struck: DiskFault) -> None:
         """A sync has failed only when there was one: from then on the node may not acknowledge. Of several
@@ -226,7 +233,7 @@ class Nemesis:
         """
         for fault in self._open.values():
             waits = fault.kind == "sync_failed" and fault.start_ms == NOT_YET and name in fault.nodes
-            if struck.kind == "sync" and waits and _FILES[fault.detail] == struck.path:
+            if struck.kind == "sync" and waits and self._files_of(fault.detail) == struck.path:
                 fault.start_ms = self._now_ms()
                 return
 

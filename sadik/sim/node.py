@@ -19,6 +19,7 @@ from sadik.settings import Address
 from sadik.sim.disk import Keep as Kept
 from sadik.sim.effort import Effort
 from sadik.sim.files import SimFiles
+from sadik.sim.guest_engine import open_simulated
 from sadik.sim.loop import Abandoned, Process, VirtualLoop
 from sadik.sim.network import Network
 from sadik.sim.outside import NodeClock, SeededEntropy, SimWorker, true_ms
@@ -157,6 +158,8 @@ class SimNode:
         worker = SimWorker(self._loop, self.sync_s)
         outside = Outside(self.clock, entropy, self.disk, worker)
         config = self.config
+        leftovers = contextlib.ExitStack()
+        opener = partial(open_simulated, leftovers=leftovers)
         if self.accepts_loss:
             config = replace(config, storage=replace(config.storage, accept_loss=True))
         try:
@@ -169,8 +172,8 @@ class SimNode:
                     end,
                     joined=joined,
                     with_http=self._with_http,
-                    open_engine=self._open_engine,
-                    open_hint_engine=self._open_hint_engine,
+                    open_engine=partial(self._open_engine, opener),
+                    open_hint_engine=partial(self._open_hint_engine, opener),
                 )
                 serving.node.on_fault = lambda reason: self._give_up(reason)
                 self._seen_by(serving.node)
@@ -187,13 +190,14 @@ class SimNode:
         except (SadikError, OSError) as error:
             self.failure = f"{type(error).__name__}: {error}"
         finally:
+            leftovers.close()
             self._trace.note("ended", self.name, self.failure)
         self._gone(silent=False)
 
     def _open_engine(
-        self, config: NodeConfig, birth: BirthRecord, files: Any, clock: Any, entropy: Any
+        self, opener: Any, config: NodeConfig, birth: BirthRecord, files: Any, clock: Any, entropy: Any
     ) -> Any:
-        engine, witness = open_engine(config, birth, files, clock, entropy), self._witness
+        engine, witness = open_engine(config, birth, files, clock, entropy, opener), self._witness
         self.watch_engine(self, engine)
         if witness is None:
             return engine
@@ -219,9 +223,10 @@ class SimNode:
         return actor
 
     def _open_hint_engine(
-        self, config: NodeConfig, birth: BirthRecord, files: Any, clock: Any, entropy: Any
+        self, opener: Any, config: NodeConfig, birth: BirthRecord, files: Any, clock: Any, entropy: Any
     ) -> Any:
-        engine, witness = open_hint_engine(config, birth, files, clock, entropy, HINT_TABLES), self._witness
+        engine = open_hint_engine(config, birth, files, clock, entropy, HINT_TABLES, opener)
+        witness = self._witness
         if witness is None:
             return engine
         keep = self._shelve(witness, engine, hinted=True)

@@ -47,6 +47,7 @@ class Shape:
         slots: Whether the bucket that clients use has the property ``slots``.
         crowd: Number of buckets that have one key each from the beginning, and that no client uses.
         exact_n: Number of replicas in an exact bucket beside that bucket; 0 for no exact bucket.
+        engine: The name of the storage engine (``guest_engine.py``).
         sync: Durability mode; ``sync_interval_ms`` is its interval.
     """
 
@@ -70,6 +71,7 @@ class Shape:
     clock_offset_max_ms: int = 500
     slots: bool = False
     exact_n: int = 0
+    engine: str = "log"
 
     @property
     def replicas(self) -> int:
@@ -117,7 +119,10 @@ class Shape:
             ),
             http=HttpConfig(listen=Address(host, HTTP_PORT)),
             storage=StorageConfig(
-                sync=self.sync, sync_interval_ms=self.sync_interval_ms, segment_bytes_max=MIB
+                engine=self.engine,
+                sync=self.sync,
+                sync_interval_ms=self.sync_interval_ms,
+                segment_bytes_max=MIB,
             ),
             limits=LimitsConfig(
                 value_bytes_max=64 << 10,

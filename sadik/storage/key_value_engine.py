@@ -28,7 +28,7 @@ from sadik.errors import CorruptRecord, SadikError, StorageError, StorageFailed,
 from sadik.kernels import segment
 from sadik.storage.engine import DIGEST_BYTES, Entry, Statistics, SyncRequest
 from sadik.storage.installed import EngineSetup
-from sadik.storage.log_directory import lock_directory
+from sadik.storage.log_directory import lock_directory, sync_way_to
 from sadik.storage.log_files import NO_ROOM
 from sadik.storage.record_engine import SYSTEM_NAME_BYTES_MAX, Record, RecordEngine, Unreadable, footprint
 from sadik.storage.spaces import Footprint, SpaceCount, Spaces
@@ -131,7 +131,7 @@ class KeyValueEngine(RecordEngine):
                 # The last process may have died before a sync, and what can be read counts as durable.
                 self.flush()
                 self._files.sync_directory(directory)
-                self._files.sync_directory(os.path.dirname(directory))
+                sync_way_to(self._files, directory)
             except SadikError:
                 raise
             except Exception as error:

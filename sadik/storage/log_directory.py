@@ -34,6 +34,15 @@ def lock_directory(files: Files, directory: str) -> Lock:
         raise StorageError(f"{directory} cannot be opened: {error}") from error
 
 
+def sync_way_to(files: Files, directory: str) -> None:
+    """Make the name of a directory durable, and the names of all directories above it. Raises OSError."""
+    above = directory.rstrip("/")
+    while above not in ("", ".", "/"):
+        above = posixpath.dirname(above)
+        with suppress(PermissionError):
+            files.sync_directory(above or ".")
+
+
 def recover(log: Log) -> Recovery:
     """Read a locked directory, and bring it to this version.
 
@@ -93,9 +102,5 @@ def _read_format(files: Files, directory: str) -> int:
 def _write_format(files: Files, directory: str) -> None:
     """Say that the directory is of this version, durably. Raises OSError."""
     # Names above first: who finds a FORMAT file believes that the way to it is durable.
-    above = directory.rstrip("/")
-    while above not in ("", ".", "/"):
-        above = posixpath.dirname(above)
-        with suppress(PermissionError):
-            files.sync_directory(above or ".")
+    sync_way_to(files, directory)
     replace_file(files, directory, FORMAT_FILE, _FORMAT_WORD + b"%d\n" % FORMAT_VERSION)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import struct
 from abc import ABC, abstractmethod
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from sadik.arguments import several
@@ -64,11 +64,13 @@ class RecordEngine(ABC):
     """The storage contract on top of ``_fetch``, ``_apply``, ``_walk`` and the system table's two.
 
     Attributes:
+        change_watchers: Each is called with the digests that a write is about to change.
         _spaces: Counts. ``_apply`` counts on a draft, and puts it here once the changes are stored.
         _failure: Why writes are refused, or None.
     """
 
     def __init__(self) -> None:
+        self.change_watchers: list[Callable[[Sequence[bytes]], None]] = []
         self._spaces = Spaces()
         self._ticket = 0
         self._durable = 0
@@ -174,6 +176,7 @@ class RecordEngine(ABC):
             )  # fmt: skip
         changes += [(_digest(digest), None) for digest in several(removed, "digests")]
         values = [(_system_name(name), _bytes(value)) for name, value in several(system, "system values")]
+        self._announce(changes)
         self._apply_step(changes, values)
         return self._stored()
 
@@ -227,6 +230,15 @@ class RecordEngine(ABC):
             elif record is not None:
                 found.append(Entry(digest, 0, 0, b"", None))
         return found
+
+    def entries_with_garbage(self, digests: Sequence[bytes]) -> list[Entry]:
+        """The entries of some keys as ``scan`` shows them, so also those of retired spaces."""
+        self._check_open()
+        return [
+            Entry(digest, *record) if isinstance(record, Record) else Entry(digest, 0, 0, b"", None)
+            for digest, record in zip(digests, self._fetch(digests), strict=True)
+            if record is not None
+        ]
 
     def scan(
         self, after: bytes, stop: bytes, count: int, bytes_max: int = VALUE_BYTES_MAX, space: int = 0
@@ -342,6 +354,11 @@ class RecordEngine(ABC):
             self._durable = max(self._durable, request.ticket)
 
     @property
+    def refuses_writes(self) -> bool:
+        """Whether a write or a sync has failed. Nothing is written any more until the next open."""
+        return self._failure is not None
+
+    @property
     def wants_sync(self) -> bool:
         return False
 
@@ -390,8 +407,13 @@ class RecordEngine(ABC):
     def _write(self, changes: Sequence[tuple[bytes, Record | None]]) -> int:
         if not changes:
             return self._ticket
+        self._announce(changes)
         self._apply(changes)
         return self._stored()
+
+    def _announce(self, changes: Sequence[tuple[bytes, Record | None]]) -> None:
+        for watcher in self.change_watchers:
+            watcher([digest for digest, _ in changes])
 
     def _stored(self) -> int:
         self._ticket += 1

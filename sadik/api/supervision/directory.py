@@ -57,7 +57,7 @@ class Directory:
         if config.storage.engine == "memory":
             raise InvalidRequest(
                 "several processes need a data directory, because a process that is started again must find "
-                "its data: give --engine log or lmdb, or leave out --processes"
+                "its data: give another --engine, such as log, or leave out --processes"
             )
         self._config, self._files, self._root = config, files, config.data_directory
         _check_name(config.node_id)
