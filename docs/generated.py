@@ -99,6 +99,21 @@ find within seconds. `make test-all` plants all bugs that have claims or stories
 
 `make docs` writes this page from `tests/mutants`.
 
+## Watching a bug
+
+A [scenario](simulation.md#scenarios) can be played with one bug, and recorded for the
+[page that scrubs through a run](run-files.md#scrubbing-through-a-run):
+
+```sh
+.venv/bin/python -m tests.mutants --mutant "a read is answered too early" \\
+    --scenario docs/scenarios/cut-off-site.txt --record run.jsonl
+sadik sim view run.jsonl            # writes run.html, which opens at the stale read
+sadik check history run.jsonl       # says which models the bug has broken
+```
+
+The first command prints how the bug changes the output of the scenario, and fails if it changes nothing. The
+name of a bug is the bold text of its row below.
+
 ## Slips
 
 A slip is one small mistake: `<` in place of `<=`, `or` in place of `and`, a condition turned round, or a call

@@ -30,7 +30,15 @@ FOREIGN_OPTIONS = {
     *("--pipe", "--scan", "--bigkeys", "--memkeys", "--stat", "--latency", "--latency-dist", "--hotkeys"),
     *("--rdb", "--eval", "--threads", "--dbnum", "--csv", "--timeout", "--cluster"),
     *("--system", "--now", "--no-block", "--from-literal"),  # useradd, systemctl, kubectl
-    *("--minutes", "--exact", "--mutant", "--line", "--number", "--test"),  # programs of the tests
+    *(
+        "--minutes",
+        "--exact",
+        "--mutant",
+        "--scenario",
+        "--line",
+        "--number",
+        "--test",
+    ),  # programs of the tests
     "--force-reinstall",  # pip
 }
 

@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from sadik.sim.campaign import Options
     from sadik.sim.plan import Plan
     from sadik.sim.run import Result
+    from sadik.sim.scenario import Scenario
 
 EXIT_OK: Final = 0
 EXIT_FAILED: Final = 1
@@ -310,28 +311,30 @@ def _shrink(plan: Plan, runs: int, output: str | None, as_json: bool) -> bool:
 @click.argument("paths", nargs=-1, required=True, metavar="FILE...")
 @click.option("--show", is_flag=True, help="Tell each story as it goes, too.")
 @click.option("--update", is_flag=True, help="Write what happens into the files, as what is expected.")
+@click.option("--record", metavar="FILE", help="Write a run file of one scenario, for `view`.")
 @_JSON
 @click.pass_context
 def scenario(
-    context: click.Context, /, paths: tuple[str, ...], show: bool, update: bool, as_json: bool
+    context: click.Context,
+    /,
+    paths: tuple[str, ...],
+    show: bool,
+    update: bool,
+    record: str | None,
+    as_json: bool,
 ) -> int:
     """Play scenarios: stories as text.
 
     Below each command stands what is expected to happen. A directory stands for its .txt files. Fails (1)
     where something else happens, and shows the difference.
     """
-    from sadik.sim.scenario import ScenarioError, parse
-    from sadik.sim.stage import play
-
     as_json = as_json or _asked_for_json(context)
     document: list[sim_tables.Document] = []
-    for path in _scenario_files(paths):
-        told = _read_text(path)
-        try:
-            story = parse(told)
-            outputs = play(story)
-        except ScenarioError as error:
-            raise click.ClickException(f"{path}: {error}") from None
+    files = _scenario_files(paths)
+    if record is not None and len(files) > 1:
+        raise click.UsageError(f"--record takes one scenario, and these are {len(files)}")
+    for path in files:
+        story, outputs = play_file(path, record)
         difference = story.difference(outputs)
         if update and difference:
             _write_file("--update", path, story.render(outputs).encode())
@@ -349,6 +352,33 @@ def scenario(
     return EXIT_FAILED if any(one["difference"] and not update for one in document) else EXIT_OK
 
 
+def play_file(path: str, record: str | None, bug: str = "") -> tuple[Scenario, list[list[str]]]:
+    """The scenario of a file, and the output of each of its commands.
+
+    Args:
+        record: The path of a run file to write.
+        bug: The name of the bug that the caller has planted, for the run file.
+    """
+    from sadik.sim.history import History
+    from sadik.sim.recording import encode_run
+    from sadik.sim.scenario import ScenarioError, parse
+    from sadik.sim.stage import play
+
+    if record is not None and os.path.realpath(record) == os.path.realpath(path):
+        raise click.UsageError(f"--record would replace the scenario {path}")
+    told, history = _read_text(path), History()
+    try:
+        story = parse(told)
+        outputs = play(story, history)
+    except ScenarioError as error:
+        raise click.ClickException(f"{path}: {error}") from None
+    if record is not None:
+        history.setup.title = story.title or f"The scenario {os.path.basename(path)}"
+        history.setup.bug = bug
+        _write_file("--record", record, encode_run(history))
+    return story, outputs
+
+
 @sim.command()
 @click.argument("path", metavar="FILE")
 @click.option("--key", "keys", multiple=True, metavar="KEY", help="Only this key.  [default: all]")
@@ -356,19 +386,23 @@ def scenario(
 def view(path: str, keys: tuple[str, ...], output: str | None) -> None:
     """Make a page to scrub through a run file.
 
-    The page is one HTML file that needs no network. `replay --record` writes a run file.
+    The page is one HTML file, and needs no network.
+    `replay` and `scenario` write a run file with --record.
     """
-    from sadik.study.histories.accesses import read_run
+    from sadik.study.histories.accesses import is_cut_short, read_run
     from sadik.study.timeline import page_of
 
+    told = _read_text(path)
     try:
-        page = page_of(read_run(_read_text(path)), [os.fsencode(key) for key in keys])
+        page = page_of(read_run(told), [os.fsencode(key) for key in keys])
     except InvalidRequest as error:
         raise click.UsageError(f"{path}: {error}") from None
     output = output or f"{os.path.splitext(path)[0]}.html"
     if os.path.realpath(output) == os.path.realpath(path):
         raise click.UsageError(f"the page would replace {path}; give --output")
     _write_file("--output", output, page.encode())
+    if is_cut_short(told):
+        people(stderr=True).print("The last line is cut short, and is left out.")
     print(output)
 
 

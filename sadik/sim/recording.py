@@ -20,7 +20,7 @@ from sadik.sim.outside import true_ms
 from sadik.sim.stream import ServedStream
 from sadik.sim.trace import Trace, short_name
 from sadik.sim.witness import BUCKET, address_of, written_sets
-from sadik.sim.words import QUIET, Captions, Frames, kind_name, text
+from sadik.sim.words import QUIET, Captions, Frames, Names, kind_name, text
 
 _LENGTHS: Final = re.compile(rb"[*$%]\d+\r\n")
 _WORDS_SHOWN: Final = 3
@@ -33,12 +33,17 @@ def key_in(bucket: bytes, key: bytes) -> bytes:
 
 
 class Recorder:
-    """Adds ``Message`` and ``Holding`` records to a history. Make it before the nodes start."""
+    """Adds ``Message`` and ``Holding`` records to a history. Make it before the nodes start.
 
-    def __init__(self, cluster: SimCluster, history: History) -> None:
+    Args:
+        names: For the texts, in the place of those of the cluster's trace.
+    """
+
+    def __init__(self, cluster: SimCluster, history: History, names: Names | None = None) -> None:
+        self._cluster = cluster
         self._loop = cluster.loop
         self._history = history
-        self._names = cluster.trace.names
+        self._names = names or cluster.trace.names
         self._captions = Captions(self._names)
         self._asked: dict[int, tuple[str, ...]] = {}
         cluster.network.recorded = lambda *facts: _RecordedStream(self, *facts)
@@ -49,7 +54,10 @@ class Recorder:
         return true_ms(self._loop)
 
     def finish(self) -> None:
-        """Add the versions that nodes had after each restart, because a disk may have lost some."""
+        """Add the sites, and the versions that nodes had after each restart, because a disk may lose some."""
+        setup = self._history.setup
+        if self._cluster.shape.zones and not setup.sites:
+            setup.sites = tuple(node.config.zone for node in self._cluster.nodes.values())
         holdings = self._history.holdings
         for one in self._history.recoveries:
             before = {held.key for held in holdings if held.node == one.node and held.at_ms <= one.at_ms}

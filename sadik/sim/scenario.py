@@ -16,14 +16,19 @@ and the cluster is the one that a fixed seed makes.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields
 from difflib import unified_diff
-from typing import Final
+from itertools import takewhile
+from typing import Any, Final
 
 from sadik.errors import InvalidRequest
+from sadik.settings import UNITS
+from sadik.sim.shape import Shape
 
 INDENT: Final = "    "
+NODES_MAX: Final = 9
 
 
 class ScenarioError(InvalidRequest):
@@ -63,6 +68,14 @@ class Scenario:
 
     commands: list[Command] = field(default_factory=list)
     lines: list[str | None] = field(default_factory=list)
+
+    @property
+    def title(self) -> str:
+        """The first sentence of the comment at the top; empty if there is none."""
+        comment = takewhile(
+            lambda line: line.startswith("#") and line.strip("# "), (one or "" for one in self.lines)
+        )
+        return " ".join(line.lstrip("# ") for line in comment).partition(". ")[0].removesuffix(".")
 
     def render(self, outputs: Sequence[Sequence[str]]) -> str:
         """The text with these outputs, one for each command."""
@@ -109,3 +122,51 @@ def parse(text: str) -> Scenario:
         Command(number, head, tuple(lines)) for (number, head), lines in zip(heads, outputs, strict=True)
     ]
     return scenario
+
+
+def cluster_of(words: list[str]) -> tuple[list[str], str, dict[str, Any]]:
+    """Names of nodes, the key by which they are ordered or nothing, and the options.
+
+    The options are fields of the shape, and ``sites`` with the names of its zones.
+
+    Raises:
+        InvalidRequest: No such option; too many nodes, or two of one name.
+    """
+    names: list[str] = []
+    order = ""
+    options: dict[str, Any] = {}
+    rest = iter(words)
+    for word in rest:
+        name, equals, value = word.partition("=")
+        if equals:
+            options.update([_option(name, value)])
+        elif word == "for":
+            order = next(rest, "")
+        else:
+            names.append(word)
+    if not 1 <= len(names) <= NODES_MAX or len(set(names)) < len(names):
+        raise InvalidRequest(f"a cluster has 1 to {NODES_MAX} nodes, each with a name of its own")
+    sites = options.get("sites", [])
+    zones = options.setdefault("zones", len(sites))
+    if sites and not len(set(sites) - {""}) == len(sites) == zones <= len(names):
+        raise InvalidRequest("sites takes different names, one for each zone, and each site needs a node")
+    return names, order, options
+
+
+def _option(name: str, value: str) -> tuple[str, object]:
+    if name == "sites":
+        return name, value.split(",")
+    known = {one.name for one in fields(Shape)} - {"nodes"}
+    if f"{name}_ms" in known:
+        return f"{name}_ms", milliseconds_of(name, value)
+    if name not in known:
+        raise InvalidRequest(f"there is no option {name!r}")
+    return name, int(value) if value.isdigit() else value
+
+
+def milliseconds_of(what: str, value: str) -> int:
+    """A time such as ``2s``, which ``what`` takes."""
+    found = re.fullmatch(r"(\d+)(ms|s|m|h|d)", value)
+    if not found:
+        raise InvalidRequest(f"{what} takes a time such as 500ms, 2s or 1h, not {value!r}")
+    return int(found[1]) * UNITS["milliseconds"][found[2]]

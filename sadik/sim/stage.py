@@ -4,7 +4,8 @@
 ``cluster A B C [for KEY] [o=v]``   nodes, the first command. ``for KEY``: named so that A is the first
                                     node to hold that key, B the second, and so on. Options are fields of
                                     ``Shape``: ``sync=always``, ``exchange_interval=2s``; of ``spares=1``
-                                    the last node is a member, and holds nothing yet.
+                                    the last node is a member, and holds nothing yet. ``sites=Oslo,Rome``
+                                    spreads the nodes over sites; A is at the first one.
 ``alice@A> SET cart milk``          a client sends a command to a node. ``CONTEXT`` stands for what it
                                     received last for the key, ``""`` for nothing.
 ``split A | B C``, ``split A > B``  nothing passes between two sides; or from A to B, one way
@@ -36,7 +37,8 @@ import random
 import re
 import shlex
 from collections.abc import Callable, Coroutine
-from dataclasses import fields
+from functools import partial
+from itertools import product
 from math import exp
 from typing import Any, Final, TypeVar
 
@@ -47,22 +49,22 @@ from sadik.client.replies import ErrorReply, encode
 from sadik.comms.messages import REPLY, Kind
 from sadik.errors import InvalidContext, InvalidRequest, SadikError
 from sadik.kernels.buffers import Buffer
-from sadik.settings import UNITS
 from sadik.sim.cluster import FORMED_S, NotInTime, SimCluster, formed_disks, without_logs
+from sadik.sim.history import History, Setup
 from sadik.sim.loop import Process, VirtualLoop
 from sadik.sim.loop import run as run_loop
 from sadik.sim.network import Weather
 from sadik.sim.node import SimNode
 from sadik.sim.operators import change_layout
-from sadik.sim.scenario import Command, Scenario, ScenarioError
+from sadik.sim.scenario import Command, Scenario, ScenarioError, cluster_of, milliseconds_of
 from sadik.sim.shape import Shape
+from sadik.sim.stage_log import StageLog
 from sadik.sim.trace import Trace
 from sadik.sim.words import QUIET, Captions, Frames, Names, text
 
 T = TypeVar("T")
 
 LATENCY_S: Final = 0.001
-NODES_MAX: Final = 9
 AFTERMATH_S: Final = 0.05
 """After an answer, for what its request has still set going."""
 PATIENCE_S: Final = 5.0
@@ -78,9 +80,11 @@ _LISTEN: Final = {
 }
 
 
-def play(scenario: Scenario) -> list[list[str]]:
+def play(scenario: Scenario, history: History | None = None) -> list[list[str]]:
     """The output of each command.
 
+    Args:
+        history: An empty one, which gets the records of a run file.
     Raises:
         ScenarioError: A command cannot be carried out.
     """
@@ -91,17 +95,19 @@ def play(scenario: Scenario) -> list[list[str]]:
     loop = VirtualLoop(_Mean(0))
     loop.now_s += FORMED_S
     try:
-        stage = Stage(loop, first.text.split()[1:])
+        stage = Stage(loop, first.text.split()[1:], history)
     except InvalidRequest as error:
         loop.close()
         raise ScenarioError(first.line, str(error)) from None
     with without_logs():
-        return run_loop(_play(stage, rest), lambda: loop)
+        return run_loop(_play(stage, rest, scenario.title), lambda: loop)
 
 
-async def _play(stage: Stage, commands: list[Command]) -> list[list[str]]:
+async def _play(stage: Stage, commands: list[Command], title: str) -> list[list[str]]:
     await stage.begin()
-    return [[], *[await _perform(stage, command) for command in commands]]
+    outputs = [[], *[await _perform(stage, command) for command in commands]]
+    stage.finish(title)
+    return outputs
 
 
 async def _perform(stage: Stage, command: Command) -> list[str]:
@@ -123,15 +129,17 @@ class _Listener(Trace):
 
     Attributes:
         on_frame: Called with sender, receiver, kind, request and payload, before the frame is sent.
+        on_note: Called with the kind and the facts of each other event.
     """
 
     def __init__(self, now: Callable[[], float]) -> None:
         super().__init__(now)
         self.on_frame: Callable[[str, str, int, int, bytes], None] = lambda *frame: None
+        self.on_note: Callable[..., None] = lambda *event: None
         self._streams: dict[int, Frames] = {}
 
     def note(self, kind: str, *facts: object) -> None:
-        """Nobody reads it."""
+        self.on_note(kind, *facts)
 
     def sent(self, sender: str, receiver: str, connection: int, data: bytes, peers: bool) -> None:
         if peers:
@@ -147,6 +155,7 @@ class _Client:
     """
 
     def __init__(self, name: str, number: int, loop: VirtualLoop) -> None:
+        self.number = number
         self.process = Process(name, f"127.9.0.{number + 1}")
         self.received: dict[bytes, bytes] = {}
         self._loop = loop
@@ -177,14 +186,16 @@ class Stage:
 
     Args:
         words: What follows ``cluster``.
+        history: Gets the records of a run file.
     Raises:
         InvalidRequest: No such option; too many nodes, or two of one name.
     """
 
-    def __init__(self, loop: VirtualLoop, words: list[str]) -> None:
+    def __init__(self, loop: VirtualLoop, words: list[str], history: History | None = None) -> None:
         self._loop = loop
         self._names = Names()
-        names, self._order, options = _cluster(words)
+        names, self._order, options = cluster_of(words)
+        self._sites: list[str] = options.pop("sites", [])
         quiet: dict[str, Any] = {"exchange_interval_ms": _HOUR_MS, "sync": "interval"}
         spares = int(options.get("spares", 0))
         if not 0 <= spares < len(names):
@@ -199,6 +210,8 @@ class Stage:
         )
         self._cluster.network.rng = _Mean(0)
         self._cluster.witness.look = self._on_stored  # type: ignore[assignment]
+        self._log = StageLog(self._cluster, history or History())
+        self._trace.on_note = self._log.nodes.note
         self._captions = Captions(self._names)
         self._clients: dict[str, _Client] = {}
         self._heard: frozenset[int] = frozenset()
@@ -215,7 +228,18 @@ class Stage:
         if self._order:
             order[: self._cluster.shape.nodes] = self._cluster.preference(self._order.encode())
         self._names.nodes.update(zip(order, self._aliases, strict=True))
+        self._log.names.nodes.update(self._names.nodes)
         self._meet_all()
+
+    def finish(self, title: str) -> None:
+        """Complete the history, after the last command."""
+        zones = [self._node(alias).config.zone for alias in self._aliases if self._cluster.shape.zones]
+        named = dict(zip(dict.fromkeys(zones), self._sites, strict=False))
+        setup = Setup(
+            profile="scenario", nodes=tuple(self._aliases), clients=tuple(self._clients), title=title
+        )
+        setup.sites = tuple(named.get(zone, zone) for zone in zones)
+        self._log.finish(setup)
 
     async def perform(self, line: str) -> list[str]:
         """Carry a command out.
@@ -246,9 +270,9 @@ class Stage:
 
     def _meet_all(self) -> None:
         """Learn under whom nodes mint."""
-        for node in self._cluster.up():
-            self._names.meet(node.name, node.node.vnodes.actor)
-            self._names.meet(node.name, node.node.coordinator.stand_in.actor, "*")
+        for node, names in product(self._cluster.up(), (self._names, self._log.names)):
+            names.meet(node.name, node.node.vnodes.actor)
+            names.meet(node.name, node.node.coordinator.stand_in.actor, "*")
 
     def _on_stored(self, node: str, actor: int, key: bytes, encoded: Buffer, *rest: Any) -> None:
         self._meet_all()
@@ -302,13 +326,16 @@ class Stage:
         key = words[1] if len(words) > 1 else b""
         for one in filter(None, words[1:]):
             self._names.learn(one)
-        words = [client.received.get(key, b"") if one == b"CONTEXT" else one for one in words]
+            self._log.names.learn(one)
+        sent = [client.received.get(key, b"") if one == b"CONTEXT" else one for one in words]
         connection = await self._within(client, client.connect(node))
         self._began_s = self._loop.now_s
+        note = partial(self._log.request, client.number, node, connection, words, self._log.now_ms())
         if connection is None:
+            note(Lost("cannot be reached", sent=False))
             self._say(f"{name}: {self._names.node(node.name)} cannot be reached")
             return
-        reply = await self._within(client, client.ask(connection, words))
+        note(reply := await self._within(client, client.ask(connection, sent)))
         self._say(f"{name}: {self._reply(client, words[0].upper(), key, reply)}")
         await asyncio.sleep(AFTERMATH_S)
 
@@ -347,13 +374,14 @@ class Stage:
         if not mark:
             raise InvalidRequest("split A | B, or split A > B")
         place = words.index(mark)
-        for one in self._some(words[:place]):
-            for other in self._some(words[place + 1 :]):
+        left, right = self._some(words[:place]), self._some(words[place + 1 :])
+        for senders, receivers in ((left, right), (right, left))[: 2 if mark == "|" else 1]:
+            self._log.begin("split", senders, receivers)
+            for one, other in product(senders, receivers):
                 self._cluster.network.close_path(one.host, other.host)
-                if mark == "|":
-                    self._cluster.network.close_path(other.host, one.host)
 
     def _do_heal(self, words: list[str]) -> None:
+        self._log.end("split")
         nodes = self._cluster.nodes.values()
         for one in nodes:
             for other in nodes:
@@ -388,6 +416,7 @@ class Stage:
     def _do_wipe(self, words: list[str]) -> None:
         for node in self._some(words, up=False):
             node.wipe()
+            self._log.begin("wiped", [node])
 
     def _do_pause(self, words: list[str]) -> None:
         for node in self._some(words, up=True):
@@ -400,10 +429,14 @@ class Stage:
     def _do_clock(self, words: list[str]) -> None:
         if len(words) != 2 or not re.fullmatch(r"[+-]\d+", words[1]):
             raise InvalidRequest("clock A +MILLISECONDS")
-        self._node(words[0]).clock.offset_ms += int(words[1])
+        node = self._node(words[0])
+        node.clock.offset_ms += int(words[1])
+        self._log.end("clock", node)
+        if node.clock.offset_ms:
+            self._log.begin("clock", [node], detail=str(node.clock.offset_ms))
 
     async def _do_wait(self, words: list[str]) -> None:
-        await asyncio.sleep(_milliseconds("wait", " ".join(words)) / 1000)
+        await asyncio.sleep(milliseconds_of("wait", " ".join(words)) / 1000)
 
     async def _do_settle(self, words: list[str]) -> None:
         def is_settled() -> bool:
@@ -500,41 +533,6 @@ class Stage:
             if up is not None and node.alive is not up:
                 raise InvalidRequest(f"{alias} is {'down' if up else 'up'}")
         return found
-
-
-def _cluster(words: list[str]) -> tuple[list[str], str, dict[str, Any]]:
-    """Names of nodes, the key by which they are ordered or nothing, and fields of the shape."""
-    names: list[str] = []
-    order = ""
-    options: dict[str, Any] = {}
-    rest = iter(words)
-    for word in rest:
-        name, equals, value = word.partition("=")
-        if equals:
-            options.update([_option(name, value)])
-        elif word == "for":
-            order = next(rest, "")
-        else:
-            names.append(word)
-    if not 1 <= len(names) <= NODES_MAX or len(set(names)) < len(names):
-        raise InvalidRequest(f"a cluster has 1 to {NODES_MAX} nodes, each with a name of its own")
-    return names, order, options
-
-
-def _option(name: str, value: str) -> tuple[str, object]:
-    known = {one.name for one in fields(Shape)} - {"nodes"}
-    if f"{name}_ms" in known:
-        return f"{name}_ms", _milliseconds(name, value)
-    if name not in known:
-        raise InvalidRequest(f"there is no option {name!r}")
-    return name, int(value) if value.isdigit() else value
-
-
-def _milliseconds(what: str, value: str) -> int:
-    found = re.fullmatch(r"(\d+)(ms|s|m|h|d)", value)
-    if not found:
-        raise InvalidRequest(f"{what} takes a time such as 500ms, 2s or 1h, not {value!r}")
-    return int(found[1]) * UNITS["milliseconds"][found[2]]
 
 
 def _split(line: str) -> list[bytes]:

@@ -289,6 +289,11 @@ class Testbed:
                 0 if isinstance(one, str) else one or majority for one in (wanted.r, wanted.w)
             )
 
+    def name_sites(self, names: Sequence[str]) -> None:
+        """Give the sites names for the run file, one for each."""
+        if self._history is not None:
+            self._history.setup.sites = tuple(names[self._site_of[node.host]] for node in self.nodes)
+
     # Clients.
 
     def client(

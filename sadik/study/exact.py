@@ -98,6 +98,7 @@ def _measure(seed: str, item: tuple[RoundTrips, str, int]) -> _Found:
                 *(bed.load(act, per_s=PER_S, seconds=seconds, clients=30, site=site) for site in range(count))
             )
 
+        bed.name_sites(case.names)
         await bed.set_properties(**BUCKETS[bucket])
         await bed.client().fill([b"key %d" % number for number in range(sites.KEYS)])
         # The first replica of each partition has become its owner by then.

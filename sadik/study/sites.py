@@ -193,6 +193,7 @@ def _measure(seed: str, item: tuple[RoundTrips, str, int, int]) -> _Found:
                 *(bed.load(act, per_s=PER_S, seconds=seconds, clients=30, site=site) for site in sites)
             )
 
+        bed.name_sites(case.names)
         await bed.set_properties(**QUORUMS[quorum])
         await bed.client().fill([b"key %d" % number for number in range(KEYS)])
         await bed.sleep(1)

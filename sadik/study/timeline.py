@@ -3,16 +3,27 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
 from importlib.resources import files
-from typing import Any
+from typing import Any, Final, NamedTuple
 
 from sadik.errors import InvalidRequest
-from sadik.sim.history import Fault, History, Operation
+from sadik.sim.changes import Change, command_of
+from sadik.sim.exact.steps import EXACT
+from sadik.sim.history import Fault, History, Operation, Setup
 from sadik.sim.inner_records import Holding
-from sadik.sim.words import text
-from sadik.study.histories.accesses import Access, by_key, is_distinct, of_run
-from sadik.study.histories.reads import Lag, lags
+from sadik.sim.queues import QueueRequest
+from sadik.sim.recording import key_in
+from sadik.sim.words import fault_words, text
+from sadik.study.histories import exact
+from sadik.study.histories.accesses import Access, by_key, of_run
+from sadik.study.histories.reads import Lag, lags, unwritten
+
+_UNWRITTEN: Final = (
+    "No write that counts has begun to write this value. A write that was refused does not count."
+)
+_EXACT: Final = "This key is in an exact bucket. The page has only its requests, and labels none of them."
 
 
 def page_of(run: History, keys: Sequence[bytes] = ()) -> str:
@@ -26,16 +37,32 @@ def page_of(run: History, keys: Sequence[bytes] = ()) -> str:
     return files("sadik.study").joinpath("timeline.html").read_text("utf-8").replace("RUN_DATA", data)
 
 
+class _Request(NamedTuple):
+    """A request of any kind, for the page of one of its keys.
+
+    Attributes:
+        number: That of an ``Operation``; -1 for other requests.
+    """
+
+    start_ms: float
+    end_ms: float
+    client: int
+    node: str
+    words: str
+    is_read: bool
+    number: int = -1
+
+
 def data_of(run: History, keys: Sequence[bytes] = ()) -> dict[str, Any]:
     """The rows of the page by key. Times are ms since the first request, and None is never."""
-    asked: dict[bytes, list[Operation]] = {}
-    for operation in run.operations:
-        asked.setdefault(operation.key, []).append(operation)
+    asked: dict[bytes, list[_Request]] = {}
+    for key, request in _requests(run):
+        asked.setdefault(key, []).append(request)
     if missing := [key for key in keys if key not in asked]:
         raise InvalidRequest(f"has no request of the key {missing[0].decode(errors='replace')!r}")
     if not asked:
         raise InvalidRequest("has no reads or writes")
-    zero_ms = min(one.start_ms for one in run.operations)
+    zero_ms, setup = min(one.start_ms for some in asked.values() for one in some), run.setup
 
     def at(time_ms: float) -> float | None:
         return None if time_ms < 0 else round(time_ms - zero_ms, 3)
@@ -45,25 +72,35 @@ def data_of(run: History, keys: Sequence[bytes] = ()) -> dict[str, Any]:
         held.setdefault(holding.key, []).append(holding)
     sent: dict[str, list[list[Any]]] = {}
     for one in sorted(run.messages, key=lambda one: one.sent_ms):
-        if one.sender in run.setup.nodes and one.receiver in run.setup.nodes:
+        if one.sender in setup.nodes and one.receiver in setup.nodes:
             for name in dict.fromkeys(one.keys):
                 sent.setdefault(name, []).append(
                     [at(one.sent_ms), at(one.arrived_ms), one.sender, one.receiver, one.text]
                 )
-    accesses = by_key(of_run(run).accesses)
+    found, sites = of_run(run), dict(zip(setup.nodes, setup.sites, strict=False))
+    accesses = by_key(found.accesses)
+    remarks = {
+        key: f"Stale reads may lack their label: {gap.cause}." for gap in found.gaps for key in gap.keys
+    }
+    exact_keys = {key_in(EXACT, key.encode()) for one in run.exact for key in exact.keys_of(one)}
     pages: list[dict[str, Any]] = []
     for key in keys or asked:
         own = accesses.get(key, [])
-        stale = lags(own) if is_distinct(own) else ()
-        reasons = {lag.read.number: reason(lag, own, held.get(key, []), run.faults) for lag in stale}
+        marks: dict[int, dict[str, Any]] = {
+            one.number: {"label": "unwritten value", "why": _UNWRITTEN, "missed": None}
+            for one in unwritten(own)
+        }
+        for lag in lags(own):
+            why = reason(lag, own, held.get(key, []), run.faults, sites)
+            marks[lag.read.number] = {
+                "label": "stale read",
+                "why": why,
+                "missed": at(_first_missed(lag).start),
+            }
         requests = [
             [
-                at(one.start_ms),
-                at(one.end_ms),
-                f"c{one.client}",
-                one.node,
-                _told(one),
-                reasons.get(one.number, ""),
+                *(at(one.start_ms), at(one.end_ms), setup.client_name(one.client), one.node),
+                *(one.words, one.is_read, marks.get(one.number)),
             ]
             for one in sorted(asked[key], key=lambda one: one.start_ms)
         ]
@@ -71,60 +108,137 @@ def data_of(run: History, keys: Sequence[bytes] = ()) -> dict[str, Any]:
         pages.append(
             {
                 "key": text(key),
-                "stale": len(reasons),
+                "stale": len(marks),
+                "remark": remarks.get(key, _EXACT if key in exact_keys else ""),
                 "requests": requests,
                 "messages": sent.get(text(key), []),
                 "holdings": holdings,
             }
         )
-    setup = run.setup
+    labels = Counter(row[-1]["label"] for page in pages for row in page["requests"] if row[-1])
     return {
-        "title": setup.profile
-        if setup.profile.startswith("seed ")
-        else f"seed {setup.seed}, {setup.profile}",
-        "nodes": setup.nodes,
+        "title": _title(setup),
+        "origin": setup.profile if setup.profile.startswith("seed ") else "",
+        "summary": _summary(setup, labels),
+        # The nodes of a site stand together.
+        "nodes": sorted(setup.nodes, key=lambda node: setup.sites.index(sites[node]) if node in sites else 0),
+        "sites": sites,
         "faults": [[at(one.start_ms), at(one.end_ms), one.nodes, _fault(one)] for one in run.faults],
         "keys": sorted(pages, key=lambda page: (-page["stale"], -len(page["requests"]))),
     }
 
 
-def reason(lag: Lag, accesses: Sequence[Access], holdings: Sequence[Holding], faults: Sequence[Fault]) -> str:
+def _requests(run: History) -> Iterator[tuple[bytes, _Request]]:
+    """All requests of a run, each once for each of its keys."""
+    for one in run.operations:
+        yield (
+            one.key,
+            _Request(one.start_ms, one.end_ms, one.client, one.node, _told(one), not one.writes, one.number),
+        )
+    for it in run.exact:
+        request = _Request(it.start_ms, it.end_ms, it.client, it.node, exact.told(it), exact.is_read(it))
+        yield from ((key_in(EXACT, key.encode()), request) for key in exact.keys_of(it))
+    for change in run.changes:
+        shown = [b" ".join(pair).strip() for pair in change.shown]
+        words = f"{' '.join(map(text, command_of(change)))}: {_answer(change, shown, change.verb == 'look')}"
+        yield (
+            change.key,
+            _Request(
+                change.start_ms, change.end_ms, change.client, change.node, words, change.verb == "look"
+            ),
+        )
+    for job in run.queued:
+        words = f"{' '.join(map(text, job.command()))}: {_answer(job, job.jobs, job.verb != 'push')}"
+        yield job.key, _Request(job.start_ms, job.end_ms, job.client, job.node, words, job.verb == "browse")
+
+
+def _title(setup: Setup) -> str:
+    if setup.title:
+        return setup.title
+    if setup.profile.startswith("seed "):
+        # A cluster to measure has its seed and its point in the place of a profile.
+        return f"A simulated cluster of {_many(len(setup.nodes), 'node')} under load"
+    return f"The run of seed {setup.seed}" + (f" with the profile {setup.profile}" if setup.profile else "")
+
+
+def _summary(setup: Setup, labels: Mapping[str, int]) -> str:
+    """The cluster, the planted bug, and what the page has labelled."""
+    sites = list(dict.fromkeys(setup.sites))
+    where = f" at the sites {', '.join(sites[:-1])} and {sites[-1]}" if len(sites) > 1 else ""
+    told = [f"The cluster has {_many(len(setup.nodes), 'node')}{where}."]
+    if setup.n and setup.r and setup.w:
+        told.append(
+            f"A key has {_many(setup.n, 'replica')}. "
+            f"By default a read waits for {setup.r} of them, and a write for {setup.w}."
+        )
+    if setup.bug:
+        told.append(f'The bug "{setup.bug}" is planted.')
+    if labels:
+        told.append(f"The page labels {' and '.join(_many(count, name) for name, count in labels.items())}.")
+    return " ".join(told)
+
+
+def _many(count: int, noun: str) -> str:
+    return f"{count:,} {noun}{'s' * (count != 1)}"
+
+
+def _first_missed(lag: Lag) -> Access:
+    return min(lag.missed, key=lambda one: one.end)
+
+
+def reason(
+    lag: Lag,
+    accesses: Sequence[Access],
+    holdings: Sequence[Holding],
+    faults: Sequence[Fault],
+    sites: Mapping[str, str] | None = None,
+) -> str:
     """Why a read was stale: where the missed write was when the read began, and which faults lasted."""
-    read, write = lag.read, min(lag.missed, key=lambda one: one.end)
-    value = text(write.value or b"")
-    told = [f'The write of "{value}" by {write.client} was acknowledged {lag.age:.1f} ms earlier.']
+    read, write = lag.read, _first_missed(lag)
+    what = "delete" if write.value is None else f'write of "{text(write.value)}"'
+    told = [f"The {what} by {write.client} was acknowledged {lag.age:.1f} ms earlier."]
     newer = {
         one.value for one in accesses if one.kind == "write" and (one is write or one.start >= write.end)
     }
-    has = {one.node: bool(newer.intersection(one.values)) for one in holdings if one.at_ms <= read.start}
-    for node in sorted({one.node for one in holdings}):
-        later = (
-            one.at_ms
-            for one in holdings
-            if one.node == node and one.at_ms > read.start and newer.intersection(one.values)
+
+    def has_it(one: Holding) -> bool:
+        # An equal value from before the write is not the write.
+        return one.at_ms >= write.start and not newer.difference(read.seen or (None,)).isdisjoint(
+            one.values or (None,)
         )
+
+    def named(node: str) -> str:
+        return f"{node} at {sites[node]}" if sites and node in sites else node
+
+    has = {one.node: has_it(one) for one in holdings if one.at_ms <= read.start}
+    for node in sorted({one.node for one in holdings}):
+        later = (one.at_ms for one in holdings if one.node == node and one.at_ms > read.start and has_it(one))
         if has.get(node):
-            told.append(f"{node} had it.")
+            told.append(f"{named(node)} had it.")
         elif (got_ms := next(later, None)) is None:
-            told.append(f"{node} did not get it in this file.")
+            told.append(f"{named(node)} did not get it in this file.")
         else:
-            told.append(f"{node} got it {got_ms - read.start:.1f} ms after the read began.")
-    told.append(f"The client asked {read.node}.")
+            told.append(f"{named(node)} got it {got_ms - read.start:.1f} ms after the read began.")
+    told.append(f"The client asked {named(read.node)}.")
     told += [
         f"Fault: {_fault(one)}." for one in faults if one.start_ms <= read.end and one.until_ms >= write.start
     ]
     return " ".join(told)
 
 
-def _told(one: Operation) -> str:
+def _answer(one: Operation | Change | QueueRequest, shown: Sequence[bytes], shows: bool) -> str:
     if one.outcome != "done":
-        answer = f"{one.outcome} ({one.reason})" if one.reason else one.outcome
-    else:
-        answer = "OK" if one.writes else " | ".join(text(seen.value) for seen in one.values) or "nil"
+        return f"{one.outcome} ({one.reason})" if one.reason else one.outcome
+    return (" | ".join(map(text, shown)) or "nil") if shows else "OK"
+
+
+def _told(one: Operation) -> str:
+    answer = _answer(one, [seen.value for seen in one.values], not one.writes)
+    if one.words:
+        return f"{one.words}: {'done' if one.builds and one.outcome == 'done' else answer}"
     verb = "DEL" if one.deletes else one.kind.upper() if one.builds else "SET" if one.writes else "GET"
     return f"{verb} {text(one.value)}: {answer}" if one.value else f"{verb}: {answer}"
 
 
 def _fault(one: Fault) -> str:
-    others = f" > {' '.join(one.others)}" if one.others else ""
-    return f"{one.kind.replace('_', ' ')} {' '.join(one.nodes)}{others} {one.detail}".strip()
+    return fault_words(one.kind, one.nodes, one.others, one.detail)

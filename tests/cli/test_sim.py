@@ -317,6 +317,16 @@ def test_scenarios_are_compared_and_updated(sim, tmp_path):
     assert "A  nothing" in sim("scenario", "--show", str(path))[1]
 
 
+def test_one_scenario_is_recorded_for_the_page(sim, tmp_path):
+    path, run = tmp_path / "one.txt", str(tmp_path / "run.jsonl")
+    path.write_text("cluster A\nalice@A> SET cart milk\n")
+    assert sim("scenario", "--update", "--record", run, str(path))[0] == 0
+    assert sim("view", run)[0] == 0
+    assert '"title":"The scenario one.txt"' in (tmp_path / "run.html").read_text()
+    assert "--record takes one scenario" in sim("scenario", "--record", run, str(path), str(path))[2]
+    assert "--record would replace the scenario" in sim("scenario", "--record", str(path), str(path))[2]
+
+
 def test_a_scenario_with_a_mistake_names_file_and_line(sim, tmp_path):
     path = tmp_path / "one.txt"
     path.write_text("cluster A\n\ndance\n")

@@ -12,23 +12,36 @@ from rich.console import RenderableType
 from rich.text import Text
 
 from sadik.cli.session import people
-from sadik.cli.sim import progress_bar
+from sadik.cli.sim import play_file, progress_bar
 from sadik.cli.tables import counted, table
+from sadik.sim.scenario import parse
 from tests.mutants.catalogue import MUTANTS, by_name, chosen
 from tests.mutants.hunt import SEEDS_MAX, Hunt, hunt, hunt_by_name
+from tests.mutants.mutant import Mutant
 
 
 @click.command()
 @click.option("--mutant", "names", multiple=True, metavar="NAME", help="Or a row, as Z4.  [default: all]")
 @click.option("--seeds-max", type=click.IntRange(1), default=SEEDS_MAX, show_default=True, metavar="N")
 @click.option("--jobs", type=click.IntRange(1), default=1, show_default=True, metavar="N", help="Processes.")
-def mutants(names: tuple[str, ...], seeds_max: int, jobs: int) -> None:
+@click.option("--scenario", metavar="FILE", help="Play this with one mutant, in the place of seeds.")
+@click.option("--record", metavar="FILE", help="Write a run file of the scenario, for `sadik sim view`.")
+def mutants(
+    names: tuple[str, ...], seeds_max: int, jobs: int, scenario: str | None, record: str | None
+) -> None:
     """Plant each known bug, and run seeds until a checker notices it; exit code 1 if one survives."""
     try:
         wanted = chosen(names)
     except KeyError as error:
         shown = ", ".join(f'"{one.name}"' for one in MUTANTS)
         raise click.UsageError(f"there is no mutant {error.args[0]!r}; there are {shown}") from None
+    if scenario is not None:
+        if len(wanted) != 1:
+            found = ", ".join(f'"{one.name}"' for one in wanted if names)
+            raise click.UsageError(f"--scenario needs one --mutant{found and f', and these are {found}'}")
+        sys.exit(0 if _is_noticed(wanted[0], scenario, record) else 1)
+    if record is not None:
+        raise click.UsageError("--record needs --scenario")
     hunts: dict[str, Hunt] = {}
     with progress_bar() as progress:
         bar = progress.add_task("mutants", total=len(wanted), note="")
@@ -45,6 +58,17 @@ def mutants(names: tuple[str, ...], seeds_max: int, jobs: int) -> None:
     for part in _tables([hunts[one.name] for one in wanted]):
         console.print(part)
     sys.exit(0 if all(one.caught for one in hunts.values()) else 1)
+
+
+def _is_noticed(mutant: Mutant, path: str, record: str | None) -> bool:
+    """Play a scenario without the bug and with it, and print what the bug changes."""
+    # The first play also forms the cluster, which the shipped code must do.
+    story, outputs = play_file(path, None)
+    with mutant.planted():
+        _, mutated = play_file(path, record, mutant.name)
+    difference = parse(story.render(outputs)).difference(mutated)
+    print(difference or f'The scenario goes the same way with the bug "{mutant.name}".')
+    return bool(difference)
 
 
 def _hunts(names: list[str], seeds_max: int, jobs: int, tell: Callable[[str], None]) -> Iterator[Hunt]:

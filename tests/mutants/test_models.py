@@ -9,8 +9,10 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from contextlib import nullcontext
 from functools import cache
+from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
 from sadik.sim.cluster import formed_disks
 from sadik.sim.history import History
@@ -18,9 +20,11 @@ from sadik.sim.latency import Constant
 from sadik.sim.scenario import parse
 from sadik.sim.stage import play
 from sadik.sim.testbed import Testbed, measure, recording, steady
-from sadik.study.histories.accesses import of_run
+from sadik.study.histories.accesses import of_run, read_run
 from sadik.study.histories.scenarios import scenario_of
 from sadik.study.histories.verdicts import judge
+from sadik.study.timeline import data_of
+from tests.mutants.__main__ import mutants
 from tests.mutants.catalogue import by_name
 
 Story = Callable[[Testbed], Awaitable[None]]
@@ -123,3 +127,21 @@ def test_the_scenario_of_a_bug_replays_only_with_the_bug(bug: str, story: Story)
         scenario = parse(scenario_of(run, verdict) or "")
         assert scenario.difference(play(scenario)) == ""
     assert "error: " in scenario.difference(play(scenario))
+
+
+def test_a_scenario_is_recorded_with_a_bug_and_its_page_labels_the_stale_read(tmp_path: Path) -> None:
+    path = Path(__file__).resolve().parents[2] / "docs/scenarios/cut-off-site.txt"
+    words = ["--scenario", str(path), "--record", str(tmp_path / "run"), "--mutant"]
+
+    def played(bug: str) -> tuple[int, str]:
+        result = CliRunner().invoke(mutants, [*words, bug])
+        return result.exit_code, result.output + data_of(read_run((tmp_path / "run").read_text()))["summary"]
+
+    code, told = played("a read is answered too early")
+    assert code == 0
+    assert "+       2.0  bob: milk" in told
+    assert told.endswith('The bug "a read is answered too early" is planted. The page labels 1 stale read.')
+    code, told = played("expiry is not looked at")
+    assert (code, "goes the same way" in told, "stale" in told) == (1, True, False)
+    code, told = played("Z16")
+    assert (code, "--scenario needs one --mutant" in told) == (2, True)

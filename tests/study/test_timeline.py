@@ -8,10 +8,15 @@ import pytest
 
 from sadik.cli.main import main
 from sadik.errors import InvalidRequest
-from sadik.sim.history import History, Operation
+from sadik.sim.changes import Change
+from sadik.sim.exact.steps import ExactRequest
+from sadik.sim.history import History, Operation, Seen
 from sadik.sim.inner_records import Message
 from sadik.sim.latency import Constant
+from sadik.sim.queues import QueueRequest
 from sadik.sim.recording import encode_run
+from sadik.sim.scenario import parse
+from sadik.sim.stage import play
 from sadik.sim.testbed import measure, recording, steady
 from sadik.study.timeline import data_of, page_of
 from tests.system.browser import Browser, program
@@ -58,16 +63,82 @@ def test_the_page_has_each_message_and_version_of_the_run_file(run):
 
 def test_a_stale_read_has_its_reason(run):
     (shown,) = data_of(run)["keys"]
-    assert [row[4:] for row in shown["requests"]] == [
-        ["SET 0.: OK", ""],
-        ["SET 1.: OK", ""],
-        [
-            "GET: 0.",
-            'The write of "1." by c0 was acknowledged 5.0 ms earlier. '
-            "n1 had it. n2 did not get it in this file. "
-            "n3 got it 4.0 ms after the read began. The client asked n2. Fault: split n1 > n2.",
-        ],
+    assert [row[4:6] for row in shown["requests"]] == [
+        ["SET 0.: OK", False],
+        ["SET 1.: OK", False],
+        ["GET: 0.", True],
     ]
+    assert [row[6] for row in shown["requests"]] == [
+        None,
+        None,
+        {
+            "label": "stale read",
+            "missed": shown["requests"][1][0],
+            "why": 'The write of "1." by c0 was acknowledged 5.0 ms earlier. '
+            "n1 had it. n2 did not get it in this file. n3 got it 4.0 ms after the read began. "
+            "The client asked n2. Fault: nothing passes from n1 to n2.",
+        },
+    ]
+
+
+@pytest.fixture(scope="module")
+def staged():
+    """A read with R=1 at a node that has missed a delete."""
+    story = """# A deleted cart comes back. It does so in Oslo.
+cluster A B C sites=Oslo,Rome
+alice@A> SET cart milk
+split A | B C
+alice@B> DEL cart
+bob@A> SADIK.GET cart R 1
+"""
+    play(parse(story), history := History())
+    return history
+
+
+def test_the_page_of_a_scenario_has_its_title_sites_and_names(staged):
+    data = data_of(staged)
+    assert data["title"] == "A deleted cart comes back"
+    assert data["summary"].startswith("The cluster has 3 nodes at the sites Oslo and Rome.")
+    assert (data["nodes"], data["sites"]) == (["A", "C", "B"], {"A": "Oslo", "B": "Rome", "C": "Oslo"})
+    *_, client, node, words, _, mark = data["keys"][0]["requests"][-1]
+    assert (client, node, words) == ("bob", "A", "SADIK.GET cart R 1: milk")
+    assert mark["why"].startswith("The delete by alice was acknowledged")
+    assert "A at Oslo did not get it in this file. B at Rome had it." in mark["why"]
+
+
+@pytest.mark.parametrize(
+    ("names", "expected"), [((), ["z0", "z1", "z0"]), (("ams", "fra"), ["ams", "fra", "ams"])]
+)
+def test_a_measured_cluster_has_its_sites(names, expected):
+    async def story(bed):
+        if names:
+            bed.name_sites(names)
+        await bed.client().set(b"cart")
+
+    with recording() as histories:
+        measure(story, steady(nodes=3, zones=2, sync="never"))
+    data = data_of(histories[0])
+    assert (data["title"], [*data["sites"].values()]) == (
+        "A simulated cluster of 3 nodes under load",
+        expected,
+    )
+
+
+def test_every_kind_of_request_is_on_the_page_and_a_key_that_is_not_judged_says_so():
+    history = History(
+        operations=[Operation(0, 0, 0, 0, b"k", "read", "n1", 0, 1, "done", values=(Seen(b"x"),))],
+        exact=[ExactRequest(0, 1, "n1", 0, ("INCR {0}n",), replies=[1], end_ms=1, outcome="done")],
+        changes=[Change(2, "n1", 0, b"t0", "look", shown=((b"", b"7"),), end_ms=1, outcome="done")],
+        queued=[QueueRequest(3, "n1", 0, b"q0", "pop", end_ms=1, outcome="done")],
+    )
+    pages = data_of(history)["keys"]
+    assert [(page["key"], page["requests"][0][4], bool(page["remark"])) for page in pages] == [
+        ("k", "GET: x", False),
+        ("exact/{0}n", "INCR {0}n: 1", True),
+        ("t0", "GET t0: 7", True),
+        ("q0", "LPOP q0: nil", True),
+    ]
+    assert pages[0]["requests"][0][6]["label"] == "unwritten value"
 
 
 def test_ten_thousand_messages_fit_into_five_megabytes_and_no_text_ends_the_script():
@@ -107,4 +178,19 @@ def test_a_browser_shows_the_moment_under_the_cursor(run, tmp_path):
         assert browser.text("#flying").count("SETS cart [n1:1] 0.") == 2
         browser.press("ArrowRight", 39)
         assert browser.text("output") == "11.000 ms"
+        assert browser.complaints == []
+
+
+@pytest.mark.deep
+@pytest.mark.skipif(program() is None, reason="needs Chromium")
+def test_a_browser_draws_the_label_of_a_stale_read_and_the_names_of_sites(staged, tmp_path):
+    (tmp_path / "run.html").write_text(page_of(staged))
+    with Browser(tmp_path) as browser:
+        browser.open((tmp_path / "run.html").as_uri())
+        browser.wait("!!document.querySelector('#held li')")
+        drawn = browser.run(
+            "(() => { const all = []; pen.fillText = (one) => all.push(one); draw(); return all })()"
+        )
+        assert {"stale read: bob SADIK.GET cart R 1: milk", "site Oslo", "site Rome"} <= set(drawn)
+        assert browser.text("h1") == browser.run("document.title") == "A deleted cart comes back"
         assert browser.complaints == []

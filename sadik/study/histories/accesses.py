@@ -227,3 +227,8 @@ def is_distinct(accesses: Sequence[Access]) -> bool:
     """Whether each value of a key names one write, so that a read says which write it saw."""
     values = [one.value if one.kind == "write" else None for one in accesses if one.kind != "read"]
     return None not in values and len(set(values)) == len(values)
+
+
+def is_register(accesses: Sequence[Access]) -> bool:
+    """Whether a key has only reads, writes and deletes."""
+    return all(one.kind in ("read", "write") for one in accesses)

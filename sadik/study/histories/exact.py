@@ -40,6 +40,11 @@ def keys_of(request: ExactRequest) -> list[str]:
     return list(dict.fromkeys(key for command in request.commands for key in model.keys_of(command.split())))
 
 
+def is_read(request: ExactRequest) -> bool:
+    """Whether no command of a request writes."""
+    return not any(_writing(request))
+
+
 def _writing(request: ExactRequest) -> list[bool]:
     return [model.writes(command.split()) for command in request.commands]
 
@@ -61,9 +66,9 @@ def example(group: Group) -> list[ExactRequest]:
     until = [
         one if one.end_ms <= stuck.end_ms else replace(one, outcome="unknown", replies=None)
         for one in begun
-        if one.end_ms <= stuck.end_ms or any(_writing(one))
+        if one.end_ms <= stuck.end_ms or not is_read(one)
     ]
-    for some in ([one for one in until if one is stuck or any(_writing(one))], until):
+    for some in ([one for one in until if one is stuck or not is_read(one)], until):
         found = search(some, group.skew_ms)
         if found.stuck is not None and found.is_sure:
             return some

@@ -1,4 +1,4 @@
-"""Judges each read of keys whose values name their writes: how stale it is, and which guarantees it breaks.
+"""Judges each read: how stale it is, and which guarantees it breaks if values name their writes.
 
 A write is *older* than another one if it ended before the other began, or if the other's client knew of it.
 An absent key is older than every write. A read *misses* a write of its key if all that it shows is older.
@@ -75,13 +75,22 @@ def unwritten(accesses: Sequence[Access]) -> list[Access]:
 
 
 def lags(accesses: Sequence[Access]) -> Iterator[Lag]:
-    """The stale reads, key by key."""
+    """The stale reads of keys that have only reads and writes, key by key.
+
+    If several writes may have given a read its value, or several deletes, the one that ends last counts.
+    """
     for own in by_key(accesses).values():
         writes = sorted((one for one in own if one.kind == "write"), key=lambda one: one.start)
-        starts, ends = [one.start for one in writes], {one.value: one.end for one in writes}
+        starts = [one.start for one in writes]
+        # By value: the start of each of its writes, and the latest end up to that write.
+        ends: dict[bytes | None, list[tuple[float, float]]] = {None: [(-inf, -inf)]}
+        for one in writes:
+            known = ends.setdefault(one.value, [(-inf, inf)])
+            known.append((one.start, max(one.end, known[-1][1]) if len(known) > 1 else one.end))
         for read in own:
             if read.kind == "read":
-                shown = max((ends.get(value, inf) for value in read.seen), default=-inf)
+                sources = (ends.get(value, [(-inf, inf)]) for value in read.seen or (None,))
+                shown = max(some[bisect_left(some, (read.end,)) - 1][1] for some in sources)
                 between = writes[bisect_left(starts, shown) : bisect_left(starts, read.start)]
                 if missed := [one for one in between if one.end <= read.start]:
                     yield Lag(read, missed)

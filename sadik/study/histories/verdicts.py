@@ -13,7 +13,7 @@ from sadik.sim.exact.steps import ExactRequest
 from sadik.sim.history import History
 from sadik.sim.words import text
 from sadik.study.histories import exact
-from sadik.study.histories.accesses import Access, Accesses, by_key, is_distinct
+from sadik.study.histories.accesses import Access, Accesses, by_key, is_distinct, is_register
 from sadik.study.histories.linearizability import is_linearizable
 from sadik.study.histories.reads import GUARANTEES, broken_guarantees, lags, unwritten
 
@@ -26,6 +26,7 @@ _AFTERMATH_MS: Final = 50
 _ACROSS_KEYS: Final = ("monotonic writes", "writes follow reads", "causal")
 
 _REPEATED: Final = "the values of the key do not name their writes"
+_IN_PLACE: Final = "the key has a :cas or an :append"
 _NO_ORDER: Final = "no order of the exact requests of the key was found"
 _INVENTED: Final = "the value was never written"
 _TOO_LONG: Final = f"the history has more than {WRITES_MAX:,} writes"
@@ -93,33 +94,35 @@ def judge(history: Accesses, *, versions: int = 1, age_ms: float = 100) -> list[
     if not all(answers[key] for key in distinct):
         chained[_REPEATED] = sum(one.key not in distinct for one in reads)
 
+    # The bounds of staleness need no such names, but each write must set the whole value.
+    whole = {key for key, own in keys.items() if is_register(own)}
+    registers = [one for one in history.accesses if one.key in whole]
+    updated = hidden + Counter(_IN_PLACE for one in reads if one.key not in whole and not answers[one.key])
+    updated[_INVENTED] = sum(one.key in whole for one in invented)
+
     def verdict(model: str, broken: int, example: Sequence[Access], causes: Counter[str]) -> Verdict:
         return Verdict(model, "reads", total - causes.total(), broken, causes.total(), example, dict(+causes))
-
-    def by_reads(
-        model: str, find: Callable[[Sequence[Access]], list[Access]], broken: list[Access]
-    ) -> Verdict:
-        example = _smallest(named, broken, find, one_key=model not in GUARANTEES)
-        return verdict(model, len(broken), example, chained if model in _ACROSS_KEYS else unnamed)
 
     verdicts = [verdict("written values", len(invented), invented[:1], hidden)]
     if sum(one.kind != "read" for one in named) > WRITES_MAX:
         verdicts += [verdict(name, 0, (), Counter({_TOO_LONG: total})) for name in GUARANTEES]
     else:
         for name, broken in broken_guarantees(named).items():
-            verdicts.append(by_reads(name, partial(_breaking, name), broken))
+            example = _smallest(named, broken, partial(_breaking, name), one_key=False)
+            verdicts.append(verdict(name, len(broken), example, chained if name in _ACROSS_KEYS else unnamed))
     bounds = {
         f"at most {versions} version{'s' * (versions != 1)} behind": partial(_stale, versions, inf),
         f"at most {age_ms:g} ms behind": partial(_stale, inf, age_ms),
         "regular register": partial(_stale, 0, inf),
     }
     for model, find in bounds.items():
-        is_known = history.is_timed or " ms " not in model
-        verdicts.append(
-            by_reads(model, find, find(named))
-            if is_known
-            else verdict(model, 0, (), Counter({_UNTIMED: total}))
-        )
+        if history.is_timed or " ms " not in model:
+            stale = find(registers)
+            verdicts.append(
+                verdict(model, len(stale), _smallest(registers, stale, find, one_key=True), updated)
+            )
+        else:
+            verdicts.append(verdict(model, 0, (), Counter({_UNTIMED: total})))
     return [*verdicts, _on_linearizability(history, answers, groups)]
 
 
@@ -170,7 +173,9 @@ def _smallest(
 ) -> list[Access]:
     examples = []
     for read in sorted(broken, key=lambda one: one.end)[:_TRIED]:
-        before = [one for one in accesses if one.start < read.end]
+        before = [
+            one for one in accesses if (one.end <= read.end if one.kind == "read" else one.start < read.end)
+        ]
         # Most violations need their own key only, which is much less to search.
         own = [one for one in before if one.key == read.key]
         examples.append(_shrunk(own if one_key or find(own) else before, lambda some: bool(find(some))))
@@ -188,7 +193,7 @@ def _shrunk(accesses: Sequence[Access], breaks: Breaks, *, reads_only: bool = Fa
             rest = [
                 one
                 for one in kept
-                if one not in gone and not any((one.key, value) in lost for value in one.seen)
+                if one not in gone and not any((one.key, value) in lost for value in _shown(one))
             ]
             if gone and breaks(rest):
                 kept = rest
@@ -196,6 +201,11 @@ def _shrunk(accesses: Sequence[Access], breaks: Breaks, *, reads_only: bool = Fa
                 first += size
         if size == 1 and len(kept) == count:
             return kept
+
+
+def _shown(access: Access) -> Sequence[bytes | None]:
+    """The values of the writes that an access depends on. A read of an absent key depends on its deletes."""
+    return access.seen or ((None,) if access.kind == "read" else ())
 
 
 def _not_linearizable(accesses: Sequence[Access]) -> list[Access]:

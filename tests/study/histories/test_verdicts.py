@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from functools import partial
 
 import pytest
@@ -12,8 +13,9 @@ from sadik.sim.testbed import measure, recording, steady
 from sadik.study.histories import verdicts
 from sadik.study.histories.accesses import Accesses, of_run
 from sadik.study.histories.linearizability import is_linearizable
+from sadik.study.histories.reads import GUARANTEES, lags
 from sadik.study.histories.verdicts import excerpt, judge, story
-from tests.study.histories.examples import told
+from tests.study.histories.examples import drawn, told
 
 STRONGER = {"causal", "regular register", "linearizable"}
 BEHIND = "at most 1 version behind"
@@ -39,12 +41,12 @@ def test_an_anomaly_breaks_its_model_and_no_weaker_one(text, broken):
     assert {one.model for one in judge(Accesses(told(text))) if one.broken} == broken
 
 
-def test_repeated_values_without_an_order_are_not_judged_by_the_weaker_models():
-    written, *others, last = judge(
+def test_repeated_values_without_an_order_are_not_judged_by_the_guarantees_of_sessions():
+    written, *others, _, _, regular, last = judge(
         Accesses(told("a w x 1; a r x 1; a w x 1; a w x 2; b r x 1; b w x 3; b r x 3"))
     )
     assert {(one.word, one.unjudged) for one in others} == {("not judged", 3)}
-    assert written.word == "kept"
+    assert (written.word, regular.word, regular.example[-1].number) == ("kept", "broken", 4)
     assert story(last.example) == [
         "     0.0 to 1.0      a> SET x 1: OK",
         "    20.0 to 21.0     a> SET x 1: OK",
@@ -80,7 +82,7 @@ def test_a_search_that_gives_up_keeps_nothing(monkeypatch):
     monkeypatch.setattr(verdicts, "is_linearizable", partial(is_linearizable, steps_max=100))
     writes = [f"c{number} w y {number % 9} @0-5" for number in range(10)]
     _, *others = judge(Accesses(told("; ".join([*writes, "a r y 7", "a r y 8", "a w x 1", "a r x 1"]))))
-    assert {one.word for one in others} == {"partly judged"}
+    assert {one.word for one in others if one.model in (*GUARANTEES, "linearizable")} == {"partly judged"}
     assert others[-1].causes == {"the search for an order has reached its limit": 1}
 
 
@@ -91,6 +93,31 @@ def test_an_appended_value_is_written_if_its_parts_are(shown, word):
     accesses = told(f"a w x a @0-5; b w x b @0-5; c w x c @0-5; a r x {shown}")
     accesses[1].kind = accesses[2].kind = "append"
     assert judge(Accesses(accesses))[0].word == word
+
+
+def test_stale_reads_among_deletes_and_repeated_values_agree_with_the_definition():
+    """Each write that may have given the read its value is replaced. An example has only such reads."""
+    rng, count = random.Random(3), 0
+    for _ in range(1500):
+        accesses = drawn(rng, 7, distinct=False)
+        for one in accesses:
+            if one.kind in ("cas", "append"):
+                one.kind, one.seen, one.value = "write", (), one.value if one.kind == "cas" else None
+        writes, stale = [one for one in accesses if one.kind == "write"], set()
+        for read in set(accesses) - set(writes):
+            ends = [one.end for one in writes if one.start < read.end and one.value == (*read.seen, None)[0]]
+            ends += [] if read.seen else [-1]
+            if ends and all(
+                any(end <= one.start and one.end <= read.start for one in writes) for end in ends
+            ):
+                stale.add(read)
+        regular = judge(Accesses(accesses))[-2]
+        assert {lag.read for lag in lags(accesses)} == stale
+        assert regular.broken == len(stale)
+        found = {lag.read for lag in lags(regular.example)}
+        assert (bool(found), found - stale) == (bool(stale), set())
+        count += bool(stale)
+    assert count > 100
 
 
 def run(quorum):

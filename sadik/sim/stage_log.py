@@ -1,0 +1,159 @@
+"""Writes down a scenario while it is played, so that it becomes a run file."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Sequence
+from typing import Final
+
+from sadik.api.resp.commands.table import COMMANDS
+from sadik.client.answers import read_reply
+from sadik.sim.client import Journal
+from sadik.sim.cluster import SimCluster
+from sadik.sim.history import (
+    Fault,
+    FaultKind,
+    Flush,
+    History,
+    Kind,
+    Operation,
+    Recovery,
+    Seen,
+    Setup,
+    StoredSet,
+)
+from sadik.sim.node import SimNode
+from sadik.sim.recording import FaultLog, Recorder, key_in
+from sadik.sim.witness import BUCKET
+from sadik.sim.words import Names
+
+_ENDS: Final = ("crash", "power_cut", "wiped")
+
+
+class StageLog:
+    """Fills the history of a scenario. Make it before the nodes start.
+
+    Attributes:
+        names: For the texts of the history. The output of the scenario has other ``Names``, so that it is
+            the same with and without a log.
+        now_ms: Gives the time of the history.
+        nodes: Gets the events of nodes, such as ``kill``.
+    """
+
+    def __init__(self, cluster: SimCluster, history: History) -> None:
+        self.names = Names()
+        self._cluster = cluster
+        self._history = history
+        self._recorder = Recorder(cluster, history, self.names)
+        self.now_ms = self._recorder.now_ms
+        self.nodes = FaultLog(cluster.loop.time, history, self.now_ms)
+        self._journal = Journal(history, self.nodes, self.now_ms)
+        self._buckets: dict[object, bytes] = {}
+        self._queuing: set[object] = set()
+        for node in cluster.nodes.values():
+            node.on_start = self._on_start
+
+    def begin(
+        self, kind: FaultKind, nodes: Sequence[SimNode], others: Sequence[SimNode] = (), detail: str = ""
+    ) -> None:
+        """A fault begins now."""
+        names, other_names = (tuple(node.name for node in side) for side in (nodes, others))
+        self._history.add(Fault(kind, self.now_ms(), nodes=names, others=other_names, detail=detail))
+
+    def end(self, kind: FaultKind, node: SimNode | None = None) -> None:
+        """The faults of a kind end now, at one node or at all."""
+        for fault in self._history.faults:
+            if fault.kind == kind and fault.end_ms < 0 and (node is None or node.name in fault.nodes):
+                fault.end_ms = self.now_ms()
+
+    def _on_start(self, node: SimNode) -> None:
+        self.end("wiped", node)
+        ends = [one for one in self._history.faults if one.nodes == (node.name,) and one.kind in _ENDS]
+        if ends:
+            sets = [StoredSet.decode(*held) for held in self._cluster.holdings(node.node).items()]
+            self._history.add(Recovery(node.name, self.now_ms(), ends[-1].kind, ends[-1].start_ms, sets))
+
+    def request(
+        self,
+        client: int,
+        node: SimNode,
+        connection: object,
+        words: Sequence[bytes],
+        start_ms: float,
+        reply: object,
+    ) -> None:
+        """A client has its reply now, or will get none. A command gives an operation for each of its keys.
+
+        Args:
+            words: As the scenario has them.
+        """
+        verb, operations = words[0].upper(), self._history.operations
+        if verb in (b"FLUSHDB", b"FLUSHALL"):
+            self._history.add(flush := Flush(client, node.name, start_ms))
+            self._journal.answered(flush, reply)
+        elif verb == b"SELECT" and reply in (b"OK", "OK"):
+            self._buckets[connection] = words[1]
+        elif verb == b"MULTI":
+            self._queuing.add(connection)
+        elif verb in (b"EXEC", b"DISCARD"):
+            self._queuing.discard(connection)
+        for place, (key, kind, value) in enumerate(_parts(words)):
+            key = key_in(self._buckets.get(connection, BUCKET), key)
+            # The reply of a queued command does not say when it runs.
+            kind = "update" if connection in self._queuing else kind
+            seq = sum(one.client == client and one.writes for one in operations) + (kind != "read")
+            operation = Operation(
+                len(operations), client, client, seq, key, kind, node.name, start_ms, value=value
+            )
+            operation.words = shlex.join(word.decode() for word in words).replace("''", '""')
+            operations.append(operation)
+            if not self._journal.answered(operation, reply) or kind != "read":
+                continue
+            if verb == b"SADIK.GET":
+                operation.values = tuple(Seen(one.value) for one in read_reply(reply).siblings)
+            else:
+                shown = reply[place] if isinstance(reply, list) else reply
+                operation.values = (Seen(shown),) if isinstance(shown, bytes) else ()
+                operation.newest_only = True
+
+    def finish(self, setup: Setup) -> None:
+        """Give the history its setup, and the scenario's names for nodes and clients."""
+        history, shape = self._history, self._cluster.shape
+        setup.n, (setup.r, setup.w) = shape.replicas, shape.quorums
+        setup.durability, setup.sync_interval_ms = shape.sync, shape.sync_interval_ms
+        self._recorder.finish()
+        history.add(setup)
+        names = {f"c{number}": name for number, name in enumerate(setup.clients)} | self.names.nodes
+        for record in history.records():
+            for field in ("node", "sender", "receiver"):
+                if hasattr(record, field):
+                    setattr(record, field, names.get(getattr(record, field), getattr(record, field)))
+        for fault in history.faults:
+            fault.nodes, fault.others = (
+                tuple(names[one] for one in side) for side in (fault.nodes, fault.others)
+            )
+        for operation in history.operations:
+            operation.reason = self.names.retold(operation.reason)
+
+
+def _parts(words: Sequence[bytes]) -> list[tuple[bytes, Kind, bytes | None]]:
+    """The key, kind and value of each operation of a command. All but plain reads and writes are updates."""
+    verb, rest = words[0].upper(), list(words[1:])
+    row = COMMANDS.get(verb.lower())
+    if row is None or not row.arity_fits(len(words)) or verb == b"WATCH":
+        return []
+    if verb in (b"GET", b"MGET"):
+        return [(key, "read", None) for key in rest]
+    if verb in (b"DEL", b"UNLINK"):
+        return [(key, "blind_delete", None) for key in rest]
+    if verb == b"MSET" or (verb == b"SET" and len(rest) == 2):
+        return [
+            (key, "blind", value) for key, value in dict(zip(rest[::2], rest[1::2], strict=False)).items()
+        ]
+    if verb == b"SADIK.GET":
+        return [(rest[0], "read", None)]
+    if verb == b"SADIK.DEL":
+        return [(rest[0], "delete", None)]
+    if verb == b"SADIK.PUT" and b"TTL_MS" not in map(bytes.upper, rest[3::2]):
+        return [(rest[0], "write", rest[2])]
+    return [(key, "update", None) for key in dict.fromkeys(row.keys_in(list(words)))]
