@@ -101,11 +101,17 @@ audit: build
 	$(PIP) pip-audit
 	$(BIN)/python -m pip_audit --skip-editable
 
-$(BENCH): pyproject.toml tests/constraints.txt | build
-	$(INSTALL) '.[hot-paths]' --constraint tests/constraints.txt
+# The libraries stay apart: one of them brings a package `tests`, which would hide Sadik's.
+LIBRARIES := $(VENV)/hot-paths
+
+$(BENCH): benchmarks/hot_paths/requirements.txt tests/constraints.txt | build
+	$(PIP) pytest pytest-benchmark pytest-timeout --constraint tests/constraints.txt
+	$(PIP) --upgrade --target $(LIBRARIES) --requirement $<
+	@rm -rf $(LIBRARIES)/tests
 	@touch $@
 
-MEASURE := $(BIN)/python -m pytest --benchmark-enable --timeout 1800 --benchmark-columns median,iqr,rounds
+MEASURE := PYTHONPATH=$(abspath $(LIBRARIES)) $(BIN)/python -m pytest --benchmark-enable --timeout 1800 \
+    --benchmark-columns median,iqr,rounds
 
 # pytest prints its tables at its end, so the hot paths have a run of their own.
 bench: build $(BENCH)
