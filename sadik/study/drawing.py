@@ -12,6 +12,7 @@ from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 from matplotlib.ticker import MaxNLocator, NullFormatter, StrMethodFormatter
 
+from sadik.study.axes import fitted
 from sadik.study.interface import Cell, Plot, Published, Table
 
 _STYLE: Final[Any] = {
@@ -40,6 +41,15 @@ _DASHES: Final = ("-", "--", "-.", ":")
 _HATCHES: Final = ("", "////", "....", "xxxx", "\\\\\\\\", "----")
 _MARKED_MAX: Final = 16
 """A line with more points has a marker on some of them."""
+_TICKS_MAX: Final = 8
+_TITLES: Final = {
+    "bandwidth": "bandwidth (Mbit/s)",
+    "far_ms": "round trip between sites (ms)",
+    "link": "link (ms)",
+    "disk": "disk (ms)",
+    "per_s": "requests (1/s)",
+}
+"""Of the settings whose names do not say enough."""
 _UNITS: Final = {"_per_s": "1/s", "_ms": "ms", "_s": "s", "_bytes": "bytes"}
 
 
@@ -53,7 +63,7 @@ def figure_of(
     plot: Plot, table: Table, published: Published | None, columns: int, form: Literal["svg", "pdf"]
 ) -> bytes:
     """The file of a figure that spans one or two columns of a paper. The paper's caption has the title."""
-    ours = (table.parts[plot.table] if plot.table else table).select(**plot.where)
+    plot, ours = fitted(plot, table)
     panels = (_distinct(ours, [plot.panels]) if plot.panels else []) or [()]
     across = min(len(panels), columns)
     down = -(-len(panels) // across)
@@ -86,6 +96,8 @@ def figure_of(
 
 def title_of(column: str) -> str:
     """The title of an axis: ``read_p999_ms`` becomes ``read p99.9 (ms)``."""
+    if column in _TITLES:
+        return _TITLES[column]
     for end, unit in _UNITS.items():
         if column.endswith(end):
             return f"{title_of(column.removesuffix(end))} ({unit})"
@@ -167,10 +179,21 @@ def _draw_panel(
         axes.set(xlabel=plot.x_label or title_of(plot.x), ylabel=y_label)
         if "x" in plot.log:
             _logarithmic(axes, "x", names)
+            if _are_steps(names):
+                axes.set_xticks(names, [f"{x:.10g}" for x in names])
+                axes.set_xticks([], minor=True)
         elif all(isinstance(x, int) for x in names):
             axes.xaxis.set_major_locator(MaxNLocator(integer=True))
     if "y" in plot.log:
         _logarithmic(axes, "x" if is_text else "y", [cell for y in ys for cell in ours.column(y)])
+
+
+def _are_steps(cells: Sequence[Any]) -> bool:
+    """Whether these values are round and far enough apart for a tick each, on a logarithmic axis."""
+    if not all(type(cell) is int or (cell is not None and cell == float(f"{cell:.2g}")) for cell in cells):
+        return False
+    logs = np.log(sorted(cell for cell in cells if cell > 0))
+    return len(logs) > 1 and bool(np.diff(logs).min() * _TICKS_MAX >= np.ptp(logs))
 
 
 def _logarithmic(axes: Axes, name: str, cells: Sequence[Any]) -> None:

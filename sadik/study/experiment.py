@@ -32,13 +32,16 @@ _MARGIN: Final = 1.05
 _JUDGED: Final = ("read_mean_ms", "write_mean_ms", "stale", "failed", "sent_bytes")
 
 PLOTS: Final = (
-    Plot("Mean latency", "setting", ("read_mean_ms", "write_mean_ms"), y_label="mean latency (ms)"),
-    Plot("Stale reads and failed requests", "setting", ("stale", "failed"), y_label="share"),
+    Plot(
+        "Mean latency", "setting", ("read_mean_ms", "write_mean_ms"), log="auto", y_label="mean latency (ms)"
+    ),
+    Plot("Stale reads and failed requests", "setting", ("stale", "failed"), log="auto", y_label="share"),
     Plot(
         "Staleness against latency",
         *("mean_ms", "stale"),
         by=("setting",),
         joined=False,
+        log="auto",
         x_label="mean latency (ms)",
         y_label="share of stale reads",
     ),
@@ -48,8 +51,10 @@ PLOTS: Final = (
         "mean_ms",
         by=("setting",),
         table="over_time",
+        log="auto",
         y_label="mean latency (ms)",
     ),
+    Plot("Traffic between nodes", "setting", "sent_bytes", log="auto", y_label="bytes for one request"),
 )
 
 
@@ -155,7 +160,8 @@ class Experiment:
             "Chance alone lets 5 % stand out."
         )
         columns = ("setting", *self.varied, *every, "unbeaten")
-        return Table(columns, rows, [note] if differences.rows else [], parts, shown=("differences",))
+        notes = [note] if differences.rows else []
+        return Table(columns, rows, notes, parts, shown=("differences",), varied=self.varied)
 
 
 def check_fields(names: Iterable[str]) -> None:

@@ -40,6 +40,8 @@ class Table:
         notes: Sentences on these figures, shown below them.
         parts: Further tables by name, for plots and as CSV: curves, say.
         shown: Names of the parts that are printed, too.
+        varied: Columns that the column ``setting`` sums up. A plot over ``setting`` takes one of them as its
+            axis, if that has numbers.
     """
 
     columns: Sequence[str]
@@ -47,6 +49,7 @@ class Table:
     notes: Sequence[str] = ()
     parts: Mapping[str, Table] = field(default_factory=dict)
     shown: Sequence[str] = ()
+    varied: Sequence[str] = ()
 
     def __post_init__(self) -> None:
         for row in self.rows:
@@ -130,7 +133,7 @@ class Plot:
         table: One of the table's parts, to be drawn instead.
         x_label, y_label: Titles of the axes; empty: the column's name, with its unit in brackets.
         joined: Whether lines join the points.
-        log: Axes with a logarithmic scale: "", "x", "y" or "xy".
+        log: Axes with a logarithmic scale: "", "x", "y" or "xy"; "auto" leaves that to the figures.
     """
 
     title: str

@@ -78,3 +78,11 @@ def test_files_have_the_widths_of_columns_and_no_fonts_that_publishers_refuse():
     pdf = figure_of(plot, TABLE, None, 2, "pdf")
     assert b"/MediaBox [ 0 0 504 " in pdf
     assert b"/Type3" not in pdf
+
+
+def test_settings_that_are_numbers_stand_on_an_axis_with_a_tick_each():
+    rows = [(f"bandwidth={x} w={w}", x, w, 900.0 * w / x) for x in (2, 16, 128) for w in (1, 3)]
+    table = Table(["setting", "bandwidth", "w", "y"], rows, varied=["bandwidth", "w"])
+    found = texts(draw(Plot("", "setting", "y", log="auto"), table, None))
+    assert {"bandwidth (Mbit/s)", "2", "16", "128", "w 1", "w 3", "10", "1000"} <= found
+    assert "bandwidth=2 w=1" not in found
