@@ -96,6 +96,22 @@ def with_included(paths):
     return [str(path) for path in found]
 
 
+def declarations_of(path):
+    """The .pxd files in sadik/ on which a source depends.
+
+    Cython misses a kernel's own, which it expects in csrc/, and those of ``from package cimport a, b``.
+    """
+    own = DECLARATIONS / f"{path.stem}.pxd" if path.suffix == ".pyx" else path.with_suffix(".pxd")
+    found = [own] if own.exists() else []
+    for declared in found:  # which grows meanwhile
+        for module, names in re.findall(r"^from (sadik\S*) cimport (.+)", declared.read_text(), re.MULTILINE):
+            place = Path(*module.split("."))
+            for one in (place, *(place / name for name in re.findall(r"\w+", names))):
+                if (one := one.with_suffix(".pxd")).exists() and one not in found:
+                    found.append(one)
+    return found
+
+
 class BuildKernels(build_ext):
     """Translates all kernels side by side, then compiles them side by side: those with changed files."""
 
@@ -105,10 +121,9 @@ class BuildKernels(build_ext):
         self.force = self.force or DEBUG or any(mark.exists() for mark in MARKS)
 
     def build_extensions(self):
-        # Cython would keep a C file that is older than the kernel's own .pxd, which it expects in csrc/.
         for path in chosen:
-            declared, translated = DECLARATIONS / f"{path.stem}.pxd", BUILD / path.with_suffix(".c")
-            if declared.exists() and newer(declared, translated):
+            translated = BUILD / path.with_suffix(".c")
+            if any(newer(declared, translated) for declared in declarations_of(path)):
                 translated.unlink(missing_ok=True)
         found = {}
         # Not at import: metadata and source distributions would wait for Cython as well.
