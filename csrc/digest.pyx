@@ -6,6 +6,7 @@ from libc.stdlib cimport free, malloc
 from libc.string cimport memchr, memcmp, memcpy
 
 from buffers cimport Py_buffer, PyBuffer_Release, acquire, acquire_writable
+from hasher cimport call_hasher, hash_into
 
 from sadik.errors import InvalidRequest
 
@@ -70,6 +71,12 @@ def use_path(str name not None):
 cdef inline bytes digest_of(const uint8_t* data, Py_ssize_t length):
     cdef bytes out = PyBytes_FromStringAndSize(NULL, B3_DIGEST)
     b3_digest(data, <size_t>length, <uint8_t*>PyBytes_AS_STRING(out))
+    return out
+
+
+cdef inline bytes digest_by(hasher, const uint8_t* data, Py_ssize_t length):
+    cdef bytes out = PyBytes_FromStringAndSize(NULL, B3_DIGEST)
+    hash_into(hasher, data, length, <uint8_t*>PyBytes_AS_STRING(out))
     return out
 
 
@@ -146,6 +153,20 @@ cdef Py_ssize_t digest_slices(
     return NONE_BAD
 
 
+cdef Py_ssize_t digest_slices_by(
+    hasher, Py_ssize_t count, const uint8_t* data, int64_t size, const char* starts, const char* lengths, uint8_t* out
+) except -2:
+    cdef int64_t start, length
+    cdef Py_ssize_t i
+    for i in range(count):
+        start = item(starts, i)
+        length = item(lengths, i)
+        if start < 0 or length < 0 or length > size or start > size - length:
+            return i
+        call_hasher(hasher, data + start, length, out + B3_DIGEST * i)
+    return NONE_BAD
+
+
 cdef inline int check_count(Py_ssize_t count) except -1:
     # The upper bound keeps 16 * count from overflowing; no buffer is that long.
     if count < 0 or count > COUNT_MAX:
@@ -153,7 +174,7 @@ cdef inline int check_count(Py_ssize_t count) except -1:
     return 0
 
 
-def digest_many(Py_ssize_t count, data, starts, lengths, out):
+def digest_many(Py_ssize_t count, data, starts, lengths, out, hasher=None):
     cdef Py_buffer data_view, starts_view, lengths_view, out_view
     cdef Py_ssize_t bad
     check_count(count)
@@ -165,10 +186,16 @@ def digest_many(Py_ssize_t count, data, starts, lengths, out):
             try:
                 acquire_writable(out, &out_view, 16 * count, "out")
                 try:
-                    bad = digest_slices(
-                        count, <const uint8_t*>data_view.buf, data_view.len,
-                        <const char*>starts_view.buf, <const char*>lengths_view.buf, <uint8_t*>out_view.buf,
-                    )
+                    if hasher is None:
+                        bad = digest_slices(
+                            count, <const uint8_t*>data_view.buf, data_view.len,
+                            <const char*>starts_view.buf, <const char*>lengths_view.buf, <uint8_t*>out_view.buf,
+                        )
+                    else:
+                        bad = digest_slices_by(
+                            hasher, count, <const uint8_t*>data_view.buf, data_view.len,
+                            <const char*>starts_view.buf, <const char*>lengths_view.buf, <uint8_t*>out_view.buf,
+                        )
                     if bad != NONE_BAD:
                         raise ValueError(
                             f"slice {bad} ({item(<const char*>starts_view.buf, bad)}, "
@@ -193,11 +220,12 @@ cdef inline Py_ssize_t key_bytes(const uint8_t* name, Py_ssize_t length) noexcep
     return bytes if bytes <= length else -1
 
 
-cdef inline void move_to_key(const uint8_t* name, Py_ssize_t own, uint8_t* out, uint8_t* key) noexcept nogil:
+cdef inline int move_to_key(hasher, const uint8_t* name, Py_ssize_t own, uint8_t* out, uint8_t* key) except -1:
     """Put an element's digest beside that of its key, whose name has `own` bytes."""
-    b3_digest(name, <size_t>own, key)
+    hash_into(hasher, name, own, key)
     memcpy(out + 8, out, 8)
     memcpy(out, key, 8)
+    return 0
 
 
 cdef struct Rules:
@@ -211,7 +239,7 @@ cdef struct Rules:
     unsigned partition
 
 
-cpdef bytes name_digest(name, bytes buckets=b""):
+cpdef bytes name_digest(name, bytes buckets=b"", hasher=None):
     cdef Py_buffer view
     cdef uint8_t key[16]
     cdef Py_ssize_t own
@@ -222,45 +250,47 @@ cpdef bytes name_digest(name, bytes buckets=b""):
         own = key_bytes(<const uint8_t*>view.buf, view.len)
         if own < 0:
             raise InvalidRequest("this is not the name of an address")
-        out = digest_of(<const uint8_t*>view.buf, view.len)
+        out = digest_by(hasher, <const uint8_t*>view.buf, view.len)
         if own < view.len:
-            move_to_key(<const uint8_t*>view.buf, own, <uint8_t*>PyBytes_AS_STRING(out), key)
+            move_to_key(hasher, <const uint8_t*>view.buf, own, <uint8_t*>PyBytes_AS_STRING(out), key)
         if buckets:
             open_rules(buckets, &rules)
-            place_by_rules(&rules, <const uint8_t*>view.buf, view.len, <uint8_t*>PyBytes_AS_STRING(out))
+            place_by_rules(hasher, &rules, <const uint8_t*>view.buf, view.len, <uint8_t*>PyBytes_AS_STRING(out))
         return out
     finally:
         PyBuffer_Release(&view)
 
 
-def name_digests(Py_ssize_t count, data, starts, lengths, out):
+def name_digests(Py_ssize_t count, data, starts, lengths, out, hasher=None):
     cdef Py_buffer data_view, starts_view, lengths_view, out_view
     cdef uint8_t key[16]
     cdef const uint8_t* name
     cdef const uint8_t* last = NULL     # name of the key whose digest is in `key`
     cdef uint8_t* digests
     cdef Py_ssize_t i, own, last_own = 0
-    digest_many(count, data, starts, lengths, out)
+    digest_many(count, data, starts, lengths, out, hasher)
     acquire(data, &data_view, 0, "data")
     acquire(starts, &starts_view, 8 * count, "starts")
     acquire(lengths, &lengths_view, 8 * count, "lengths")
     acquire_writable(out, &out_view, 16 * count, "out")
     digests = <uint8_t*>out_view.buf
-    for i in range(count):
-        name = <const uint8_t*>data_view.buf + item(<const char*>starts_view.buf, i)
-        own = key_bytes(name, item(<const char*>lengths_view.buf, i))
-        if own < 0 or own == item(<const char*>lengths_view.buf, i):
-            continue
-        if last != NULL and own == last_own and memcmp(name, last, own) == 0:
-            memcpy(digests + 16 * i + 8, digests + 16 * i, 8)
-            memcpy(digests + 16 * i, key, 8)
-        else:
-            move_to_key(name, own, digests + 16 * i, key)
-            last, last_own = name, own
-    PyBuffer_Release(&out_view)
-    PyBuffer_Release(&lengths_view)
-    PyBuffer_Release(&starts_view)
-    PyBuffer_Release(&data_view)
+    try:
+        for i in range(count):
+            name = <const uint8_t*>data_view.buf + item(<const char*>starts_view.buf, i)
+            own = key_bytes(name, item(<const char*>lengths_view.buf, i))
+            if own < 0 or own == item(<const char*>lengths_view.buf, i):
+                continue
+            if last != NULL and own == last_own and memcmp(name, last, own) == 0:
+                memcpy(digests + 16 * i + 8, digests + 16 * i, 8)
+                memcpy(digests + 16 * i, key, 8)
+            else:
+                move_to_key(hasher, name, own, digests + 16 * i, key)
+                last, last_own = name, own
+    finally:
+        PyBuffer_Release(&out_view)
+        PyBuffer_Release(&lengths_view)
+        PyBuffer_Release(&starts_view)
+        PyBuffer_Release(&data_view)
 
 
 cdef void swap_tokens(Py_ssize_t count, const char* digests, char* out) noexcept nogil:
@@ -376,10 +406,10 @@ cpdef bytes name_under(bytes key_name, unsigned char kind, bytes element):
     return name
 
 
-cpdef bytes element_digest(bytes name, bytes key_digest):
+cpdef bytes element_digest(bytes name, bytes key_digest, hasher=None):
     if name is None or len(key_digest) != B3_DIGEST:
         raise ValueError("a name and a digest of 16 bytes are needed")
-    cdef bytes out = digest_of(<const uint8_t*>PyBytes_AS_STRING(name), PyBytes_GET_SIZE(name))
+    cdef bytes out = digest_by(hasher, <const uint8_t*>PyBytes_AS_STRING(name), PyBytes_GET_SIZE(name))
     memcpy(PyBytes_AS_STRING(out) + 8, PyBytes_AS_STRING(out), 8)
     memcpy(PyBytes_AS_STRING(out), PyBytes_AS_STRING(key_digest), 8)
     return out
@@ -514,24 +544,25 @@ cdef inline void look_up(Rules* rules, const uint8_t* name) noexcept nogil:
         rules.way = BY_TAGS if find_bucket(rules.known, 0, rules.tags_end, 0, name) else BY_DIGESTS
 
 
-cdef inline void place_by_rules(Rules* rules, const uint8_t* name, Py_ssize_t length, uint8_t* digest) noexcept:
+cdef inline int place_by_rules(hasher, Rules* rules, const uint8_t* name, Py_ssize_t length, uint8_t* digest) except -1:
     """Let the bucket, the slot or the tag of a name decide the partition of its digest."""
     cdef uint8_t tagged[STACK_NAME]
     cdef uint8_t place[16]
     cdef Py_ssize_t size = 0, own = key_bytes(name, length)
     if own < 0:
-        return
+        return 0
     look_up(rules, name)
     if rules.way == TOGETHER:
         put_in_partition(rules.partition, rules.bits, digest)
     elif rules.way == BY_SLOTS:
         put_in_partition(slot_of_key(name + 3 + name[0], own - 3 - name[0]) >> (SLOT_BITS - rules.bits), rules.bits, digest)
     elif rules.way == BY_TAGS and find_tag(name, length, tagged, &size):
-        b3_digest(tagged, <size_t>size, place)
+        hash_into(hasher, tagged, size, place)
         memcpy(digest, place, TAG_BYTES)
+    return 0
 
 
-def apply_tags(Py_ssize_t count, data, starts, lengths, digests, bytes buckets not None):
+def apply_tags(Py_ssize_t count, data, starts, lengths, digests, bytes buckets not None, hasher=None):
     cdef Py_buffer data_view, starts_view, lengths_view, digests_view
     cdef int64_t start, length
     cdef Py_ssize_t i
@@ -545,13 +576,18 @@ def apply_tags(Py_ssize_t count, data, starts, lengths, digests, bytes buckets n
             acquire(lengths, &lengths_view, 8 * count, "lengths")
             try:
                 acquire_writable(digests, &digests_view, 16 * count, "digests")
-                for i in range(count):
-                    start = item(<const char*>starts_view.buf, i)
-                    length = item(<const char*>lengths_view.buf, i)
-                    if start < 0 or length < 0 or length > data_view.len or start > data_view.len - length:
-                        continue
-                    place_by_rules(&rules, <const uint8_t*>data_view.buf + start, length, <uint8_t*>digests_view.buf + 16 * i)
-                PyBuffer_Release(&digests_view)
+                try:
+                    for i in range(count):
+                        start = item(<const char*>starts_view.buf, i)
+                        length = item(<const char*>lengths_view.buf, i)
+                        if start < 0 or length < 0 or length > data_view.len or start > data_view.len - length:
+                            continue
+                        place_by_rules(
+                            hasher, &rules, <const uint8_t*>data_view.buf + start, length,
+                            <uint8_t*>digests_view.buf + 16 * i,
+                        )
+                finally:
+                    PyBuffer_Release(&digests_view)
             finally:
                 PyBuffer_Release(&lengths_view)
         finally:

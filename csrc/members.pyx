@@ -22,6 +22,7 @@ from ranking cimport (
     Element, Item, Order, clear_order, compare_names, copy_ranks, insert_ordered, name_of, place_of, rank_at, rank_of_score,
     remove_ordered, value_of,
 )
+from hasher cimport hash_into
 from slots cimport slot_factor, slot_of
 from version_value cimport number_of
 from version_set cimport FAULT_NONE, Set, load64, metadata_bytes, open_checked, open_trusted, payload_bytes
@@ -34,7 +35,6 @@ from sadik.errors import CorruptRecord
 cdef extern from "blake3.h" nogil:
     int b3_path
     int b3_path_best()
-    void b3_digest(const uint8_t* data, size_t length, uint8_t* out)
 
 cdef extern from *:
     """
@@ -72,7 +72,7 @@ cdef inline bint is_within(const Element* one, const Limit* bound) noexcept nogi
 @cython.final
 @cython.no_gc
 cdef class Members:
-    def __cinit__(self, bytes key not None, int kind, uint64_t floor, add_up):
+    def __cinit__(self, bytes key not None, int kind, uint64_t floor, add_up, hasher=None):
         if not SET <= kind <= STREAM:
             raise ValueError(f"{kind} is no kind of collection")
         self.key = key
@@ -81,6 +81,7 @@ cdef class Members:
         self.has_scores = kind == SORTED
         self.floor = floor
         self.add_up = add_up
+        self.hasher = hasher
         self.bits = BITS_MIN
         self.buckets = <Element**>calloc(1 << BITS_MIN, sizeof(Element*))
         if self.buckets == NULL:
@@ -153,9 +154,7 @@ cdef class Members:
             memcpy(whole, PyBytes_AS_STRING(self.key), start - 1)
             whole[start - 1] = <uint8_t>self.kind
             memcpy(whole + start, view.buf, view.len)
-            b3_digest(whole, <size_t>length, digest)
-            if whole != stack:
-                free(whole)
+            hash_into(self.hasher, whole, length, digest)
             found = self.find(swap_bytes64(load64(digest)))[0]
             if found != NULL and found.low == swap_bytes64(load64(digest)) and compare_names(
                 name_of(found), found.name_length, <const char*>view.buf, view.len
@@ -163,6 +162,8 @@ cdef class Members:
                 return found
             return NULL
         finally:
+            if whole != stack:
+                free(whole)
             PyBuffer_Release(&view)
 
     cdef int grow(self) except -1:
@@ -514,7 +515,7 @@ cdef class Members:
         return highest, gone
 
     def above(self, uint64_t floor):
-        cdef Members made = Members(self.key, self.kind, max(self.floor, floor), self.add_up)
+        cdef Members made = Members(self.key, self.kind, max(self.floor, floor), self.add_up, self.hasher)
         cdef Element* one
         cdef Element* copy
         cdef Py_ssize_t i

@@ -21,8 +21,8 @@ from typing import Any, ClassVar, Final, Literal, get_args
 
 from sadik.errors import InvalidRequest
 from sadik.ids import PROCESSES_MAX, NodeId, process_name
-from sadik.parts import ENGINES
-from sadik.settings import NAME_PATTERN, Address, Component, Setting, setting, settings_of
+from sadik.parts import ENGINES, HASHES, TRANSPORTS
+from sadik.settings import NAME_PATTERN, TCP, Address, Component, Setting, setting, settings_of
 
 __all__ = [
     "CLUSTER_DEFAULT",
@@ -541,6 +541,14 @@ class NodeConfig(Component):
         low=1,
         high=16_384,
     )
+    hash: str | None = setting(
+        None,
+        "text",
+        "The hash that places the keys, fixed when the cluster is founded: blake3, sha256, or one of an "
+        "installed package. Default: the hash of the data directory or of the seeds, or blake3 for a new "
+        "cluster.",
+        pattern=NAME_PATTERN,
+    )
     processes: int | Literal["auto"] | None = setting(
         None,
         "count",
@@ -577,19 +585,20 @@ class NodeConfig(Component):
     )
     peer: Address = setting(
         Address("127.0.0.1", 7381),
-        "address",
-        "Where this node listens for other nodes.",
+        "peer",
+        "Where this node listens for other nodes. SCHEME://HOST:PORT or SCHEME:///PATH chooses the transport "
+        "of an installed package in the place of TCP.",
         name="peer",
     )
     advertise: Address | None = setting(
         None,
-        "address",
+        "peer",
         "Address at which other nodes reach this one. Default: that of --peer. If --peer stands for all "
         "addresses (0.0.0.0), you must give this option.",
     )
     seed_nodes: tuple[Address, ...] = setting(
         (),
-        "addresses",
+        "peers",
         "Address of a node of the cluster; repeatable. A node with a new directory joins the cluster of its "
         "seeds. If none of them has a cluster yet, the first seed founds one as soon as all other seeds "
         "have answered. All nodes may have the same list, which then includes their own address.",
@@ -655,8 +664,11 @@ class NodeConfig(Component):
             raise InvalidRequest(f"partitions must be a power of two, not {self.partitions}")
         if self.storage.engine != "log":
             ENGINES.check(self.storage.engine)
+        if self.hash is not None:
+            HASHES.check(self.hash)
         self._check_sizes()
         self._check_times()
+        self._check_transports()
         self._check_addresses()
         self._check_tls()
 
@@ -699,6 +711,14 @@ class NodeConfig(Component):
                 f"peer_timeout_ms ({timeout_ms})"
             )
 
+    def _check_transports(self) -> None:
+        for address in (self.peer, *self.seed_nodes):
+            if address.scheme != TCP:
+                TRANSPORTS.check(address.scheme)
+        told = self.advertise
+        if told is not None and (told.scheme, bool(told.path)) != (self.peer.scheme, bool(self.peer.path)):
+            raise InvalidRequest(f"advertise {told} and peer {self.peer} must have the same scheme and form")
+
     def _check_addresses(self) -> None:
         # Whoever reaches the address of probes learns nothing, so it needs no secret.
         taken = {self.http.probe: "probe"} if self.http.probe else {}
@@ -717,7 +737,7 @@ class NodeConfig(Component):
             raise InvalidRequest(
                 f"peer {self.peer} does not tell other nodes where to connect: give --advertise"
             )
-        if self.advertise is not None and (self.advertise.is_everywhere or not self.advertise.port):
+        if self.advertise is not None and (self.advertise.is_everywhere or not self.advertise.is_settled):
             raise InvalidRequest(f"advertise {self.advertise} is no address that other nodes can connect to")
         if (told := self.resp.cluster_advertise) is not None:
             if told.is_everywhere or not told.port:

@@ -19,13 +19,17 @@ _QUOTES: Final = "\"'\ufeff"
 # A comment behind a value: no env file has those.
 _COMMENT: Final = re.compile(r"\s#\s.*[^/]$", re.DOTALL)
 _HOST_PATTERN: Final = r"[A-Za-z0-9._-]{1,253}"
+_SCHEME: Final = re.compile(r"([A-Za-z][A-Za-z0-9+._-]{0,63})://(.*)", re.DOTALL)
+# Blanks, commas and semicolons separate the addresses of a list.
+_PATH_PATTERN: Final = r"/[^\s,;]{1,254}"
+TCP: Final = "tcp"
+"""The transport of an address without a scheme."""
 
 NAME_PATTERN: Final = r"[A-Za-z0-9._-]{1,64}"
 _PATTERNS: Final = {NAME_PATTERN: "1 to 64 letters from A to Z, digits, dots, hyphens and underscores"}
 
 Kind = Literal[
     "address",
-    "addresses",
     "bytes",
     "choice",
     "count",
@@ -33,10 +37,15 @@ Kind = Literal[
     "flag",
     "milliseconds",
     "path",
+    "peer",
+    "peers",
     "secret",
     "text",
 ]
-"""Of two paths ``file`` names a file, and ``path`` a directory; a ``secret`` is what a file holds."""
+"""Of two paths ``file`` names a file, and ``path`` a directory; a ``secret`` is what a file holds.
+
+A ``peer`` is an address that may have the scheme of a transport.
+"""
 _Value = TypeVar("_Value")
 
 UNITLESS: Final[Mapping[str, int]] = {"": 1}
@@ -99,6 +108,46 @@ class Address(NamedTuple):
             raise InvalidRequest(f"has a port that is not 0 to 65535: {text!r}")
         return cls(host, int(port))
 
+    @classmethod
+    def parse_peer(cls, text: str) -> Address:
+        """The address of a node for other nodes: ``HOST:PORT``, ``SCHEME://HOST:PORT`` or ``SCHEME:///PATH``.
+
+        Raises:
+            InvalidRequest: Anything else. The scheme need not be that of an installed transport.
+        """
+        found = _SCHEME.fullmatch(text)
+        if found is None or found[1].lower() == TCP:
+            return cls.parse(text, TCP if found else "")
+        scheme, rest = found[1].lower(), found[2]
+        if not rest.startswith("/"):
+            if "@" not in rest and ":" not in rest:
+                raise InvalidRequest(f"must be {scheme}://HOST:PORT or {scheme}:///PATH, not {text!r}")
+            return SchemeAddress(scheme, *cls.parse(text, scheme))
+        if not (re.fullmatch(_PATH_PATTERN, rest) and rest.isprintable()):
+            raise InvalidRequest(
+                f"needs a path of 2 to 255 characters, without blanks, commas and semicolons: {text!r}"
+            )
+        return SchemeAddress(scheme, "localhost", 0, rest)
+
+    @property
+    def scheme(self) -> str:
+        """The name of the transport that reaches it."""
+        return TCP
+
+    @property
+    def path(self) -> str:
+        """The path of ``SCHEME:///PATH``; empty for an address with a host and a port."""
+        return ""
+
+    @property
+    def is_settled(self) -> bool:
+        """False while the system has yet to choose the port."""
+        return bool(self.port or self.path)
+
+    def with_port(self, port: int) -> Address:
+        """The address with the same scheme and host, and another port."""
+        return Address(self.host, port)
+
     @property
     def is_loopback(self) -> bool:
         """True when only this machine can reach it.
@@ -119,6 +168,47 @@ class Address(NamedTuple):
 
     def __str__(self) -> str:
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+
+
+class SchemeAddress(Address):
+    """An address of another transport than TCP. One with a path has the host ``localhost`` and the port 0."""
+
+    _scheme: str
+    _path: str
+
+    def __new__(cls, scheme: str, host: str, port: int, path: str = "") -> SchemeAddress:
+        made = super().__new__(cls, host, port)
+        made._scheme, made._path = scheme, path
+        return made
+
+    @property
+    def scheme(self) -> str:
+        return self._scheme
+
+    @property
+    def path(self) -> str:
+        return self._path
+
+    def with_port(self, port: int) -> Address:
+        return self if self._path else SchemeAddress(self._scheme, self.host, port)
+
+    def __reduce__(self) -> tuple[type[SchemeAddress], tuple[str, str, int, str]]:
+        return SchemeAddress, (self._scheme, self.host, self.port, self._path)
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, SchemeAddress) and str(self) == str(other)
+
+    def __ne__(self, other: object) -> bool:
+        return not self == other
+
+    def __hash__(self) -> int:
+        return hash(str(self))
+
+    def __str__(self) -> str:
+        return f"{self._scheme}://{self._path or super().__str__()}"
+
+    def __repr__(self) -> str:
+        return f"Address.parse_peer({str(self)!r})"
 
 
 @lru_cache(64)
@@ -170,8 +260,10 @@ class Setting:
             case "flag":
                 legal = type(value) is bool
             case "address":
+                legal = isinstance(value, Address) and value.scheme == TCP
+            case "peer":
                 legal = isinstance(value, Address)
-            case "addresses":
+            case "peers":
                 legal = isinstance(value, tuple) and all(isinstance(item, Address) for item in value)
             case "secret":
                 legal = isinstance(value, bytes) and self.low <= len(value) <= self.high
@@ -222,9 +314,9 @@ class Setting:
                 )
             case "flag":
                 return "true or false"
-            case "address":
+            case "address" | "peer":
                 return "HOST:PORT"
-            case "addresses":
+            case "peers":
                 return "a list of HOST:PORT"
             case "secret":
                 return f"a secret of {self.low} to {self.high} bytes"

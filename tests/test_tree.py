@@ -60,7 +60,9 @@ EVENT_LOOP_FILES = (
     "env/tls.py",
     "comms/connection.py",
     "comms/peers.py",
+    "comms/streams.py",
     "comms/tcp.py",
+    "comms/transports.py",
     "members/commits.py",
     "members/membership.py",
     "node/background.py",
@@ -95,6 +97,7 @@ EVENT_LOOP_FILES = (
     "node/repair/pushes.py",
     "node/repair/hint_replay.py",
     "storage/service.py",
+    "testing/suites/transport.py",
 )
 OUTSIDE = (
     "time",

@@ -39,15 +39,15 @@ from sadik.api.traces import Tracer
 from sadik.commands.instruments import RespInstruments
 from sadik.comms.links import Links
 from sadik.comms.peers import Peers
-from sadik.comms.tcp import TcpTransport
+from sadik.comms.streams import StreamLinks
 from sadik.comms.transport import Identity
+from sadik.comms.transports import listen, transport_for
 from sadik.config import NodeConfig
 from sadik.env.certificates import Certificates
 from sadik.env.clock import Clock, SystemClock
 from sadik.env.entropy import Entropy, SystemEntropy, random_uint64
 from sadik.env.files import Files, SystemFiles
 from sadik.env.names import Names
-from sadik.env.ports import open_port
 from sadik.env.service_manager import notify
 from sadik.env.worker import ThreadWorker, Worker
 from sadik.ids import NodeId
@@ -135,7 +135,7 @@ def open_hint_engine(
     return opener(EngineSetup(config.storage.engine, directory, files, clock, entropy, tables, segment_bytes))
 
 
-def tcp_transport(
+def stream_links(
     clock: Clock,
     entropy: Entropy,
     config: NodeConfig,
@@ -143,8 +143,8 @@ def tcp_transport(
     certificates: Certificates | None = None,
     names: Names | None = None,
 ) -> Links:
-    """Links to other nodes over TCP."""
-    return TcpTransport(
+    """Links to other nodes over the transports of their addresses."""
+    return StreamLinks(
         config.peer,
         identity,
         config.secret,
@@ -159,8 +159,8 @@ def tcp_transport(
     )
 
 
-class _BirthTransport(SeedLinks, TcpTransport):
-    """Links over TCP of a node that is not born yet."""
+class _BirthTransport(SeedLinks, StreamLinks):
+    """Links of a node that is not born yet."""
 
 
 async def join_cluster(
@@ -193,6 +193,7 @@ async def join_cluster(
         clock=clock,
         entropy=entropy,
         slots=not config.without_slots,
+        hash=config.hash,
     )
     transport = _BirthTransport(
         config.peer,
@@ -235,6 +236,7 @@ async def join_cluster(
         hash=answer.hash,
         wanted_cluster=config.cluster,
         wanted_partitions=config.partitions,
+        wanted_hash=config.hash,
     )
     stored = answer.stored()
     if config.storage.engine != "memory":
@@ -318,7 +320,7 @@ async def assemble(
         clock=clock,
         entropy=entropy,
         worker=worker,
-        make_transport=lambda config, identity: tcp_transport(
+        make_transport=lambda config, identity: stream_links(
             clock, entropy, config, identity, certificates, names
         ),
         registry=registry,
@@ -466,6 +468,9 @@ async def serve(
         loop.add_signal_handler(number, log.info, "%s changes nothing: SIGTERM stops a node", number.name)
     if doubt := doubt_about_secret(config.secret or b""):
         log.warning("the secret %s, and they count: every client and node must give them, too", doubt)
+    for address in (config.peer, *config.seed_nodes):
+        # Raises before anything is written, if an address has the wrong form.
+        transport_for(address)
     certificates = _certificates(config)
     if not _has_birth_record(config, files):
         await _unless_stopped(_try_ports(config), stop)
@@ -544,7 +549,8 @@ async def _try_ports(config: NodeConfig) -> None:
     for address in (*config.listeners.values(), config.http.probe):
         if address is None or (address is config.resp.cluster and config.resp.cluster_is_optional):
             continue
-        server = await open_port(asyncio.Protocol, address, ipv6_only=config.ipv6_only(address))
+        transport = transport_for(address)(ipv6_only=config.ipv6_only(address))
+        server = await listen(transport, address, asyncio.Protocol)
         server.close()
         await server.wait_closed()
 

@@ -82,7 +82,8 @@ def _option(setting: Setting) -> click.Option:
         return click.Option([f"{flag}/--no-{flag[2:]}", setting.name], default=None, help=setting.help)
     metavar = {
         "address": "HOST:PORT",
-        "addresses": "HOST:PORT",
+        "peer": "HOST:PORT",
+        "peers": "HOST:PORT",
         "bytes": "BYTES",
         "choice": "|".join(setting.choices),
         "count": "N",
@@ -98,7 +99,7 @@ def _option(setting: Setting) -> click.Option:
     if setting.high and setting.kind != "secret":
         notes.append(f"{setting.spell(setting.low)} to {setting.spell(setting.high)}")
     note = f"  [{'; '.join(notes)}]" if notes else ""
-    multiple = setting.kind == "addresses"
+    multiple = setting.kind == "peers"
     default = () if multiple else None
     return click.Option(
         [flag, setting.name], default=default, multiple=multiple, metavar=metavar, help=setting.help + note

@@ -69,8 +69,10 @@ def parse(option: Setting, text: str) -> object:
             return text.lower() in _TRUE
         case "address":
             return Address.parse(text)
-        case "addresses":
-            return tuple(Address.parse(item) for item in re.split(r"[\s,;]+", text) if item)
+        case "peer":
+            return Address.parse_peer(text)
+        case "peers":
+            return tuple(Address.parse_peer(item) for item in re.split(r"[\s,;]+", text) if item)
         case "path" | "file":
             return os.path.expanduser(text)
         case "secret":
@@ -217,7 +219,7 @@ def _under(heading: str) -> Mapping[str, Setting]:
 def _value(option: Setting, raw: object, origin: str) -> object:
     """A checked value; text is parsed, anything else must have the right type already."""
     try:
-        if isinstance(raw, list) and option.kind == "addresses":
+        if isinstance(raw, list) and option.kind == "peers":
             raw = ",".join(str(item) for item in raw)
         value = parse(option, raw) if isinstance(raw, str) else raw
         option.check(value)

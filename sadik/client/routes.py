@@ -2,18 +2,24 @@
 
 from __future__ import annotations
 
+import logging
 import sys
 from array import array
 from dataclasses import dataclass
+from functools import cache
 from typing import Final
 
 import msgspec
 
 from sadik.decoding import DECODE_ERRORS
 from sadik.errors import InvalidRequest, ProtocolError
+from sadik.hashing.address_hash import DEFAULT_LABEL, hash_with
 from sadik.ids import NodeId, node_of
 from sadik.kernels import digest as kernel
+from sadik.kernels.buffers import Hasher
 from sadik.settings import Address
+
+log = logging.getLogger("sadik.client")
 
 PARTITIONS_MAX: Final = 1 << 16
 
@@ -36,6 +42,7 @@ class _Document(msgspec.Struct):
     consistent: bool = False
     partition: int | None = None
     resolver: str = ""
+    hash: str = DEFAULT_LABEL
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,6 +76,8 @@ class Routes:
 
     __slots__ = (
         "_assignment",
+        "_has_hash",
+        "_hasher",
         "_partition",
         "_placement",
         "_shift",
@@ -95,6 +104,7 @@ class Routes:
         is_exact: bool = False,
         partition: int | None = None,
         has_resolver: bool = False,
+        hash_label: str = DEFAULT_LABEL,
     ) -> None:
         """Take the parts of a layout.
 
@@ -102,7 +112,16 @@ class Routes:
             assignment: Node numbers, row after row of ``width``, one row for each partition.
             placement: How the client's bucket places its keys: by ``digests``, ``tags`` or ``slots``.
             partition: Of all keys, if the client's bucket is together.
+            hash_label: The label of the cluster's hash.
         """
+        self._hasher: Hasher | None = None
+        self._has_hash = True
+        if hash_label != DEFAULT_LABEL:
+            try:
+                self._hasher = hash_with(hash_label).hasher
+            except InvalidRequest as error:
+                self._has_hash = False
+                _warn_once(str(error))
         self._placement, self._partition = placement, partition
         self.cluster = cluster
         self.is_exact = is_exact
@@ -153,18 +172,27 @@ class Routes:
             is_exact=found.consistent,
             partition=None if found.partition is None else found.partition % partitions,
             has_resolver=bool(found.resolver),
+            hash_label=found.hash,
         )
 
     def primaries_of(self, bucket: bytes, key: bytes, digest: bytes) -> array[int]:
-        """``primaries`` of a key of the client's bucket. ``digest`` is that of the key's address."""
+        """``primaries`` of a key of the client's bucket. ``digest`` is BLAKE3 of the key's address.
+
+        The result is empty if it depends on a hash that is not installed here.
+        """
         if self._partition is not None:
             return self._assignment[self._partition * self._width : (self._partition + 1) * self._width]
         if self._placement == "slots":
             first = kernel.key_slot(key) * self.partitions // kernel.SLOTS * self._width
             return self._assignment[first : first + self._width]
+        if not self._has_hash:
+            return array("H")
+        if self._hasher is not None:
+            digest = kernel.name_digest(kernel.address_name(bucket, key), b"", self._hasher)
         if self._placement == "tags":
             name, placed = kernel.address_name(bucket, key), bytearray(digest)
-            kernel.apply_tags(1, name, bytes(8), array("q", [len(name)]), placed, name[: 1 + len(bucket)])
+            rule = name[: 1 + len(bucket)]
+            kernel.apply_tags(1, name, bytes(8), array("q", [len(name)]), placed, rule, self._hasher)
             return self.primaries(bytes(placed))
         return self.primaries(digest)
 
@@ -175,6 +203,11 @@ class Routes:
         # The partition is the top bits of the digest's high half.
         first = (int.from_bytes(digest[:8], "big") >> self._shift) * self._width
         return self._assignment[first : first + self._width]
+
+
+@cache
+def _warn_once(reason: str) -> None:
+    log.warning("requests may take one more hop, because this client lacks the cluster's hash: %s", reason)
 
 
 def node_hint(node: str) -> int:

@@ -1,4 +1,4 @@
-"""One TCP connection between nodes: the wire of a link."""
+"""One stream between nodes: the wire of a link."""
 
 from __future__ import annotations
 
@@ -8,19 +8,15 @@ from contextlib import suppress
 from typing import Final, cast
 
 from sadik.comms.link import Link
-from sadik.env.platforms import TCP_USER_TIMEOUT
-from sadik.env.sockets import UrgentSockets
+from sadik.env.sockets import UrgentSockets, tune_for_links
 from sadik.env.tls import TlsError
 
 HIGH_WATER_BYTES: Final = 256 * 1024
 """Above so much unsent, every message is measured against the queue's limit."""
 
-_IPPROTO_TCP: Final = 6
-_TCP_NODELAY: Final = 1
-
 
 class Connection(asyncio.BaseProtocol):
-    """Carries the bytes of one link over TCP.
+    """Carries the bytes of one link over a stream of any transport.
 
     Args:
         attach: Gives the link of this connection once the connection is open; None if the connection is no
@@ -54,13 +50,10 @@ class Connection(asyncio.BaseProtocol):
         self._transport = cast("asyncio.Transport", transport)
         self._transport.set_write_buffer_limits(high=HIGH_WATER_BYTES)
         if (stream := transport.get_extra_info("socket")) is not None:
-            stream.setsockopt(_IPPROTO_TCP, _TCP_NODELAY, 1)
+            tune_for_links(stream, self._timeout_ms)
             if self._urgent is not None:
                 self._descriptor = stream.fileno()
                 self._urgent.add(self._descriptor)
-            if TCP_USER_TIMEOUT is not None:
-                # Bytes to a machine that is gone would be sent again for a quarter of an hour.
-                stream.setsockopt(_IPPROTO_TCP, TCP_USER_TIMEOUT, self._timeout_ms)
         self._link = self._attach(self)
         if self._link is not None:
             self.data_received = self._link.stream.receive
@@ -110,7 +103,10 @@ class Connection(asyncio.BaseProtocol):
 
     def peer(self) -> str:
         address = self._transport.get_extra_info("peername")
-        return f"{address[0]}:{address[1]}" if address else "a closed connection"
+        if isinstance(address, tuple):
+            return f"{address[0]}:{address[1]}"
+        # The side that dials a Unix socket has no name.
+        return str(address or ("a closed connection" if self._transport.is_closing() else "a local process"))
 
 
 def _ignore(data: bytes) -> None:

@@ -44,6 +44,7 @@ from sadik.comms.transport import Frame, Identity
 from sadik.decoding import DECODE_ERRORS
 from sadik.env.entropy import Entropy
 from sadik.errors import ProtocolError
+from sadik.hashing.address_hash import DEFAULT
 from sadik.ids import NodeId
 from sadik.kernels import frames
 
@@ -82,6 +83,8 @@ def check_cluster(ours: Identity, theirs: Identity) -> str:
     """Reason why two nodes are not of one cluster, or ``""``. One not born yet may not know its cluster."""
     if ours.cluster and theirs.cluster and ours.cluster != theirs.cluster:
         return f"this is cluster {ours.cluster}, not {theirs.cluster}"
+    if ours.cluster_id and theirs.cluster_id and ours.hash != theirs.hash:
+        return f"node {ours.node} has the hash {ours.hash}, and node {theirs.node} has {theirs.hash}"
     if ours.cluster_id and theirs.cluster_id and ours.cluster_id != theirs.cluster_id:
         return f"this is another cluster of the name {ours.cluster}: its id is not the same"
     return ""
@@ -115,7 +118,9 @@ class Dialled:
         if frame.kind != Kind.HELLO:
             raise ProtocolError(f"a frame of kind {frame.kind} instead of a HELLO")
         hello = _decode(frame, _HELLO)
-        identity = Identity(hello.cluster, hello.cluster_id, NodeId(hello.node), hello.actor, hello.directory)
+        identity = Identity(
+            hello.cluster, hello.cluster_id, NodeId(hello.node), hello.actor, hello.directory, hello.hash
+        )
         transcript = _transcript(self._nonce, hello.nonce, identity, hello.lane, hello.wanted)
         shared = _shared_key(self._keys, _DIALLING + transcript, hello.proof, hello.new_proof)
         if isinstance(shared, Refuse):
@@ -134,8 +139,8 @@ class Dialled:
         """WELCOME as a frame, after a HELLO that is let in."""
         me = self._identity
         proof = _proof(self._keys[:1], _DIALLED + self._theirs + _identity_bytes(me))
-        message = Welcome(me.cluster, me.cluster_id, me.node, me.actor, me.directory, proof)
-        return frames.encode(Kind.WELCOME, 0, (encode(message),))
+        message = Welcome(me.cluster, me.cluster_id, me.node, me.actor, me.directory, proof, me.hash)
+        return frames.encode(Kind.WELCOME, 0, (_encode_greeting(message),))
 
 
 class Dialling:
@@ -178,8 +183,9 @@ class Dialling:
             # Earlier versions look at this one alone, and know no secret but the old one.
             _proof(self._keys[-1:], _DIALLING + transcript),
             _proof(self._keys[:-1], _DIALLING + transcript),
+            me.hash,
         )
-        return frames.encode(Kind.HELLO, 0, (encode(message),))
+        return frames.encode(Kind.HELLO, 0, (_encode_greeting(message),))
 
     def on_answer(self, frame: Frame) -> Identity | Refuse:
         """Judge the answer to the HELLO; returns the other node, or either side's refusal. Raises
@@ -191,7 +197,12 @@ class Dialling:
             raise ProtocolError(f"a frame of kind {frame.kind} instead of a WELCOME")
         welcome = _decode(frame, _WELCOME)
         identity = Identity(
-            welcome.cluster, welcome.cluster_id, NodeId(welcome.node), welcome.actor, welcome.directory
+            welcome.cluster,
+            welcome.cluster_id,
+            NodeId(welcome.node),
+            welcome.actor,
+            welcome.directory,
+            welcome.hash,
         )
         transcript = _DIALLED + self._ours + _identity_bytes(identity)
         shared = _shared_key(self._keys, transcript, welcome.proof)
@@ -204,9 +215,16 @@ class Dialling:
         return identity
 
 
+def _encode_greeting(message: Hello | Welcome) -> bytes:
+    """The last field, the hash, is left out where it is the default."""
+    fields = msgspec.structs.astuple(message)
+    return msgspec.msgpack.encode(fields[:-1] if message.hash == DEFAULT else fields)
+
+
 def _identity_bytes(identity: Identity) -> bytes:
     # MessagePack lists say their lengths, so nothing can slip from one field into its neighbour.
-    return msgspec.msgpack.encode(tuple(identity))
+    # Versions that know only BLAKE3 prove no hash. The id of the cluster stands for it.
+    return msgspec.msgpack.encode(identity[:5])
 
 
 def _transcript(challenge: bytes, nonce: bytes, identity: Identity, lane: int, wanted: str) -> bytes:

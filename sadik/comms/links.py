@@ -1,6 +1,6 @@
 """All links of a node: nodes to dial and when, which of two crossing links stays, and which peer is silent.
 
-Pure: connections are opened by a subclass (``tcp.py``, ``memory.py``; the same tests are for both), and
+Pure: connections are opened by a subclass (``streams.py``, ``memory.py``; the same tests are for both), and
 ``tick`` is called some twenty times a second. Everything that depends on time happens there.
 
 A link may delay messages, and lose them when it breaks; within one link they arrive whole, once and in order.

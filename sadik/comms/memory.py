@@ -198,7 +198,7 @@ class MemoryWire:
 
 
 class MemoryTransport(Links):
-    """Links on a ``MemoryNetwork``, which also ticks them; arguments as of ``TcpTransport``."""
+    """Links on a ``MemoryNetwork``, which also ticks them; arguments as of ``StreamLinks``."""
 
     def __init__(
         self,

@@ -18,6 +18,7 @@ import msgspec
 
 from sadik.decoding import DECODE_ERRORS
 from sadik.errors import ProtocolError
+from sadik.hashing.address_hash import DEFAULT
 from sadik.ids import MEMBER_PATTERN
 from sadik.kernels.buffers import Buffer
 
@@ -34,7 +35,7 @@ they have: what came with a level is used once all of them have it (``Members.ch
         buckets with slots; lists, streams and blocking pops; nodes of several processes; exact buckets
     4   any commands in order in one CALLS; MULTI as one step; marks of watched keys; HTTP's writes in CALLS
     5   pauses and conversions of buckets; the properties together and updates=one
-    6   other placements than balanced; the property resolver
+    6   other placements than balanced; the property resolver; addresses with the scheme of a transport
 """
 
 DATA: Final = 0
@@ -162,6 +163,7 @@ MESSAGE_CHARACTERS_MAX: Final = 1000
 
 Name = Annotated[str, msgspec.Meta(min_length=1, max_length=64, pattern=rf"\A{MEMBER_PATTERN}\Z")]
 ClusterName = Annotated[str, msgspec.Meta(max_length=64, pattern=r"\A[A-Za-z0-9._-]*\Z")]
+HashName = ClusterName
 ClusterId = Annotated[str, msgspec.Meta(pattern=r"\A([0-9a-f]{32})?\Z")]
 Unsigned = Annotated[int, msgspec.Meta(ge=0)]
 Nonce = Annotated[bytes, msgspec.Meta(min_length=NONCE_BYTES, max_length=NONCE_BYTES)]
@@ -179,7 +181,7 @@ class Hello(Packed, frozen=True):
     """HELLO, the dialling side's answer: its identity, and the node it wants, ``""`` for any.
 
     Attributes:
-        cluster, cluster_id, node, actor, directory: Its ``Identity``.
+        cluster, cluster_id, node, actor, directory, hash: Its ``Identity``.
         proof: That it knows the secret (``handshake.py``); empty without one.
         new_proof: That it knows the secret which replaces that one; empty where none does.
     """
@@ -194,6 +196,7 @@ class Hello(Packed, frozen=True):
     directory: Unsigned
     proof: Proof
     new_proof: Proof = b""
+    hash: HashName = DEFAULT
 
 
 class Welcome(Packed, frozen=True):
@@ -205,6 +208,7 @@ class Welcome(Packed, frozen=True):
     actor: Unsigned
     directory: Unsigned
     proof: Proof
+    hash: HashName = DEFAULT
 
 
 class Refuse(Packed, frozen=True):

@@ -1,161 +1,22 @@
-"""Links over TCP: listener, dialling, and the timer of ticks. ``links.py`` has all decisions about links."""
+"""The default transport: TCP, for addresses without a scheme and for ``tcp://``."""
 
 from __future__ import annotations
 
 import asyncio
-import logging
-from collections.abc import Callable
 from typing import Final
 
-from sadik.comms.connection import Connection
-from sadik.comms.dial import Dial
-from sadik.comms.handshake import refuse
-from sadik.comms.link import Link
-from sadik.comms.links import Links
-from sadik.comms.messages import NOT_ADMITTED, Refuse
-from sadik.comms.transport import Identity
-from sadik.config import ClusterConfig
-from sadik.env.certificates import Certificates
-from sadik.env.clock import Clock
-from sadik.env.entropy import Entropy
-from sadik.env.names import Names
+from sadik.comms.transports import ProtocolFactory, Transport
 from sadik.env.ports import open_port
-from sadik.env.sockets import UrgentSockets
-from sadik.env.tls import TlsStream
 from sadik.settings import Address
 
-log = logging.getLogger("sadik.comms")
-
 BACKLOG: Final = 128
-_PLAIN_REFUSED: Final = refuse(
-    Refuse(NOT_ADMITTED, "it speaks TLS, and this node does not: give all nodes --tls-cert, or none")
-)
 
 
-class TcpTransport(Links):
-    """The links of production.
+class Tcp(Transport):
+    """Opens TCP connections over IPv4 and IPv6."""
 
-    Args:
-        listen: Address for other nodes; port 0 lets the system choose.
-        certificates: With them, links are encrypted, and both sides check each other's certificate.
-        names: Of hosts, as far as they are known already.
-        ipv6_only: As ``open_port`` has it.
-    """
+    async def listen(self, address: Address, protocol: ProtocolFactory) -> asyncio.Server:
+        return await open_port(protocol, address, backlog=BACKLOG, ipv6_only=self.ipv6_only)
 
-    def __init__(
-        self,
-        listen: Address,
-        identity: Identity,
-        secret: bytes | None,
-        config: ClusterConfig,
-        *,
-        clock: Clock,
-        entropy: Entropy,
-        payload_bytes_max: int,
-        certificates: Certificates | None = None,
-        names: Names | None = None,
-        ipv6_only: bool = False,
-        old_secret: bytes | None = None,
-    ) -> None:
-        super().__init__(
-            identity,
-            secret,
-            config,
-            clock=clock,
-            entropy=entropy,
-            payload_bytes_max=payload_bytes_max,
-            old_secret=old_secret,
-        )
-        self._listen = listen
-        self._certificates = certificates
-        self._names = names or Names()
-        self._ipv6_only = ipv6_only
-        self._timeout_ms = config.peer_timeout_ms
-        self._server: asyncio.Server | None = None
-        self._timer: asyncio.TimerHandle | None = None
-        self._opening: set[asyncio.Task[None]] = set()
-        self._closed: asyncio.Future[None] | None = None
-        self._urgent: UrgentSockets | None = None
-
-    async def start(self) -> Address:
-        loop = asyncio.get_running_loop()
-        self.outbox.call_soon = loop.call_soon
-        self._urgent = UrgentSockets()
-        self._server = await open_port(
-            lambda: self._protocol(self.on_accepted), self._listen, backlog=BACKLOG, ipv6_only=self._ipv6_only
-        )
-        bound = self._server.sockets[0].getsockname()
-        self.start_dialling()
-        self._run_timer()
-        return Address(self._listen.host, bound[1])
-
-    async def stop(self) -> None:
-        """Close all links; queued messages have ``peer_timeout_ms`` to leave."""
-        if self._server is not None:
-            self._server.close()
-        self.close_all()
-        for task in list(self._opening):
-            task.cancel()
-        await asyncio.gather(*self._opening, return_exceptions=True)
-        # The timer goes on: it aborts links that do not end.
-        self._closed = asyncio.get_running_loop().create_future()
-        self._check_closed()
-        await self._closed
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
-        if self._server is not None:
-            await self._server.wait_closed()
-            self._server = None
-        if self._urgent is not None:
-            self._urgent.close()
-            self._urgent = None
-
-    def pause(self, seconds: float) -> None:
-        if self._urgent is not None:
-            self._urgent.pause(seconds)
-
-    def _run_timer(self) -> None:
-        self._timer = asyncio.get_running_loop().call_later(self.tick_ns / 1e9, self._run_timer)
-        self.tick()
-        self._check_closed()
-
-    def _check_closed(self) -> None:
-        if self._closed is not None and not self._closed.done() and not self.is_closing:
-            self._closed.set_result(None)
-
-    def _open(self, dial: Dial, attempt: int) -> None:
-        task = asyncio.get_running_loop().create_task(self._dial(dial, attempt))
-        self._opening.add(task)
-        task.add_done_callback(self._opening.discard)
-
-    def _protocol(
-        self, attach: Callable[[Connection], Link | None], host: str | None = None
-    ) -> asyncio.BaseProtocol:
-        """The protocol of a new connection; ``host`` is whom this node dials."""
-        connection = Connection(attach, timeout_ms=self._timeout_ms, urgent=self._urgent)
-        if self._certificates is None:
-            return connection
-        contexts = self._certificates.contexts
-        return TlsStream(
-            connection,
-            contexts.nodes if host is None else contexts.dialling,
-            host=host,
-            notice=_PLAIN_REFUSED,
-            # So that one that waits for this node to begin hears why, before it gives up itself.
-            handshake_s=self._timeout_ms / 2000,
-        )
-
-    async def _dial(self, dial: Dial, attempt: int) -> None:
-        def attach(wire: Connection) -> Link | None:
-            return self.on_opened(dial, attempt, wire)
-
-        host = dial.address.host
-        try:
-            async with asyncio.timeout(self._timeout_ms / 1000):
-                await self._names.connect(lambda: self._protocol(attach, host), dial.address)
-        except TimeoutError:
-            silent = "the name server gives no answer" if self._names.lacks(host) else "no answer"
-            self.on_failed(dial, attempt, silent)
-        except OSError as error:
-            self.on_failed(dial, attempt, error.strerror or str(error))
+    async def connect(self, address: Address, protocol: ProtocolFactory) -> None:
+        await self.names.connect(protocol, address)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import NamedTuple, TypeAlias
 
+from sadik.hashing.address_hash import DEFAULT
 from sadik.ids import NodeId
 from sadik.kernels import frames
 
@@ -18,6 +19,7 @@ class Identity(NamedTuple):
     Attributes:
         cluster: The cluster's name. cluster_id: Its id, 32 hex digits; empty for a node that is not born yet.
         actor: This run of the node. directory: Its data directory, a random uint64 drawn when that was born.
+        hash: The name of its cluster's hash. It does not count for a node that is not born yet.
     """
 
     cluster: str
@@ -25,6 +27,7 @@ class Identity(NamedTuple):
     node: NodeId
     actor: int
     directory: int
+    hash: str = DEFAULT
 
 
 @dataclass(frozen=True, slots=True)

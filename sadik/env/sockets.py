@@ -1,10 +1,24 @@
-"""A short pause of the event loop's thread, which input on some sockets ends."""
+"""The sockets of links: their options, and a short pause of the event loop's thread that their input ends."""
 
 from __future__ import annotations
 
 import select
 import selectors
+import socket
 from contextlib import suppress
+
+from sadik.env.platforms import TCP_USER_TIMEOUT
+
+
+def tune_for_links(stream: socket.socket, timeout_ms: int) -> None:
+    """Let a TCP socket send at once, and give up in time. Any other socket stays as it is."""
+    is_inet = stream.family in (socket.AF_INET, socket.AF_INET6)
+    if not (is_inet and stream.type == socket.SOCK_STREAM and stream.proto in (0, socket.IPPROTO_TCP)):
+        return
+    stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    if TCP_USER_TIMEOUT is not None:
+        # Bytes to a machine that is gone would be sent again for a quarter of an hour.
+        stream.setsockopt(socket.IPPROTO_TCP, TCP_USER_TIMEOUT, timeout_ms)
 
 
 class UrgentSockets:

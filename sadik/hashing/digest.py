@@ -1,19 +1,19 @@
-"""Hash functions behind one interface. To add one, add it to ``HASHES`` here; nothing else changes.
+"""Hash functions for rings and Merkle trees: all installed hashes (``address_hash.py``), and two for studies.
 
-A cluster's hash is fixed at its birth: the birth record stores ``name``, and a node that knows no such hash
-refuses to start. Every hash gives 16 bytes that are uniform enough to cut the token space evenly; the high 8,
-big-endian, are the ring token.
+Every hash gives 16 bytes that are uniform enough to cut the token space evenly. The high 8, big-endian, are
+the ring token.
 """
 
 from __future__ import annotations
 
 import hashlib
 import struct
-from collections.abc import Callable, Mapping
-from types import MappingProxyType
+from collections.abc import Callable, Iterator, Mapping
 from typing import Final, Protocol
 
+from sadik import parts
 from sadik.errors import InvalidRequest
+from sadik.hashing.address_hash import address_hash
 from sadik.ids import Token
 from sadik.kernels import digest as kernel
 from sadik.kernels.buffers import Buffer
@@ -26,7 +26,7 @@ class HashFunction(Protocol):
 
     @property
     def name(self) -> str:
-        """Stored in birth records; never changes its meaning."""
+        """Never changes its meaning."""
         ...
 
     def digest(self, data: Buffer) -> bytes:
@@ -92,14 +92,32 @@ def _md5(data: Buffer) -> bytes:
 
 BLAKE3: Final[HashFunction] = Blake3()
 
-HASHES: Final[Mapping[str, HashFunction]] = MappingProxyType(
-    {
-        BLAKE3.name: BLAKE3,
-        "blake2b-128": PerCall("blake2b-128", _blake2b),
-        # The paper's own (Dynamo 4.2). Keys that collide can be made at will: for study only.
-        "md5": PerCall("md5", _md5),
-    }
-)
+_FOR_STUDIES: Final[Mapping[str, HashFunction]] = {
+    "blake2b-128": PerCall("blake2b-128", _blake2b),
+    # The paper's own (Dynamo 4.2). Keys that collide can be made at will, so no cluster has it.
+    "md5": PerCall("md5", _md5),
+}
+
+
+class _Hashes(Mapping[str, HashFunction]):
+    """All hashes by name, the default first. An installed one is loaded when it is asked for."""
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(dict.fromkeys([BLAKE3.name, *parts.HASHES.names(), *_FOR_STUDIES]))
+
+    def __len__(self) -> int:
+        return len([*iter(self)])
+
+    def __getitem__(self, name: str) -> HashFunction:
+        if name not in parts.HASHES.names():
+            return BLAKE3 if name == BLAKE3.name else _FOR_STUDIES[name]
+        hasher = address_hash(name).hasher
+        if hasher is None:
+            return BLAKE3
+        return PerCall(name, lambda data: hasher(bytes(memoryview(data)))[:DIGEST_BYTES])
+
+
+HASHES: Final[Mapping[str, HashFunction]] = _Hashes()
 
 
 def hash_function(name: str) -> HashFunction:

@@ -1,7 +1,8 @@
-"""The one type of everything that crosses into a kernel: an object with the buffer protocol."""
+"""The types of what crosses into a kernel: objects with the buffer protocol, and the hash of a cluster."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING, TypeAlias
 
 if TYPE_CHECKING:
@@ -12,3 +13,6 @@ if TYPE_CHECKING:
     Buffer: TypeAlias = _Buffer
 else:
     Buffer = object
+
+Hasher: TypeAlias = Callable[[bytes], bytes]
+"""A hash that takes the place of the native BLAKE3. It gives 16 bytes or more."""

@@ -47,6 +47,7 @@ from sadik.members.health import Health
 from sadik.members.layout import STEP_NEWS, Layout
 from sadik.members.move_reports import Report, Reports
 from sadik.members.ordering import Ordering
+from sadik.members.own_address import TRANSPORTS_LEVEL, OwnAddress
 from sadik.members.own_record import OwnRecord, admission
 from sadik.members.persistence import ALIVE, Persistence
 from sadik.members.plan import Plan
@@ -150,6 +151,10 @@ class Members:
         self._unspread = False
         self._subscribers: list[Callable[[View], None]] = []
 
+        self._addresses = "", "", ""
+        self._address = OwnAddress(
+            self._table, self.check_level, lambda reason: self._note_fault(partial(self._own.fail, reason))
+        )
         self._own = OwnRecord(facts, self._table, clock)
         self.commits = Commits(
             self.me,
@@ -179,8 +184,15 @@ class Members:
 
     def set_addresses(self, *, peer: str, resp: str, http: str) -> None:
         """Publish the addresses of this node, once its listeners are bound."""
-        self._own.move(peer=peer, resp=resp, http=http)
+        self._addresses = peer, resp, http
+        self._own.move(peer=self._address.told(peer), resp=resp, http=http)
         self.local_change()
+
+    def _tell_address(self) -> None:
+        """Publish an address that was withheld, if all members can read it by now."""
+        peer, resp, http = self._addresses
+        if self._address.is_withheld and self._address.told(peer):
+            self.set_addresses(peer=peer, resp=resp, http=http)
 
     def start(self) -> None:
         """Dial seeds and members, and begin the rounds, on the running event loop."""
@@ -393,9 +405,14 @@ class Members:
     def _needs_newer(self, node: NodeId) -> str:
         placement = self.state.other_placement
         what = "all buckets" if placement is None else f"a layout with the placement {placement.name}"
+        if scheme := self._table.other_transport():
+            what = f"addresses of the transport {scheme}"
         return f"node {node} needs a newer version of Sadik, because it cannot read {what}"
 
-    def _lacks_placements(self, level: int) -> bool:
+    def _cannot_read(self, level: int) -> bool:
+        """Whether a node of a feature level cannot read the layout or the members."""
+        if level < TRANSPORTS_LEVEL and self._table.other_transport():
+            return True
         return level < PLACEMENTS_LEVEL and self.state.other_placement is not None
 
     def _on_up(self, identity: Identity) -> None:
@@ -436,7 +453,7 @@ class Members:
         return reply
 
     def _on_join(self, sender: NodeId, payload: bytes) -> bytes:
-        if self._lacks_placements(decoded(payload, JoinRequest).level):
+        if self._cannot_read(decoded(payload, JoinRequest).level):
             raise InvalidRequest(self._needs_newer(sender))
         layout = self.state.layout
         if not layout.version:
@@ -494,6 +511,8 @@ class Members:
         """Gossip with a random live node; every round also stores changes and closes links to nodes that
         left.
         """
+        self._tell_address()
+        self._address.on_round()
         self._drop_links()
         self._store_changes()
         self._update_view()
@@ -537,7 +556,7 @@ class Members:
     def _learn(self, node: NodeId, message: bytes, asked_ns: int | None = None) -> Learned:
         learned = self._gossip.learn(node, message)
         level = self._gossip.levels[node]
-        is_outdated = level < self.level_needed() or self._lacks_placements(level)
+        is_outdated = level < self.level_needed() or self._cannot_read(level)
         if is_outdated and (identity := self._links.get(node)):
             # That node would ignore the properties or the layout, and so misplace keys, or answer without an
             # owner.
@@ -553,6 +572,7 @@ class Members:
         if learned.changed:
             self._counts["changes"] += 1
             self._apply_changes()
+        self._tell_address()
         return learned
 
     def linked(self) -> list[NodeId]:
@@ -606,7 +626,7 @@ class Members:
             wanted = record.peer if record.state == "alive" and record.node != self.me else ""
             if wanted and self._dialled.get(record.node) != wanted:
                 self._dialled[record.node] = wanted
-                self._transport.connect(record.node, Address.parse(wanted))
+                self._transport.connect(record.node, Address.parse_peer(wanted))
 
     def _drop_links(self) -> None:
         """Close links to nodes that left, a round after they said so: the answer to that must reach them."""

@@ -94,6 +94,10 @@ class OwnRecord:
         if reason in endings(self._facts.node) and not self.fault:
             self.fault = reason
 
+    def fail(self, reason: str) -> None:
+        """Set ``fault``, unless there is one."""
+        self.fault = self.fault or reason
+
     def _duplicate(self, actor: int) -> str:
         # A past life outbids this run only if other nodes show several of its records, one after another.
         self._outbid[actor] = self._outbid.get(actor, 0) + 1

@@ -97,7 +97,9 @@ def check_member(member: Member) -> None:
         raise InvalidRequest(f"capacity must be 1 to {_CAPACITY_MAX}, not {member.capacity}")
     if not 0 <= member.changed_ms < 1 << 63:
         raise InvalidRequest(f"changed_ms must be 0 to 2**63 - 1, not {member.changed_ms}")
-    for address in (member.peer, member.resp, member.http, *(member.shared or ())):
+    if member.peer:
+        Address.parse_peer(member.peer)
+    for address in (member.resp, member.http, *(member.shared or ())):
         if address:
             Address.parse(address)
 
@@ -183,6 +185,7 @@ class MemberTable(Records[Member]):
         super().__init__(_rank, _packed)
         # The number of the last change, and the answer of ``present`` then.
         self._present: tuple[int, set[NodeId]] = -1, set()
+        self._scheme = -1, ""
         for record in records:
             self.put(record)
 
@@ -191,6 +194,13 @@ class MemberTable(Records[Member]):
         if self._present[0] != self.summary.number:
             self._present = self.summary.number, {one.node for one in self.records() if one.state != "left"}
         return self._present[1].copy()
+
+    def other_transport(self) -> str:
+        """The scheme of a member's address that is not for TCP, or empty. The answer is kept as well."""
+        if self._scheme[0] != self.summary.number:
+            schemes = [one.peer.partition("://")[0] for one in self.records() if "://" in one.peer]
+            self._scheme = self.summary.number, min(schemes, default="")
+        return self._scheme[1]
 
     @property
     def is_full(self) -> bool:

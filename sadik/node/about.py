@@ -108,6 +108,7 @@ class About:
             "assignment": document["assignment"],
             "placement": "slots" if properties.slots else "tags" if properties.tags else "digests",
             **({"partition": properties.partition} if properties.together else {}),
+            **({} if self._buckets.hasher is None else {"hash": self._birth.hash_label}),
             **({"consistent": True} if properties.consistent else {}),
             **({"resolver": properties.resolver} if properties.resolver else {}),
         }

@@ -14,12 +14,14 @@ from contextlib import suppress
 
 import msgspec
 
+from sadik.comms.transport import Identity
 from sadik.config import NodeConfig
 from sadik.decoding import DECODE_ERRORS
 from sadik.env.clock import Clock
 from sadik.env.entropy import Entropy, random_uint64
 from sadik.env.files import Files
 from sadik.errors import CorruptRecord, InvalidRequest, StorageFull, WrongFormat
+from sadik.hashing.address_hash import DEFAULT, DEFAULT_LABEL, address_hash, hash_with, name_in
 from sadik.hashing.digest import BLAKE3
 from sadik.ids import NodeId, node_of
 from sadik.members.bootstrap import away_ms
@@ -36,8 +38,9 @@ KEPT_PREFIX = b"cluster:"
 FILE_NAME = "BIRTH"
 FROM_BACKUP = "FROM-BACKUP"
 """This file marks a directory of a backup. The directory may lack later promises of its node."""
-HASH = "blake3-128"
-HASH_WITH_SLOTS = "blake3-128+slots"
+_SLOTS = "+slots"
+HASH = DEFAULT_LABEL
+HASH_WITH_SLOTS = HASH + _SLOTS
 """The hash of a cluster whose numbered databases are born with the property ``slots``.
 
 Versions without slots do not know this hash. So they refuse the cluster and its directories.
@@ -52,7 +55,7 @@ class BirthRecord(msgspec.Struct, frozen=True):
     Attributes:
         cluster_id: 32 hex digits, drawn when the cluster was founded.
         partitions: Q, how many parts the token space has; a power of two.
-        hash: Name of the digest function of addresses.
+        hash: The label of the hash of addresses, with ``+slots`` behind it if ``has_slots``.
         directory: 16 hex digits, drawn with the record: tells this directory from any other of the same node.
         founder: The cluster was founded here, so its first layout is made here.
         await_layout: The first layout has no nodes until the first commit, after a restart too.
@@ -75,7 +78,12 @@ class BirthRecord(msgspec.Struct, frozen=True):
     @property
     def has_slots(self) -> bool:
         """Whether the numbered databases are born with the property ``slots``."""
-        return self.hash == HASH_WITH_SLOTS
+        return self.hash.endswith(_SLOTS)
+
+    @property
+    def hash_label(self) -> str:
+        """``AddressHash.label`` of the cluster's hash."""
+        return self.hash.removesuffix(_SLOTS)
 
     @property
     def directory_id(self) -> int:
@@ -84,6 +92,11 @@ class BirthRecord(msgspec.Struct, frozen=True):
             return int(self.directory, 16)
         facts = f"{self.cluster_id} {self.node_id} {self.created_ms}"
         return int.from_bytes(BLAKE3.digest(facts.encode())[:8], "big")
+
+    def identity(self, actor: int) -> Identity:
+        """The node as one run of it introduces itself to others."""
+        node, hash_name = NodeId(self.node_id), name_in(self.hash_label)
+        return Identity(self.cluster, self.cluster_id, node, actor, self.directory_id, hash_name)
 
 
 def read_or_found(
@@ -98,6 +111,7 @@ def read_or_found(
     entropy: Entropy,
     await_layout: bool = False,
     slots: bool = False,
+    hash: str | None = None,
     fresh: BirthRecord | None = None,
 ) -> BirthRecord:
     """The directory's birth record, founding a one-node cluster in an empty directory.
@@ -110,7 +124,9 @@ def read_or_found(
         WrongFormat: A newer format, a directory that is not Sadik's, or a fact that does not match.
         StorageFull: No room for the record of an empty directory.
     """
-    record = read(files, directory, cluster=cluster, node_id=node_id, partitions=partitions, engine=engine)
+    record = read(
+        files, directory, cluster=cluster, node_id=node_id, partitions=partitions, engine=engine, hash=hash
+    )
     if record is None:
         record = fresh or found(
             cluster=cluster,
@@ -121,6 +137,7 @@ def read_or_found(
             entropy=entropy,
             await_layout=await_layout,
             slots=slots,
+            hash=hash,
         )
         write(files, directory, record)
     return record
@@ -134,6 +151,7 @@ def read(
     node_id: str | None,
     partitions: int | None,
     engine: str,
+    hash: str | None = None,
 ) -> BirthRecord | None:
     """The directory's birth record, None where it is empty. Arguments and errors as ``read_or_found``."""
     record = _read_either(files, directory)
@@ -161,13 +179,22 @@ def read(
         ("node-id", node_id, record.node_id),
         ("partitions", partitions, record.partitions),
         ("engine", engine, record.engine),
-        ("hash", None if record.has_slots else HASH, record.hash),
+        ("hash", hash, name_in(record.hash_label)),
     ):
         if wanted is not None and wanted != actual:
             raise WrongFormat(
                 f"{directory} was born with {fact} {actual!r}; it cannot be started with {wanted!r}"
             )
+    _check_hash(record, f"{directory} cannot be started: it was born with")
     return record
+
+
+def _check_hash(record: BirthRecord, who_has: str) -> None:
+    """Raise WrongFormat unless the hash of a record is installed."""
+    try:
+        hash_with(record.hash_label)
+    except InvalidRequest as error:
+        raise WrongFormat(f"{who_has} hash {name_in(record.hash_label)!r}, but {error}") from error
 
 
 def _read_either(files: Files, directory: str) -> BirthRecord | None:
@@ -238,6 +265,7 @@ def found(
     entropy: Entropy,
     await_layout: bool = False,
     slots: bool = False,
+    hash: str | None = None,
 ) -> BirthRecord:
     """A new record with defaults filled in, of a node that founds its cluster."""
     return BirthRecord(
@@ -246,7 +274,7 @@ def found(
         cluster=cluster or "sadik",
         node_id=node_id or f"node-{entropy.random_bytes(4).hex()}",
         partitions=partitions or 1024,
-        hash=HASH_WITH_SLOTS if slots else HASH,
+        hash=address_hash(hash or DEFAULT).label + (_SLOTS if slots else ""),
         engine=engine,
         created_ms=clock.wall_ms(),
         directory=f"{random_uint64(entropy):016x}",
@@ -265,6 +293,7 @@ def found_by(config: NodeConfig, clock: Clock, entropy: Entropy) -> BirthRecord:
         entropy=entropy,
         await_layout=config.await_layout,
         slots=not config.without_slots,
+        hash=config.hash,
     )
 
 
@@ -277,28 +306,31 @@ def joined(
     hash: str,
     wanted_cluster: str | None,
     wanted_partitions: int | None,
+    wanted_hash: str | None = None,
 ) -> BirthRecord:
     """A birth record for a node that joins the cluster of its seeds.
 
     Args:
         record: Made by ``found``, not written yet.
-        wanted_cluster, wanted_partitions: As the operator has set them, None where not.
+        wanted_cluster, wanted_partitions, wanted_hash: As the operator has set them, None where not.
     Raises:
-        WrongFormat: The cluster differs from what the operator has set, or from this version's hash.
+        WrongFormat: The cluster differs from what the operator has set, or its hash is not installed.
     """
     for fact, wanted, actual in (
         ("name", wanted_cluster, cluster),
         ("partitions", wanted_partitions, partitions),
-        ("hash", None if hash == HASH_WITH_SLOTS else HASH, hash),
+        ("hash", wanted_hash, name_in(hash.removesuffix(_SLOTS))),
     ):
         if wanted is not None and wanted != actual:
             raise WrongFormat(
                 f"the cluster of the seeds has {fact} {actual!r}; a node cannot join it with {wanted!r}"
             )
     check_partitions(partitions)
-    return msgspec.structs.replace(
+    record = msgspec.structs.replace(
         record, cluster=cluster, cluster_id=cluster_id, partitions=partitions, hash=hash, founder=False
     )
+    _check_hash(record, "this node cannot join the cluster of the seeds: it has")
+    return record
 
 
 def check_absence(away_ms: int, horizon_ms: int, directory: str) -> None:

@@ -14,6 +14,7 @@ import msgspec
 
 from sadik.errors import InvalidRequest
 from sadik.ids import NodeId
+from sadik.kernels.buffers import Hasher
 from sadik.node.bucket_properties import BucketProperties, check_properties
 
 DEFAULTS: Final = BucketProperties()
@@ -72,6 +73,7 @@ class Bucket:
         resized: Mark of the layout that last changed N, 0 where none did.
         newest: A stamp that nothing exceeds that this run of the node has written to it.
         rule: How its keys are placed (``KeyPlacement.rule``).
+        hasher: The hash of the cluster; None for BLAKE3.
         is_exact: It has the property ``consistent``. Its space never changes then, and its floor is 0.
         life: How often it has stopped being exact. Within one life, exact properties win over plain ones.
         is_removed: It was removed, and no client has written to it since.
@@ -91,6 +93,7 @@ class Bucket:
     resized: int = 0
     newest: int = 0
     rule: bytes = b""
+    hasher: Hasher | None = None
     is_exact: bool = False
     life: int = 0
     is_removed: bool = False

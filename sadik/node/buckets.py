@@ -75,6 +75,7 @@ class BucketRegistry:
             once, or soon.
         leaving: Such spaces that the engine has not retired yet.
         tagged: The rules by which buckets place their keys (``KeyPlacement.rules``).
+        hasher: The hash of the cluster; None for BLAKE3.
         paused, together, with_one: By name, the buckets whose writes wait, those that are together, and those
             with ``updates=one``.
         unbatched: By name, the buckets whose commands no kernel may run: paused ones, and those with a
@@ -93,6 +94,7 @@ class BucketRegistry:
         self.newest: Callable[[], int] = _unknown
         self.summary = Summary()
         self._placement = placement or KeyPlacement()
+        self.hasher = self._placement.hasher
         self.tagged = self._placement.rules()
         self._export = b""
         # None when one may have gone.
@@ -113,7 +115,7 @@ class BucketRegistry:
                 stored = msgspec.json.decode(value, type=Stored)
                 check_properties(stored.properties)
             properties = joined(stored.properties, stored.updates)
-            bucket = _make(
+            bucket = self._make(
                 name[len(_PREFIX) :], stored.space, stored.truncate_before, properties, stored=True
             )
             # Records without a stamp rank above the defaults if their properties were ever changed.
@@ -132,6 +134,11 @@ class BucketRegistry:
             strays = set()
         live = [*(bucket.space for bucket in self.by_name.values()), *strays]
         engine.declare_spaces([*live, *(space | ELEMENTS for space in live)])
+
+    def _make(
+        self, name: bytes, space: int, floor: int, properties: BucketProperties, *, stored: bool
+    ) -> Bucket:
+        return Bucket(name, bytes([len(name)]) + name, space, floor, properties, stored, hasher=self.hasher)
 
     def _strays(self) -> set[int]:
         """Spaces with records whose bucket may have lost the entry that assigned them."""
@@ -186,7 +193,7 @@ class BucketRegistry:
             if not 1 <= len(name) <= 255:
                 raise InvalidRequest(f"a bucket name is 1 to 255 bytes, not {len(name)}")
             # Not remembered: reading many buckets that do not exist must not grow memory.
-            bucket = _make(name, 0, 0, self.newborn(name), stored=False)
+            bucket = self._make(name, 0, 0, self.newborn(name), stored=False)
             if bucket.properties is not DEFAULTS:
                 bucket.rule = self._placement.rule(bucket.prefix, bucket.properties)
         return bucket
@@ -542,10 +549,6 @@ def stamp_greatest(engine: Engine, space: int) -> int:
             after = page[-1].digest
             greatest = max([greatest, *(versions.stamp_max(entry.value) for entry in page if entry.value)])
     return greatest
-
-
-def _make(name: bytes, space: int, floor: int, properties: BucketProperties, *, stored: bool) -> Bucket:
-    return Bucket(name, bytes([len(name)]) + name, space, floor, properties, stored)
 
 
 def _kind_of(bucket: Bucket) -> BucketProperties:

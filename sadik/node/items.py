@@ -11,6 +11,7 @@ import msgspec
 
 from sadik.kernels import batch as columns
 from sadik.kernels import digest, packets, typed
+from sadik.kernels.buffers import Hasher
 from sadik.node.buckets import Bucket
 from sadik.storage.engine import DIGEST_BYTES
 
@@ -50,20 +51,20 @@ class Named(NamedTuple):
 
 def digest_in(bucket: Bucket, name: bytes) -> bytes:
     """The digest under which a bucket's key, or an element of one, is stored."""
-    return digest.name_digest(name, bucket.rule)
+    return digest.name_digest(name, bucket.rule, bucket.hasher)
 
 
 def digest_in_bucket(bucket: Bucket, key: bytes) -> bytes:
     """The digest under which a bucket's key is stored."""
-    return digest.name_digest(digest.address_name(bucket.name, key), bucket.rule)
+    return digest.name_digest(digest.address_name(bucket.name, key), bucket.rule, bucket.hasher)
 
 
-def hash_names(batch: columns.Batch, tagged: bytes) -> None:
-    """Give a batch the digests of its names; ``tagged``: ``BucketRegistry.tagged``."""
+def hash_names(batch: columns.Batch, tagged: bytes, hasher: Hasher | None = None) -> None:
+    """Give a batch the digests of its names. ``BucketRegistry`` has ``tagged`` and ``hasher``."""
     names = batch.count, batch.data, batch.name_starts, batch.name_lengths, batch.digests
-    digest.name_digests(*names)
+    digest.name_digests(*names, hasher)
     if tagged:
-        digest.apply_tags(*names, tagged)
+        digest.apply_tags(*names, tagged, hasher)
 
 
 def key_bytes(name: bytes) -> int:

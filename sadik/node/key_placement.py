@@ -7,6 +7,7 @@ from typing import Final
 
 import numpy as np
 
+from sadik.kernels.buffers import Hasher
 from sadik.members.view import View
 from sadik.node.bucket_properties import BucketProperties
 
@@ -22,11 +23,13 @@ class KeyPlacement:
     Args:
         partitions: Q of the cluster.
         has_slots: The numbered databases have slots unless an operator has switched them off.
+        hasher: The hash of the cluster; None for BLAKE3.
     Attributes:
         born_with_slots: The buckets that have slots before anything is stored of them.
     """
 
-    def __init__(self, partitions: int = 1, *, has_slots: bool = False) -> None:
+    def __init__(self, partitions: int = 1, *, has_slots: bool = False, hasher: Hasher | None = None) -> None:
+        self.hasher: Final = hasher
         self.born_with_slots: Final = frozenset(DATABASES if has_slots else ())
         self._head = bytes((0, partitions.bit_length() - 1))
         prefixes = [bytes([len(name)]) + name for name in DATABASES if has_slots]

@@ -22,6 +22,7 @@ from sadik.env.entropy import Entropy
 from sadik.env.files import Files, Lock
 from sadik.env.worker import Worker
 from sadik.errors import DirectoryLocked
+from sadik.hashing.address_hash import hash_with
 from sadik.ids import NodeId
 from sadik.kernels import replica
 from sadik.members.bootstrap import NodeFacts
@@ -124,7 +125,9 @@ class Node:
         self.clock = clock
         self._lock = lock
         self._worker = worker
-        self.buckets = BucketRegistry(engine, KeyPlacement(birth.partitions, has_slots=birth.has_slots))
+        hasher = hash_with(birth.hash_label).hasher
+        placement = KeyPlacement(birth.partitions, has_slots=birth.has_slots, hasher=hasher)
+        self.buckets = BucketRegistry(engine, placement)
         self.users = UserRegistry(engine)
         offset_max_ms = config.limits.clock_offset_max_ms
         self.hybrid = HybridClock(clock, node=birth.node_id, clock_offset_max_ms=offset_max_ms)
@@ -154,8 +157,7 @@ class Node:
         self.collector = Collector(self.vnodes, clock, config.limits.horizon_ms)
         self._horizon = Horizon(config.limits.horizon_ms, config.peers.exchange_interval_ms)
         me = NodeId(birth.node_id)
-        identity = Identity(birth.cluster, birth.cluster_id, me, self.vnodes.actor, birth.directory_id)
-        self.transport = make_transport(config, identity)
+        self.transport = make_transport(config, birth.identity(self.vnodes.actor))
         self.peers = Peers(self.transport)
         self._layout_ticket, self._started = 0, False
         self._joins = bool(kept)
@@ -254,6 +256,7 @@ class Node:
             self.trees,
             merge=lambda items: bytes(self.vnodes.merge_items(items)),
             without_forgotten=self.collector.without_forgotten,
+            hasher=hasher,
         )
         self.exchange = Exchanges(
             holdings,
@@ -381,6 +384,7 @@ class Node:
                     entropy=entropy,
                     await_layout=config.await_layout,
                     slots=not config.without_slots,
+                    hash=config.hash,
                     fresh=birth,
                 )
             engine = open_engine(config, birth, files, clock, entropy)

@@ -74,7 +74,9 @@ class Store(Journal):
         self._value_bytes_max = value_bytes_max
         self._entropy = entropy
         self.deadlines = deadlines.Deadlines()
-        self.member_index = MemberIndex(engine, collections_bytes_max, entropy, self._note_unreadable)
+        self.member_index = MemberIndex(
+            engine, collections_bytes_max, entropy, self._note_unreadable, buckets.hasher
+        )
         self._losses_known = engine.losses
         Journal.__init__(self, draw_actor(entropy), 0)
 

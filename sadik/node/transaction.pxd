@@ -22,7 +22,7 @@ cdef class Transaction(Journal):
     cdef public list unasked, used, log
     cdef public dict uncompared
     cdef public Py_ssize_t size, read_bytes_max, blanks, draws, hits, misses
-    cdef object _first_actor, _loans, _prepare, _get, _floor, _ticket, _name, _rule
+    cdef object _first_actor, _loans, _prepare, _get, _floor, _ticket, _name, _rule, _hasher
     cdef uint64_t _stamp, _stamp_limit
     cdef Store _store
     cdef readonly MemberIndex index

@@ -122,7 +122,7 @@ class Transaction(Journal):
         Journal.__init__(self, self._store.actor, self._store.horizon)
         self._first_actor, self._ticket = self.actor, self._store.ticket_last
         self._stamp = self._stamp_limit = 0
-        self._name, self._rule = bucket.name, bucket.rule
+        self._name, self._rule, self._hasher = bucket.name, bucket.rule, bucket.hasher
         self._is_stored = bucket.stored
         # The changes to the node's own collections.
         self._shown: dict[Record, kernel.Members] = {}
@@ -137,7 +137,7 @@ class Transaction(Journal):
         record = self._keys.get(key)
         if record is None:
             name = digest.address_name(self._name, key)
-            record = self._load(key, name, digest.name_digest(name, self._rule), None, 0, False)
+            record = self._load(key, name, digest.name_digest(name, self._rule, self._hasher), None, 0, False)
             self._keys[key] = record
         if not record.is_current and not self.is_blind:
             self._note(record)
@@ -170,7 +170,7 @@ class Transaction(Journal):
             if len(name) > _NAME_BYTES_MAX:
                 raise LimitReached(_LONG_NAME)
             record = self._elements[name] = self._load(
-                owner.key, name, digest.element_digest(name, owner.digest), owner, kind, is_new
+                owner.key, name, digest.element_digest(name, owner.digest, self._hasher), owner, kind, is_new
             )
             self._elements_of(owner).add(record)
         return record
@@ -274,7 +274,7 @@ class Transaction(Journal):
             members = self._stored_members(owner, elements, kind)
             elements.is_shared = members is not None
             if members is None:
-                members = kernel.Members(owner.name, kind, owner.bottom, amounts.add_up)
+                members = kernel.Members(owner.name, kind, owner.bottom, amounts.add_up, self._hasher)
             for record in elements.records:
                 if record.changed:
                     elements.note_change(record)

@@ -20,8 +20,10 @@ from sadik.config import (
     StorageConfig,
     SyncMode,
 )
+from sadik.hashing.address_hash import DEFAULT, address_hash
 from sadik.ids import NodeId
 from sadik.kernels import digest
+from sadik.kernels.buffers import Hasher
 from sadik.node.key_placement import KeyPlacement
 from sadik.settings import Address
 from sadik.sim.node import HTTP_PORT, PEER_PORT, RESP_PORT, host_of
@@ -48,6 +50,7 @@ class Shape:
         crowd: Number of buckets that have one key each from the beginning, and that no client uses.
         exact_n: Number of replicas in an exact bucket beside that bucket; 0 for no exact bucket.
         engine: The name of the storage engine (``guest_engine.py``).
+        hash: The name of the hash that places the keys.
         sync: Durability mode; ``sync_interval_ms`` is its interval.
     """
 
@@ -72,6 +75,7 @@ class Shape:
     slots: bool = False
     exact_n: int = 0
     engine: str = "log"
+    hash: str = DEFAULT
 
     @property
     def replicas(self) -> int:
@@ -91,12 +95,14 @@ class Shape:
 
     def digest(self, key: bytes) -> bytes:
         """The digest under which nodes store a key of the bucket that clients use."""
-        name = digest.address_name(BUCKET, key)
-        found = bytearray(digest.digest(name))
-        if self.slots:
-            rules = KeyPlacement(self.partitions, has_slots=True).rules()
-            digest.apply_tags(1, name, bytes(8), len(name).to_bytes(8, "little"), found, rules)
-        return bytes(found)
+        rules = KeyPlacement(self.partitions, has_slots=self.slots).rules()
+        return digest.name_digest(digest.address_name(BUCKET, key), rules, self.hasher)
+
+    @property
+    @cache  # noqa: B019  (shapes are few)
+    def hasher(self) -> Hasher | None:
+        """The hash, as kernels take it."""
+        return address_hash(self.hash).hasher
 
     @cache  # noqa: B019  (shapes are few)
     def config(self, number: int, *, everybody: bool = False) -> NodeConfig:
@@ -107,6 +113,7 @@ class Shape:
             node_id=NodeId(f"n{number + 1}"),
             cluster=CLUSTER,
             partitions=self.partitions,
+            hash=self.hash,
             data_directory=DIRECTORY,
             zone=f"z{number % self.zones}" if self.zones else "default",
             peer=Address(host, PEER_PORT),

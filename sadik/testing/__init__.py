@@ -15,8 +15,10 @@ from sadik.testing.cluster import Cluster, ClusterError, Node
 
 if TYPE_CHECKING:
     from sadik.testing.suites.engine import EngineSuite as EngineSuite
+    from sadik.testing.suites.hash import HashSuite as HashSuite
     from sadik.testing.suites.placement import PlacementSuite as PlacementSuite
     from sadik.testing.suites.resolver import ResolverSuite as ResolverSuite
+    from sadik.testing.suites.transport import TransportSuite as TransportSuite
 
 __all__ = ["Cluster", "ClusterError", "Node"]
 
@@ -24,6 +26,8 @@ _SUITES = {
     "EngineSuite": "engine",
     "PlacementSuite": "placement",
     "ResolverSuite": "resolver",
+    "HashSuite": "hash",
+    "TransportSuite": "transport",
 }
 """The module of each suite in ``suites/``."""
 

@@ -29,7 +29,7 @@ import msgspec
 from sadik.cli import launcher
 from sadik.cli.remote import Remote
 from sadik.errors import InvalidRequest, SadikError
-from sadik.settings import Address
+from sadik.settings import TCP, Address
 from sadik.testing.nursery import Nursery
 from sadik.testing.orders import Order, Place
 
@@ -148,12 +148,20 @@ class Node:
         return answer
 
 
+def _has_paths(transport: str) -> bool:
+    # Late: the import takes long, and most tests run on TCP.
+    from sadik.comms.transports import transport_named
+
+    return transport_named(transport).has_paths
+
+
 class Cluster:
     """Some nodes that have found each other and serve; ``close`` kills them.
 
     Args:
         nodes: How many.
         options: Further ones of ``sadik-node``, for every node.
+        transport: The name of the transport between the nodes.
         directory: For data and logs, made if it is not there; None: a temporary one, which is deleted at the
             end.
     Attributes:
@@ -164,15 +172,25 @@ class Cluster:
     """
 
     def __init__(
-        self, nodes: int = 3, *, options: Sequence[str] = (), directory: str | os.PathLike[str] | None = None
+        self,
+        nodes: int = 3,
+        *,
+        options: Sequence[str] = (),
+        directory: str | os.PathLike[str] | None = None,
+        transport: str = TCP,
     ) -> None:
         if nodes < 1:
             raise InvalidRequest(f"a cluster has at least one node, not {nodes}")
+        has_paths = transport != TCP and _has_paths(transport)
         self._own = tempfile.mkdtemp(prefix="sadik-") if directory is None else None
         place = Path(self._own or os.fspath(directory or ""))
         place.mkdir(parents=True, exist_ok=True)
         names = [f"n{number + 1}" for number in range(nodes)]
         self.nodes = {name: Node(name, place, [*OPTIONS, *options]) for name in names}
+        # Not in ``place``, because the path of a Unix socket has at most 107 bytes.
+        self._sockets = tempfile.mkdtemp(prefix="sadik-") if has_paths else None
+        for name, node in self.nodes.items():
+            node.peer = f"{transport}://{f'{self._sockets}/{name}' if has_paths else node.peer}"
         self._sides: list[frozenset[str]] = []
         try:
             self._form()
@@ -195,8 +213,8 @@ class Cluster:
             del self.client
         for node in self.nodes.values():
             node.kill()
-        if self._own is not None:
-            shutil.rmtree(self._own, ignore_errors=True)
+        for directory in filter(None, (self._own, self._sockets)):
+            shutil.rmtree(directory, ignore_errors=True)
 
     @property
     def addresses(self) -> list[str]:

@@ -78,11 +78,14 @@ class _Sight:
             if other in self._hidden:
                 transport.forget(other)
             elif (
-                other in order.sees and not transport.is_up(other) and (member := node.members.member(other))
+                other in order.sees
+                and not transport.is_up(other)
+                and (member := node.members.member(other))
+                and member.peer
             ):
                 # Begun anew, its attempts do not wait for as long as the last ones have failed.
                 transport.forget(other)
-                transport.connect(other, Address.parse(member.peer, "peer"))
+                transport.connect(other, Address.parse_peer(member.peer))
         # Of some of what it looks at no event tells.
         while not self._is(order):  # noqa: ASYNC110
             await asyncio.sleep(_LOOK_S)

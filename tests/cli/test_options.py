@@ -45,7 +45,8 @@ def test_every_option_is_read_from_each_source(name, tmp_path):
     secret.write_text("0123456789abcdef\n")
     text = {
         "address": "[::1]:5",
-        "addresses": "a:1,[::1]:2",
+        "peer": "[::1]:5",
+        "peers": "a:1,[::1]:2",
         "choice": option.choices[-1] if option.choices else "",
         "file": "/somewhere/file",
         "flag": "true",
@@ -152,7 +153,8 @@ def test_what_files_of_variables_leave_around_a_value_does_not_count(name, form,
     option = SETTINGS[name]
     text = {
         "address": "[::1]:5",
-        "addresses": "a:1,[::1]:2",
+        "peer": "[::1]:5",
+        "peers": "a:1,[::1]:2",
         "choice": option.choices[-1] if option.choices else "",
         "flag": "true",
         "text": "name.1",

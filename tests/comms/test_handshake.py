@@ -237,6 +237,22 @@ def test_newer_fields_are_ignored() -> None:
     challenge = opened(us.challenge())
     longer = msgspec.msgpack.encode([*msgspec.msgpack.decode(challenge.payload), "new"])
     hello = opened(them.on_challenge(Frame(Kind.CHALLENGE, 0, longer)))
-    longer = msgspec.msgpack.encode([*msgspec.msgpack.decode(hello.payload), {"new": 1}])
+    longer = msgspec.msgpack.encode([*msgspec.msgpack.decode(hello.payload), "blake3", {"new": 1}])
     assert us.on_hello(Frame(Kind.HELLO, 0, longer)) == Greeted(THEM, DATA, "a")
     assert msgspec.msgpack.decode(challenge.payload, type=Challenge).nonce
+
+
+@pytest.mark.parametrize(("ours", "theirs"), [("sha256", "blake3"), ("blake3", "sha256")])
+def test_node_with_another_hash_is_refused_by_name(ours: str, theirs: str) -> None:
+    """A greeting that names no hash, as those of earlier versions, means BLAKE3."""
+    us, them = sides(US._replace(hash=ours), THEM._replace(hash=theirs, cluster_id="f" * 32))
+    hello = opened(them.on_challenge(opened(us.challenge())))
+    assert b"blake3" not in hello.payload
+    assert us.on_hello(hello) == Refuse(NOT_ADMITTED, f"node a has the hash {ours}, and node b has {theirs}")
+
+
+@pytest.mark.parametrize("other", [THEM._replace(hash="sha256"), THEM._replace(cluster_id="")])
+def test_node_with_the_same_hash_or_without_a_cluster_is_let_in(other: Identity) -> None:
+    us, them = sides(US._replace(hash="sha256"), other)
+    assert us.on_hello(opened(them.on_challenge(opened(us.challenge())))).identity == other
+    assert them.on_answer(opened(us.welcome())) == US._replace(hash="sha256")

@@ -12,7 +12,7 @@ from sadik.comms.handshake import Dialling, keys_of
 from sadik.comms.links import Links
 from sadik.comms.memory import MemoryNetwork, MemoryTransport
 from sadik.comms.messages import DATA, Kind
-from sadik.comms.tcp import TcpTransport
+from sadik.comms.streams import StreamLinks
 from sadik.comms.transport import Frame, Identity
 from sadik.config import ClusterConfig
 from sadik.env.certificates import Certificates
@@ -133,7 +133,7 @@ class TcpWorld:
         listen: Address = ANY_PORT,
     ) -> Node:
         recorder = Recorder()
-        transport = TcpTransport(
+        transport = StreamLinks(
             listen,
             identity(who) if isinstance(who, str) else who,
             secret,

@@ -12,12 +12,13 @@ from sadik.hashing import HASHES, HashFunction, hash_function, token_of
 # First 16 bytes of each hash of b"sadik"; a cluster's data is placed by them.
 PINNED = {
     "blake3": "840cae4d3a31cc2505f8653f23531e6c",
+    "sha256": "afed2539bd02b81a291a6a00b99c66b7",
     "blake2b-128": "34e406066da3fbfce9c49220198317cf",
     "md5": "970bd627f415e0a127210d2cecf2311f",
 }
 
 
-@pytest.fixture(params=list(HASHES))
+@pytest.fixture(params=list(PINNED))
 def function(request: pytest.FixtureRequest) -> HashFunction:
     return hash_function(request.param)
 

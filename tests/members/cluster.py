@@ -230,6 +230,7 @@ class Runner:
         await_layout: bool = False,
         seeds: tuple[int, ...] = (),
         shared: tuple[object, ...] = (),
+        peer: str = "",
     ) -> None:
         node = NodeId(name)
         self.disk = Disk() if disk is None else disk
@@ -263,7 +264,7 @@ class Runner:
             shared=shared,  # type: ignore[arg-type]
             seeds=tuple(Address("127.0.0.1", seed) for seed in seeds),
         )
-        self.members.set_addresses(peer=f"127.0.0.1:{port}", resp="127.0.0.1:1", http="127.0.0.1:2")
+        self.members.set_addresses(peer=peer or f"127.0.0.1:{port}", resp="127.0.0.1:1", http="127.0.0.1:2")
         self.members.start()
 
     @property

@@ -11,6 +11,7 @@ from sadik.env.clock import SystemClock
 from sadik.env.entropy import SystemEntropy
 from sadik.env.files import SystemFiles
 from sadik.errors import InvalidRequest, StorageFull, WrongFormat
+from sadik.hashing.address_hash import address_hash
 from sadik.node.birth import (
     HASH,
     BirthRecord,
@@ -22,6 +23,7 @@ from sadik.node.birth import (
 )
 from sadik.sim.faults import Fault
 from sadik.sim.files import SimFiles
+from tests.installed import installed
 
 
 def born(directory: Path, **wanted: object) -> BirthRecord:
@@ -254,3 +256,36 @@ def test_slots_of_a_cluster_are_fixed_at_its_birth(tmp_path: Path, slots: bool) 
     facts = {"cluster": "c", "cluster_id": founder.cluster_id, "partitions": 64, "hash": founder.hash}
     other = born(tmp_path / "other", slots=not slots)
     assert joined(other, **facts, wanted_cluster=None, wanted_partitions=None).has_slots == slots
+
+
+@pytest.mark.parametrize("slots", [False, True])
+def test_hash_is_fixed_at_birth_and_another_is_refused_by_name(tmp_path: Path, slots: bool) -> None:
+    founder = born(tmp_path, hash="sha256", slots=slots)
+    assert (founder.hash_label, founder.has_slots) == (address_hash("sha256").label, slots)
+    assert born(tmp_path) == born(tmp_path, hash="sha256") == founder
+    with pytest.raises(WrongFormat, match="born with hash 'sha256'; it cannot be started with 'blake3'"):
+        born(tmp_path, hash="blake3")
+    (tmp_path / "other").mkdir()
+    other = born(tmp_path / "other")
+    with pytest.raises(WrongFormat, match="born with hash 'blake3'; it cannot be started with 'sha256'"):
+        born(tmp_path / "other", hash="sha256")
+    facts = {"cluster": "c", "cluster_id": founder.cluster_id, "partitions": 64, "hash": founder.hash}
+    facts |= {"wanted_cluster": None, "wanted_partitions": None}
+    assert joined(other, **facts).hash == joined(other, **facts, wanted_hash="sha256").hash == founder.hash
+    with pytest.raises(WrongFormat, match="has hash 'sha256'; a node cannot join it with 'blake3'"):
+        joined(other, **facts, wanted_hash="blake3")
+
+
+def test_directory_is_refused_if_its_hash_is_gone_or_has_changed(tmp_path: Path) -> None:
+    (data := tmp_path / "data").mkdir()
+    with installed(tmp_path, {"sadik.hashes": {"mine": "tests.hashing.test_address_hash:sha1"}}):
+        born(data, hash="mine")
+    with pytest.raises(
+        WrongFormat, match="born with hash 'mine', but there is no hash 'mine'; installed are"
+    ):
+        born(data)
+    with (
+        installed(tmp_path, {"sadik.hashes": {"mine": "tests.hashing.test_address_hash:sha512"}}),
+        pytest.raises(WrongFormat, match="'mine' gives other digests"),
+    ):
+        born(data)

@@ -273,7 +273,7 @@ def _cuts(nodes: Sequence[Mapping[str, Any]], reports: Mapping[str, Any]) -> Fin
 
 def _cluster_ports(nodes: Sequence[Mapping[str, Any]], reports: Mapping[str, Any]) -> Findings:
     """Nodes that other nodes leave out of their maps of Redis Cluster."""
-    machines = {machine_of(Address.parse(one["peer"])) for one in nodes if one.get("peer")} - {""}
+    machines = {machine_of(Address.parse_peer(one["peer"])) for one in nodes if one.get("peer")} - {""}
     local = [name for name, one in reports.items() if one.get("resp_cluster_is_local")]
     if local and len(machines) > 1:
         yield (

@@ -122,6 +122,7 @@ class Directory:
             node_id=name,
             partitions=config.partitions,
             engine=config.storage.engine,
+            hash=config.hash,
         )
 
     def _check_further(self, first: birth.BirthRecord) -> set[int]:

@@ -3,6 +3,7 @@
 All processes listen on the node's ports for clients. Each process also has four ports of its own, from
 ``--process-ports`` on: for Redis clients, for HTTP, for other nodes, and for clients of Redis Cluster. The
 first process uses the node's own addresses for the last two, so seeds and first addresses stay as they are.
+If ``--peer`` has a path, the further processes listen on that path with ``~2``, ``~3`` and so on behind it.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from sadik.env.ports import SharedPort
 from sadik.errors import InvalidRequest
 from sadik.ids import NodeId
 from sadik.node.process_directories import directory_of
-from sadik.settings import Address
+from sadik.settings import TCP, Address
 
 log = logging.getLogger("sadik.supervisor")
 
@@ -41,8 +42,9 @@ class Ports:
 
     def __init__(self, config: NodeConfig, count: int) -> None:
         self._config = config
-        if (config.advertise or config.resp.cluster_advertise) and not config.process_ports:
-            option = "--advertise" if config.advertise else "--resp-cluster-advertise"
+        has_told_port = config.advertise is not None and not config.advertise.path
+        if (has_told_port or config.resp.cluster_advertise) and not config.process_ports:
+            option = "--advertise" if has_told_port else "--resp-cluster-advertise"
             raise InvalidRequest(
                 f"{option} needs known ports for all processes: give --process-ports above 0"
             )
@@ -50,7 +52,8 @@ class Ports:
             self.resp = self._take(config.resp.listen, "--resp", held)
             self.http = self._take(config.http.listen, "--http", held)
             self.probe = self._take(config.http.probe, "--probe", held) if config.http.probe else None
-            self._take(config.peer, "--peer", tried)
+            if config.peer.scheme == TCP:
+                self._take(config.peer, "--peer", tried)
             self.cluster = self._try_cluster(tried)
             for number in range(1, count + 1):
                 for address in self._own_addresses(number):
@@ -85,14 +88,13 @@ class Ports:
             return own
         assert node is not None, "the first process names the node"
         assert first is not None, "the first process has an address before the further ones start"
-        peer = self._own(config.peer, number, _PEER)
         return replace(
             own,
             node_id=NodeId(node),
             host_label=config.host_label or node,
             data_directory=directory_of(config.data_directory, number),
-            peer=peer,
-            advertise=config.advertise and Address(config.advertise.host, peer.port),
+            peer=self._own(config.peer, number, _PEER),
+            advertise=config.advertise and self._own(config.advertise, number, _PEER),
             seed_nodes=(first,),
             shared=(advertised_at(self.resp.address, first), advertised_at(self.http.address, first)),
         )
@@ -102,7 +104,8 @@ class Ports:
         yield self._own(config.resp.listen, number, _RESP)
         yield self._own(config.http.listen, number, _HTTP)
         if number > 1:
-            yield self._own(config.peer, number, _PEER)
+            if config.peer.scheme == TCP:
+                yield self._own(config.peer, number, _PEER)
             if self.cluster is not None:
                 yield self._own(self.cluster, number, _CLUSTER)
 
@@ -119,11 +122,13 @@ class Ports:
         return resp.cluster
 
     def _own(self, shared: Address, number: int, place: int) -> Address:
+        if shared.path:
+            return Address.parse_peer(f"{shared}~{number}")
         first = self._config.process_ports
         port = first and first + PORTS_EACH * (number - 1) + place
         if port > _PORT_MAX:
             raise InvalidRequest(f"process_ports {first} leaves no port below 65536 for process {number}")
-        return Address(shared.host, port)
+        return shared.with_port(port)
 
     def _take(self, address: Address, option: str, stack: contextlib.ExitStack) -> SharedPort:
         try:

@@ -110,7 +110,7 @@ class Supervisor:
         self._places = {number: _Place(number) for number in (1, *directory.found)}
         self._node = directory.node
         self._is_new = directory.node is None
-        self._first: Address | None = config.advertise or (config.peer if config.peer.port else None)
+        self._first: Address | None = config.advertise or (config.peer if config.peer.is_settled else None)
         self._is_ready = self._is_stopping = False
         self._code = self._beat_ns = 0
         self._wakeup = socket.socketpair()
@@ -245,7 +245,7 @@ class Supervisor:
             # The directories themselves say which processes there are.
             log.warning("the list of processes cannot be stored: %s", error)
         if place.number == 1:
-            self._node, self._first = state.node, Address.parse(state.advertised)
+            self._node, self._first = state.node, Address.parse_peer(state.advertised)
             for number in state.needed:
                 self._places.setdefault(number, _Place(number))
 

@@ -1,6 +1,6 @@
 # The functions that compiled modules call directly. Their contract is digest.pyi, next to this file.
 
 cpdef bytes address_name(bucket, key)
-cpdef bytes name_digest(name, bytes buckets=*)
+cpdef bytes name_digest(name, bytes buckets=*, hasher=*)
 cpdef bytes name_under(bytes key_name, unsigned char kind, bytes element)
-cpdef bytes element_digest(bytes name, bytes key_digest)
+cpdef bytes element_digest(bytes name, bytes key_digest, hasher=*)

@@ -1,4 +1,4 @@
-"""BLAKE3 truncated to 128 bits: the one hash of an address, a few tens of nanoseconds for short input.
+"""BLAKE3 truncated to 128 bits: the default hash of an address, a few tens of nanoseconds for short input.
 
 Layout of a digest: 16 bytes as BLAKE3 gives them; read as one big-endian number, the high 64 bits are the
 ring token. Digests in byte order are therefore in ring order.
@@ -6,13 +6,16 @@ ring token. Digests in byte order are therefore in ring order.
 A *name* is what is hashed and stored for an address: ``bucket length (u8) | bucket | key length (u16,
 big-endian) | key``. It is injective, and pinned by test vectors for ever.
 
+A ``hasher`` takes the place of BLAKE3 where it is not None. It is called with each input as bytes, and the
+first 16 bytes of its result count. Any other result than 16 bytes or more raises ``ValueError``.
+
 Cost with AVX2: a name of at most 64 bytes 25 ns in a batch and 130 ns in a call of its own; a batch of
 inputs of 100 bytes 45 ns and of 1000 bytes 0.3 us each; long input 2.4 GB/s.
 """
 
 from typing import Final
 
-from sadik.kernels.buffers import Buffer
+from sadik.kernels.buffers import Buffer, Hasher
 
 DIGEST_BYTES: Final = 16
 
@@ -32,7 +35,9 @@ def use_path(name: str) -> None:
 def digest(data: Buffer, /) -> bytes:
     """The first 16 bytes of BLAKE3 of ``data``, of any length."""
 
-def digest_many(count: int, data: Buffer, starts: Buffer, lengths: Buffer, out: Buffer) -> None:
+def digest_many(
+    count: int, data: Buffer, starts: Buffer, lengths: Buffer, out: Buffer, hasher: Hasher | None = None
+) -> None:
     """Digests of ``count`` slices of one buffer, written to ``out`` one after another.
 
     Slices may overlap and come in any order. Inputs of at most 1024 bytes are hashed eight at a time where
@@ -76,10 +81,10 @@ def element_name(bucket: Buffer, key: Buffer, kind: int, element: Buffer, /) -> 
 def name_under(key_name: bytes, kind: int, element: bytes) -> bytes:
     """``element_name`` of an element whose key has a known name."""
 
-def element_digest(name: bytes, key_digest: bytes) -> bytes:
+def element_digest(name: bytes, key_digest: bytes, hasher: Hasher | None = None) -> bytes:
     """``name_digest`` of an element whose key has a known digest."""
 
-def name_digest(name: Buffer, buckets: bytes = b"", /) -> bytes:
+def name_digest(name: Buffer, buckets: bytes = b"", hasher: Hasher | None = None, /) -> bytes:
     """The digest of an address or element by its name.
 
     That of an element is the first half of its key's digest, then the first half of the digest of its own
@@ -91,7 +96,9 @@ def name_digest(name: Buffer, buckets: bytes = b"", /) -> bytes:
         InvalidRequest: It is not such a name.
     """
 
-def name_digests(count: int, data: Buffer, starts: Buffer, lengths: Buffer, out: Buffer) -> None:
+def name_digests(
+    count: int, data: Buffer, starts: Buffer, lengths: Buffer, out: Buffer, hasher: Hasher | None = None
+) -> None:
     """``name_digest`` of each slice, as ``digest_many`` takes them. What is no name is just hashed."""
 
 SLOTS: Final[int]
@@ -101,7 +108,13 @@ def key_slot(key: bytes, /) -> int:
     """The slot of a key in Redis Cluster: the last 14 bits of the CRC-16/XMODEM of its tag, or of the key."""
 
 def apply_tags(
-    count: int, data: Buffer, starts: Buffer, lengths: Buffer, digests: Buffer, buckets: bytes
+    count: int,
+    data: Buffer,
+    starts: Buffer,
+    lengths: Buffer,
+    digests: Buffer,
+    buckets: bytes,
+    hasher: Hasher | None = None,
 ) -> None:
     """Let the tags or the slots of keys decide their partitions, in some buckets.
 

@@ -31,6 +31,7 @@ cdef class Members:
     cdef Py_ssize_t size        # memory of all but the order
     cdef readonly uint64_t record_print
     cdef object record_, add_up
+    cdef readonly object hasher
     cdef public bint is_whole
     cdef public object holder
     cdef Element** buckets

@@ -11,7 +11,7 @@ Memory: some 90 bytes an element, its name and its value; 16 to 64 more in a sor
 from collections.abc import Callable
 from typing import Any, Final
 
-from sadik.kernels.buffers import Buffer
+from sadik.kernels.buffers import Buffer, Hasher
 from sadik.kernels.native.batch import Batch
 
 # Kinds of collections.
@@ -37,6 +37,7 @@ class Members:
         floor: Stamp at or below which elements are gone.
         add_up: Gives the value of an element that has totals: from its kind, its plain payload or None, and
             the sum of the totals.
+        hasher: The hash that has made the digests of the elements, as in ``digest``.
     Attributes:
         fingerprint: Of all elements that are shown, with their versions: the xor of their
             ``versions.fingerprint``. Replicas that show the same have the same.
@@ -51,9 +52,15 @@ class Members:
     record: bytes | None
     is_whole: bool
     holder: Any
+    hasher: Hasher | None
 
     def __init__(
-        self, key: bytes, kind: int, floor: int, add_up: Callable[[int, bytes | None, int], bytes]
+        self,
+        key: bytes,
+        kind: int,
+        floor: int,
+        add_up: Callable[[int, bytes | None, int], bytes],
+        hasher: Hasher | None = None,
     ) -> None: ...
     @property
     def floor(self) -> int: ...

@@ -10,7 +10,7 @@ from typing import Final
 from blake3 import blake3
 
 from sadik.errors import InvalidRequest
-from sadik.kernels.buffers import Buffer
+from sadik.kernels.buffers import Buffer, Hasher
 
 DIGEST_BYTES: Final = 16
 _SLOT_BITS: Final = 14
@@ -27,6 +27,16 @@ def use_path(name: str) -> None:
 
 def digest(data: Buffer, /) -> bytes:
     return blake3(bytes(memoryview(data))).digest(length=DIGEST_BYTES)
+
+
+def digest_by(hasher: Hasher | None, data: Buffer) -> bytes:
+    """The digest by a cluster's hash. None stands for BLAKE3."""
+    if hasher is None:
+        return digest(data)
+    found: object = hasher(bytes(memoryview(data)))
+    if not isinstance(found, bytes) or len(found) < DIGEST_BYTES:
+        raise ValueError("a hash must give 16 bytes or more")
+    return found[:DIGEST_BYTES]
 
 
 def _view(source: Buffer, need: int, name: str, *, writable: bool = False) -> memoryview:
@@ -53,7 +63,9 @@ def _integer(view: memoryview, index: int) -> int:
     return int.from_bytes(view[8 * index : 8 * index + 8], "little", signed=True)
 
 
-def digest_many(count: int, data: Buffer, starts: Buffer, lengths: Buffer, out: Buffer) -> None:
+def digest_many(
+    count: int, data: Buffer, starts: Buffer, lengths: Buffer, out: Buffer, hasher: Hasher | None = None
+) -> None:
     count = _count(count)
     source = _view(data, 0, "data")
     start_items = _view(starts, 8 * count, "starts")
@@ -64,7 +76,7 @@ def digest_many(count: int, data: Buffer, starts: Buffer, lengths: Buffer, out: 
         length = _integer(length_items, i)
         if start < 0 or length < 0 or start + length > len(source):
             raise ValueError(f"slice {i} ({start}, {length}) is outside data of {len(source)} bytes")
-        target[16 * i : 16 * i + 16] = digest(source[start : start + length])
+        target[16 * i : 16 * i + 16] = digest_by(hasher, source[start : start + length])
 
 
 def tokens(count: int, digests: Buffer, out: Buffer) -> None:
@@ -108,32 +120,35 @@ def name_under(key_name: bytes, kind: int, element: bytes) -> bytes:
     return key_name + bytes([kind]) + element
 
 
-def element_digest(name: bytes, key_digest: bytes) -> bytes:
+def element_digest(name: bytes, key_digest: bytes, hasher: Hasher | None = None) -> bytes:
     if len(key_digest) != DIGEST_BYTES:
         raise ValueError("a name and a digest of 16 bytes are needed")
-    return key_digest[:8] + digest(name)[:8]
+    return key_digest[:8] + digest_by(hasher, name)[:8]
 
 
-def name_digest(name: Buffer, buckets: bytes = b"", /) -> bytes:
+def name_digest(name: Buffer, buckets: bytes = b"", hasher: Hasher | None = None, /) -> bytes:
     name = bytes(memoryview(name))
     own = _key_bytes(name)
     if own < 0:
         raise InvalidRequest("this is not the name of an address")
-    found = bytearray(digest(name) if own == len(name) else digest(name[:own])[:8] + digest(name)[:8])
+    whole = digest_by(hasher, name)
+    found = bytearray(whole if own == len(name) else digest_by(hasher, name[:own])[:8] + whole[:8])
     if buckets:
-        apply_tags(1, name, bytes(8), len(name).to_bytes(8, "little"), found, buckets)
+        apply_tags(1, name, bytes(8), len(name).to_bytes(8, "little"), found, buckets, hasher)
     return bytes(found)
 
 
-def name_digests(count: int, data: Buffer, starts: Buffer, lengths: Buffer, out: Buffer) -> None:
-    digest_many(count, data, starts, lengths, out)
+def name_digests(
+    count: int, data: Buffer, starts: Buffer, lengths: Buffer, out: Buffer, hasher: Hasher | None = None
+) -> None:
+    digest_many(count, data, starts, lengths, out, hasher)
     source, target = _view(data, 0, "data"), _view(out, 16 * count, "out", writable=True)
     start_items, length_items = _view(starts, 8 * count, "starts"), _view(lengths, 8 * count, "lengths")
     for i in range(count):
         start = _integer(start_items, i)
         name = bytes(source[start : start + _integer(length_items, i)])
         if _key_bytes(name) >= 0:
-            target[16 * i : 16 * i + 16] = name_digest(name)
+            target[16 * i : 16 * i + 16] = name_digest(name, b"", hasher)
 
 
 def _tag_of(key: bytes) -> bytes:
@@ -159,7 +174,13 @@ def _read_buckets(buckets: bytes, at: int, behind: int = 0) -> tuple[dict[bytes,
 
 
 def apply_tags(
-    count: int, data: Buffer, starts: Buffer, lengths: Buffer, digests: Buffer, buckets: bytes
+    count: int,
+    data: Buffer,
+    starts: Buffer,
+    lengths: Buffer,
+    digests: Buffer,
+    buckets: bytes,
+    hasher: Hasher | None = None,
 ) -> None:
     count = _count(count)
     source = bytes(_view(data, 0, "data"))
@@ -189,4 +210,4 @@ def apply_tags(
             kept = int.from_bytes(target[16 * i : 16 * i + 2], "big") % (1 << (16 - bits))
             target[16 * i : 16 * i + 2] = (partition << (16 - bits) | kept).to_bytes(2, "big")
         elif bucket in with_tags and tag and len(bucket) + len(tag) + 3 <= _TAGGED_NAME_MAX:
-            target[16 * i : 16 * i + 2] = address_digest(bucket, tag)[:2]
+            target[16 * i : 16 * i + 2] = digest_by(hasher, address_name(bucket, tag))[:2]

@@ -10,9 +10,9 @@ from dataclasses import dataclass, replace
 from decimal import Decimal
 from typing import Any, Final
 
-from sadik.kernels.buffers import Buffer
+from sadik.kernels.buffers import Buffer, Hasher
 from sadik.kernels.reference.batch import Batch, numbers
-from sadik.kernels.reference.digest import digest as hashed
+from sadik.kernels.reference.digest import digest_by
 from sadik.kernels.reference.typed import TOTAL, look
 from sadik.kernels.reference.versions import TOMBSTONE, decode, mix
 
@@ -69,13 +69,16 @@ class Element:
 
 
 class Members:
-    def __init__(self, key: bytes, kind: int, floor: int, add_up: AddUp) -> None:
+    def __init__(
+        self, key: bytes, kind: int, floor: int, add_up: AddUp, hasher: Hasher | None = None
+    ) -> None:
         if not SET <= kind <= STREAM:
             raise ValueError(f"{kind} is no kind of collection")
         self.key = key
         self.kind = kind
         self.floor = floor
         self._add_up = add_up
+        self.hasher = hasher
         self._record: bytes | None = None
         self.is_whole = False
         self.holder: Any = None
@@ -113,7 +116,7 @@ class Members:
 
     def _find(self, name: Buffer) -> Element | None:
         text = bytes(memoryview(name))
-        low = int.from_bytes(hashed(self.key + bytes([self.kind]) + text)[:8], "big")
+        low = int.from_bytes(digest_by(self.hasher, self.key + bytes([self.kind]) + text)[:8], "big")
         found = self._all[self._slots[low]] if low in self._slots else None
         return found if found is not None and found.name == text else None
 
@@ -249,7 +252,7 @@ class Members:
         return max([self.floor, *gone]), len(gone)
 
     def above(self, floor: int) -> Members:
-        made = Members(self.key, self.kind, max(self.floor, floor), self._add_up)
+        made = Members(self.key, self.kind, max(self.floor, floor), self._add_up, self.hasher)
         made.is_whole = self.is_whole
         made._all = [replace(one) for one in self._all if one.newest > floor]
         made._slots = {one.low: slot for slot, one in enumerate(made._all)}

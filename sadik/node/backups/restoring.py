@@ -1,7 +1,8 @@
 """Takes version sets from a backup, and merges them on all replicas of their keys.
 
-The keys are placed anew: this cluster may have other nodes, another layout and other buckets' properties than
-the one that was backed up. A merge changes nothing where all is known, so everything may come again.
+The keys are placed anew: this cluster may have other nodes, another layout, another hash and other buckets'
+properties than the one that was backed up. A merge changes nothing where all is known, so everything may come
+again.
 
 The keys of an exact bucket go to the owners of their partitions instead (``exact/restoring.py``). A bucket
 must be exact here if it is exact in the backup, and only then.
@@ -149,13 +150,13 @@ class Restoring:
         return _document(buckets, hidden=0, refused=refused, reasons=reasons) | {"kept": kept}
 
     def _decode(self, packet: bytes) -> dict[bytes, list[Item]]:
-        """The records of each bucket, with the digests that this cluster's tags and slots give them."""
+        """The records of each bucket, with the digests that this cluster's hash, tags and slots give them."""
         try:
             batch, _, _, _ = packets.decode_sets([packet])
             spans = batch.buckets()
         except (ProtocolError, ValueError) as error:
             raise InvalidRequest(f"this is no packet of version sets: {error}") from None
-        hash_names(batch, self._vnodes.buckets.tagged)
+        hash_names(batch, self._vnodes.buckets.tagged, self._vnodes.buckets.hasher)
         buckets: dict[bytes, list[Item]] = {}
         for name, first, stop, _ in spans:
             items = [(batch.digest(i), batch.name(i), batch.payload(i)) for i in range(first, stop)]

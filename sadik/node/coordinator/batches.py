@@ -208,9 +208,10 @@ class Batches:
             Whether some operation waits for another site.
         """
         count, data, starts, lengths = batch.count, batch.data, batch.name_starts, batch.name_lengths
-        digest.name_digests(count, data, starts, lengths, batch.digests)
-        if tagged := self._vnodes.buckets.tagged:
-            digest.apply_tags(count, data, starts, lengths, batch.digests, tagged)
+        buckets = self._vnodes.buckets
+        digest.name_digests(count, data, starts, lengths, batch.digests, buckets.hasher)
+        if tagged := buckets.tagged:
+            digest.apply_tags(count, data, starts, lengths, batch.digests, tagged, buckets.hasher)
         batch.link()
         flight = Flight(batch, stops, done, self.now_ns(), self.deadline_ns(options), options)
         self.run(flight, _CLIENT)

@@ -18,6 +18,7 @@ from sadik.comms.transport import Frame, Identity
 from sadik.errors import LimitReached, ProtocolError, StorageError
 from sadik.ids import NodeId
 from sadik.kernels import digest, replica, typed
+from sadik.kernels.buffers import Hasher
 from sadik.members.view import NOBODY, Targets, View
 from sadik.node.buckets import Bucket
 from sadik.node.copies import Whole
@@ -252,7 +253,8 @@ class MemberComparison:
         unshared = 0
         if answer.items:
             for key, name, _ in answer.items:
-                if key[:8] != asked.digest[:8] or not is_element(asked.kept.members.key, key, name):
+                known = asked.kept.members
+                if key[:8] != asked.digest[:8] or not is_element(known.key, key, name, known.hasher):
                     raise ProtocolError("an element of another collection")
             asked.is_same = False
             if max(self._vnodes.merge_items(answer.items)) > replica.KNOWN:
@@ -319,10 +321,10 @@ class MemberComparison:
         return kept
 
 
-def is_element(key: bytes, place: bytes, name: bytes) -> bool:
+def is_element(key: bytes, place: bytes, name: bytes, hasher: Hasher | None) -> bool:
     """Whether ``name`` is an element of the key with the name ``key``, and has the digest ``place``."""
     # The first half of the digest is that of the key, and may depend on the key's tag.
-    return name.startswith(key) and digest.name_digest(name)[8:] == place[8:]
+    return name.startswith(key) and digest.name_digest(name, b"", hasher)[8:] == place[8:]
 
 
 def _replicas_of(view: View, targets: Targets, partition: int, needs: Needs) -> Replicas:

@@ -35,7 +35,7 @@ cdef class Reading:
 
 @cython.final
 cdef class MemberIndex:
-    cdef public object update, _engine, _entropy, _life, _on_unreadable
+    cdef public object update, _engine, _entropy, _life, _on_unreadable, _hasher
     cdef Index _index
     cdef public list _listeners
     cdef public object _kept

@@ -18,6 +18,7 @@ from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import members as kernel
 from sadik.kernels import typed
+from sadik.kernels.buffers import Hasher
 from sadik.node import amounts
 from sadik.node.items import Named
 from sadik.node.ranges import range_of as range_of
@@ -110,19 +111,26 @@ class MemberIndex:
     Args:
         bytes_max: Memory for all collections together. A collection that needs more by itself is refused.
         on_unreadable: Called with the digest of a record that cannot be read.
+        hasher: ``BucketRegistry.hasher``.
 
     Attributes:
         update: Takes over the writes of a batch (``update`` of the kernel's ``Index``).
     """
 
     def __init__(
-        self, engine: Engine, bytes_max: int, entropy: Entropy, on_unreadable: Callable[[bytes], None]
+        self,
+        engine: Engine,
+        bytes_max: int,
+        entropy: Entropy,
+        on_unreadable: Callable[[bytes], None],
+        hasher: Hasher | None,
     ) -> None:
         self._engine = engine
         self._bytes_max = bytes_max
         self._entropy = entropy
         self._life = 0
         self._on_unreadable = on_unreadable
+        self._hasher = hasher
         self._index = kernel.Index()
         self.update: Listener = self._index.update
         self._listeners: list[Listener] = []
@@ -249,7 +257,7 @@ class MemberIndex:
         yield reading.members, True
 
     def _begin(self, name: bytes, digest: bytes, kind: int, floor: int) -> Reading:
-        made = kernel.Members(name, kind, floor, amounts.add_up)
+        made = kernel.Members(name, kind, floor, amounts.add_up, self._hasher)
         if self._index.get(digest) is not None:
             self._forget(digest)
         # Before the first page: writes that come in between must not be missed.

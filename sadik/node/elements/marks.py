@@ -84,7 +84,7 @@ class Marks:
         if kept is None or kept.members.kind not in (typed.SET, typed.SORTED):
             return False
         known, name = kept.members, batch.name(i)
-        written = kernel.Members(known.key, known.kind, known.floor, amounts.add_up)
+        written = kernel.Members(known.key, known.kind, known.floor, amounts.add_up, known.hasher)
         written.put(batch.digest(i), name, stored)
         member = name[len(known.key) + 1 :]
         return member in written and written.get(member) == known.get(member)

@@ -178,7 +178,7 @@ class MemberRequests:
         if is_replica:
             shown = await self.indexed(named, kind, floor)
         else:
-            shown = kernel.Members(named.name, kind, floor, amounts.add_up)
+            shown = kernel.Members(named.name, kind, floor, amounts.add_up, named.bucket.hasher)
             shown.is_whole = True
         held = Held(shown, is_replica, {})
         if self._hints.has_sets:
@@ -344,7 +344,7 @@ class MemberRequests:
         for key, (_, name, theirs) in zip(digests, items, strict=True):
             known_name, mine = known.get(key, (name, b""))
             name = name or known_name
-            if not is_element(named.name, key, name):
+            if not is_element(named.name, key, name, named.bucket.hasher):
                 raise ProtocolError(f"node {node} sent an element that nobody asked for")
             merged = versions.merge(mine, theirs)
             if merged != mine:

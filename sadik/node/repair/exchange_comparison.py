@@ -27,12 +27,13 @@ from typing import Final
 
 from sadik.errors import CorruptRecord, InvalidRequest, ProtocolError
 from sadik.kernels import digest, merkle, replica, versions
+from sadik.kernels.buffers import Hasher
 from sadik.members.copies import Copies, check_copies, in_order
 from sadik.node.items import Item
 from sadik.node.ranges import LAST_DIGEST
 from sadik.node.repair import exchange_messages as messages
 from sadik.node.repair.exchange_messages import Call
-from sadik.node.repair.holdings import Held, Holdings, WithoutForgotten
+from sadik.node.repair.holdings import Held, Holdings
 from sadik.storage.engine import DIGEST_BYTES
 
 CANDIDATES_MAX: Final = 32768
@@ -250,7 +251,7 @@ class Comparison:
             reply = await messages.ask(self._call, question, messages.Items)
             if not 1 <= len(reply.status) <= len(part):
                 raise ProtocolError(f"{len(reply.status)} answers for {len(part)} keys")
-            await self._reconcile(part, ours, read_items(keys, reply, self._holdings.without_forgotten))
+            await self._reconcile(part, ours, read_items(keys, reply, self._holdings))
             candidates = candidates[len(reply.status) :]
 
     async def _reconcile(
@@ -339,9 +340,7 @@ def read_page(reply: messages.Listing, leaves: Sequence[int], after: bytes, bits
     return prints
 
 
-def read_items(
-    keys: Sequence[bytes], reply: messages.Items, without_forgotten: WithoutForgotten
-) -> list[Held | None]:
+def read_items(keys: Sequence[bytes], reply: messages.Items, holdings: Holdings) -> list[Held | None]:
     """The first of some keys as the peer holds them; None where that is what this node holds."""
     given = iter(reply.sets)
     found: list[Held | None] = []
@@ -353,8 +352,8 @@ def read_items(
         elif status in (messages.DIFFERENT, messages.MOVED) and (one := next(given, None)) is not None:
             name, whole = one
             if whole:
-                _check_set(key, name, whole)
-            stored = without_forgotten(name, whole, False) if whole else b""
+                _check_set(key, name, whole, holdings.hasher)
+            stored = holdings.without_forgotten(name, whole, False) if whole else b""
             found.append(Held(name, stored, whole=whole, is_moved=status == messages.MOVED))
         else:
             raise ProtocolError(f"a key of status {status}, or without its version set")
@@ -363,10 +362,10 @@ def read_items(
     return found
 
 
-def _check_set(key: bytes, name: bytes, stored: bytes) -> None:
+def _check_set(key: bytes, name: bytes, stored: bytes, hasher: Hasher | None) -> None:
     """A version set from a peer must be one, of the key that was asked for."""
     try:
-        if digest.name_digest(name)[2:] != key[2:]:
+        if digest.name_digest(name, b"", hasher)[2:] != key[2:]:
             raise ProtocolError("a version set of a key that nobody asked for")
         versions.validate(stored)
     except (InvalidRequest, CorruptRecord) as error:

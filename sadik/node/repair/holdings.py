@@ -8,6 +8,7 @@ from itertools import groupby
 from typing import NamedTuple
 
 from sadik.kernels import versions
+from sadik.kernels.buffers import Hasher
 from sadik.members.copies import Copies
 from sadik.node.buckets import Bucket
 from sadik.node.items import Item
@@ -51,6 +52,7 @@ class Holdings:
         without_forgotten: Takes deletes that every node may forget out of a version set. Otherwise one node's
             collector would remove an old delete, and the exchange with another node would bring it back, for
             ever.
+        hasher: ``BucketRegistry.hasher``.
 
     Attributes:
         bits: Leading bits of a digest that are its leaf's number over all partitions.
@@ -63,7 +65,9 @@ class Holdings:
         trees: Trees,
         merge: Callable[[Sequence[Item]], bytes],
         without_forgotten: WithoutForgotten,
+        hasher: Hasher | None = None,
     ) -> None:
+        self.hasher = hasher
         self.engine = engine
         self.trees = trees
         self.bits = trees.partition_bits + trees.leaf_bits

@@ -105,7 +105,7 @@ class UnreadableRecords:
         for node in others:
             try:
                 reply = await messages.ask(partial(self._call, node), question, messages.Items)
-                answers = read_items([digest], reply, self._holdings.without_forgotten)
+                answers = read_items([digest], reply, self._holdings)
             except SadikError as error:
                 log.debug("node %s does not say whether it has %s: %s", node, digest.hex(), error)
                 silent.add(node)

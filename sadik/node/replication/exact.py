@@ -248,7 +248,7 @@ class ExactReplication:
             copies.failed[whole] = failure
             return
         members = copies.collections[owner.digest] = kernel.Members(
-            owner.name, whole[1], reply.number, amounts.add_up
+            owner.name, whole[1], reply.number, amounts.add_up, self._vnodes.buckets.hasher
         )
         members.is_whole = True
         copies.compared.add(whole)

@@ -31,11 +31,11 @@ def prints_of(
 ) -> list[KeyPrint]:
     """This node's fingerprints of the keys for which it makes a quorum with another node."""
     index, get, bytes_left = vnodes.member_index, vnodes.engine.get, vnodes.read_bytes_max
-    bucket_name, rule, prints = bucket.name, bucket.rule, []
+    bucket_name, rule, hasher, prints = bucket.name, bucket.rule, bucket.hasher, []
     floor, now_ms = bucket.floor, vnodes.clock.wall_ms()
     for key in keys:
         name = digest.address_name(bucket_name, key)
-        place = digest.name_digest(name, rule)
+        place = digest.name_digest(name, rule, hasher)
         if not replicas.is_enough(place, node):
             continue
         try:

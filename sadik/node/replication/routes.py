@@ -61,7 +61,7 @@ class Routes:
         if need == _LENDER and (known.has_sites or (options.r or known.r) == 1):
             # These readers want no hop to another node, which may be far away.
             need = _REPLICA
-        place = digest.name_digest(digest.address_name(known.name, key), bucket.rule)
+        place = digest.name_digest(digest.address_name(known.name, key), bucket.rule, bucket.hasher)
         number = (place[0] << 8 | place[1]) >> known.shift << 3 | need
         if number in known.nodes:
             return known.nodes[number]

@@ -189,6 +189,6 @@ def test_malformed_questions_get_no_answer_and_harm_nobody(caplog: pytest.LogCap
 def test_element_of_another_key_is_none_of_this_one() -> None:
     key, element = digest.address_name(BUCKET, b"k"), digest.address_name(BUCKET, b"k") + b"\x02a"
     place = digest.name_digest(element)
-    assert is_element(key, place, element)
-    assert not is_element(digest.address_name(BUCKET, b"j"), place, element)
-    assert not is_element(key, place, element + b"b")
+    assert is_element(key, place, element, None)
+    assert not is_element(digest.address_name(BUCKET, b"j"), place, element, None)
+    assert not is_element(key, place, element + b"b", None)

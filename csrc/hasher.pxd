@@ -1,0 +1,25 @@
+# The digest of a name by the hash of its cluster: the native BLAKE3, or a function that a package has plugged in.
+
+from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_Check, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from libc.stdint cimport uint8_t
+from libc.string cimport memcpy
+
+
+cdef extern from "blake3.h" nogil:
+    void b3_digest(const uint8_t* data, size_t length, uint8_t* out)
+
+
+cdef inline int call_hasher(object hasher, const uint8_t* data, Py_ssize_t length, uint8_t* out) except -1:
+    found = hasher(PyBytes_FromStringAndSize(<const char*>data, length))
+    if not PyBytes_Check(found) or PyBytes_GET_SIZE(found) < 16:
+        raise ValueError("a hash must give 16 bytes or more")
+    memcpy(out, PyBytes_AS_STRING(found), 16)
+    return 0
+
+
+cdef inline int hash_into(object hasher, const uint8_t* data, Py_ssize_t length, uint8_t* out) except -1:
+    """Write 16 bytes to `out`. None stands for BLAKE3."""
+    if hasher is not None:
+        return call_hasher(hasher, data, length, out)
+    b3_digest(data, <size_t>length, out)
+    return 0

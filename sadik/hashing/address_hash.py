@@ -1,0 +1,96 @@
+"""The hash that gives a cluster's keys their digests. It is a part of the group ``sadik.hashes``.
+
+The entry point names a function from bytes to 16 bytes or more, of which the first 16 count. A cluster keeps
+the *label* of its hash: the name, and a check value of some digests. So a function that has changed under its
+name is refused, and no key is looked for at a wrong place.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from dataclasses import dataclass
+from typing import Final
+
+from sadik import parts
+from sadik.errors import InvalidRequest
+from sadik.kernels import digest as kernel
+from sadik.kernels.buffers import Hasher
+from sadik.settings import NAME_PATTERN
+
+DEFAULT: Final = "blake3"
+DEFAULT_LABEL: Final = "blake3-128"
+_LABEL: Final = re.compile(rf"({NAME_PATTERN})-128(@[0-9a-f]{{8}})?")
+# For ever: other samples give other labels.
+_SAMPLES: Final = (b"", b"\x010\x00\x03key", b"\x010\x00\x03kez", bytes(range(256)) * 5)
+
+blake3: Final = kernel.digest
+
+
+def sha256(data: bytes) -> bytes:
+    return hashlib.sha256(data).digest()
+
+
+@dataclass(frozen=True, slots=True)
+class AddressHash:
+    """An installed hash.
+
+    Attributes:
+        label: Such as ``sha256-128@0123abcd``. The label of BLAKE3 has no check value.
+        hasher: The function, as kernels take it. It is None for BLAKE3, which they have natively.
+    """
+
+    name: str
+    label: str
+    hasher: Hasher | None
+
+
+def address_hash(name: str) -> AddressHash:
+    """The installed hash of a name.
+
+    Raises:
+        InvalidRequest: There is none, or it fails a first trial.
+    """
+    function = parts.HASHES.load(name)
+    if name == DEFAULT and function is blake3:
+        return AddressHash(name, DEFAULT_LABEL, None)
+    if not re.fullmatch(NAME_PATTERN, name):
+        raise InvalidRequest(f"the name of the hash {name!r} does not have the form {NAME_PATTERN}")
+    digests = [_try(name, function, sample) for sample in _SAMPLES]
+    if digests != [_try(name, function, sample) for sample in _SAMPLES]:
+        raise InvalidRequest(f"the hash {name!r} gives different digests for the same input")
+    if len(set(digests)) < len(digests):
+        raise InvalidRequest(f"the hash {name!r} gives the same digest for different inputs")
+    return AddressHash(name, f"{name}-128@{blake3(b''.join(digests))[:4].hex()}", function)
+
+
+def _try(name: str, function: Hasher, sample: bytes) -> bytes:
+    try:
+        found: object = function(sample)
+    except Exception as error:
+        raise InvalidRequest(f"the hash {name!r} fails: {type(error).__name__}: {error}") from error
+    if not isinstance(found, bytes) or len(found) < kernel.DIGEST_BYTES:
+        given = f"{len(found)} bytes" if isinstance(found, bytes) else type(found).__name__
+        raise InvalidRequest(f"the hash {name!r} must give 16 bytes or more, and gives {given}")
+    return found[: kernel.DIGEST_BYTES]
+
+
+def name_in(label: str) -> str:
+    """The name of the hash that has a label. A label of an unknown form is its own name."""
+    found = _LABEL.fullmatch(label)
+    return found[1] if found else label
+
+
+def hash_with(label: str) -> AddressHash:
+    """The installed hash that has a label.
+
+    Raises:
+        InvalidRequest: No hash has its name, or the hash of this name gives other digests now.
+    """
+    found = address_hash(name_in(label))
+    if found.label != label:
+        raise InvalidRequest(
+            f"the installed hash {found.name!r} gives other digests ({found.label}, not {label}): install "
+            "the version with which the cluster was founded"
+        )
+    return found

@@ -1,0 +1,134 @@
+"""Clusters in virtual time whose hash is not BLAKE3. They do what any other cluster does."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterator
+from dataclasses import replace
+from itertools import repeat
+
+import pytest
+
+from sadik.client.routes import Routes
+from sadik.kernels import digest
+from sadik.node import birth as births
+from sadik.sim.profiles import draw_plan
+from sadik.sim.run import run_plan
+from tests.api.resp_harness import REDIS_SERVER
+from tests.backup import test_every_kind as backups
+from tests.commands import test_walks as walks
+from tests.commands.nodes import OK, Nodes, serving
+from tests.node.cluster import run
+
+redis = walks.redis
+
+
+@pytest.fixture
+def hashes(monkeypatch):
+    """Call it with the hashes of the clusters that the test will found."""
+
+    def choose(names: Iterator[str]) -> None:
+        birth, found = Nodes._birth, births.found
+
+        def founding(nodes, *arguments):
+            if nodes._founder is None:
+                name = next(names)
+                monkeypatch.setattr(births, "found", lambda **facts: found(**facts, hash=name))
+            return birth(nodes, *arguments)
+
+        monkeypatch.setattr(Nodes, "_birth", founding)
+
+    return choose
+
+
+def sha256(data: bytes) -> bytes:
+    return hashlib.sha256(data).digest()[:16]
+
+
+async def plain_client(nodes: Nodes, bucket: str = "b"):
+    client = nodes.caller("n1")
+    assert await client("SADIK.USE", bucket) == OK
+    return client
+
+
+def test_records_are_stored_under_digests_of_the_hash(hashes):
+    """``SET`` and ``HSET`` run in kernels, and ``APPEND`` and ``RPUSH`` in handlers."""
+    hashes(repeat("sha256"))
+
+    async def story():
+        async with serving(3, "plain") as nodes:
+            client = await plain_client(nodes)
+            for words in (
+                ["SET", "s", "v"],
+                ["APPEND", "a", "v"],
+                ["HSET", "h", "f", "v"],
+                ["RPUSH", "l", "v"],
+            ):
+                await client(*words)
+            await nodes.pass_s(0.01)
+            return nodes.node("n2").engine.scan(b"", b"\xff" * 16, 100, 1 << 20)
+
+    records = run(story())
+    assert len(records) == 6
+    for record in records:
+        key = record.name[:5]
+        assert record.digest == (
+            sha256(key) if record.name == key else sha256(key)[:8] + sha256(record.name)[:8]
+        )
+
+
+def test_exchange_mends_keys_and_elements(hashes):
+    hashes(repeat("sha256"))
+
+    async def story():
+        async with serving(3, "plain") as nodes:
+            client = await plain_client(nodes)
+            await nodes.cut_off("n3")
+            assert await client.run("alone", [["SET", "s", "v"], ["SADD", "c", "x", "y"]]) == [OK, 2]
+            await nodes.heal_behind("n3")
+            assert nodes.holdings("n3") != nodes.holdings("n1")
+            await nodes.repair("n3")
+            assert nodes.holdings("n3") == nodes.holdings("n1")
+
+    run(story())
+
+
+@pytest.mark.parametrize("properties", ["{}", '{"tags": true}', '{"slots": true}'])
+def test_client_finds_the_replicas_of_a_key(hashes, properties):
+    hashes(repeat("sha256"))
+
+    async def story():
+        async with serving(5, "plain") as nodes:
+            client = await plain_client(nodes)
+            await client("SADIK.BUCKET", "SET", properties)
+            routes = Routes.decode((await client("SADIK.LAYOUT")).encode("latin-1"))
+            for key in [*(b"k%d" % n for n in range(30)), *(b"{%d}k" % n for n in range(30))]:
+                found = routes.primaries_of(b"b", key, digest.address_digest(b"b", key))
+                assert [routes.places[one].node for one in found] == nodes.preference(key, b"b")[:3]
+
+    run(story())
+
+
+@pytest.mark.skipif(REDIS_SERVER is None, reason="redis-server is not installed")
+@pytest.mark.parametrize("way", ["alone", "multi"])
+@pytest.mark.parametrize("bucket", ["plain", "exact"])
+def test_random_commands_get_the_replies_of_redis(hashes, redis, bucket, way):
+    hashes(repeat("sha256"))
+    assert walks.differences(redis, 5, "behind", bucket, way, 1) == []
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize(("old", "new"), [("blake3", "sha256"), ("sha256", "blake3")])
+def test_backup_is_restored_into_a_cluster_with_another_hash(hashes, old, new):
+    names = iter([old, new])
+    hashes(names)
+    backups.test_every_kind_of_record_comes_back_in_each_kind_of_bucket(int(old == "blake3"))
+    assert list(names) == []
+
+
+@pytest.mark.parametrize("profile", ["default", "updates", "exact"])
+def test_simulated_world_keeps_its_promises(profile):
+    plan = draw_plan(1, profile)
+    result = run_plan(replace(plan, shape=replace(plan.shape, hash="sha256")))
+    assert result.violations == []
+    assert result.hash != run_plan(plan).hash

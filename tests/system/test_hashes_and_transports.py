@@ -1,0 +1,96 @@
+"""Real nodes on the hash and the transport of a package."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+import tempfile
+
+import pytest
+
+from sadik.client import SyncClient
+from tests.example_parts import example_parts
+from tests.system import processes
+from tests.system.cluster_harness import Cluster, wait_until
+from tests.system.versions import RELEASED, built
+
+pytestmark = pytest.mark.deep
+
+WITH_FAULTS = """
+from sadik.testing import Cluster
+with Cluster(options=["--hash", "blake2b"], transport="unix") as cluster:
+    assert all(node.peer.startswith("unix:///") for node in cluster.nodes.values())
+    cluster.split("n1")
+    cluster.client.put("key", b"value")
+    cluster.heal()
+    cluster.kill("n2")
+    cluster.restart("n2")
+    print(cluster.client.get("key").value)
+"""
+
+
+@pytest.fixture
+def sockets(tmp_path):
+    """A directory with a short path. The example's parts are installed."""
+    with example_parts(tmp_path / "parts"), tempfile.TemporaryDirectory() as directory:
+        yield directory
+
+
+def test_cluster_of_a_test_takes_both(sockets):
+    # In a process of its own, because the process that forks the nodes looks for packages once.
+    ended = subprocess.run([sys.executable, "-c", WITH_FAULTS], capture_output=True, text=True, check=False)
+    assert ended.stdout == "b'value'\n", ended.stderr
+
+
+def test_node_of_several_processes_joins_and_takes_the_hash(sockets, tmp_path):
+    with Cluster(tmp_path / "cluster", 2, options=processes.options(None)) as cluster:
+        founder, other = cluster.nodes
+        founder.options += ["--hash", "blake2b"]
+        founder.start()
+        own = [*other.options, "--peer", f"unix://{sockets}/n2", "--processes", "2"]
+        other.options = [*own, "--hash", "sha256"]
+        with pytest.raises(
+            RuntimeError, match="seeds has hash 'blake2b'; a node cannot join it with 'sha256'"
+        ):
+            other.start()
+        other.options = own
+        try:
+            other.start()
+            cluster.join([other])
+            assert other.document("GET", "/v1/status")["hash"].startswith("blake2b-128@")
+            assert f"unix://{sockets}/n2~2" in str(founder.document("GET", "/v1/members"))
+            with SyncClient([f"127.0.0.1:{other.resp_port}"], bucket="b") as client:
+                for number in range(50):
+                    client.put(f"key{number}", b"%d" % number)
+                assert other.stop() == 0
+                other.options = [*own, "--hash", "blake3"]
+                with pytest.raises(RuntimeError, match="born with hash 'blake2b'; it cannot be started with"):
+                    other.start()
+                other.options = own
+                other.start()
+                cluster.wait_ready()
+                assert [client.get(f"key{n}").value for n in range(50)] == [b"%d" % n for n in range(50)]
+        finally:
+            if other.running:
+                processes.kill_whole(other)
+
+
+@pytest.mark.timeout(600)
+def test_released_version_is_refused_by_name(sockets, tmp_path):
+    released = built(RELEASED)
+    with Cluster(tmp_path / "hash", 2) as cluster:
+        founder, old = cluster.nodes
+        founder.options, old.tree = ["--hash", "sha256"], released
+        founder.start()
+        with pytest.raises(RuntimeError, match="the cluster of the seeds has hash 'sha256-128@"):
+            old.start()
+    with Cluster(tmp_path / "transport", 2) as cluster:
+        old, new = cluster.nodes
+        old.tree, new.options = released, ["--peer", f"unix://{sockets}/n2"]
+        old.start()
+        assert new.start(wait=False).process.wait(60) == 4
+        assert "addresses of the transport unix need a newer version of Sadik on node n1" in new.log_tail()
+        new.options = []
+        new.start()
+        wait_until(lambda: old.members().get("n2") == "alive", 30, "the node is a member on TCP")
+        assert "not understood" not in old.log.read_text()
