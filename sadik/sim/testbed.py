@@ -30,8 +30,10 @@ import numpy.typing as npt
 from sadik.errors import InvalidRequest
 from sadik.kernels import versions
 from sadik.node.buckets import BucketProperties
+from sadik.node.node import Node
 from sadik.settings import Address
 from sadik.sim.balancer import balance
+from sadik.sim.bottlenecks import Bottleneck, Passage
 from sadik.sim.cluster import FORMED_S, SimCluster, formed_disks, without_logs
 from sadik.sim.history import Fault, History, Recovery, Setup, StoredSet
 from sadik.sim.latency import Draws, Exponential, Latency
@@ -63,6 +65,7 @@ the layout, at the first node that holds its key.
 """
 _ENDS: Final = ("crash", "power_cut")
 _READY_S: Final = 60.0
+_COMMIT_S: Final = 600.0
 _CLIENTS_HOST: Final = "127.9.%d.1"
 _BALANCERS_HOST: Final = "127.9.%d.2"
 _WEATHER: Final = Weather(torn=0.0, bytes_per_s=1.25e9)
@@ -87,7 +90,7 @@ def steady(**fields: Any) -> Shape:
     Args:
         fields: Of ``Shape``; a zone is a site.
     """
-    return replace(shipped(), partitions=64, **fields)
+    return replace(shipped(), **{"partitions": 64, **fields})
 
 
 def measure(
@@ -184,6 +187,9 @@ class Testbed:
         self._site_of = {node.host: number % self.sites for number, node in enumerate(self.nodes)}
         for site in range(self.sites):
             self._site_of[_CLIENTS_HOST % site] = site
+        self._usual_s: dict[tuple[str, str], Callable[[], float]] = {}
+        self._limit = Bottleneck()
+        self._bottlenecks: dict[object, Bottleneck] = {}
         cluster.network.draws_of = self._draws_of
         self._history = history
         if history is not None:
@@ -248,7 +254,19 @@ class Testbed:
                 return draws()
             return draws() + sum(slow_s[host][0] for host in (sender, receiver) if host in slow_s)
 
-        return draw_s
+        self._usual_s[sender, receiver] = draw_s
+        return self._limited(sender, receiver)
+
+    def _limited(self, sender: str, receiver: str) -> Callable[[], float]:
+        """The times of a path, with those of its bottleneck if it has one."""
+        network, usual_s = self.cluster.network, self._usual_s[sender, receiver]
+        sites = self._site_of[sender], self._site_of[receiver]
+        is_limited = sites[0] != sites[1] if self.sites > 1 else {sender, receiver} <= network.names.keys()
+        if not is_limited or self._limit == Bottleneck():
+            return usual_s
+        link = self._bottlenecks.setdefault(sites if self.sites > 1 else sender, replace(self._limit))
+        rng = random.Random(f"{self._seed}/{sender}/{receiver}/{self.now_s}/loss")
+        return Passage(network.path(sender, receiver), link, usual_s, self._loop.time, rng)
 
     @property
     def nodes(self) -> list[SimNode]:
@@ -304,10 +322,15 @@ class Testbed:
         node: int | None = None,
         site: int | None = None,
         through: Through = "node",
+        nodes: Sequence[SimNode] = (),
     ) -> Client:
-        """A new client of the node with this number, or of the next one, of a site if that is given."""
+        """A new client of the node with this number, or of the next one, of a site if that is given.
+
+        Args:
+            nodes: The only nodes that the client knows; empty for all.
+        """
         number, self._clients = self._clients, self._clients + 1
-        near = [one for one in self.nodes if site in (None, self._site_of[one.host])]
+        near = [one for one in nodes or self.nodes if site in (None, self._site_of[one.host])]
         first = number % len(near) if node is None else node
         addresses = [one.address for one in near[first:] + near[:first]]
         if through == "balancer":
@@ -352,6 +375,7 @@ class Testbed:
         through: Through = "node",
         rate: Rate | None = None,
         name: str = "",
+        nodes: Sequence[SimNode] = (),
     ) -> Load:
         """Have clients act for a while, ``per_s`` times in a second together; what they were told. Their
         connections are open before. Each act begins when it is due, whatever the earlier ones wait for.
@@ -361,9 +385,12 @@ class Testbed:
             through: See ``Through``.
             rate: Lowers the rate at some times.
             name: Loads with the same seed and name have the same requests, whenever they begin.
+            nodes: The only nodes that the clients know; empty for all.
         """
         told = Load()
-        crowd = [self.client(told, bucket=bucket, site=site, through=through) for _ in range(clients)]
+        crowd = [
+            self.client(told, bucket=bucket, site=site, through=through, nodes=nodes) for _ in range(clients)
+        ]
         processes = [Process(f"client {number}", _CLIENTS_HOST % (site or 0)) for number in range(clients)]
         addresses = dict.fromkeys(one.address for one in crowd)
         pools = {address: Pool(one for one in crowd if one.address == address) for address in addresses}
@@ -436,6 +463,36 @@ class Testbed:
         if link_ms or disk_ms or work != 1:
             self._slow_s[node.host] = (link_ms / 1000, disk_ms / 1000)
             self._note_fault(fault, ends=False)
+
+    def limit_links(self, *, mbit_per_s: float | None = None, loss: float = 0) -> None:
+        """Give links a bandwidth, and let them lose a share of their packets. Without limits, end that.
+
+        All that goes from one site to another shares one link, and links within a site have no limit. If
+        there is only one site, each node has one link for all that it sends to other nodes.
+
+        Raises:
+            InvalidRequest: As ``Bottleneck``.
+        """
+        self._limit, self._bottlenecks = Bottleneck(mbit_per_s, loss), {}
+        for hosts, path in self.cluster.network.paths().items():
+            path.draw_s = self._limited(*hosts)
+
+    async def change_layout(self, *, join: Sequence[SimNode] = (), leave: Sequence[SimNode] = ()) -> None:
+        """Commit one plan in which spares of the shape join, and nodes leave. The data moves afterwards.
+
+        Raises:
+            SadikError: The plan does not fit, or too few nodes agree.
+        """
+
+        async def operate(node: Node) -> None:
+            changes = [("join", one) for one in join] + [("leave", one) for one in leave]
+            plans = [
+                await node.administration.stage({"action": how, "node": one.name}) for how, one in changes
+            ]
+            if plans:
+                await node.administration.commit(plans[-1]["version"], force=False)
+
+        await self.cluster.act(self.cluster.up()[0], operate, _COMMIT_S)
 
     async def start(self, node: SimNode) -> None:
         """Start a node that is down, and wait until it serves."""

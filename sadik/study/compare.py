@@ -12,6 +12,7 @@ equal.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -26,6 +27,10 @@ from sadik.study.setting import Setting
 INPUT: Final = "round trips between sites in ms, as CSV"
 PLOTS: Final = experiment.PLOTS
 _OBJECTS: Final = ("shape", "rate", "faults", "policy")
+_TEXTS: Final = ("python",)
+_NUMBER: Final = r"[0-9]*\.?[0-9]+"
+_POWERS: Final = {"k": -3, "m": 0, "g": 3}
+"""Of ten, from a prefix of bit/s to Mbit/s."""
 
 
 def run(options: Options) -> Table:
@@ -50,7 +55,7 @@ def values_of(vary: Sequence[str]) -> dict[str, list[Any]]:
                 "is given twice" if name in given else "is a Python object; write a study with an Experiment"
             )
             raise InvalidRequest(f"--vary: {name} {why}")
-        given[name] = [one.strip() if name == "python" else _value(one) for one in values.split(",")]
+        given[name] = [_value(name, one.strip()) for one in values.split(",")]
     return given
 
 
@@ -67,9 +72,18 @@ def experiment_of(given: Mapping[str, Sequence[Any]], round_trips: bytes | None)
     return experiment.Experiment(Setting(**first), **varied)
 
 
-def _value(text: str) -> object:
-    word = text.strip().lower()
+def _value(name: str, text: str) -> object:
+    if name in _TEXTS:
+        return text
+    word = text.lower()
     for kind in (int, float):
         with suppress(ValueError):
             return kind(word)
-    return {"true": True, "false": False}.get(word, word)
+    if name == "loss" and (share := re.fullmatch(rf"({_NUMBER}) ?%", word)):
+        return float(f"{share[1]}e-2")
+    # Bytes have a capital B, and are refused.
+    if name == "bandwidth" and (
+        rate := re.fullmatch(rf"({_NUMBER}) ?([kKmMgG])(?:bit|bit/s|bps|b/s)?", text)
+    ):
+        return float(f"{rate[1]}e{_POWERS[rate[2].lower()]}")
+    return {"true": True, "false": False}.get(word, text if name == "bandwidth" else word)

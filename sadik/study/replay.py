@@ -34,9 +34,9 @@ INPUT: Final = "round trips between sites in ms, as CSV"
 REQUESTS: Final = 30_000
 """Taken from the beginning of a trace, at the usual effort."""
 PLOTS: Final = (
-    Plot("99.9 % of the requests take at most", "setting", "p999_ms", y_label="p99.9 (ms)"),
-    Plot("Stale reads and siblings", "setting", ("stale", "siblings"), y_label="share of reads"),
-    Plot("Traffic between nodes", "setting", "sent_bytes", y_label="bytes for one request"),
+    Plot("99.9 % of the requests take at most", "setting", "p999_ms", log="auto", y_label="p99.9 (ms)"),
+    Plot("Stale reads and siblings", "setting", ("stale", "siblings"), log="auto", y_label="share of reads"),
+    Plot("Traffic between nodes", "setting", "sent_bytes", log="auto", y_label="bytes for one request"),
 )
 
 _PAUSE_S: Final = 2.0
@@ -50,6 +50,7 @@ _SHORT_S: Final = 2.0
 _FIELDS: Final = (
     *("r", "w", "pr", "pw", "n", "lww", "nodes", "sites"),
     *("far_ms", "link", "sync", "disk", "through", "work"),
+    *("partitions", "bandwidth", "loss"),
 )
 """Of a setting. The trace takes the place of the others."""
 
@@ -98,7 +99,7 @@ def run(options: Options) -> Table:
         figures = figures_of(played[number * count : (number + 1) * count])
         rows.append((name, *experiment.cells[name], *figures.values()))
     notes = [*_notes(trace, times_s, count, parts[0].setting), *trace.notes, *skipped_lines(options.input)]
-    return Table(("setting", *experiment.varied, *figures), rows, notes)
+    return Table(("setting", *experiment.varied, *figures), rows, notes, varied=experiment.varied)
 
 
 def figures_of(parts: Sequence[Played]) -> dict[str, Estimate]:
@@ -141,6 +142,7 @@ def play(part: Part) -> Played:
         own = [[one for one in part.requests if one.site == site] for site in sites]
         players = [Playback(partial(new_client, site), on_read) for site in sites]
         await bed.together(*(bed.at_site(site, players[site].open(own[site])) for site in sites))
+        bed.limit_links(mbit_per_s=part.setting.bandwidth, loss=part.setting.loss)
         before, began_s = bed.traffic_bytes().sum(), bed.now_s - part.requests[0].at_s
         await bed.together(*(bed.at_site(site, players[site].play(own[site], began_s)) for site in sites))
         return Played(Outcome(told, int(bed.traffic_bytes().sum() - before)), with_siblings)

@@ -12,8 +12,9 @@ from typing import Any, Final, NamedTuple, TypeVar, get_args
 
 from sadik.config import SyncMode
 from sadik.env.imports import PYTHON
-from sadik.errors import InvalidRequest
+from sadik.errors import InvalidRequest, SadikError
 from sadik.node.quorums import Quorum
+from sadik.sim.bottlenecks import Bottleneck
 from sadik.sim.latency import Exponential, Latency, Shifted
 from sadik.sim.load import Act, Load, Rate
 from sadik.sim.policy import Policy
@@ -37,7 +38,23 @@ _RANGES: Final[Mapping[str, tuple[float, float]]] = {
     "per_s": (0.001, 10**6),
     "seconds": (0.001, 10**7),
     "far_ms": (0, ROUND_TRIP_MS_MAX),
+    "partitions": (1, 16_384),
+    "joins": (0, 249),
+    "leaves": (0, 249),
 }
+_OWN_FIELDS: Final = {"nodes", "zones", "n", "r", "w", "sync", "partitions"}
+"""Of ``Shape``; a setting has a field of its own for each."""
+_CHANGE_AT: Final = 0.25
+"""The part of the load after which nodes join and leave."""
+_SERVE: Final = """\
+import sys
+from sadik.study.setting import Setting, serve
+for name in sys.argv[2:]:
+    if name not in Setting.__dataclass_fields__:
+        sys.exit(f"its settings have no {name}")
+serve()
+"""
+"""An older commit would drop the fields that it lacks, without a word."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,6 +90,11 @@ class Setting:
     policy: Policy | None = None
     python: str = ""
     work: float | Costs = 0
+    partitions: int = 64
+    bandwidth: float | None = None
+    loss: float = 0
+    joins: int = 0
+    leaves: int = 0
 
     def __post_init__(self) -> None:
         for name, (least, most) in _RANGES.items():
@@ -107,11 +129,21 @@ class Setting:
             isinstance(self.work, Costs) or (type(self.work) in (int, float) and 0 <= self.work <= 10_000)
         ):
             raise InvalidRequest(f"work is a factor from 0 to 10,000, or Costs, not {self.work!r}")
-        free = {one.name for one in fields(Shape)} - {"nodes", "zones", "n", "r", "w", "sync", "partitions"}
+        free = {one.name for one in fields(Shape)} - _OWN_FIELDS
         if unknown := sorted(set(self.shape) - free):
             raise InvalidRequest(f"shape has no field {unknown[0]!r}; it has {', '.join(sorted(free))}")
         if not callable(self.workload):
             ycsb(str(self.workload), keys=1)
+        self._check_layout()
+        Bottleneck(self.bandwidth, self.loss)
+
+    def _check_layout(self) -> None:
+        if self.partitions & (self.partitions - 1):
+            raise InvalidRequest(f"partitions is a power of two, not {self.partitions}")
+        if self.nodes + self.joins > (most := _RANGES["nodes"][1]):
+            raise InvalidRequest(f"nodes and joins are {most} at most, not {self.nodes + self.joins}")
+        if self.leaves >= self.nodes:
+            raise InvalidRequest(f"leaves must be less than nodes={self.nodes}, not {self.leaves}")
 
     @property
     def site_count(self) -> int:
@@ -154,6 +186,7 @@ def run_setting(seed: str, point: tuple[Setting, str]) -> Outcome:
     async def story(bed: Testbed) -> Outcome:
         await bed.client().fill([b"key %d" % number for number in range(setting.keys)], setting.value_bytes)
         await bed.sleep(_FILLED_S)
+        bed.limit_links(mbit_per_s=setting.bandwidth, loss=setting.loss)
         before = bed.traffic_bytes().sum()
         if setting.faults is not None:
             bed.meanwhile(setting.faults(bed))
@@ -167,13 +200,27 @@ def run_setting(seed: str, point: tuple[Setting, str]) -> Outcome:
                 through=setting.through,
                 rate=setting.rate,
                 name="setting",
+                nodes=bed.nodes[: len(bed.nodes) - setting.joins],
             )
             for site in range(sites)
         ]
-        load = Load.sum(await bed.together(*loads))
-        return Outcome(load, int(bed.traffic_bytes().sum() - before))
+        ended = await bed.together(*loads, _change_nodes(bed, setting))
+        return Outcome(Load.sum(filter(None, ended)), int(bed.traffic_bytes().sum() - before))
 
     return on_cluster(setting, story, seed)
+
+
+async def _change_nodes(bed: Testbed, setting: Setting) -> None:
+    if not setting.joins and not setting.leaves:
+        return
+    await bed.sleep(_CHANGE_AT * setting.seconds)
+    joining = bed.nodes[len(bed.nodes) - setting.joins :]
+    leaving = bed.nodes[setting.nodes - setting.leaves : setting.nodes]
+    try:
+        await bed.change_layout(join=joining, leave=leaving)
+    except SadikError as error:
+        told = f"joins={setting.joins} leaves={setting.leaves}"
+        raise InvalidRequest(f"the simulated cluster refuses the plan for {told}: {error}") from None
 
 
 def on_cluster(setting: Setting, story: Callable[[Testbed], Coroutine[Any, Any, T]], seed: str) -> T:
@@ -186,8 +233,14 @@ def on_cluster(setting: Setting, story: Callable[[Testbed], Coroutine[Any, Any, 
     sites, work = setting.site_count, setting.work
     costs = work if isinstance(work, Costs) else MEASURED.times(work) if work else None
     shape = steady(
-        nodes=setting.nodes, n=setting.n, zones=sites if sites > 1 else 0, sync=setting.sync, **setting.shape
+        nodes=setting.nodes,
+        n=setting.n,
+        zones=sites if sites > 1 else 0,
+        sync=setting.sync,
+        partitions=setting.partitions,
+        **setting.shape,
     )
+    shape = replace(shape, spares=shape.spares + setting.joins)
     return measure(
         whole,
         shape,
@@ -206,7 +259,9 @@ def _latency(given: float | Latency) -> Latency:
 
 def _elsewhere(seed: str, setting: Setting, file: str) -> Outcome:
     """Run a setting with the Sadik of another Python environment."""
-    command = [setting.python, *PYTHON[1:], "-c", "from sadik.study.setting import serve; serve()", file]
+    usual = Setting()
+    given = [one.name for one in fields(Setting) if getattr(setting, one.name) != getattr(usual, one.name)]
+    command = [setting.python, *PYTHON[1:], "-c", _SERVE, file, *given]
     work = pickle.dumps((seed, replace(setting, python="")))
     try:
         done = subprocess.run(command, input=work, capture_output=True, check=False)
@@ -224,5 +279,9 @@ def serve() -> None:
     result, sys.stdout = sys.stdout.buffer, sys.stderr
     load_file(sys.argv[1])
     seed, setting = pickle.load(sys.stdin.buffer)
+    # The setting of an older commit has fewer fields.
+    setting = Setting(
+        **{one.name: getattr(setting, one.name) for one in fields(Setting) if hasattr(setting, one.name)}
+    )
     pickle.dump(run_setting(seed, (setting, "")), result)
     result.flush()

@@ -34,3 +34,19 @@ def test_quorums_are_compared_on_round_trips_of_ones_own():
     assert table.notes[-1].startswith("Skipped titles in the round trips: 1.")
     local, each = table.column("write_mean_ms")
     assert local < 30 < 60 < each
+
+
+def test_bandwidth_and_loss_may_have_units():
+    given = compare.values_of(["bandwidth=10,500kbit,1.5 Gbit/s,2Mbps", "loss=0.01,0.7%"])
+    assert given == {"bandwidth": [10, 0.5, 1500, 2], "loss": [0.01, 0.007]}
+    with pytest.raises(InvalidRequest, match="a number of Mbit/s above 0, not '10MB/s'"):
+        compare.run(Options(vary=["bandwidth=1,10MB/s"]))
+
+
+def test_a_narrow_or_lossy_link_slows_only_the_requests_that_cross_it():
+    words = ["bandwidth=1,1000", "loss=0,30%", "r=local", "w=each", "nodes=2", "n=2", "value_bytes=5000"]
+    table = compare.run(Options(effort=0.3, repetitions=1, vary=[*words, "per_s=20", "keys=10"], input=SITES))
+    assert table.varied == ["bandwidth", "loss"]
+    narrow, _, wide, lossy = table.column("write_mean_ms")
+    assert 60 < wide < 63 < wide + 40 < min(narrow, lossy)
+    assert max(table.column("read_mean_ms")) < 1

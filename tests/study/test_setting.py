@@ -8,7 +8,8 @@ from dataclasses import replace
 import pytest
 
 from sadik.errors import InvalidRequest
-from sadik.study.setting import Setting, run_setting
+from sadik.sim.testbed import Testbed
+from sadik.study.setting import Setting, on_cluster, run_setting
 
 SHORT = Setting(seconds=0.5, keys=10, clients=5, per_s=100)
 
@@ -25,6 +26,11 @@ SHORT = Setting(seconds=0.5, keys=10, clients=5, per_s=100)
         ({"sync": "sometimes"}, "sync is one of"),
         ({"shape": {"speed": 1}}, "shape has no field 'speed'"),
         ({"workload": "g"}, "not 'g'"),
+        ({"partitions": 100}, "partitions is a power of two, not 100"),
+        ({"bandwidth": 0}, "bandwidth is a number of Mbit/s above 0, not 0"),
+        ({"loss": 5}, "loss is a share from 0 to 0.5, such as 0.01, not 5"),
+        ({"leaves": 3}, "leaves must be less than nodes=3, not 3"),
+        ({"joins": 248}, "nodes and joins are 250 at most"),
     ],
 )
 def test_a_wrong_value_is_named(given, complaint):
@@ -37,6 +43,62 @@ def test_other_links_and_quorums_get_the_same_requests():
     one, other = (sorted(sample.due_s for sample in run.load.reads.samples) for run in runs)
     assert len(one) > 10
     assert one == pytest.approx(other, abs=1e-6)
+
+
+@pytest.mark.parametrize(
+    ("given", "partitions", "placement"),
+    [
+        ({"partitions": 8}, 8, "balanced"),
+    ],
+)
+def test_the_cluster_has_the_layout_of_its_setting(given, partitions, placement):
+    async def story(bed: Testbed) -> tuple[int, str]:
+        layout = bed.nodes[-1].node.members.state.layout
+        return len(layout.assignment), str(layout.placement)
+
+    assert on_cluster(replace(SHORT, **given), story, "1") == (partitions, placement)
+
+
+def test_nodes_join_and_leave_while_the_same_nodes_get_the_same_requests():
+    layouts = []
+
+    async def look(bed: Testbed) -> None:
+        for _ in range(2):
+            await bed.sleep(0.1)
+            layouts.append(list(bed.nodes[0].node.members.state.layout.names))
+            await bed.sleep(1.5)
+
+    usual = replace(SHORT, seconds=2, keys=300, value_bytes=5000, per_s=10, partitions=8)
+    still, moved = (
+        run_setting("1", (one, "")) for one in (usual, replace(usual, joins=2, leaves=1, faults=look))
+    )
+    assert layouts == [["n1", "n2", "n3"], ["n1", "n2", "n4", "n5"]]
+    assert moved.sent_bytes - still.sent_bytes > 300 * 5000, "the copies of n3 have moved"
+    assert moved.load.reads.failed == moved.load.writes.failed == moved.load.reads.stale == 0
+    one, other = (
+        sorted((round(it.due_s, 6), it.node) for it in run.load.reads.samples) for run in (still, moved)
+    )
+    assert one == other
+
+
+def test_a_plan_that_the_cluster_refuses_ends_the_run():
+    async def kill(bed: Testbed) -> None:
+        for node in bed.nodes[1:3]:
+            node.kill()
+
+    with pytest.raises(InvalidRequest, match="refuses the plan for joins=1 leaves=0: 1 of 3 nodes agree"):
+        run_setting("1", (replace(SHORT, joins=1, faults=kill), ""))
+
+
+def test_a_commit_that_lacks_a_field_does_not_drop_it(tmp_path):
+    python = tmp_path / "python"
+    older = "import sys, sadik.study.setting as it; del it.Setting.__dataclass_fields__['loss']"
+    python.write_text(
+        f"#!{sys.executable}\n{older}\nsys.argv = sys.argv[sys.argv.index('-c') + 1 :]\nexec(sys.argv[0])\n"
+    )
+    python.chmod(0o755)
+    with pytest.raises(InvalidRequest, match="its settings have no loss"):
+        run_setting("1", (replace(SHORT, python=str(python), loss=0.01), ""))
 
 
 def test_a_commit_does_not_differ_from_itself():
