@@ -227,6 +227,8 @@ def on_cluster(setting: Setting, story: Callable[[Testbed], Coroutine[Any, Any, 
     """Run a story on a new cluster with the nodes, links and quorums of a setting."""
 
     async def whole(bed: Testbed) -> T:
+        if isinstance(setting.sites, RoundTrips):
+            bed.name_sites(setting.sites.names)
         await bed.set_properties(r=setting.r, w=setting.w, pr=setting.pr, pw=setting.pw, lww=setting.lww)
         return await story(bed)
 

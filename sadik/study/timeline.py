@@ -200,25 +200,27 @@ def reason(
     newer = {
         one.value for one in accesses if one.kind == "write" and (one is write or one.start >= write.end)
     }
+    newer.difference_update(read.seen or (None,))
 
-    def has_it(one: Holding) -> bool:
-        # An equal value from before the write is not the write.
-        return one.at_ms >= write.start and not newer.difference(read.seen or (None,)).isdisjoint(
-            one.values or (None,)
-        )
+    def news(one: Holding) -> str:
+        """What a node has of the write; empty for nothing. An equal value from before it does not count."""
+        found = newer.intersection(one.values or (None,)) if one.at_ms >= write.start else set()
+        return "it" if write.value in found else "a later write" if found else ""
 
     def named(node: str) -> str:
         return f"{node} at {sites[node]}" if sites and node in sites else node
 
-    has = {one.node: has_it(one) for one in holdings if one.at_ms <= read.start}
+    has = {one.node: news(one) for one in holdings if one.at_ms <= read.start}
     for node in sorted({one.node for one in holdings}):
-        later = (one.at_ms for one in holdings if one.node == node and one.at_ms > read.start and has_it(one))
+        later = (one for one in holdings if one.node == node and one.at_ms > read.start and news(one))
         if has.get(node):
-            told.append(f"{named(node)} had it.")
-        elif (got_ms := next(later, None)) is None:
+            told.append(f"{named(node)} had {has[node]}.")
+        elif (got := next(later, None)) is None:
             told.append(f"{named(node)} did not get it in this file.")
         else:
-            told.append(f"{named(node)} got it {got_ms - read.start:.1f} ms after the read began.")
+            told.append(
+                f"{named(node)} got {news(got)} {got.at_ms - read.start:.1f} ms after the read began."
+            )
     told.append(f"The client asked {named(read.node)}.")
     told += [
         f"Fault: {_fault(one)}." for one in faults if one.start_ms <= read.end and one.until_ms >= write.start

@@ -11,13 +11,15 @@ from sadik.errors import InvalidRequest
 from sadik.sim.changes import Change
 from sadik.sim.exact.steps import ExactRequest
 from sadik.sim.history import History, Operation, Seen
-from sadik.sim.inner_records import Message
+from sadik.sim.inner_records import Holding, Message
 from sadik.sim.latency import Constant
 from sadik.sim.queues import QueueRequest
 from sadik.sim.recording import encode_run
 from sadik.sim.scenario import parse
 from sadik.sim.stage import play
 from sadik.sim.testbed import measure, recording, steady
+from sadik.study.round_trips import RoundTrips
+from sadik.study.setting import Setting, on_cluster
 from sadik.study.timeline import data_of, page_of
 from tests.system.browser import Browser, program
 
@@ -122,6 +124,24 @@ def test_a_measured_cluster_has_its_sites(names, expected):
         "A simulated cluster of 3 nodes under load",
         expected,
     )
+
+
+def test_a_setting_with_round_trips_names_its_sites():
+    setting = Setting(nodes=4, sites=RoundTrips(["ams", "fra"], [[1, 9], [9, 1]]))
+    with recording() as histories:
+        on_cluster(setting, lambda bed: bed.client().set(b"cart"), "1")
+    assert histories[0].setup.sites == ("ams", "fra", "ams", "fra")
+
+
+def test_a_node_that_gets_a_later_write_has_not_got_the_missed_one():
+    operations = [
+        Operation(0, 0, 0, 1, b"k", "blind", "n1", 0, 1, "done", value=b"a"),
+        Operation(1, 1, 1, 0, b"k", "read", "n2", 2, 3, "done"),
+        Operation(2, 1, 1, 1, b"k", "blind", "n2", 4, 5, "done", value=b"b"),
+    ]
+    holdings = [Holding("n1", b"k", 0.5, (b"a",)), Holding("n2", b"k", 4.5, (b"b",))]
+    mark = data_of(History(operations=operations, holdings=holdings))["keys"][0]["requests"][1][6]
+    assert "n1 had it. n2 got a later write 2.5 ms after the read began." in mark["why"]
 
 
 def test_every_kind_of_request_is_on_the_page_and_a_key_that_is_not_judged_says_so():
