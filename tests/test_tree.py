@@ -68,6 +68,7 @@ EVENT_LOOP_FILES = (
     "node/background.py",
     "node/handing_over.py",
     "node/backups/checkpoints.py",
+    "node/backups/copies.py",
     "node/backups/restoring.py",
     "node/whole_buckets/changes.py",
     "node/whole_buckets/conversions.py",

@@ -22,6 +22,7 @@ def backups_of(node: Node, resp: RespServer, files: Files, entropy: Entropy, wor
     checkpoints = Checkpoints(
         os.path.abspath(node.config.data_directory),
         {"log": Part(node.engine, node.sync), "hints": Part(node.hint_engine, node.hint_sync)},
+        birth=node.birth,
         files=files,
         clock=node.clock,
         entropy=entropy,

@@ -127,7 +127,10 @@ def copies_in(files: Files, directory: str) -> list[str]:
         )
     check_unused(files, directory)
     if b'"engine": "log"' not in read_file(files, path):
-        raise WrongFormat(f"{directory} is of another engine than log, whose files are not read here")
+        raise WrongFormat(
+            f"{directory} is of another engine than log, whose files are not read here: start its node, and "
+            "use `sadik backup`"
+        )
     record = process_directories.read(files, directory)
     numbers = {1, *process_directories.found_in(files, directory), *(record.directories if record else ())}
     places = [process_directories.directory_of(directory, number) for number in sorted(numbers)]

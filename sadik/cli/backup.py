@@ -40,6 +40,7 @@ from sadik.env.files import SystemFiles
 from sadik.errors import CorruptRecord, SadikError, WrongFormat
 from sadik.ids import node_of
 from sadik.node import whole_nodes
+from sadik.node.backups.copies import DIRECTORY as COPIES
 from sadik.storage.manifest import MANIFEST_FILE, Manifest
 from sadik.storage.segment_file import HEADER_BYTES, SegmentHeader, segment_name, write_whole
 
@@ -108,6 +109,16 @@ class Held(NamedTuple):
         query = {"checkpoint": self.document["checkpoint"], "file": name, "offset": offset}
         return self.remote.ask("GET", "/v1/checkpoints", query=query).body
 
+    @property
+    def is_pending(self) -> bool:
+        """Whether the node still copies its engine into a log."""
+        return bool(self.document.get("pending"))
+
+    def wait(self) -> None:
+        """Wait a moment for the files of a pending checkpoint."""
+        order = {"of": self.log, "checkpoint": self.document["checkpoint"]}
+        self.document.update(self.remote.post("/v1/checkpoints", order, timeout_s=_HOLD_S))
+
     def release(self) -> None:
         # A node that cannot be reached releases it by itself.
         with suppress(RemoteError):
@@ -137,6 +148,12 @@ class Copier:
 
     def copy(self, held: Held) -> None:
         """All of one checkpoint. Raises RemoteError, OSError."""
+        if held.is_pending:
+            task = self.progress.add_task(f"{held.node} prepares its {held.log}", total=None)
+            while held.is_pending:
+                held.wait()
+                self._touch()
+            self.progress.remove_task(task)
         place = f"{self.directory}/{directory_of(held.node)}"
         os.makedirs(f"{place}/{held.log}", exist_ok=True)
         for name in held.document["contents"]:
@@ -149,7 +166,7 @@ class Copier:
             task = self.progress.add_task(f"{held.node} {name}", total=size)
             source = f"{held.document['path']}/{name}"
             if _device_of(source, size, salt) == os.stat(place).st_dev:
-                self.same_disk.add(held.document["path"])
+                self.same_disk.add(held.document["path"].partition(f"/{COPIES}/")[0])
             if self._link(source, f"{place}/{name}", size, salt) or (
                 before is not None and self._take(f"{before}/{name}", f"{place}/{name}", size, salt)
             ):
@@ -204,7 +221,9 @@ class Copier:
         if now_ns - self._touched_ns > _TOUCH_S * 1e9:
             self._touched_ns = now_ns
             for one in self.held:
-                if one.document["files"]:
+                if one.is_pending:
+                    one.wait()
+                elif one.document["files"]:
                     last = one.document["files"][-1]
                     one.read(last["name"], last["bytes"])
 

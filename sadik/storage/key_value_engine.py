@@ -18,8 +18,8 @@ import errno
 import os
 import struct
 from abc import abstractmethod
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, suppress
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, ExitStack, nullcontext, suppress
 from typing import Final, Self
 from zlib import crc32
 
@@ -40,6 +40,8 @@ MEMBERS: Final = b"m"
 COUNTS: Final = b"c"
 SYSTEM: Final = b"s"
 FACTS: Final = b"f"
+
+RecordReader = Callable[[bytes], bytes | None]
 
 _FORMAT_KEY: Final = FACTS + b"format"
 # CRC-32 of digest and all that follows it, space, flags, length of the name.
@@ -176,11 +178,17 @@ class KeyValueEngine(RecordEngine):
         return size
 
     def _fetch(self, digests: Iterable[bytes]) -> Iterator[Record | Unreadable | None]:
-        return map(self._fetch_one, digests)
+        with self._record_reader() as read:
+            for digest in digests:
+                yield self._fetch_one(read, digest)
 
-    def _fetch_one(self, digest: bytes) -> Record | Unreadable | None:
+    def _record_reader(self) -> AbstractContextManager[RecordReader]:
+        """Gives a function that reads records by digest. Nothing is written while it is in use."""
+        return nullcontext(lambda digest: self.read(RECORDS + digest))
+
+    def _fetch_one(self, read: RecordReader, digest: bytes) -> Record | Unreadable | None:
         try:
-            raw = self.read(RECORDS + digest)
+            raw = read(digest)
         except Exception as error:  # noqa: BLE001  (each library has errors of its own)
             return self._unreadable(digest, 0, self._told(error))
         return None if raw is None else self._decode(digest, raw)
@@ -196,8 +204,10 @@ class KeyValueEngine(RecordEngine):
     ) -> None:
         rows = {SYSTEM + name: value or None for name, value in system}
         draft = self._spaces.draft()
-        for digest, record in dict(changes).items():
-            before = self._footprint_of(digest)
+        latest = dict(changes)
+        with self._record_reader() as read:
+            footprints = [_footprint_of(read, digest) for digest in latest]
+        for (digest, record), before in zip(latest.items(), footprints, strict=True):
             if before is not None:
                 draft.drop(before)
                 if record is None or record.space != before.space:
@@ -214,14 +224,6 @@ class KeyValueEngine(RecordEngine):
         self._spaces = draft
         for digest, _ in changes:
             self._corrupt.pop(digest, None)
-
-    def _footprint_of(self, digest: bytes) -> Footprint | None:
-        """What a stored record counts for. None if it cannot be read, because a write must still mend it."""
-        try:
-            raw = self.read(RECORDS + digest)
-        except Exception:  # noqa: BLE001  (each library has errors of its own)
-            return None
-        return None if raw is None else _stored_footprint(raw)
 
     def _commit(self, rows: Mapping[bytes, bytes | None]) -> None:
         try:
@@ -244,7 +246,7 @@ class KeyValueEngine(RecordEngine):
         try:
             for key, raw in self.walk(prefix + after + b"\0", prefix + stop):
                 digest = key[len(prefix) :]
-                record = self._fetch_one(digest) if space else self._decode(digest, raw)
+                record = next(self._fetch([digest])) if space else self._decode(digest, raw)
                 if isinstance(record, Record):
                     entries.append(Entry(digest, *record))
                     bytes_max -= len(record.value)
@@ -331,6 +333,15 @@ class KeyValueEngine(RecordEngine):
 def _encode(digest: bytes, record: Record) -> bytes:
     checked = _CHECKED.pack(record.space, record.flags, len(record.name)) + record.name + record.value
     return crc32(checked, crc32(digest)).to_bytes(4, "little") + checked
+
+
+def _footprint_of(read: RecordReader, digest: bytes) -> Footprint | None:
+    """What a stored record counts for. None if it cannot be read, because a write must still mend it."""
+    try:
+        raw = read(digest)
+    except Exception:  # noqa: BLE001  (each library has errors of its own)
+        return None
+    return None if raw is None else _stored_footprint(raw)
 
 
 def _stored_footprint(raw: bytes) -> Footprint:

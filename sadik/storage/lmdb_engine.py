@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import replace
 from types import ModuleType
 from typing import Any, Final
@@ -21,7 +22,15 @@ from sadik.env.worker import Mutex
 from sadik.errors import StorageError, StorageFull, WrongFormat
 from sadik.storage.engine import Statistics
 from sadik.storage.installed import EngineSetup
-from sadik.storage.key_value_engine import COUNTS, FACTS, MEMBERS, RECORDS, SYSTEM, KeyValueEngine
+from sadik.storage.key_value_engine import (
+    COUNTS,
+    FACTS,
+    MEMBERS,
+    RECORDS,
+    SYSTEM,
+    KeyValueEngine,
+    RecordReader,
+)
 from sadik.storage.key_value_engine import FORMAT_VERSION as FORMAT_VERSION
 
 MAP_BYTES_FIRST: Final = 64 << 20
@@ -130,6 +139,12 @@ class LmdbEngine(KeyValueEngine):
     def statistics(self) -> Statistics:
         found = super().statistics()
         return replace(found, details={"map_bytes": self._map_bytes, "sync_commits": int(self._sync_commits)})
+
+    @contextmanager
+    def _record_reader(self) -> Iterator[RecordReader]:
+        # One transaction for a batch is faster than one for each key.
+        with self._environment.begin(self._databases[RECORDS]) as transaction:
+            yield transaction.get
 
     def _stored_bytes(self) -> int:
         return int((self._environment.info()["last_pgno"] + 1) * self._environment.stat()["psize"])

@@ -17,7 +17,8 @@ class FakeCheckpoints:
         self._fail()
         files = [{"name": f"{part}/0000000001.segment", "bytes": 5}]
         contents = {"BIRTH": "e30="}
-        return {"checkpoint": "c", "path": "/data", "conversions": "0", "contents": contents, "files": files}
+        held = {"checkpoint": "c", "path": "/data", "pending": False, "conversions": "0"}
+        return held | {"contents": contents, "files": files}
 
     async def read(self, checkpoint: str, name: str, offset: int) -> bytes:
         self._fail()

@@ -47,10 +47,12 @@ class CheckpointOrder(RequestBody, frozen=True):
     Attributes:
         of: ``log`` for the node's data, or ``hints``.
         process: Name of the process that is asked. A node with several processes needs it.
+        checkpoint: Name of a checkpoint that was pending. The node then waits for this one, and makes none.
     """
 
     of: Annotated[str, msgspec.Meta(extra_json_schema={"enum": ["log", "hints"]})]
     process: str = ""
+    checkpoint: str = ""
 
 
 async def answer(backups: Backups | None, target: Target, method: str, body: bytes) -> web.Response:
@@ -73,6 +75,8 @@ async def answer(backups: Backups | None, target: Target, method: str, body: byt
     if method == "POST":
         _query(target)
         order = decode_document(body or b"{}", CheckpointOrder, "this is not what is taken here")
+        if order.checkpoint:
+            return _document(await backups.checkpoints.wait(order.checkpoint))
         _check_process(backups.siblings, order.process)
         return _document(await backups.checkpoints.begin(order.of))
     if method == "DELETE":

@@ -324,13 +324,15 @@ class Checkpoint(TypedDict):
     """Files that are held for a copy.
 
     Attributes:
-        path: The data directory.
+        path: The directory of the files.
+        pending: The node still copies its engine, so there are no files yet. Ask again with ``checkpoint``.
         conversions: Changes with each conversion of a bucket. Checkpoints fit together only without one.
         contents: Small files by name, in base64.
     """
 
     checkpoint: str
     path: str
+    pending: bool
     conversions: str
     contents: dict[str, Base64]
     files: list[CheckpointFile]

@@ -3,15 +3,20 @@
 A node has two logs, its data and its hints. The program asks for a checkpoint of each, copies what that
 names, and releases it. Where it does not come back, or where the disk fills, the node releases it by itself:
 clients' writes need the room that compaction would free.
+
+An engine other than the log is first copied into a log (``copies.py``).
 """
 
 from __future__ import annotations
 
 import asyncio
 import base64
+import shutil
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
+
+import msgspec
 
 from sadik.env.clock import Clock
 from sadik.env.entropy import Entropy
@@ -19,14 +24,16 @@ from sadik.env.files import Files
 from sadik.env.worker import Worker
 from sadik.errors import InvalidRequest, StorageError, StorageFailed, Unavailable
 from sadik.node.background import computed
+from sadik.node.backups import copies
 from sadik.node.birth import FILE_NAME as BIRTH
-from sadik.node.birth import FROM_BACKUP
+from sadik.node.birth import FROM_BACKUP, BirthRecord
 from sadik.node.pace import Pace
 from sadik.storage.checkpoint import Checkpoint, CheckpointFile
 from sadik.storage.engine import Engine
+from sadik.storage.key_value_engine import KeyValueEngine
 from sadik.storage.log_directory import FORMAT_FILE
 from sadik.storage.log_engine import LogEngine
-from sadik.storage.manifest import MANIFEST_FILE
+from sadik.storage.manifest import MANIFEST_FILE, Manifest
 from sadik.storage.service import SyncService
 
 PIECE_BYTES: Final = 1 << 20
@@ -35,6 +42,7 @@ LEASE_S: Final = 600.0
 """How long a checkpoint waits for the next request of whoever copies it."""
 _LOOK_S: Final = 5.0
 _POLL_S: Final = 0.005
+_WAIT_S: Final = 1.0
 _FROM_BACKUP_TEXT: Final = b"This directory is from a backup. A node that starts on it removes this file.\n"
 
 
@@ -49,10 +57,24 @@ class Part(NamedTuple):
 class _Held:
     """A checkpoint that is being copied; ``lost`` says why it is no more."""
 
-    checkpoint: Checkpoint
-    files: dict[str, CheckpointFile]
-    used_ns: int
+    checkpoint: Checkpoint | copies.Copy
+    part: str
+    path: str
+    conversions: str = ""
+    contents: dict[str, bytes] = field(default_factory=dict)
+    files: dict[str, CheckpointFile] = field(default_factory=dict)
+    used_ns: int = 0
     lost: str = ""
+
+    def document(self, name: str) -> dict[str, Any]:
+        return {
+            "checkpoint": name,
+            "path": self.path,
+            "conversions": self.conversions,
+            "pending": not self.contents,
+            "contents": {name: base64.b64encode(data).decode() for name, data in self.contents.items()},
+            "files": [{"name": name, "bytes": file.bytes} for name, file in self.files.items()],
+        }
 
 
 class Checkpoints:
@@ -69,6 +91,7 @@ class Checkpoints:
         directory: str,
         parts: Mapping[str, Part],
         *,
+        birth: BirthRecord,
         files: Files,
         clock: Clock,
         entropy: Entropy,
@@ -77,6 +100,7 @@ class Checkpoints:
         conversions: Callable[[], str] = str,
     ) -> None:
         self._conversions = conversions
+        self._birth = birth
         self._directory = directory
         self._parts = parts
         self._files = files
@@ -86,54 +110,101 @@ class Checkpoints:
         self._pace = pace
         self._held: dict[str, _Held] = {}
         self._timer: asyncio.TimerHandle | None = None
+        if any(isinstance(part.engine, KeyValueEngine) for part in parts.values()):
+            # An earlier process may have ended during a backup.
+            shutil.rmtree(f"{directory}/{copies.DIRECTORY}", ignore_errors=True)
 
     async def begin(self, part: str) -> dict[str, Any]:
         """Hold all that a log has now; what to copy.
 
-        ``contents`` are small files, in base64, and ``files`` the others; names are relative to the data
-        directory, which is at ``path``.
+        ``contents`` are small files, in base64, and ``files`` the others; names are relative to ``path``.
+        With ``pending`` there are no files yet, and ``wait`` names them later.
 
         Raises:
-            InvalidRequest: There is no such log, or it is not of the log engine.
+            InvalidRequest: There is no such log, or its engine cannot be copied.
             StorageError: It cannot be synced, or read.
         """
         if part not in self._parts:
             raise InvalidRequest(f"a node has {' and '.join(self._parts)}, and no {part[:64]!r}")
         conversions = self._conversions()
         engine, sync = self._parts[part]
-        if not isinstance(engine, LogEngine):
-            name = engine.statistics().engine
-            raise InvalidRequest(f"a node with --engine {name} has no files to copy: use `sadik export`")
+        name = self._entropy.random_bytes(8).hex()
+        if isinstance(engine, LogEngine):
+            held = await self._hold_log(part, engine, sync)
+        elif isinstance(engine, KeyValueEngine):
+            directory = f"{self._directory}/{copies.DIRECTORY}/{name}"
+            copy = copies.Copy(
+                engine,
+                directory,
+                part,
+                files=self._files,
+                clock=self._clock,
+                worker=self._worker,
+                pace=self._pace,
+            )
+            held = _Held(copy, part, directory)
+        else:
+            kind = engine.statistics().engine
+            raise InvalidRequest(f"a node with --engine {kind} has no files to copy: use `sadik export`")
+        held.conversions, held.used_ns = conversions, self._clock.monotonic_ns()
+        self._held[name] = held
+        if self._timer is None:
+            self._look()
+        return held.document(name)
+
+    async def wait(self, checkpoint: str) -> dict[str, Any]:
+        """The answer of ``begin`` again, once it is no longer pending or after a second.
+
+        Raises:
+            Unavailable: The checkpoint has been released.
+            StorageError: The engine cannot be copied.
+        """
+        held = self._find(checkpoint)
+        held.used_ns = self._clock.monotonic_ns()
+        copy = held.checkpoint
+        if isinstance(copy, copies.Copy) and not held.contents:
+            await asyncio.wait([copy.done], timeout=_WAIT_S)
+            self._find(checkpoint)
+            if copy.done.done():
+                if isinstance(made := copy.done.result(), str):
+                    raise StorageError(f"node {self._birth.node_id} cannot be backed up: {made}")
+                # The copy is a data directory of the log engine.
+                record = msgspec.structs.replace(self._birth, engine="log", is_copied=False)
+                try:
+                    self._fill(held, *made, {BIRTH: msgspec.json.format(msgspec.json.encode(record)) + b"\n"})
+                except OSError as error:
+                    raise StorageError(f"this node's files cannot be read: {error}") from error
+        return held.document(checkpoint)
+
+    async def _hold_log(self, part: str, engine: LogEngine, sync: SyncService) -> _Held:
         checkpoint = engine.checkpoint()
+        held = _Held(checkpoint, part, self._directory)
         try:
             while not checkpoint.is_durable:
                 if engine.refuses_writes:
                     raise StorageFailed("this node's disk has failed, and cannot be backed up")
                 sync.sync_soon()
                 await asyncio.sleep(_POLL_S)
-            files = {f"{part}/{file.name}": file for file in checkpoint.files()}
-            contents = {f"{part}/{MANIFEST_FILE}": checkpoint.manifest().file()}
-            for name in (BIRTH, f"{part}/{BIRTH}", f"{part}/{FORMAT_FILE}"):
-                if self._files.exists(f"{self._directory}/{name}"):
-                    contents[name] = self._whole(name)
-            contents[FROM_BACKUP] = _FROM_BACKUP_TEXT
+            self._fill(held, checkpoint.manifest(), checkpoint.files(), {})
         except OSError as error:
             checkpoint.release()
             raise StorageError(f"this node's files cannot be read: {error}") from error
         except BaseException:
             checkpoint.release()
             raise
-        name = self._entropy.random_bytes(8).hex()
-        self._held[name] = _Held(checkpoint, files, self._clock.monotonic_ns())
-        if self._timer is None:
-            self._look()
-        return {
-            "checkpoint": name,
-            "path": self._directory,
-            "conversions": conversions,
-            "contents": {name: base64.b64encode(data).decode() for name, data in contents.items()},
-            "files": [{"name": name, "bytes": file.bytes} for name, file in files.items()],
-        }
+        return held
+
+    def _fill(
+        self, held: _Held, manifest: Manifest, files: list[CheckpointFile], more: Mapping[str, bytes]
+    ) -> None:
+        """Name all that is to be copied. Raises OSError."""
+        part = held.part
+        contents = {f"{part}/{MANIFEST_FILE}": manifest.file(), **more}
+        for name in (BIRTH, f"{part}/{BIRTH}", f"{part}/{FORMAT_FILE}"):
+            if self._files.exists(f"{held.path}/{name}"):
+                contents[name] = self._whole(f"{held.path}/{name}")
+        held.contents = contents | {FROM_BACKUP: _FROM_BACKUP_TEXT}
+        held.files = {f"{part}/{file.name}": file for file in files}
 
     async def read(self, checkpoint: str, name: str, offset: int) -> bytes:
         """The next piece of a file, empty at its end.
@@ -178,8 +249,8 @@ class Checkpoints:
             raise Unavailable(f"the checkpoint cannot be copied any more: {why}")
         return held
 
-    def _whole(self, name: str) -> bytes:
-        file = self._files.open(f"{self._directory}/{name}")
+    def _whole(self, path: str) -> bytes:
+        file = self._files.open(path)
         try:
             return file.read_at(file.size(), 0)
         finally:
@@ -202,9 +273,12 @@ class Checkpoints:
 
     def _is_full(self) -> bool:
         """Whether writes will soon be refused."""
-        engines = [part.engine for part in self._parts.values()]
-        reserves = [engine.reserve_bytes for engine in engines if isinstance(engine, LogEngine)]
+        writers = [
+            *(part.engine for part in self._parts.values()),
+            *(it.checkpoint for it in self._held.values()),
+        ]
+        reserves = [one.reserve_bytes for one in writers if isinstance(one, LogEngine | copies.Copy)]
         try:
-            return self._files.free_bytes(self._directory) < 2 * max(reserves)
+            return self._files.free_bytes(self._directory) < 2 * max(reserves, default=0)
         except OSError:
             return False

@@ -1,0 +1,96 @@
+"""The checkpoint of an engine other than the log: a copy in the log's format, in a directory of its own."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+from contextlib import suppress
+from typing import Final
+
+from sadik.env.clock import Clock
+from sadik.env.files import Files
+from sadik.env.worker import Worker
+from sadik.errors import SadikError, StorageError
+from sadik.node.background import computed
+from sadik.node.pace import Pace
+from sadik.storage.checkpoint import CheckpointFile
+from sadik.storage.log_copy import LogCopy
+from sadik.storage.log_engine import LogEngine
+from sadik.storage.manifest import Manifest
+from sadik.storage.record_engine import RecordEngine
+
+DIRECTORY: Final = "CHECKPOINTS"
+"""Holds the copies, inside the data directory."""
+
+
+class Copy:
+    """Copies an engine in the background, as of now, and keeps the copy until ``release``.
+
+    Args:
+        directory: A new directory. The log lies in its subdirectory ``part``.
+
+    Attributes:
+        done: Gets the manifest and the files of the log, or the reason why there are none.
+        reserve_bytes: The room that the copy leaves on the disk.
+    Raises:
+        StorageError: The copy cannot begin.
+    """
+
+    def __init__(
+        self,
+        engine: RecordEngine,
+        directory: str,
+        part: str,
+        *,
+        files: Files,
+        clock: Clock,
+        worker: Worker,
+        pace: Pace,
+    ) -> None:
+        self.directory = directory
+        self._clock, self._worker, self._pace = clock, worker, pace
+        try:
+            self._log = LogEngine.open(f"{directory}/{part}", files=files, clock=clock)
+        except StorageError:
+            shutil.rmtree(directory, ignore_errors=True)
+            raise
+        self.reserve_bytes = self._log.reserve_bytes
+        try:
+            self._copy = LogCopy(engine, self._log)
+        except StorageError:
+            self._delete()
+            raise
+        loop = asyncio.get_running_loop()
+        self.done: asyncio.Future[tuple[Manifest, list[CheckpointFile]] | str] = loop.create_future()
+        self._released = asyncio.Event()
+        self._task = loop.create_task(self._run(), name="copy for a backup")
+
+    def release(self) -> None:
+        """End the copying, and delete the copy soon. A second call does nothing."""
+        self._copy.detach()
+        self._released.set()
+
+    async def _run(self) -> None:
+        try:
+            self.done.set_result(await self._make())
+        except (SadikError, OSError) as error:
+            self.done.set_result(str(error))
+        else:
+            await self._released.wait()
+        finally:
+            self._copy.detach()
+        self._worker.compute(self._delete, lambda error: None)
+
+    async def _make(self) -> tuple[Manifest, list[CheckpointFile]] | str:
+        while not self._released.is_set():
+            began_ns = self._clock.monotonic_ns()
+            if not (size := self._copy.step()):
+                self._copy.detach()
+                return await computed(self._worker.compute, self._copy.finish)
+            await self._pace.rest(self._clock.monotonic_ns() - began_ns, size)
+        return "it was released"
+
+    def _delete(self) -> None:
+        with suppress(StorageError, OSError):
+            self._log.close()
+        shutil.rmtree(self.directory, ignore_errors=True)

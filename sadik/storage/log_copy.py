@@ -1,0 +1,91 @@
+"""Copies an engine into a log as of one moment, while the engine takes writes.
+
+A walk copies the records in the order of their digests. A write to a key ahead of the walk first copies the
+old record, and the walk leaves that key out. So all backups have one format, whatever the engine.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from typing import Final
+
+from sadik.errors import CorruptRecord, SadikError
+from sadik.storage.checkpoint import CheckpointFile
+from sadik.storage.engine import Entry
+from sadik.storage.log_engine import LogEngine
+from sadik.storage.manifest import Manifest
+from sadik.storage.record_engine import LAST_DIGEST, RecordEngine
+
+_PAGE_RECORDS: Final = 256
+_PAGE_BYTES: Final = 1 << 20
+
+
+class LogCopy:
+    """The copy of all that ``source`` has now. It is made by ``step``, and then by ``finish``.
+
+    Args:
+        target: An empty log.
+    Raises:
+        StorageError: The system values cannot be copied.
+    """
+
+    def __init__(self, source: RecordEngine, target: LogEngine) -> None:
+        self._source, self._target = source, target
+        self._after = b""
+        self._changed: set[bytes] = set()
+        self._error: SadikError | None = None
+        for name, value in source.system_items():
+            target.system_put(name, value)
+        source.change_watchers.append(self._save)
+
+    def step(self) -> int:
+        """Copy the next page. Returns its bytes, or 0 when all is copied. Raises StorageError."""
+        if self._error is not None:
+            raise self._error
+        page = self._source.scan(self._after, LAST_DIGEST, _PAGE_RECORDS, _PAGE_BYTES)
+        self._store(entry for entry in page if entry.digest not in self._changed)
+        if page:
+            self._after = page[-1].digest
+        return sum(len(entry.digest) + len(entry.name) + len(entry.value or b"") for entry in page)
+
+    def detach(self) -> None:
+        """Stop following the writes of the source. A second call does nothing."""
+        with suppress(ValueError):
+            self._source.change_watchers.remove(self._save)
+        self._changed.clear()
+
+    def finish(self) -> tuple[Manifest, list[CheckpointFile]]:
+        """Make the log durable, and name its files. After ``detach`` this may run on another thread.
+
+        Raises:
+            StorageError, OSError: The disk fails.
+        """
+        checkpoint = self._target.checkpoint()
+        while not checkpoint.is_durable:
+            self._target.sync()
+        return checkpoint.manifest(), checkpoint.files()
+
+    def _save(self, digests: Sequence[bytes]) -> None:
+        ahead = sorted({one for one in digests if one > self._after and one not in self._changed})
+        if not ahead or self._error is not None:
+            return
+        self._changed.update(ahead)
+        try:
+            self._store(self._source.entries_with_garbage(ahead))
+        except SadikError as error:
+            # The copy fails, and the client's write goes on.
+            self._error = error
+
+    def _store(self, entries: Iterable[Entry]) -> None:
+        plain: defaultdict[int, list[tuple[bytes, bytes, bytes]]] = defaultdict(list)
+        for digest, space, flags, name, value in entries:
+            if value is None:
+                raise CorruptRecord(f"the record {digest.hex()} cannot be read")
+            if flags:
+                self._target.put(digest, name, value, space, flags)
+            else:
+                plain[space].append((digest, name, value))
+        for space, items in plain.items():
+            self._target.put_many(items, space)
