@@ -21,7 +21,7 @@ from typing import Any, ClassVar, Final, Literal, get_args
 
 from sadik.errors import InvalidRequest
 from sadik.ids import PROCESSES_MAX, NodeId, process_name
-from sadik.parts import ENGINES, HASHES, TRANSPORTS
+from sadik.parts import ENGINES, HASHES, PLACEMENTS, TRANSPORTS
 from sadik.settings import NAME_PATTERN, TCP, Address, Component, Setting, setting, settings_of
 
 __all__ = [
@@ -53,6 +53,7 @@ DAY: Final = 24 * HOUR
 CLUSTER_DEFAULT: Final = "sadik"
 PARTITIONS_DEFAULT: Final = 1024
 """Q of a new cluster: 100 nodes still hold about 30 of the 3072 replicas each, so loads stay even."""
+VNODES_MAX: Final = 1024
 RESP_CLUSTER_DEFAULT: Final = Address("127.0.0.1", 7382)
 
 EngineName = str
@@ -549,6 +550,22 @@ class NodeConfig(Component):
         "cluster.",
         pattern=NAME_PATTERN,
     )
+    placement: str | None = setting(
+        None,
+        "text",
+        "If this node founds a cluster, the rule that says which nodes hold each partition: balanced, "
+        "tokens, copysets, or the placement of an installed package. `sadik plan --placement` changes it "
+        "later. Default: balanced.",
+        pattern=NAME_PATTERN,
+    )
+    vnodes: int | None = setting(
+        None,
+        "count",
+        "With --placement: the number of a node's tokens, or of the copysets that it is in. Default: 256 "
+        "tokens, or 3 copysets.",
+        low=1,
+        high=VNODES_MAX,
+    )
     processes: int | Literal["auto"] | None = setting(
         None,
         "count",
@@ -666,6 +683,10 @@ class NodeConfig(Component):
             ENGINES.check(self.storage.engine)
         if self.hash is not None:
             HASHES.check(self.hash)
+        if self.placement is not None:
+            PLACEMENTS.check(self.placement)
+        if self.vnodes is not None and self.placement in (None, "balanced"):
+            raise InvalidRequest("the placement balanced has no vnodes: give --placement tokens or copysets")
         self._check_sizes()
         self._check_times()
         self._check_transports()

@@ -52,6 +52,10 @@ _WORLD: Final = ("profile", "nodes", "operations", "faults")
 def _world(function: _Decorated) -> _Decorated:
     """Options that, with the seed, say what a run is."""
     for option in (
+        click.option("--vnodes", type=click.IntRange(1), metavar="T", help="As the option of a node."),
+        click.option(
+            "--placement", metavar="NAME", help="As the option of a node.  [default: the profile's]"
+        ),
         click.option(
             "--faults/--no-faults", default=True, help="Whether anything goes wrong.  [default: yes]"
         ),
@@ -444,10 +448,14 @@ def replay_command(seed: int, options: Options) -> str:
         words += ["--operations", str(options.operations)]
     if not options.faults:
         words.append("--no-faults")
+    if options.placement is not None:
+        words += ["--placement", options.placement.name]
+        words += ["--vnodes", str(options.placement.vnodes)] if options.placement.vnodes else []
     return shlex.join(words)
 
 
 def _options(world: dict[str, Any]) -> Options:
+    from sadik.members.placements import Placement
     from sadik.sim.campaign import Options
     from sadik.sim.profiles import PROFILES
 
@@ -456,7 +464,13 @@ def _options(world: dict[str, Any]) -> Options:
     least = PROFILES[world["profile"]].nodes_min
     if world["nodes"] is not None and world["nodes"] < least:
         raise click.UsageError(f"--profile {world['profile']} needs {least} --nodes")
-    return Options(**{name: world[name] for name in _WORLD})
+    placement = None
+    if world["placement"] is not None or world["vnodes"] is not None:
+        try:
+            placement = Placement.chosen(world["placement"], world["vnodes"])
+        except InvalidRequest as error:
+            raise click.UsageError(str(error)) from None
+    return Options(**{name: world[name] for name in _WORLD}, placement=placement)
 
 
 def _plan(seed: int | None, plan_file: str | None, world: dict[str, Any]) -> Plan:
@@ -469,7 +483,12 @@ def _plan(seed: int | None, plan_file: str | None, world: dict[str, Any]) -> Pla
     if plan_file is None:
         assert seed is not None
         return draw_plan(
-            seed, options.profile, nodes=options.nodes, operations=options.operations, faults=options.faults
+            seed,
+            options.profile,
+            nodes=options.nodes,
+            operations=options.operations,
+            faults=options.faults,
+            placement=options.placement,
         )
     try:
         with open(plan_file, "rb") as source:

@@ -267,6 +267,8 @@ def plan(one: Plan) -> list[RenderableType]:
     zones = f" in {shape.zones} zones" if shape.zones else ""
     rows.add_row("seed", f"{one.seed} of profile {one.profile}")
     rows.add_row("cluster", f"{counted(shape.nodes, 'node')}{zones}, sync {shape.sync}")
+    if shape.placement != "balanced":
+        rows.add_row("placement", _placement(shape.placement, shape.vnodes))
     rows.add_row("clients", f"{one.clients}, {counted(len(one.steps), 'step')} in {one.horizon_s:g} s")
     if shape.exact_n:
         rows.add_row("exact", f"{counted(shape.exact_n, 'replica')}, {counted(len(one.exact_steps), 'step')}")
@@ -311,7 +313,13 @@ def _change(one: Plan, change: Rearrangement) -> str:
             return "the change is taken back"
         case "resize":
             return f"the exact bucket gets {counted(change.copies, 'replica')}"
+        case "placement":
+            return f"the placement becomes {_placement(change.placement, change.vnodes)}"
     assert_never(change.action)
+
+
+def _placement(name: str, vnodes: int) -> str:
+    return f"{name} with {counted(vnodes, 'vnode')}" if vnodes else name
 
 
 def _disturbances(one: Plan) -> RenderableType:

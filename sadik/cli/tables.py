@@ -178,8 +178,9 @@ def _placement(document: Mapping[str, Any]) -> str:
 
 
 def _loss(document: Document) -> list[RenderableType]:
-    """The chance of a loss after a plan, and before it if that is another one."""
-    if not (loss := document.get("loss")) or not loss["after"]["dead"]:
+    """The chance of a loss after a plan, and before it. Nothing is said if every node has every key."""
+    loss = document.get("loss")
+    if not loss or loss["after"]["dead"] == sum(node["after"] > 0 for node in document["nodes"]):
         return []
     before, after = loss["before"], loss["after"]
     text = f"chance of loss with {counted(after['dead'], 'dead node')}: {100 * after['chance']:.3g}%"

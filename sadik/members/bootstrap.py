@@ -23,6 +23,7 @@ from sadik.comms.links import Links
 from sadik.comms.messages import LEVEL, Kind, Packed, Unsigned, decoded, encode
 from sadik.comms.peers import Peers
 from sadik.comms.transport import Identity
+from sadik.config import NodeConfig
 from sadik.env.entropy import Entropy
 from sadik.env.pauses import Pauses, jittered_ns
 from sadik.errors import CorruptRecord, ProtocolError, SadikError, Unavailable
@@ -129,6 +130,13 @@ def open_members(stored: Mapping[str, bytes]) -> MemberTable:
     table = MemberTable()
     load_members(table, stored)
     return table
+
+
+def chosen_placement(config: NodeConfig) -> Placement | None:
+    """The placement that a node's options name, if any. Raises InvalidRequest as ``Placement.chosen``."""
+    if config.placement is None and config.vnodes is None:
+        return None
+    return Placement.chosen(config.placement, config.vnodes)
 
 
 def open_layout(facts: NodeFacts, stored: Mapping[str, bytes]) -> LayoutState:

@@ -25,7 +25,7 @@ from sadik.errors import DirectoryLocked
 from sadik.hashing.address_hash import hash_with
 from sadik.ids import NodeId
 from sadik.kernels import replica
-from sadik.members.bootstrap import NodeFacts
+from sadik.members.bootstrap import NodeFacts, chosen_placement
 from sadik.members.membership import Members
 from sadik.members.persistence import ALIVE, LAYOUT, STAGED
 from sadik.members.view import View
@@ -177,6 +177,7 @@ class Node:
                 zone=config.zone,
                 capacity=config.peers.capacity,
                 shared=config.shared,
+                placement=chosen_placement(config),
             ),
             config.peers,
             peers=self.peers,

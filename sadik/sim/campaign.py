@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from sadik.env.processes import ProcessPool
+from sadik.members.placements import Placement
 from sadik.sim.history import History
 from sadik.sim.profiles import PROFILES
 from sadik.sim.run import Result, run_seed
@@ -75,6 +76,7 @@ class Options:
     nodes: int | None = None
     operations: int = 100
     faults: bool = True
+    placement: Placement | None = None
 
 
 def run_campaign(
@@ -148,4 +150,5 @@ def _run(options: Options, seed: int) -> Result:
         nodes=options.nodes,
         operations=options.operations,
         faults=options.faults,
+        placement=options.placement,
     )

@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from typing import Any, Final
 
 from sadik.errors import SadikError
 from sadik.ids import NodeId
 from sadik.members.layout import COPYING
+from sadik.members.placements import Placement
 from sadik.node.administration import Administration
 from sadik.node.buckets import BucketProperties
 from sadik.node.node import Node
@@ -19,7 +21,7 @@ from sadik.sim.faults import CrashPoint
 from sadik.sim.history import History, LayoutChange, Outcome, Removed
 from sadik.sim.nemesis import DOWN
 from sadik.sim.node import SimNode
-from sadik.sim.plan import Disturbance, Rearrangement, Rearranging
+from sadik.sim.plan import Disturbance, Plan, Rearrangement, Rearranging
 from sadik.sim.shape import Shape
 from sadik.sim.sometimes import Sometimes
 
@@ -84,6 +86,18 @@ def draw_rearrangements(
         commits = action == "revert" or place == len(times) - 1 or rng.random() < 0.5
         found.append(Rearrangement(at_s, action, node, other, capacity, asked, commits))
     return tuple(found)
+
+
+def with_placement_changes(
+    plan: Plan, rng: random.Random, placements: Sequence[Placement], busy_s: float
+) -> Plan:
+    """A plan with one or two changes of the placement, each to another one of ``placements``."""
+    changes, last = list(plan.rearrangements), plan.shape.chosen_placement
+    for at_s in sorted(rng.uniform(0.1, 0.8) * busy_s for _ in range(rng.randint(1, 2))):
+        last = rng.choice([one for one in placements if one != last])
+        asked = rng.randrange(len(plan.shape.names))
+        changes.append(Rearrangement(at_s, "placement", asked=asked, placement=last.name, vnodes=last.vnodes))
+    return replace(plan, rearrangements=tuple(sorted(changes, key=lambda one: one.at_s)))
 
 
 async def change_layout(
@@ -187,6 +201,8 @@ class Operators:
 
     async def _act(self, node: Node, one: Rearrangement) -> tuple[Outcome, str, int]:
         change: dict[str, Any] = {"action": one.action, "node": self._names[one.node]}
+        if one.action == "placement":
+            change = {"action": one.action, "placement": one.placement, "vnodes": one.vnodes or None}
         if one.other >= 0:
             change["with"] = self._names[one.other]
         if one.capacity:

@@ -76,7 +76,7 @@ class Disturbance:
     amount: int = 0
 
 
-Rearranging = Literal["join", "leave", "weight", "replace", "revert", "resize"]
+Rearranging = Literal["join", "leave", "weight", "replace", "revert", "resize", "placement"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,7 +86,8 @@ class Rearrangement:
     Attributes:
         at_s: Since the begin of the first phase.
         action: As ``Administration`` names it. ``revert`` takes back what is staged, or still being copied.
-            ``resize`` gives the exact bucket so many ``copies``.
+            ``resize`` gives the exact bucket so many ``copies``. ``placement`` changes to ``placement`` with
+            ``vnodes``, 0 for its default.
         node: Which it is about, by number; ``other`` takes its place (``replace``). -1 for none.
         capacity: Of who joins or whose weight changes; 0 for the usual one.
         asked: Through which node, by number; the next one that serves where this one does not.
@@ -101,6 +102,8 @@ class Rearrangement:
     asked: int = 0
     commits: bool = True
     copies: int = 0
+    placement: str = ""
+    vnodes: int = 0
 
 
 @dataclass(frozen=True, slots=True)

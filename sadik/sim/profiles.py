@@ -12,10 +12,11 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from sadik.config import SyncMode
+from sadik.members.placements import Placement
 from sadik.sim.exact.drawing import with_exact
 from sadik.sim.history import FaultKind
 from sadik.sim.network import Weather
-from sadik.sim.operators import draw_rearrangements
+from sadik.sim.operators import draw_rearrangements, with_placement_changes
 from sadik.sim.plan import Disturbance, Plan
 from sadik.sim.shape import Shape, shipped
 from sadik.sim.sometimes import OF_EXACT, RARE
@@ -67,6 +68,7 @@ class Profile:
         rots: How often the disk that rots does so.
         night_s: Latest second at which a night begins (``Plan.night_s``).
         rearrangements: The most changes of the layout that operators make.
+        placements: Those that a cluster may begin with and change to; empty for the shape's alone.
         exact: Numbers of replicas that an exact bucket may have; empty for no exact bucket.
         reaches: Rare states that a thousand seeds reach.
     """
@@ -92,6 +94,7 @@ class Profile:
     rots: int = 1
     night_s: float = 0.0
     rearrangements: int = 0
+    placements: tuple[Placement, ...] = ()
     exact: tuple[int, ...] = ()
     reaches: tuple[str, ...] = ()
 
@@ -317,6 +320,16 @@ PROFILES: Final[dict[str, Profile]] = {
         rearrangements=4,
         reaches=tuple(name for name in RARE if "layout" in name),
     ),
+    "placements": Profile(
+        # Nodes come and go under each placement. When it changes, all replicas of a key may move.
+        shape=Shape(spares=2),
+        horizon_s=4.0,
+        calm=0.4,
+        zones=0,
+        rearrangements=2,
+        placements=(Placement(), Placement("tokens", 1), Placement("tokens", 16), Placement("copysets", 2)),
+        reaches=("layout changed",),
+    ),
     "slots": Profile(
         # Keys are placed by their slots of Redis Cluster, through faults and while data moves.
         shape=Shape(spares=1, slots=True),
@@ -367,11 +380,12 @@ def draw_plan(
     nodes: int | None = None,
     operations: int = 100,
     faults: bool = True,
+    placement: Placement | None = None,
 ) -> Plan:
     """What run ``seed`` of a profile is.
 
     Args:
-        nodes: In the place of the profile's.
+        nodes, placement: In the place of the profile's.
         operations: Steps of all clients together.
     Raises:
         KeyError: There is no such profile.
@@ -395,6 +409,8 @@ def draw_plan(
         shape = replace(shape, horizon_ms=rng.choice(chosen.horizons_ms))
     if chosen.exact:
         shape = replace(shape, exact_n=rng.choice(chosen.exact))
+    if placement := placement or (rng.choice(chosen.placements) if chosen.placements else None):
+        shape = replace(shape, placement=placement.name, vnodes=placement.vnodes)
     workload = WORKLOADS[rng.choice(chosen.workloads)]
     calm = not faults or rng.random() < chosen.calm
     skew_ms = 100 if "clock" in chosen.faults and not calm else 0
@@ -432,7 +448,8 @@ def draw_plan(
     if not chosen.rearrangements:
         return plan
     changes = draw_rearrangements(rng, chosen.rearrangements, shape, chosen.busy_s, disturbances)
-    return replace(plan, rearrangements=changes)
+    plan = replace(plan, rearrangements=changes)
+    return with_placement_changes(plan, rng, chosen.placements, chosen.busy_s) if chosen.placements else plan
 
 
 def _weather(rng: random.Random, calm: bool) -> Weather:

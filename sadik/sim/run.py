@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 
+from sadik.members.placements import Placement
 from sadik.sim.checkers import Oracle, Violation, examine, staleness
 from sadik.sim.cluster import FORMED_S, formed_disks
 from sadik.sim.history import History
@@ -60,9 +61,11 @@ def run_seed(
     nodes: int | None = None,
     operations: int = 100,
     faults: bool = True,
+    placement: Placement | None = None,
 ) -> Result:
     """Run one seed of a profile."""
-    return run_plan(draw_plan(seed, profile, nodes=nodes, operations=operations, faults=faults))
+    plan = draw_plan(seed, profile, nodes=nodes, operations=operations, faults=faults, placement=placement)
+    return run_plan(plan)
 
 
 def run_plan(plan: Plan, sink: Callable[[str], None] | None = None, *, record: bool = False) -> Result:

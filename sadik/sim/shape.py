@@ -24,6 +24,7 @@ from sadik.hashing.address_hash import DEFAULT, address_hash
 from sadik.ids import NodeId
 from sadik.kernels import digest
 from sadik.kernels.buffers import Hasher
+from sadik.members.placements import BALANCED, Placement
 from sadik.node.key_placement import KeyPlacement
 from sadik.settings import Address
 from sadik.sim.node import HTTP_PORT, PEER_PORT, RESP_PORT, host_of
@@ -46,6 +47,7 @@ class Shape:
         spares: Number of further machines, which are not in the layout yet.
         zones: Number of zones over which the nodes are spread; 0 for none.
         partitions: Q.
+        placement, vnodes: As the options of a node; 0 vnodes for the placement's default.
         slots: Whether the bucket that clients use has the property ``slots``.
         crowd: Number of buckets that have one key each from the beginning, and that no client uses.
         exact_n: Number of replicas in an exact bucket beside that bucket; 0 for no exact bucket.
@@ -76,6 +78,13 @@ class Shape:
     exact_n: int = 0
     engine: str = "log"
     hash: str = DEFAULT
+    placement: str = BALANCED.name
+    vnodes: int = 0
+
+    @property
+    def chosen_placement(self) -> Placement:
+        """Raises InvalidRequest: as ``Placement.chosen``."""
+        return Placement.chosen(self.placement, self.vnodes or None)
 
     @property
     def replicas(self) -> int:
@@ -113,6 +122,8 @@ class Shape:
             node_id=NodeId(f"n{number + 1}"),
             cluster=CLUSTER,
             partitions=self.partitions,
+            placement=self.placement,
+            vnodes=self.vnodes or None,
             hash=self.hash,
             data_directory=DIRECTORY,
             zone=f"z{number % self.zones}" if self.zones else "default",

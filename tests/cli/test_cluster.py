@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import base64
 import json
+import struct
 from collections.abc import Iterator
 
 import pytest
@@ -104,6 +106,28 @@ def test_plan_shows_before_after_bytes_and_what_is_not_met(sadik, scripted):
     assert ["n4", "0", "4", "+4", "4", "3.0", "MiB"] in words
     assert "not met: 2 replicas of a partition may be on only 1 zones, of 2 there are" in lines
     assert lines[-1] == "4 replicas to move, 3.0 MiB. Commit it: sadik commit 3"
+
+
+def test_plan_changes_the_placement_and_shows_the_chance_of_loss(sadik, scripted):
+    change = {"action": "placement", "placement": "copysets", "vnodes": 2}
+    loss = {"before": {"dead": 2, "chance": 0.217}, "after": {"dead": 2, "chance": 0.004926}}
+    scripted.on("POST", "/v1/layout/stage", {**PLAN, "changes": [{**change, "node": ""}], "loss": loss})
+    lines = sadik("plan", "--placement", "copysets", "--vnodes", "2").out.splitlines()
+    assert lines[0] == "planned: placement copysets with 2 vnodes"
+    assert "chance of loss with 2 dead nodes: 0.493% (now 21.7%)" in lines
+    assert sadik("plan", "--revert", "--vnodes", "2").code == 2
+
+
+def test_ring_lists_the_tokens_with_their_ranges(sadik, scripted):
+    tokens, owners = struct.pack("<2Q", 1 << 62, 1 << 63), struct.pack("<2H", 1, 0)
+    empty = {"version": 2, "placement": "balanced", "nodes": ["n1", "n2"], "tokens": "", "owners": ""}
+    ring = {"tokens": base64.b64encode(tokens).decode(), "owners": base64.b64encode(owners).decode()}
+    scripted.on("GET", "/v1/layout/tokens", empty | ring, empty)
+    assert rows(sadik("ring", "--tokens").out)[1:] == [
+        ["4000000000000000", "75.0000%", "n2"],
+        ["8000000000000000", "25.0000%", "n1"],
+    ]
+    assert "layout 2 has no tokens; its placement is balanced" in sadik("ring", "--tokens").err
 
 
 def test_plan_that_cannot_be_committed_says_why(sadik, scripted):

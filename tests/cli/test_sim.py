@@ -14,8 +14,11 @@ import pytest
 from rich.table import Table
 
 from sadik.cli import sim_tables
+from sadik.cli.sim import replay_command
 from sadik.cli.sim import sim as sim_group
+from sadik.members.placements import Placement
 from sadik.sim import campaign
+from sadik.sim.campaign import Options
 from sadik.sim.checkers import Violation
 from sadik.sim.exact.steps import ExactStep, Way
 from sadik.sim.history import FaultKind
@@ -242,6 +245,16 @@ def test_a_reader_who_leaves_a_replay_causes_no_fault_in_the_run(sim, monkeypatc
     with suppress(BrokenPipeError):
         sim_group.main(["replay", "3", "--history", str(tmp_path / "left"), *SMALL], standalone_mode=False)
     assert (tmp_path / "left").read_bytes() == (tmp_path / "read").read_bytes()
+
+
+def test_a_run_takes_a_placement(sim):
+    chosen = ("--placement", "tokens", "--vnodes", "2")
+    code, out, _ = sim("replay", "3", *chosen, *SMALL)
+    assert code == 0
+    assert out != sim("replay", "3", *SMALL)[1]
+    assert replay_command(3, Options(placement=Placement("tokens", 2))).endswith(" ".join(chosen))
+    code, _, err = sim("run", "--placement", "ring")
+    assert (code, "installed are: balanced, copysets, tokens" in err) == (2, True)
 
 
 def test_replay_with_everything(sim):

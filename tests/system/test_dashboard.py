@@ -250,6 +250,21 @@ def test_layout_is_changed_with_its_plan_in_view(cluster: Cluster, page: Browser
     says(page, "25.0 %")
 
 
+def test_tokens_are_planned_and_drawn(page: Browser, tmp_path: Path) -> None:
+    with Cluster.form(tmp_path / "ring", 2, options=("--partitions", "16")) as own:
+        own[0].document(
+            "POST", "/v1/layout/stage", {"action": "placement", "placement": "tokens", "vnodes": 5}
+        )
+        page.open(address(own[0], "#/layout"))
+        says(page, "Change the placement to tokens with 5 vnodes")
+        says(page, "Chance of loss with 2 dead nodes: 100 %")
+        click(page, "Commit layout 3")
+        page.wait("document.querySelector('.tokens text')?.textContent === '5 tokens of n1'")
+        paths = page.run("[...document.querySelectorAll('.tokens path')].map((one) => one.getAttribute('d'))")
+        assert [path.count("M") for path in paths] == [10, 5]
+        page.open("about:blank")
+
+
 def test_everything_can_be_read_in_the_dark_and_on_a_phone(cluster: Cluster, page: Browser) -> None:
     """Contrast of all text (WCAG AA), and nobody scrolls sideways."""
     for value in (b"one", b"two"):

@@ -9,7 +9,7 @@ import pytest
 import redis
 
 from sadik.client import SyncClient
-from tests.system.cluster_harness import Cluster, ClusterNode, HttpProblem
+from tests.system.cluster_harness import Cluster, ClusterNode, HttpProblem, wait_until
 from tests.system.versions import RELEASED, built, replace_version
 
 pytestmark = pytest.mark.deep
@@ -80,13 +80,21 @@ def test_nodes_of_the_last_release_are_upgraded_one_after_another(tmp_path: Path
         cluster.join(cluster.nodes[1:])
         assert cluster[0].document("PATCH", "/v1/buckets/1", {"consistent": True})["consistent"]
         done = use_all_nodes(cluster, [0, 1], 0)
+        tokens = {"action": "placement", "placement": "tokens"}
         for node in cluster.nodes:
             replace_version(cluster, node, None)
             done = use_all_nodes(cluster, [0, 1], done)
             if node is not cluster.nodes[-1]:
                 with pytest.raises(HttpProblem, match=r"a resolver need a newer version of Sadik on .*n3"):
                     node.document("PATCH", "/v1/buckets/2", {"resolver": "oldest"})
+                with pytest.raises(HttpProblem, match=r"tokens need a newer version of Sadik on .*n3"):
+                    node.document("POST", "/v1/layout/stage", tokens)
         assert cluster[0].document("PATCH", "/v1/buckets/2", {"resolver": "oldest"})["resolver"] == "oldest"
+        cluster[0].document("POST", "/v1/layout/stage", tokens)
+        late = cluster.add()
+        late.tree = tree
+        late.start(wait=False)
+        wait_until(lambda: "a layout with the placement tokens" in late.log_tail(), 60, "n4 is refused")
 
 
 @pytest.mark.timeout(600)

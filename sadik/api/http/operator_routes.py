@@ -17,8 +17,8 @@ from sadik.api.http import whole_node
 from sadik.api.http.bodies import decode_document
 from sadik.api.http.paths import Route
 from sadik.api.http.problems import Problem
+from sadik.config import VNODES_MAX
 from sadik.errors import InvalidRequest
-from sadik.members.placements import VNODES_MAX
 
 if TYPE_CHECKING:
     from sadik.node.administration import Administration

@@ -13,7 +13,7 @@ the result.
 
 from __future__ import annotations
 
-from sadik.members.placements.choice import BALANCED, VNODES_MAX, Placement
+from sadik.members.placements.choice import BALANCED, Placement
 from sadik.members.placements.task import Task
 
-__all__ = ["BALANCED", "VNODES_MAX", "Placement", "Task"]
+__all__ = ["BALANCED", "Placement", "Task"]

@@ -7,10 +7,9 @@ from typing import Any, Final
 
 import msgspec
 
+from sadik.config import VNODES_MAX
 from sadik.errors import InvalidRequest
 from sadik.parts import PLACEMENTS
-
-VNODES_MAX: Final = 1024
 
 _VNODES_DEFAULT: Final = {"tokens": 256, "copysets": 3}
 _NAME: Final = re.compile(r"[A-Za-z0-9._-]{1,64}")

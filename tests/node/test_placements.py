@@ -1,0 +1,117 @@
+"""Nodes found a cluster with a placement, change it, and keep it from nodes that cannot read it."""
+
+from __future__ import annotations
+
+import base64
+import logging
+from dataclasses import replace
+
+import numpy as np
+import pytest
+
+from sadik.comms.messages import Kind, encode
+from sadik.config import NodeConfig
+from sadik.errors import InvalidRequest, Unavailable
+from sadik.hashing import Ring
+from sadik.members.bootstrap import JoinRequest
+from sadik.members.placements import Placement
+from tests.node.cluster import cluster, run
+
+TOKENS = {"action": "placement", "placement": "tokens", "vnodes": 4}
+
+
+async def commit(one, change) -> None:
+    operator = one.node("n1").administration
+    await operator.commit((await operator.stage(change))["version"], force=False)
+    await one.wait_until(one.is_settled)
+
+
+@pytest.mark.parametrize(
+    ("options", "text"),
+    [
+        ({"placement": "ring"}, "there is no placement 'ring'; installed are: balanced, copysets, tokens"),
+        ({"vnodes": 8}, "balanced has no vnodes: give --placement tokens"),
+        ({"placement": "tokens", "vnodes": 1025}, "vnodes"),
+    ],
+)
+def test_wrong_options_are_refused(options, text):
+    with pytest.raises(InvalidRequest, match=text):
+        NodeConfig(**options)
+
+
+def test_a_changed_placement_outlasts_a_restart_with_other_options(caplog):
+    async def story():
+        async with cluster(4, engine="log") as one:
+            await commit(one, TOKENS)
+            await commit(one, {"action": "placement", "vnodes": 2})
+            one.configs["n1"] = replace(one.configs["n1"], placement="copysets")
+            one.crash("n1")
+            with caplog.at_level(logging.WARNING, "sadik.members"):
+                await one.restart("n1")
+            assert one.node("n1").members.state.layout.placement == Placement("tokens", 2)
+
+    run(story())
+    assert "placement is tokens with 2 vnodes, not copysets with 3 vnodes" in caplog.text
+
+
+def test_documents_show_the_tokens_of_the_ring():
+    async def story():
+        async with cluster(4) as one:
+            operator = one.node("n2").administration
+            assert (await operator.tokens())["tokens"] == ""
+            await commit(one, TOKENS)
+            assert [node["tokens"] for node in operator.layout()["nodes"]] == [4] * 4
+            document, ring = await operator.tokens(), Ring.from_nodes(one.names, 4)
+            assert np.frombuffer(base64.b64decode(document["tokens"]), "<u8").tolist() == ring.tokens.tolist()
+            assert np.frombuffer(base64.b64decode(document["owners"]), "<u2").tolist() == ring.owners.tolist()
+
+    run(story())
+
+
+@pytest.mark.parametrize(
+    ("change", "text"),
+    [
+        ({"action": "placement"}, "needs 'placement' or 'vnodes'"),
+        ({**TOKENS, "node": "n1"}, "a change of the placement has no 'node'"),
+        ({"action": "leave", "node": "n1", "vnodes": 3}, "a change has no 'vnodes'"),
+        ({"action": "placement", "vnodes": 3}, "balanced has no vnodes"),
+        ({"action": "placement", "placement": "ring"}, "installed are: balanced, copysets, tokens"),
+    ],
+)
+def test_a_wrong_change_is_not_staged(change, text):
+    async def story():
+        async with cluster(1) as one:
+            with pytest.raises(InvalidRequest, match=text):
+                await one.node("n1").administration.stage(change)
+            assert one.node("n1").members.state.staged == ()
+
+    run(story())
+
+
+def test_a_change_waits_for_older_members(monkeypatch):
+    monkeypatch.setattr("sadik.members.gossip.LEVEL", 5)
+
+    async def story():
+        async with cluster(3) as one:
+            with pytest.raises(
+                Unavailable, match="placement tokens need a newer version of Sadik on node n2, n3"
+            ):
+                await one.node("n1").administration.stage(TOKENS)
+
+    run(story())
+
+
+def test_an_older_node_is_not_let_in(monkeypatch, caplog):
+    refusal = "needs a newer version of Sadik, because it cannot read a layout with the placement tokens"
+
+    async def story():
+        async with cluster(2) as one:
+            await commit(one, TOKENS)
+            with pytest.raises(InvalidRequest, match=refusal):
+                await one.node("n2").peers.call("n1", Kind.JOIN, encode(JoinRequest("n2")), timeout_ms=1000)
+            monkeypatch.setattr("sadik.members.gossip.LEVEL", 5)
+            with caplog.at_level(logging.WARNING, "sadik.members"):
+                await one.wait_until(lambda: not one.is_linked())
+
+    run(story())
+    assert refusal in caplog.text
