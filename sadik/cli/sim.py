@@ -46,12 +46,13 @@ _FAILURES_SHOWN: Final = 10
 """Failing seeds that are told one by one while others still run."""
 
 _Decorated = TypeVar("_Decorated", bound=Callable[..., Any])
-_WORLD: Final = ("profile", "nodes", "operations", "faults")
+_WORLD: Final = ("profile", "nodes", "operations", "faults", "engine")
 
 
 def _world(function: _Decorated) -> _Decorated:
     """Options that, with the seed, say what a run is."""
     for option in (
+        click.option("--engine", default="log", metavar="NAME", help="The storage engine.  [default: log]"),
         click.option("--vnodes", type=click.IntRange(1), metavar="T", help="As the option of a node."),
         click.option(
             "--placement", metavar="NAME", help="As the option of a node.  [default: the profile's]"
@@ -168,6 +169,8 @@ def run(
             stop=lambda: bool(interrupted) or (fail_fast and failed > 0),
         )
     whole = options.faults and options.nodes in (None, PROFILES[options.profile].shape.nodes)
+    # Some faults strike only the files of the log.
+    whole = whole and options.engine == "log"
     wanted = coverage if coverage is not None else whole and summary.seeds >= COVERAGE_SEEDS
     passed = summary.succeeded(coverage=wanted)
     document = sim_tables.campaign_document(
@@ -448,6 +451,8 @@ def replay_command(seed: int, options: Options) -> str:
         words += ["--operations", str(options.operations)]
     if not options.faults:
         words.append("--no-faults")
+    if options.engine != "log":
+        words += ["--engine", options.engine]
     if options.placement is not None:
         words += ["--placement", options.placement.name]
         words += ["--vnodes", str(options.placement.vnodes)] if options.placement.vnodes else []
@@ -457,6 +462,7 @@ def replay_command(seed: int, options: Options) -> str:
 def _options(world: dict[str, Any]) -> Options:
     from sadik.members.placements import Placement
     from sadik.sim.campaign import Options
+    from sadik.sim.guest_engine import check_engine
     from sadik.sim.profiles import PROFILES
 
     if world["profile"] not in PROFILES:
@@ -464,6 +470,10 @@ def _options(world: dict[str, Any]) -> Options:
     least = PROFILES[world["profile"]].nodes_min
     if world["nodes"] is not None and world["nodes"] < least:
         raise click.UsageError(f"--profile {world['profile']} needs {least} --nodes")
+    try:
+        check_engine(world["engine"])
+    except InvalidRequest as error:
+        raise click.UsageError(f"--engine: {error}") from None
     placement = None
     if world["placement"] is not None or world["vnodes"] is not None:
         try:
@@ -489,6 +499,7 @@ def _plan(seed: int | None, plan_file: str | None, world: dict[str, Any]) -> Pla
             operations=options.operations,
             faults=options.faults,
             placement=options.placement,
+            engine=options.engine,
         )
     try:
         with open(plan_file, "rb") as source:

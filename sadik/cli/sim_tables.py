@@ -267,6 +267,8 @@ def plan(one: Plan) -> list[RenderableType]:
     zones = f" in {shape.zones} zones" if shape.zones else ""
     rows.add_row("seed", f"{one.seed} of profile {one.profile}")
     rows.add_row("cluster", f"{counted(shape.nodes, 'node')}{zones}, sync {shape.sync}")
+    if shape.engine != "log":
+        rows.add_row("engine", shape.engine)
     if shape.placement != "balanced":
         rows.add_row("placement", _placement(shape.placement, shape.vnodes))
     rows.add_row("clients", f"{one.clients}, {counted(len(one.steps), 'step')} in {one.horizon_s:g} s")

@@ -77,6 +77,7 @@ class Options:
     operations: int = 100
     faults: bool = True
     placement: Placement | None = None
+    engine: str = "log"
 
 
 def run_campaign(
@@ -151,4 +152,5 @@ def _run(options: Options, seed: int) -> Result:
         operations=options.operations,
         faults=options.faults,
         placement=options.placement,
+        engine=options.engine,
     )

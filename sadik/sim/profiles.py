@@ -381,12 +381,14 @@ def draw_plan(
     operations: int = 100,
     faults: bool = True,
     placement: Placement | None = None,
+    engine: str = "log",
 ) -> Plan:
     """What run ``seed`` of a profile is.
 
     Args:
         nodes, placement: In the place of the profile's.
         operations: Steps of all clients together.
+        engine: The name of the storage engine.
     Raises:
         KeyError: There is no such profile.
         ValueError: So small a cluster does not have the machines that the profile cuts off.
@@ -397,6 +399,7 @@ def draw_plan(
     rng = random.Random(f"{profile}/{seed}")
     shape = replace(
         chosen.shape,
+        engine=engine,
         nodes=nodes or (rng.choice(chosen.nodes) if chosen.nodes else chosen.shape.nodes),
         n=rng.choice(chosen.copies) if chosen.copies else chosen.shape.n,
         sync=rng.choice(chosen.sync),

@@ -62,9 +62,12 @@ def run_seed(
     operations: int = 100,
     faults: bool = True,
     placement: Placement | None = None,
+    engine: str = "log",
 ) -> Result:
     """Run one seed of a profile."""
-    plan = draw_plan(seed, profile, nodes=nodes, operations=operations, faults=faults, placement=placement)
+    plan = draw_plan(
+        seed, profile, nodes=nodes, operations=operations, faults=faults, placement=placement, engine=engine
+    )
     return run_plan(plan)
 
 

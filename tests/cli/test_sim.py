@@ -247,6 +247,14 @@ def test_a_reader_who_leaves_a_replay_causes_no_fault_in_the_run(sim, monkeypatc
     assert (tmp_path / "left").read_bytes() == (tmp_path / "read").read_bytes()
 
 
+def test_a_run_takes_an_engine(sim):
+    code, out, _ = sim("replay", "3", "--engine", "lmdb", "--operations", "10", "--no-faults", "--disk")
+    assert (code, "/data/lmdb/journal" in out, ".segment" in out) == (0, True, False)
+    assert replay_command(3, Options(engine="lmdb")).endswith("--engine lmdb")
+    code, _, err = sim("run", "--engine", "rocks")
+    assert (code, "installed are: lmdb, log, memory" in err) == (2, True)
+
+
 def test_a_run_takes_a_placement(sim):
     chosen = ("--placement", "tokens", "--vnodes", "2")
     code, out, _ = sim("replay", "3", *chosen, *SMALL)

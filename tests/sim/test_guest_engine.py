@@ -7,7 +7,6 @@ import random
 import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -17,9 +16,7 @@ from sadik.errors import InvalidRequest, StorageFailed, StorageFull
 from sadik.sim import guest_engine
 from sadik.sim.files import Fault, SimFiles
 from sadik.sim.guest_engine import check_engine, open_simulated
-from sadik.sim.plan import Plan
-from sadik.sim.profiles import draw_plan
-from sadik.sim.run import run_plan
+from sadik.sim.run import run_seed
 from sadik.storage import Engine, EngineSetup
 from sadik.testing.suites.engine_calls import digest
 from tests.installed import installed
@@ -38,11 +35,6 @@ def _guests(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
     }
     with installed(tmp_path_factory.mktemp("guests"), {"sadik.engines": points}):
         yield
-
-
-def plan_of(seed: int, profile: str, engine: str) -> Plan:
-    plan = draw_plan(seed, profile)
-    return replace(plan, shape=replace(plan.shape, engine=engine))
 
 
 def opened(files: SimFiles, leftovers: ExitStack) -> Engine:
@@ -89,7 +81,7 @@ def test_run_with_faults_of_disks_is_clean_repeats_and_leaves_no_files(engine, s
         dir=guest_engine._MEMORY if Path("/dev/shm").exists() else None
     ) as place:
         monkeypatch.setattr(guest_engine, "_MEMORY", place)
-        first, second = (run_plan(plan_of(seed, "disks", engine)) for _ in range(2))
+        first, second = (run_seed(seed, "disks", engine=engine) for _ in range(2))
         assert list(Path(place).iterdir()) == []
     assert first.violations == []
     assert first.hash == second.hash
@@ -97,7 +89,7 @@ def test_run_with_faults_of_disks_is_clean_repeats_and_leaves_no_files(engine, s
 
 
 def test_wrong_engine_is_found() -> None:
-    assert run_plan(plan_of(1, "calm", "stubborn")).violations
+    assert run_seed(1, "calm", engine="stubborn").violations
 
 
 def test_engine_without_files_is_refused() -> None:
