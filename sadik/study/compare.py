@@ -27,7 +27,7 @@ from sadik.study.setting import Setting
 INPUT: Final = "round trips between sites in ms, as CSV"
 PLOTS: Final = experiment.PLOTS
 _OBJECTS: Final = ("shape", "rate", "faults", "policy")
-_TEXTS: Final = ("python",)
+_TEXTS: Final = ("python", "placement")
 _NUMBER: Final = r"[0-9]*\.?[0-9]+"
 _POWERS: Final = {"k": -3, "m": 0, "g": 3}
 """Of ten, from a prefix of bit/s to Mbit/s."""

@@ -50,7 +50,7 @@ _SHORT_S: Final = 2.0
 _FIELDS: Final = (
     *("r", "w", "pr", "pw", "n", "lww", "nodes", "sites"),
     *("far_ms", "link", "sync", "disk", "through", "work"),
-    *("partitions", "bandwidth", "loss"),
+    *("partitions", "placement", "vnodes", "bandwidth", "loss"),
 )
 """Of a setting. The trace takes the place of the others."""
 

@@ -10,9 +10,10 @@ from copy import deepcopy
 from dataclasses import dataclass, field, fields, replace
 from typing import Any, Final, NamedTuple, TypeVar, get_args
 
-from sadik.config import SyncMode
+from sadik.config import VNODES_MAX, SyncMode
 from sadik.env.imports import PYTHON
 from sadik.errors import InvalidRequest, SadikError
+from sadik.members.placements import BALANCED, Placement
 from sadik.node.quorums import Quorum
 from sadik.sim.bottlenecks import Bottleneck
 from sadik.sim.latency import Exponential, Latency, Shifted
@@ -42,7 +43,7 @@ _RANGES: Final[Mapping[str, tuple[float, float]]] = {
     "joins": (0, 249),
     "leaves": (0, 249),
 }
-_OWN_FIELDS: Final = {"nodes", "zones", "n", "r", "w", "sync", "partitions"}
+_OWN_FIELDS: Final = {"nodes", "zones", "n", "r", "w", "sync", "partitions", "placement", "vnodes"}
 """Of ``Shape``; a setting has a field of its own for each."""
 _CHANGE_AT: Final = 0.25
 """The part of the load after which nodes join and leave."""
@@ -91,6 +92,8 @@ class Setting:
     python: str = ""
     work: float | Costs = 0
     partitions: int = 64
+    placement: str | None = None
+    vnodes: int | None = None
     bandwidth: float | None = None
     loss: float = 0
     joins: int = 0
@@ -144,6 +147,17 @@ class Setting:
             raise InvalidRequest(f"nodes and joins are {most} at most, not {self.nodes + self.joins}")
         if self.leaves >= self.nodes:
             raise InvalidRequest(f"leaves must be less than nodes={self.nodes}, not {self.leaves}")
+        if self.vnodes is not None and (type(self.vnodes) is not int or not 1 <= self.vnodes <= VNODES_MAX):
+            raise InvalidRequest(f"vnodes is a whole number from 1 to {VNODES_MAX:,}, not {self.vnodes!r}")
+        self.chosen_placement()
+
+    def chosen_placement(self) -> Placement:
+        """The placement. Vnodes alone mean tokens, and ``balanced`` ignores them, so both may be varied."""
+        if self.placement is None and self.vnodes is not None:
+            return Placement.chosen("tokens", self.vnodes)
+        if self.placement in (None, BALANCED.name):
+            return BALANCED
+        return Placement.chosen(str(self.placement), self.vnodes)
 
     @property
     def site_count(self) -> int:
@@ -234,12 +248,15 @@ def on_cluster(setting: Setting, story: Callable[[Testbed], Coroutine[Any, Any, 
 
     sites, work = setting.site_count, setting.work
     costs = work if isinstance(work, Costs) else MEASURED.times(work) if work else None
+    placement = setting.chosen_placement()
     shape = steady(
         nodes=setting.nodes,
         n=setting.n,
         zones=sites if sites > 1 else 0,
         sync=setting.sync,
         partitions=setting.partitions,
+        placement=placement.name,
+        vnodes=placement.vnodes,
         **setting.shape,
     )
     shape = replace(shape, spares=shape.spares + setting.joins)

@@ -27,6 +27,8 @@ SHORT = Setting(seconds=0.5, keys=10, clients=5, per_s=100)
         ({"shape": {"speed": 1}}, "shape has no field 'speed'"),
         ({"workload": "g"}, "not 'g'"),
         ({"partitions": 100}, "partitions is a power of two, not 100"),
+        ({"placement": "circle"}, "balanced, copysets"),
+        ({"vnodes": 0}, "vnodes is a whole number from 1 to 1,024, not 0"),
         ({"bandwidth": 0}, "bandwidth is a number of Mbit/s above 0, not 0"),
         ({"loss": 5}, "loss is a share from 0 to 0.5, such as 0.01, not 5"),
         ({"leaves": 3}, "leaves must be less than nodes=3, not 3"),
@@ -48,7 +50,9 @@ def test_other_links_and_quorums_get_the_same_requests():
 @pytest.mark.parametrize(
     ("given", "partitions", "placement"),
     [
-        ({"partitions": 8}, 8, "balanced"),
+        ({"partitions": 8, "placement": "balanced", "vnodes": 4}, 8, "balanced"),
+        ({"vnodes": 4}, 64, "tokens with 4 vnodes"),
+        ({"placement": "copysets"}, 64, "copysets with 3 vnodes"),
     ],
 )
 def test_the_cluster_has_the_layout_of_its_setting(given, partitions, placement):
