@@ -544,11 +544,20 @@ cdef inline void look_up(Rules* rules, const uint8_t* name) noexcept nogil:
         rules.way = BY_TAGS if find_bucket(rules.known, 0, rules.tags_end, 0, name) else BY_DIGESTS
 
 
-cdef inline int place_by_rules(hasher, Rules* rules, const uint8_t* name, Py_ssize_t length, uint8_t* digest) except -1:
-    """Let the bucket, the slot or the tag of a name decide the partition of its digest."""
+cdef int place_by_tag(hasher, const uint8_t* name, Py_ssize_t length, uint8_t* digest) except -1:
+    # Apart from `place_by_rules`, which the compiler would not inline with so large a buffer.
     cdef uint8_t tagged[STACK_NAME]
     cdef uint8_t place[16]
-    cdef Py_ssize_t size = 0, own = key_bytes(name, length)
+    cdef Py_ssize_t size = 0
+    if find_tag(name, length, tagged, &size):
+        hash_into(hasher, tagged, size, place)
+        memcpy(digest, place, TAG_BYTES)
+    return 0
+
+
+cdef inline int place_by_rules(hasher, Rules* rules, const uint8_t* name, Py_ssize_t length, uint8_t* digest) except -1:
+    """Let the bucket, the slot or the tag of a name decide the partition of its digest."""
+    cdef Py_ssize_t own = key_bytes(name, length)
     if own < 0:
         return 0
     look_up(rules, name)
@@ -556,9 +565,8 @@ cdef inline int place_by_rules(hasher, Rules* rules, const uint8_t* name, Py_ssi
         put_in_partition(rules.partition, rules.bits, digest)
     elif rules.way == BY_SLOTS:
         put_in_partition(slot_of_key(name + 3 + name[0], own - 3 - name[0]) >> (SLOT_BITS - rules.bits), rules.bits, digest)
-    elif rules.way == BY_TAGS and find_tag(name, length, tagged, &size):
-        hash_into(hasher, tagged, size, place)
-        memcpy(digest, place, TAG_BYTES)
+    elif rules.way == BY_TAGS:
+        place_by_tag(hasher, name, length, digest)
     return 0
 
 
