@@ -71,6 +71,7 @@ class SimCluster:
         self.shape = shape
         self.loop = loop
         self.trace = trace
+        trace.names.hasher = shape.hasher
         self.network = Network(loop, random.Random(f"{seed}/network"), trace, weather)
         self.witness = Witness(lambda: true_ms(loop))
         syncs = _syncs(sync_s, random.Random(f"{seed}/sync"))

@@ -201,7 +201,7 @@ class Stage:
         if not 0 <= spares < len(names):
             raise InvalidRequest(f"spares={spares}: some of the {len(names)} nodes hold data")
         shape = Shape(**(quiet | options), nodes=len(names) - spares)
-        self._aliases = names
+        self._aliases, self._names.hasher = names, shape.hasher
         self._trace = _Listener(loop.time)
         self._trace.on_frame = self._on_frame
         weather = Weather(latency_s=LATENCY_S, bytes_per_s=1e12, torn=0.0)

@@ -42,6 +42,7 @@ class StageLog:
 
     def __init__(self, cluster: SimCluster, history: History) -> None:
         self.names = Names()
+        self.names.hasher = cluster.shape.hasher
         self._cluster = cluster
         self._history = history
         self._recorder = Recorder(cluster, history, self.names)

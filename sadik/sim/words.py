@@ -20,7 +20,7 @@ from sadik.comms.messages import REPLY, Failure, Kind, decoded
 from sadik.errors import CorruptRecord, ProtocolError
 from sadik.kernels import batch as columns
 from sadik.kernels import digest, frames, packets, versions
-from sadik.kernels.buffers import Buffer
+from sadik.kernels.buffers import Buffer, Hasher
 from sadik.node.coordinator.calls import CallRequest, CallsRequest
 from sadik.node.exact.messages import (
     DECODER,
@@ -74,10 +74,12 @@ class Names:
 
     Attributes:
         nodes: As the story calls them, by node id.
+        hasher: ``Shape.hasher``.
     """
 
     def __init__(self) -> None:
         self.nodes: dict[str, str] = {}
+        self.hasher: Hasher | None = None
         self._actors: dict[int, str] = {}
         self._lives: Counter[str] = Counter()
         self._stamps: dict[tuple[int, bytes], list[int]] = {}
@@ -102,7 +104,7 @@ class Names:
     def learn(self, key: bytes) -> None:
         """A key that occurs: frames may carry no more of it than its digest."""
         # Slots change the first two bytes.
-        self._keys[digest.address_digest(BUCKET, key)[2:]] = key
+        self._keys[digest.name_digest(digest.address_name(BUCKET, key), b"", self.hasher)[2:]] = key
 
     def key_at(self, place: bytes) -> str:
         """The key with a digest."""

@@ -14,6 +14,8 @@ from sadik.kernels import digest
 from sadik.node import birth as births
 from sadik.sim.profiles import draw_plan
 from sadik.sim.run import run_plan
+from sadik.sim.scenario import parse
+from sadik.sim.stage import play
 from tests.api.resp_harness import REDIS_SERVER
 from tests.backup import test_every_kind as backups
 from tests.commands import test_walks as walks
@@ -132,3 +134,10 @@ def test_simulated_world_keeps_its_promises(profile):
     result = run_plan(replace(plan, shape=replace(plan.shape, hash="sha256")))
     assert result.violations == []
     assert result.hash != run_plan(plan).hash
+
+
+def test_scenario_names_the_keys_whose_digests_its_messages_carry():
+    text = "cluster A B C hash=sha256\nalice@A> SET cart milk\nalice@A> GET cart\n"
+    reads = [line for lines in play(parse(text)) for line in lines if "READS" in line]
+    assert reads
+    assert all("cart" in line for line in reads if "reply" not in line), reads
