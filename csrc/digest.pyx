@@ -68,12 +68,6 @@ def use_path(str name not None):
             b3_path = number
 
 
-cdef inline bytes digest_of(const uint8_t* data, Py_ssize_t length):
-    cdef bytes out = PyBytes_FromStringAndSize(NULL, B3_DIGEST)
-    b3_digest(data, <size_t>length, <uint8_t*>PyBytes_AS_STRING(out))
-    return out
-
-
 cdef inline bytes digest_by(hasher, const uint8_t* data, Py_ssize_t length):
     cdef bytes out = PyBytes_FromStringAndSize(NULL, B3_DIGEST)
     hash_into(hasher, data, length, <uint8_t*>PyBytes_AS_STRING(out))
@@ -84,10 +78,10 @@ def digest(data, /):
     cdef Py_buffer view
     # The common argument by far, and its buffer costs 40 ns to get and give back.
     if type(data) is bytes:
-        return digest_of(<const uint8_t*>PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data))
+        return digest_by(None, <const uint8_t*>PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data))
     acquire(data, &view, 0, "data")
     try:
-        return digest_of(<const uint8_t*>view.buf, view.len)
+        return digest_by(None, <const uint8_t*>view.buf, view.len)
     finally:
         PyBuffer_Release(&view)
 
@@ -345,13 +339,13 @@ cdef bytes digest_of_name(const void* bucket, Py_ssize_t bucket_length, const vo
     check_address(bucket_length, key_length)
     if length <= STACK_NAME:
         put_name(stack, bucket, bucket_length, key, key_length)
-        return digest_of(stack, length)
+        return digest_by(None, stack, length)
     cdef uint8_t* heap = <uint8_t*>malloc(length)
     if heap is NULL:
         raise MemoryError
     put_name(heap, bucket, bucket_length, key, key_length)
     try:
-        return digest_of(heap, length)
+        return digest_by(None, heap, length)
     finally:
         free(heap)
 
