@@ -46,12 +46,13 @@ _FAILURES_SHOWN: Final = 10
 """Failing seeds that are told one by one while others still run."""
 
 _Decorated = TypeVar("_Decorated", bound=Callable[..., Any])
-_WORLD: Final = ("profile", "nodes", "operations", "faults", "engine")
+_WORLD: Final = ("profile", "nodes", "operations", "faults", "engine", "hash")
 
 
 def _world(function: _Decorated) -> _Decorated:
     """Options that, with the seed, say what a run is."""
     for option in (
+        click.option("--hash", default="blake3", metavar="NAME", help="The hash of keys.  [default: blake3]"),
         click.option("--engine", default="log", metavar="NAME", help="The storage engine.  [default: log]"),
         click.option("--vnodes", type=click.IntRange(1), metavar="T", help="As the option of a node."),
         click.option(
@@ -453,6 +454,8 @@ def replay_command(seed: int, options: Options) -> str:
         words.append("--no-faults")
     if options.engine != "log":
         words += ["--engine", options.engine]
+    if options.hash != "blake3":
+        words += ["--hash", options.hash]
     if options.placement is not None:
         words += ["--placement", options.placement.name]
         words += ["--vnodes", str(options.placement.vnodes)] if options.placement.vnodes else []
@@ -460,6 +463,7 @@ def replay_command(seed: int, options: Options) -> str:
 
 
 def _options(world: dict[str, Any]) -> Options:
+    from sadik.hashing.address_hash import address_hash
     from sadik.members.placements import Placement
     from sadik.sim.campaign import Options
     from sadik.sim.guest_engine import check_engine
@@ -470,10 +474,11 @@ def _options(world: dict[str, Any]) -> Options:
     least = PROFILES[world["profile"]].nodes_min
     if world["nodes"] is not None and world["nodes"] < least:
         raise click.UsageError(f"--profile {world['profile']} needs {least} --nodes")
-    try:
-        check_engine(world["engine"])
-    except InvalidRequest as error:
-        raise click.UsageError(f"--engine: {error}") from None
+    for part, check in (("engine", check_engine), ("hash", address_hash)):
+        try:
+            check(world[part])
+        except InvalidRequest as error:
+            raise click.UsageError(f"--{part}: {error}") from None
     placement = None
     if world["placement"] is not None or world["vnodes"] is not None:
         try:
@@ -500,6 +505,7 @@ def _plan(seed: int | None, plan_file: str | None, world: dict[str, Any]) -> Pla
             faults=options.faults,
             placement=options.placement,
             engine=options.engine,
+            hash=options.hash,
         )
     try:
         with open(plan_file, "rb") as source:

@@ -269,6 +269,8 @@ def plan(one: Plan) -> list[RenderableType]:
     rows.add_row("cluster", f"{counted(shape.nodes, 'node')}{zones}, sync {shape.sync}")
     if shape.engine != "log":
         rows.add_row("engine", shape.engine)
+    if shape.hash != "blake3":
+        rows.add_row("hash", shape.hash)
     if shape.placement != "balanced":
         rows.add_row("placement", _placement(shape.placement, shape.vnodes))
     rows.add_row("clients", f"{one.clients}, {counted(len(one.steps), 'step')} in {one.horizon_s:g} s")

@@ -78,6 +78,7 @@ class Options:
     faults: bool = True
     placement: Placement | None = None
     engine: str = "log"
+    hash: str = "blake3"
 
 
 def run_campaign(
@@ -153,4 +154,5 @@ def _run(options: Options, seed: int) -> Result:
         faults=options.faults,
         placement=options.placement,
         engine=options.engine,
+        hash=options.hash,
     )

@@ -382,6 +382,7 @@ def draw_plan(
     faults: bool = True,
     placement: Placement | None = None,
     engine: str = "log",
+    hash: str = "blake3",
 ) -> Plan:
     """What run ``seed`` of a profile is.
 
@@ -389,6 +390,7 @@ def draw_plan(
         nodes, placement: In the place of the profile's.
         operations: Steps of all clients together.
         engine: The name of the storage engine.
+        hash: The name of the hash that places the keys.
     Raises:
         KeyError: There is no such profile.
         ValueError: So small a cluster does not have the machines that the profile cuts off.
@@ -400,6 +402,7 @@ def draw_plan(
     shape = replace(
         chosen.shape,
         engine=engine,
+        hash=hash,
         nodes=nodes or (rng.choice(chosen.nodes) if chosen.nodes else chosen.shape.nodes),
         n=rng.choice(chosen.copies) if chosen.copies else chosen.shape.n,
         sync=rng.choice(chosen.sync),

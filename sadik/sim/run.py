@@ -63,10 +63,18 @@ def run_seed(
     faults: bool = True,
     placement: Placement | None = None,
     engine: str = "log",
+    hash: str = "blake3",
 ) -> Result:
     """Run one seed of a profile."""
     plan = draw_plan(
-        seed, profile, nodes=nodes, operations=operations, faults=faults, placement=placement, engine=engine
+        seed,
+        profile,
+        nodes=nodes,
+        operations=operations,
+        faults=faults,
+        placement=placement,
+        engine=engine,
+        hash=hash,
     )
     return run_plan(plan)
 

@@ -255,6 +255,14 @@ def test_a_run_takes_an_engine(sim):
     assert (code, "installed are: lmdb, log, memory" in err) == (2, True)
 
 
+def test_a_run_takes_a_hash(sim):
+    code, out, _ = sim("replay", "3", "--hash", "sha256", *SMALL)
+    assert (code, "sha256" in out) == (0, True)
+    assert replay_command(3, Options(hash="sha256")).endswith("--hash sha256")
+    code, _, err = sim("run", "--hash", "crc")
+    assert (code, "installed are: blake3, sha256" in err) == (2, True)
+
+
 def test_a_run_takes_a_placement(sim):
     chosen = ("--placement", "tokens", "--vnodes", "2")
     code, out, _ = sim("replay", "3", *chosen, *SMALL)

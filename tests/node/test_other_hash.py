@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterator
-from dataclasses import replace
 from itertools import repeat
 
 import pytest
@@ -12,8 +11,7 @@ import pytest
 from sadik.client.routes import Routes
 from sadik.kernels import digest
 from sadik.node import birth as births
-from sadik.sim.profiles import draw_plan
-from sadik.sim.run import run_plan
+from sadik.sim.run import run_seed
 from sadik.sim.scenario import parse
 from sadik.sim.stage import play
 from tests.api.resp_harness import REDIS_SERVER
@@ -128,12 +126,11 @@ def test_backup_is_restored_into_a_cluster_with_another_hash(hashes, old, new):
     assert list(names) == []
 
 
-@pytest.mark.parametrize("profile", ["default", "updates", "exact"])
+@pytest.mark.parametrize("profile", ["default", "updates", pytest.param("exact", marks=pytest.mark.deep)])
 def test_simulated_world_keeps_its_promises(profile):
-    plan = draw_plan(1, profile)
-    result = run_plan(replace(plan, shape=replace(plan.shape, hash="sha256")))
+    result = run_seed(1, profile, hash="sha256")
     assert result.violations == []
-    assert result.hash != run_plan(plan).hash
+    assert result.hash != run_seed(1, profile).hash
 
 
 def test_scenario_names_the_keys_whose_digests_its_messages_carry():
