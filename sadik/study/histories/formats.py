@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from decimal import Decimal
 from itertools import accumulate, islice
 from math import inf, nextafter
+from operator import itemgetter
 from typing import Any, Final, NamedTuple
 
 from sadik.decoding import text_of
@@ -95,7 +96,10 @@ def _forms(text: str, line: int = 1) -> Iterator[tuple[int, Any]]:
                 maps -= 1
                 if len(form) % 2:
                     raise InvalidRequest(f"line {began} has a map with a key that has no value")
-                form = dict(zip(map(str, form[::2]), form[1::2], strict=True))
+                # The order within a map or a set means nothing, and must not tell two values apart.
+                form = dict(sorted(zip(map(str, form[::2]), form[1::2], strict=True), key=itemgetter(0)))
+            elif opening == "#{" and form:
+                form = tuple(sorted(form, key=str))
         if open_forms and (maps or not isinstance(form, dict)):
             open_forms[-1][2].append(form)
         else:
@@ -208,6 +212,14 @@ class _Call(NamedTuple):
         given: Any = self.asked.get(":value")
         return ":key" not in self.asked and _is_pair(given) and (self.kind != "cas" or _is_pair(given[1]))
 
+    @property
+    def values(self) -> Sequence[Any]:
+        """The value that it has found, and the one that it has written. ``_access`` checks their form."""
+        value: Any = (self.told or {} if self.kind == "read" else self.asked).get(":value")
+        if self.has_pair:
+            value = value[1]
+        return value if self.kind == "cas" else (value, None) if self.kind == "read" else (None, value)
+
 
 def _access(call: _Call) -> Access:
     line, asked, told, kind = call.line, call.asked, call.told or {}, call.kind
@@ -225,12 +237,7 @@ def _access(call: _Call) -> Access:
         key, value = value
     if kind == "cas" and not _is_pair(value):
         raise InvalidRequest(f"line {line} has a :cas without [old new]")
-    seen, written = value if kind == "cas" else (value, None) if kind == "read" else (None, value)
-    if _is_collection(seen) or _is_collection(written):
-        hint = "; a read of a key is invoked with [key nil]" if kind == "read" and given is None else ""
-        raise InvalidRequest(
-            f"line {line} has a collection as a value, and the models are of registers{hint}"
-        )
+    seen, written = call.values
     if kind == "append" and not str(written).startswith('"'):
         raise InvalidRequest(f"line {line} appends {written or 'nil'}; only strings can be appended")
     shown, client = (
@@ -254,6 +261,11 @@ def _check_together(calls: list[_Call], accesses: list[Access]) -> None:
     lines = {one.has_pair or ":key" in one.asked: one.line for one in reversed(calls)}
     if len(lines) > 1:
         raise InvalidRequest(f"line {lines[True]} names a key, and line {lines[False]} names none")
+    if not any(_is_collection(one.values[1]) for one in calls):
+        for call in calls:
+            if _is_collection(call.values[0]):
+                hint = "" if call.has_pair else "; a read of a key is invoked with [key nil]"
+                raise InvalidRequest(f"line {call.line} reads a collection, and no line writes one{hint}")
     if any(one.value and one.value.startswith(b":") for one in accesses):
         return
     for one in accesses:
@@ -263,7 +275,7 @@ def _check_together(calls: list[_Call], accesses: list[Access]) -> None:
 
 
 def _is_collection(form: Any) -> bool:
-    return isinstance(form, list | dict)
+    return isinstance(form, list | dict | tuple)
 
 
 def _is_pair(form: Any) -> bool:

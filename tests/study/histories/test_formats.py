@@ -44,6 +44,20 @@ def words_of(text: str) -> dict[str, str]:
     return {one.model: one.word for one in judge(read_history(text.encode())) if " ms " not in one.model}
 
 
+@pytest.mark.parametrize(
+    ("written", "same", "other"),
+    [
+        ("[1 2 3]", "(1, 2, 3)", "[3 2 1]"),
+        ("#{1 2}", "#{2 1}", "#{1}"),
+        ("{:x 1 :y #{3 4}}", "{:y #{4 3} :x 1}", "{:x 1}"),
+    ],
+)
+def test_a_register_may_hold_collections(written, same, other):
+    before = ("1 invoke write " + written, "1 ok write " + written, "2 invoke read nil")
+    assert set(words_of(edn(*before, "2 ok read " + same)).values()) == {"kept"}
+    assert words_of(edn(*before, "2 ok read " + other))["linearizable"] == "broken"
+
+
 @pytest.mark.parametrize("first_ns", [0, 1_700_000_000_000_000_000])
 @pytest.mark.parametrize("lines_a_tick", [1, 3, 100])
 def test_a_coarse_clock_changes_no_verdict_because_the_order_of_the_lines_counts(first_ns, lines_a_tick):
@@ -135,8 +149,8 @@ def test_each_format_is_read(text, is_timed, expected, encoding):
         (edn("1 invoke cas [1 2]", "1 ok cas false"), "whose answer has another :value"),
         (edn("1 invoke read nil", "1 ok read [7 1]"), "is invoked with \\[key nil\\]"),
         (edn("1 invoke read [7 nil]", "1 ok read [8 1]"), "no \\[key value\\] of that key"),
-        (edn("1 invoke read [7 nil]", "1 ok read [7 [1 2 3]]"), "a collection as a value"),
-        (edn("1 invoke write {:x 1}"), "a collection as a value"),
+        (edn("1 invoke read [7 nil]", "1 ok read [7 [1 2 3]]"), "reads a collection, and no line writes one"),
+        (edn("1 invoke write 1", "2 invoke read nil", "2 ok read #{1}"), "line 2 reads a collection"),
         (edn("1 invoke append 1"), "only strings can be appended"),
         (edn("1 invoke write [7 1]", "2 invoke write 1"), "line 1 names a key, and line 2 names none"),
         (
