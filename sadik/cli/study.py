@@ -42,7 +42,7 @@ REPORT: Final = "report.html"
     "--vary",
     multiple=True,
     metavar="NAME=A,B",
-    help="For `compare` and `replay`: the values of a setting. One value fixes it.",
+    help="For `compare`, `replay` and `vnodes`: the values of a setting. One value fixes it.",
 )
 @click.option("--seed", type=click.IntRange(0), default=1, metavar="N", help="[default: 1]")
 @click.option(
@@ -103,7 +103,7 @@ def study(
     A study runs the shipped code: its ring, its quorums, or whole simulated clusters. The same seed gives
     the same figures.
     """
-    from sadik.study.catalogue import COMPARE, REPLAY, STUDIES, find_study
+    from sadik.study.catalogue import COMPARE, REPLAY, STUDIES, VNODES, find_study
     from sadik.study.interface import Options
     from sadik.study.report import html_of
 
@@ -115,8 +115,8 @@ def study(
     if name is None:
         _list(studies, as_json)
         return
-    if vary and name not in (COMPARE, REPLAY):
-        raise click.UsageError(f"--vary: only `{COMPARE}` and `{REPLAY}` take settings")
+    if vary and name not in (COMPARE, REPLAY, VNODES):
+        raise click.UsageError(f"--vary: only `{COMPARE}`, `{REPLAY}` and `{VNODES}` take settings")
     if name != REPLAY and (trace is not None or sample is not None):
         raise click.UsageError(
             f"{trace or '--sample'}: only `{REPLAY}` takes a trace; name one study at a time"

@@ -14,8 +14,10 @@ from sadik.errors import InvalidRequest
 from sadik.study.interface import Options, Plot, Published, Table
 from sadik.study.own import load_file
 
+VNODES: Final = "vnodes"
+"""A study that may be told the size of the cluster."""
 STUDIES: Final = (
-    *("balance", "imbalance", "staleness", "clocks"),
+    *("balance", "imbalance", VNODES, "staleness", "clocks"),
     "visibility",
     *("coordination", "buffer", "versions", "repair", "sites", "exact"),
 )

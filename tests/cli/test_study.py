@@ -185,7 +185,7 @@ def test_report_without_matplotlib(study, own, tmp_path, monkeypatch):
         (["./none.py"], "cannot read ./none.py: No such file"),
         (["balance", "--input", "x.csv"], "balance reads no file"),
         (["balance", "--out", "/dev/null/x"], "--out: cannot write into /dev/null/x: Not a directory"),
-        (["balance", "--vary", "r=1,2"], "only `compare` and `replay` take settings"),
+        (["balance", "--vary", "r=1,2"], "only `compare`, `replay` and `vnodes` take settings"),
         (["compare"], "name the values to compare"),
         (["balance", "--effort", "0"], "0"),
         (["balance", "--from", "127.0.0.1:7380"], "only `staleness` studies a running cluster"),

@@ -1,0 +1,196 @@
+"""What do one or many vnodes a node imply, for balance, loss, repair and joins?
+
+The code of real nodes makes each layout, with three replicas. A vnode is a token under "tokens", and a
+replica set under "copysets". The default placement, "balanced", has no vnodes, so it is a level line in the
+plots. Each repetition gives the nodes other names, and so other tokens.
+
+"fullest" is the data of the fullest node, divided by the mean. "loss_chance" is the chance that three nodes
+which die together held all copies of some key. "loss_size" is the part of all keys that is lost then.
+
+In a repair one node is dead, and an operator removes it. The others copy its data among themselves.
+"repair_nodes" is the number of nodes that send or receive. "repair_minutes" is the time of the busiest one,
+if the mean node holds 100 GB and each node moves 100 MB a second. "refill_minutes" is the time if an empty
+node takes the dead one's place instead. These times are calculated from the plan.
+
+"join_moved" is the data that moves when one node joins, as a multiple of a fair share. Below 1 the new node
+gets too little. "join_sources" is the number of nodes that send to it.
+
+--vary nodes=20, --vary partitions=256,4096 and --vary sites=3 study other clusters.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from itertools import product
+from typing import Final, NamedTuple
+
+from sadik.errors import InvalidRequest
+from sadik.ids import NodeId
+from sadik.members.layout import Layout, LayoutNode
+from sadik.members.loss import chance_of_loss, size_of_loss
+from sadik.members.placements import BALANCED, Placement
+from sadik.members.staging import Change, first_layout, plan_of
+from sadik.study.compare import values_of
+from sadik.study.interface import Cell, Options, Plot, Table, random_of
+from sadik.study.intervals import Estimate, mean_of
+
+SECONDS: Final = 90
+N: Final = 3
+VNODES: Final = tuple(1 << power for power in range(9))
+PLACEMENTS: Final = (
+    BALANCED,
+    *(Placement(name, count) for name in ("tokens", "copysets") for count in VNODES),
+)
+LAYOUTS: Final = 5
+"""For each point, in all repetitions together."""
+LAYOUTS_OF_TOKENS: Final = 40
+"""They differ more by chance, and cost less."""
+NODE_MINUTES: Final = 100e9 / 100e6 / 60
+"""The time that one node needs to move the data of a mean node."""
+_DEFAULTS: Final = {"nodes": [12, 30], "partitions": [1024], "sites": [1]}
+_RANGES: Final = {"nodes": (N + 1, 500), "partitions": (16, 16384), "sites": (1, 100)}
+
+
+def _plot(title: str, y: str, label: str, log: str = "xy") -> Plot:
+    return Plot(
+        title,
+        *("vnodes", y),
+        by=("placement",),
+        panels="cluster",
+        table="curves",
+        log=log,
+        x_label="vnodes of each node",
+        y_label=label,
+    )
+
+
+PLOTS: Final = (
+    _plot("How full is the fullest node?", "fullest", "fullest node / mean node", "x"),
+    _plot("How often do three dead nodes lose keys?", "loss_chance", "chance of a loss"),
+    _plot("How much is lost then?", "loss_size", "part of all keys"),
+    _plot("How long does a repair take?", "repair_minutes", "time of a repair (min)", "x"),
+    _plot("How many nodes take part in a repair?", "repair_nodes", "nodes that send or receive", "x"),
+    _plot("How much data does a join move?", "join_moved", "moved data / fair share", "x"),
+)
+
+
+class Size(NamedTuple):
+    """A cluster. Its nodes are spread evenly over its sites."""
+
+    nodes: int
+    partitions: int
+    sites: int
+
+
+class Figures(NamedTuple):
+    """The figures of one layout."""
+
+    fullest: float
+    loss_chance: float
+    loss_size: float
+    repair_nodes: int
+    repair_minutes: float
+    refill_minutes: float
+    join_moved: float
+    join_sources: int
+
+
+def run(options: Options) -> Table:
+    sizes = _sizes(options.vary)
+    points = [
+        (size, placement, options.trials_each(LAYOUTS_OF_TOKENS if placement.name == "tokens" else LAYOUTS))
+        for size, placement in product(sizes, PLACEMENTS)
+    ]
+    rows: list[Sequence[Cell | Estimate]] = []
+    curves: list[Sequence[Cell | Estimate]] = []
+    for (size, placement, _), runs in zip(points, options.repeat(_layouts, points), strict=True):
+        columns = [list(zip(*layouts, strict=True)) for layouts in runs]
+        means = [mean_of(samples) for samples in zip(*columns, strict=True)]
+        rows.append([*size, placement.name, placement.vnodes or None, *means])
+        counts = [placement.vnodes] if placement.vnodes else [VNODES[0], VNODES[-1]]
+        curves += [[_title(size, sizes), placement.name, count, *means] for count in counts]
+    parts = {"curves": Table(("cluster", "placement", "vnodes", *Figures._fields), curves)}
+    return Table((*Size._fields, "placement", "vnodes", *Figures._fields), rows, parts=parts)
+
+
+def figures_of(layout: Layout, dead: NodeId, new: LayoutNode) -> Figures:
+    """The figures of a layout, where the node ``dead`` dies, and where ``new`` joins instead."""
+    held = layout.held()[0]
+    mean = float(held.mean())
+    sent, received = copies_of(layout, Change("leave", dead), dead)
+    work = sent + received
+    join_sent, join_received = copies_of(layout, Change("join", new.node, zone=new.zone))
+    return Figures(
+        fullest=int(held.max()) / mean,
+        loss_chance=chance_of_loss(layout),
+        loss_size=size_of_loss(layout),
+        repair_nodes=len(work),
+        repair_minutes=max(work.values(), default=0) / mean * NODE_MINUTES,
+        refill_minutes=int(held[layout.names.index(dead)]) / mean * NODE_MINUTES,
+        join_moved=join_received.total() / (int(held.sum()) / (len(held) + 1)),
+        join_sources=len(join_sent),
+    )
+
+
+def copies_of(layout: Layout, change: Change, dead: str = "") -> tuple[Counter[NodeId], Counter[NodeId]]:
+    """The partitions that each node sends, and receives, after a change.
+
+    A new replica fetches each partition from the old replica that it has asked for the fewest, as nodes do.
+    """
+    after = plan_of(layout, (change,)).after
+    asked: dict[NodeId, Counter[NodeId]] = {}
+    for old, new in zip(layout.assignment.tolist(), after.assignment.tolist(), strict=True):
+        sources = [layout.names[number] for number in old if layout.names[number] != dead]
+        for receiver in (after.names[number] for number in new):
+            if receiver not in sources:
+                counts = asked.setdefault(receiver, Counter())
+                counts[min(sources, key=counts.__getitem__)] += 1
+    received = Counter({node: counts.total() for node, counts in asked.items()})
+    return sum(asked.values(), Counter()), received
+
+
+def _layouts(seed: str, point: tuple[Size, Placement, int]) -> list[Figures]:
+    size, placement, count = point
+    found = []
+    for trial in range(count):
+        random = random_of(seed, trial)
+        prefix = random.bytes(4).hex()
+        *nodes, new = (
+            LayoutNode(NodeId(f"{prefix}-{number:03}"), zone=f"site{number % size.sites}")
+            for number in range(size.nodes + 1)
+        )
+        layout = first_layout(nodes, partitions=size.partitions, replicas=N, placement=placement)
+        found.append(figures_of(layout, nodes[random.integers(size.nodes)].node, new))
+    return found
+
+
+def _sizes(vary: Sequence[str]) -> list[Size]:
+    """The clusters that the words of ``--vary`` name. Raises InvalidRequest."""
+    given = values_of(vary)
+    for name, values in given.items():
+        if name not in _RANGES:
+            raise InvalidRequest(f"--vary: the study vnodes takes {', '.join(_RANGES)}, not {name}")
+        low, high = _RANGES[name]
+        for value in values:
+            if type(value) is not int or not low <= value <= high:
+                raise InvalidRequest(
+                    f"--vary: {name} must be a whole number from {low} to {high}, not {value}"
+                )
+            if name == "partitions" and value.bit_count() != 1:
+                raise InvalidRequest(f"--vary: partitions must be a power of two, not {value}")
+    sizes = [
+        Size(*one) for one in product(*(dict.fromkeys(values) for values in (_DEFAULTS | given).values()))
+    ]
+    for size in sizes:
+        if size.sites > size.nodes:
+            raise InvalidRequest(f"--vary: {size.sites} sites need at least as many nodes, not {size.nodes}")
+    return sizes
+
+
+def _title(size: Size, sizes: Sequence[Size]) -> str:
+    """The number of nodes, and whatever else tells the clusters apart."""
+    fields = zip(size, Size._fields, zip(*sizes, strict=True), strict=True)
+    return ", ".join(
+        f"{value:,} {name}" for value, name, every in fields if name == "nodes" or len(set(every)) > 1
+    )

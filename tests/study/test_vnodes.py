@@ -1,0 +1,92 @@
+"""``vnodes``: its figures beside closed forms, and its times beside simulated clusters."""
+
+from __future__ import annotations
+
+from math import comb
+
+import pytest
+
+from sadik.errors import InvalidRequest
+from sadik.members.layout import LayoutNode
+from sadik.members.placements import Placement
+from sadik.members.staging import Change, first_layout
+from sadik.node.moves import copy_source
+from sadik.sim.testbed import measure, steady
+from sadik.study import Options, vnodes
+
+NODES = [LayoutNode(f"n{number:02}") for number in range(12)]
+
+
+def test_one_token_a_node_shares_keys_with_four_neighbours():
+    """A ring of 12 tokens has 12 replica sets. Two nodes on each side share keys with a node."""
+    layout = first_layout(NODES, partitions=16384, replicas=3, placement=Placement("tokens", 1))
+    figures = vnodes.figures_of(layout, "n05", LayoutNode("new"))
+    assert figures.loss_chance == pytest.approx(12 / comb(12, 3))
+    assert figures.loss_size == pytest.approx(1 / 12)
+    # The third node clockwise shares no keys with the dead one, but takes over its last range.
+    assert figures.repair_nodes == 5
+    assert figures.join_sources == 5
+
+
+def test_default_spreads_a_repair_over_all_nodes():
+    """Each of eleven nodes sends an eleventh of the dead node's data, and receives as much."""
+    figures = vnodes.figures_of(first_layout(NODES, partitions=1024, replicas=3), "n05", LayoutNode("new"))
+    assert (figures.fullest, figures.repair_nodes, figures.join_sources) == (1, 11, 12)
+    assert figures.repair_minutes == pytest.approx(2 / 11 * vnodes.NODE_MINUTES, rel=0.2)
+    assert figures.refill_minutes == pytest.approx(vnodes.NODE_MINUTES)
+    assert figures.join_moved == pytest.approx(1, abs=0.01)
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("placement", [Placement(), Placement("tokens", 1)], ids=str)
+def test_simulated_repair_takes_the_calculated_time(placement, monkeypatch):
+    """Pages are small here, so a repair has many of them, as it has with real amounts of data."""
+    monkeypatch.setattr(copy_source, "PAGE_BYTES", 32 << 10)
+    partitions, keys, value_bytes, bytes_per_s = 64, 3000, 2000, 30_000
+
+    async def story(bed):
+        await bed.client().fill([b"key %d" % number for number in range(keys)], value_bytes)
+        first, dead = bed.nodes[0], bed.nodes[-1]
+        layout = first.node.members.state.layout
+        dead.kill()
+        await bed.sleep(40)
+        for one in bed.cluster.up():
+            one.node.moves_pace.limit(bytes_per_s)
+
+        async def remove(node):
+            plan = await node.administration.stage({"action": "leave", "node": dead.name})
+            await node.administration.commit(plan["version"], force=False)
+
+        await bed.cluster.act(first, remove)
+        began_s = bed.now_s
+        await bed.cluster.wait_until(lambda: first.node.members.state.layout.is_settled, "the repair", 600)
+        sent, received = vnodes.copies_of(layout, Change("leave", dead.name), dead.name)
+        return bed.now_s - began_s, max((sent + received).values())
+
+    shape = steady(nodes=8, sync="interval", placement=placement.name, vnodes=placement.vnodes)
+    took_s, busiest = measure(story, shape)
+    assert took_s == pytest.approx(busiest * keys / partitions * value_bytes / bytes_per_s, rel=0.25)
+
+
+def test_other_clusters_have_a_panel_each():
+    table = vnodes.run(Options(effort=0.01, repetitions=1, vary=["nodes=6", "partitions=16,32", "sites=3"]))
+    assert len(table.rows) == 2 * len(vnodes.PLACEMENTS)
+    titles = set(table.parts["curves"].column("cluster"))
+    assert titles == {"6 nodes, 16 partitions", "6 nodes, 32 partitions"}
+    # A replica set has one of two nodes at each site.
+    assert max(table.column("loss_chance")) <= 2**3 / comb(6, 3)
+
+
+@pytest.mark.parametrize(
+    ("vary", "complaint"),
+    [
+        (["r=1,2"], "takes nodes, partitions, sites, not r"),
+        (["nodes=3"], "nodes must be a whole number from 4 to 500, not 3"),
+        (["nodes=many"], "nodes must be"),
+        (["partitions=1000"], "power of two"),
+        (["nodes=4", "sites=5"], "5 sites need at least as many nodes"),
+    ],
+)
+def test_wrong_clusters_are_refused(vary, complaint):
+    with pytest.raises(InvalidRequest, match=complaint):
+        vnodes.run(Options(vary=vary))
