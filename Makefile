@@ -29,7 +29,7 @@ DATA ?= sadik-data
 ARGS ?=
 TESTS ?=
 
-.PHONY: help build tools run test check audit bench debug test-all torture mutants docs clean
+.PHONY: help build tools run test check audit bench debug test-all torture mutants docs findings clean
 .DEFAULT_GOAL := help
 
 help:
@@ -44,6 +44,7 @@ help:
 	@echo 'make torture  the tests that take minutes each'
 	@echo 'make mutants  known bugs planted one at a time: what notices each, after how many seeds (ARGS="--mutant Z4 --jobs 2")'
 	@echo 'make docs     the parts of the manual that are made from code'
+	@echo 'make findings the studies of docs/findings.md, and its plots; takes minutes'
 	@echo 'make clean    forget everything built; data and $(VENV) stay'
 
 # Packages are fetched while the kernels compile.
@@ -131,6 +132,9 @@ mutants: tools
 
 docs: build
 	$(BIN)/python -m docs.generated
+
+findings: tools
+	$(BIN)/python -m docs.findings
 
 clean:
 	rm -rf build dist *.egg-info .pytest_cache .mypy_cache .ruff_cache .hypothesis .benchmarks

@@ -1,0 +1,147 @@
+"""The sentences of docs/findings.md hold at a low effort, and the notebook beside it runs."""
+
+from __future__ import annotations
+
+import json
+import re
+from pathlib import Path
+
+import pytest
+from pytest import approx  # noqa: PT013
+
+from docs import findings
+from sadik.study import Options, Table
+
+DOCS = Path(__file__).resolve().parent.parent / "docs"
+PAGE = (DOCS / "findings.md").read_text()
+
+
+def said(words: str) -> list[float]:
+    """The numbers that the page has for each ``#`` of these words. One before ``%`` becomes a share."""
+    pattern = re.escape(words).replace(r"\#", r"([\d,.]*\d(?: %)?)")
+    found = re.search(pattern, " ".join(PAGE.split()))
+    assert found, f"the page no longer says {words!r}"
+    return [number(text) for text in found.groups()]
+
+
+def number(text: str) -> float:
+    return float(text.replace(",", "").removesuffix("%")) / (100 if text.endswith("%") else 1)
+
+
+def measured(finding, effort, directory) -> Table:
+    table = finding.run(Options(effort=effort, repetitions=1))
+    finding.draw(table, directory)
+    return table
+
+
+def row_of(table, **cells) -> dict:
+    (row,) = table.select(**cells).rows
+    return dict(zip(table.columns, row, strict=True))
+
+
+def test_page_has_each_command_and_plot():
+    assert re.findall(r"^sadik study .*", PAGE, re.M) == [one.command for one in findings.FINDINGS]
+    assert re.findall(r"\]\(images/(.*?)\)", PAGE) == [
+        name for one in findings.FINDINGS for name in one.plots
+    ]
+
+
+@pytest.mark.deep
+def test_vnodes(tmp_path):
+    table = measured(findings.VNODES, 0.2, tmp_path)
+    default, few = row_of(table, placement="balanced"), row_of(table, placement="copysets", vnodes=4)
+    said("it fills all nodes equally and repairs fastest")
+    assert default["fullest"] == 1
+    assert default["repair_minutes"] == min(table.column("repair_minutes"))
+
+    least, fullest = said(
+        "take # vnodes or more,** because the fullest node then holds less than # times the mean"
+    )
+    tokens = table.select(placement="tokens")
+    by_vnodes = dict(zip(tokens.column("vnodes"), tokens.column("fullest"), strict=True))
+    assert max(value for count, value in by_vnodes.items() if count >= least) < fullest
+    said("about twice the mean with one vnode")
+    assert by_vnodes[1] == approx(2, rel=0.15)
+
+    *chances, factor = said("lose keys in # of the cases instead of #, but each loss is # times as large")
+    assert [few["loss_chance"], default["loss_chance"]] == approx(chances, abs=0.015)
+    assert few["loss_size"] / default["loss_size"] == approx(factor, rel=0.1)
+    said("a repair takes about three times as long")
+    assert few["repair_minutes"] / default["repair_minutes"] == approx(3, rel=0.35)
+
+    rows = re.findall(r"^\| `(\w+)` \| (\w+) \| (.*) \|$", PAGE, re.M)
+    assert len(rows) == 8
+    for placement, count, cells in rows:
+        row = row_of(table, placement=placement, vnodes=None if count == "none" else int(count))
+        ours = [row[name] for name in ("fullest", "loss_chance", "loss_size", "repair_minutes", "join_moved")]
+        assert ours == approx([number(cell) for cell in cells.split(" | ")], rel=0.2), (placement, count)
+
+
+@pytest.mark.deep
+def test_slow_links(tmp_path):
+    table = measured(findings.LINKS, 0.4, tmp_path)
+    said("it costs no more than that, no read is stale, and no request fails even at 1,500 ms")
+    (near_ms,) = said("both take # ms at any distance")
+    assert said("it then stays at # ms while the other kind waits") == [near_ms]
+    for far_ms in (2, 20, 200, 1500):
+        for r, w in ((1, 1), (1, 2), (2, 1), (2, 2)):
+            row = row_of(table, far_ms=far_ms, r=r, w=w)
+            for mean_ms, quorum in ((row["read_mean_ms"], r), (row["write_mean_ms"], w)):
+                assert mean_ms == (approx(near_ms, abs=0.2) if quorum == 1 else approx(far_ms + 1.5, abs=3))
+            assert row["failed"] == 0
+        assert row["stale"] == 0
+    shares = said("# of the reads are stale at 20 ms, # at 200 ms, and # at 1,500 ms")
+    stale = [row_of(table, far_ms=far_ms, r=1, w=1)["stale"] for far_ms in (20, 200, 1500)]
+    assert stale == approx(shares, rel=0.25, abs=0.02)
+
+
+@pytest.mark.deep
+def test_staleness(tmp_path):
+    table = measured(findings.STALENESS, 0.1, tmp_path)
+    ssd_ms, disk_ms = said(
+        "see a write after # ms with solid-state disks, and after about # ms with spinning"
+    )
+    tail_s, far_ms = said("stretches this time to # s, and far replicas to # ms")
+    ours = [
+        row_of(table, model=model, r=1, w=1)["t_visibility_999_ms"]
+        for model in ("SSD", "DISK", "YMMR", "WAN")
+    ]
+    assert ours == approx([ssd_ms, disk_ms, tail_s * 1000, far_ms], rel=0.15)
+    (added_ms,) = said("R = W = 2 adds # ms to the p99.9")
+    one, two = (row_of(table, model="SSD", r=quorum, w=quorum) for quorum in (1, 2))
+    assert [two[name] - one[name] for name in ("read_p999_ms", "write_p999_ms")] == approx(
+        [added_ms] * 2, rel=0.1
+    )
+    assert two["fresh_at_once"] == 1
+
+
+@pytest.mark.deep
+@pytest.mark.timeout(300)
+def test_exactness(tmp_path):
+    table = measured(findings.EXACT, 0.15, tmp_path)
+    writes_ms = [row_of(table, sites=1, bucket=bucket)["write_mean_ms"] for bucket in ("exact", "plain")]
+    assert writes_ms == approx(said("a write takes # ms instead of # ms"), rel=0.25)
+    exact, plain = (row_of(table, sites=3, bucket=bucket) for bucket in ("exact", "plain"))
+    said("takes about twice as long as in a plain bucket")
+    for name in ("read_mean_ms", "write_mean_ms"):
+        assert exact[name] / plain[name] == approx(2, rel=0.3)
+    said("fails every exact request and no plain one, but half of its plain reads are stale")
+    assert (exact["cut_failed"], plain["cut_failed"]) == (1, 0)
+    assert plain["cut_stale"] == approx(0.5, abs=0.15)
+
+
+@pytest.mark.deep
+def test_notebook_runs_and_its_answer_holds():
+    from matplotlib import pyplot
+
+    pyplot.switch_backend("svg")
+    names = {}
+    for cell in json.loads((DOCS / "studies" / "own-question.ipynb").read_text())["cells"]:
+        if cell["cell_type"] == "code":
+            exec("".join(cell["source"]).replace("repetitions=3", "repetitions=2, effort=0.5"), names)
+    pyplot.close(names["figure"])
+    one, two = (names["table"].select(r=r) for r in (1, 2))
+    assert one.column("slow_reads") == [0, 0, 0]
+    assert max(two.column("stale")) < 0.02
+    assert one.column("stale")[0] < one.column("stale")[1] < one.column("stale")[2]
+    assert two.column("slow_reads") == [0, 0, 1]
