@@ -179,6 +179,9 @@ class VirtualLoop(agenda.Agenda, asyncio.BaseEventLoop):  # type: ignore[misc]
     def _bury(self, tasks: Any) -> None:
         for task in sorted(tasks, key=hash):
             task._log_destroy_pending = False
+            # The task would have taken the error that it is about to get, so nobody has overlooked that.
+            if (awaited := task._fut_waiter) is not None and awaited.done() and not awaited.cancelled():
+                awaited.exception()
             # Else the next run's tasks, which have the same hashes, would be compared with it.
             asyncio._unregister_task(task)
             self._buried.append(task)

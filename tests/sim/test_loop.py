@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import random
 import socket
 import threading
@@ -156,3 +157,23 @@ def test_threads_and_sockets_are_errors() -> None:
     thread = threading.Thread(target=int)
     thread.start()
     thread.join()
+
+
+def test_error_on_its_way_to_a_task_is_not_reported_when_the_task_dies(caplog):
+    """The task would have taken it, so no code has overlooked it."""
+
+    async def story():
+        loop, process = asyncio.get_running_loop(), Process("waiter")
+        answer = loop.create_future()
+
+        async def wait():
+            await answer
+
+        loop.spawn(process, wait())
+        await asyncio.sleep(1)
+        loop.pause(process)
+        answer.set_exception(OSError("no answer"))
+
+    run(story())
+    gc.collect()
+    assert "never retrieved" not in caplog.text
