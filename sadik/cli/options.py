@@ -8,9 +8,7 @@ from __future__ import annotations
 
 import os
 import re
-import tomllib
 from collections.abc import Iterable, Iterator, Mapping
-from difflib import get_close_matches
 from typing import Any, Final
 
 from sadik.config import SETTINGS
@@ -156,6 +154,8 @@ def from_environment(environment: Mapping[str, str]) -> dict[str, object]:
 
 def from_toml(path: str) -> dict[str, object]:
     """Values from a TOML file: keys with underscores or hyphens, also under headings such as ``[node]``."""
+    import tomllib  # Late, because it stays in the memory of a node.
+
     try:
         _PATH.check(path)
     except InvalidRequest as error:
@@ -237,6 +237,8 @@ def _is_service(variable: str, text: str) -> bool:
 
 def nearest(name: str, known: Iterable[str]) -> str:
     """The end of a message about an unknown name: which one may have been meant, or nothing."""
+    from difflib import get_close_matches  # Late, because it stays in the memory of a node.
+
     bare = {_bare(item): item for item in known if _bare(item) != _NEVER_MEANT}
     wanted = _bare(name)
     # A whole word in common says more than single letters do.

@@ -24,7 +24,8 @@ CASES_MAX: Final = 20_000
 
 def replica_sets(layout: Layout) -> npt.NDArray[np.uint16]:
     """The different sets of nodes that hold a partition: one ascending row of node numbers for each."""
-    return np.unique(np.sort(layout.by_node.assignment, axis=1), axis=0)
+    # Without the counts, numpy imports its masked arrays, which take more than 1 MB in each node.
+    return np.unique(np.sort(layout.by_node.assignment, axis=1), axis=0, return_counts=True)[0]
 
 
 def chance_of_loss(layout: Layout, dead: int | None = None) -> float:

@@ -166,7 +166,7 @@ def gains(
     is_new = (new[:, :, None] != old[:, None, :]).all(axis=2)
     partitions, nodes = np.nonzero(is_new)[0], new[is_new]
     every = list(names)
-    return {every[node]: partitions[nodes == node].tolist() for node in np.unique(nodes).tolist()}
+    return {every[node]: partitions[nodes == node].tolist() for node in sorted(set(nodes.tolist()))}
 
 
 def violations(layout: Layout) -> list[str]:
