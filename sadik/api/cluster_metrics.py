@@ -15,14 +15,13 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from sadik.comms.messages import BULK, DATA
 from sadik.ids import node_of
 from sadik.members.distances import round_trips
-from sadik.metrics.instruments import CHILDREN_MAX
 from sadik.metrics.registry import Registry
 from sadik.node.exact.report import standing_of
 from sadik.node.instruments import REPLICA_SECONDS
 from sadik.node.node import Node
 from sadik.node.staleness import OPERATIONS, Measured, predict
 
-LINKS_MAX: Final = CHILDREN_MAX
+LINKS_MAX: Final = 1024
 """Links that are exported, one for each lane; the first by node id."""
 
 _STEPS: Final = ("copying", "switching", "settled")

@@ -17,7 +17,7 @@ from sadik.metrics.children import CounterChild as CounterChild
 from sadik.metrics.children import GaugeChild as GaugeChild
 from sadik.metrics.children import HistogramChild as HistogramChild
 
-CHILDREN_MAX: Final = 1024
+CHILDREN_MAX: Final = 2048
 """Combinations of label values per instrument: a label that follows user input is a bug that must show before
 memory is gone.
 """
