@@ -9,12 +9,11 @@ from __future__ import annotations
 from bisect import bisect_left
 from typing import Any
 
-import numpy as np
 import pytest
 from blake3 import blake3
 
+from benchmarks.ring_lookup import packed_lookup
 from sadik.hashing import Ring
-from sadik.kernels.native import digest
 
 pytestmark = pytest.mark.benchmark(group="1. ring lookup in sorted tokens: 1,000 keys")
 
@@ -29,17 +28,7 @@ def ring() -> Ring:
 
 
 def test_sadik(benchmark: Any, ring: Ring) -> None:
-    data = b"".join(KEYS)
-    lengths = np.full(COUNT, len(KEYS[0]), np.int64)
-    starts = np.arange(COUNT, dtype=np.int64) * len(KEYS[0])
-    digests, tokens = bytearray(16 * COUNT), bytearray(8 * COUNT)
-    lists = np.empty((COUNT, N), dtype=np.uint32)
-
-    def look_up() -> None:
-        digest.digest_many(COUNT, data, starts, lengths, digests)
-        digest.tokens(COUNT, digests, tokens)
-        ring.kernel.preference_many(COUNT, tokens, N, lists)
-
+    look_up, lists = packed_lookup(ring, KEYS, N)
     benchmark(look_up)
     assert lists.tolist() == plain_lists(ring.tokens.tolist(), ring.owners.tolist())
 

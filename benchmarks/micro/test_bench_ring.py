@@ -9,14 +9,13 @@ Not measured: making the packed keys (the protocol parsers do), sending anything
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any
 
 import numpy as np
 import pytest
 
+from benchmarks.ring_lookup import packed_lookup
 from sadik.hashing import Node, RandomTokens, Ring
-from sadik.kernels.native import digest
 from sadik.kernels.native import ring as native
 from sadik.kernels.reference import ring as reference
 
@@ -34,25 +33,9 @@ def arrays(ring: Ring, zones: int) -> tuple[Any, ...]:
     return ring.tokens, ring.owners, hosts, hosts % zones
 
 
-def lookup(ring: Ring) -> tuple[Callable[[], None], Any]:
-    """Packed keys to preference lists, as the data path does it: three calls for the batch."""
-    data = b"".join(KEYS)
-    lengths = np.full(COUNT, len(KEYS[0]), np.int64)
-    starts = np.arange(COUNT, dtype=np.int64) * len(KEYS[0])
-    digests, tokens = bytearray(16 * COUNT), bytearray(8 * COUNT)
-    lists = np.empty((COUNT, N), dtype=np.uint32)
-
-    def run() -> None:
-        digest.digest_many(COUNT, data, starts, lengths, digests)
-        digest.tokens(COUNT, digests, tokens)
-        ring.kernel.preference_many(COUNT, tokens, N, lists)
-
-    return run, lists
-
-
 @ZONES
 def test_keys_to_lists(benchmark: Any, zones: int) -> None:
-    run, lists = lookup(make(zones))
+    run, lists = packed_lookup(make(zones), KEYS, N)
     benchmark(run)
     benchmark.extra_info["checksum"] = int(lists.astype(np.uint64).sum())
 

@@ -378,9 +378,14 @@ def check_partitions(partitions: int) -> None:
         raise InvalidRequest(f"partitions must be a power of two, 1 to 16384, not {partitions}")
 
 
+def encode(record: BirthRecord) -> bytes:
+    """The content of the record's file."""
+    return msgspec.json.format(msgspec.json.encode(record), indent=2) + b"\n"
+
+
 def write(files: Files, directory: str, record: BirthRecord) -> None:
     """Write the record into a directory, durably. Raises StorageFull, OSError."""
-    data = msgspec.json.format(msgspec.json.encode(record), indent=2) + b"\n"
+    data = encode(record)
     try:
         replace_file(files, directory, FILE_NAME, data)
     except OSError as error:

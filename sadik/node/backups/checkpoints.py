@@ -27,6 +27,7 @@ from sadik.node.background import computed
 from sadik.node.backups import copies
 from sadik.node.birth import FILE_NAME as BIRTH
 from sadik.node.birth import FROM_BACKUP, BirthRecord
+from sadik.node.birth import encode as encode_birth
 from sadik.node.pace import Pace
 from sadik.storage.checkpoint import Checkpoint, CheckpointFile
 from sadik.storage.engine import Engine
@@ -171,7 +172,7 @@ class Checkpoints:
                 # The copy is a data directory of the log engine.
                 record = msgspec.structs.replace(self._birth, engine="log", is_copied=False)
                 try:
-                    self._fill(held, *made, {BIRTH: msgspec.json.format(msgspec.json.encode(record)) + b"\n"})
+                    self._fill(held, *made, {BIRTH: encode_birth(record)})
                 except OSError as error:
                     raise StorageError(f"this node's files cannot be read: {error}") from error
         return held.document(checkpoint)
