@@ -111,7 +111,7 @@ class Held(NamedTuple):
 
     @property
     def is_pending(self) -> bool:
-        """Whether the node still copies its engine into a log."""
+        """True while the node copies its engine's data into the log format. No file is ready yet."""
         return bool(self.document.get("pending"))
 
     def wait(self) -> None:

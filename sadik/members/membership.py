@@ -410,7 +410,7 @@ class Members:
         return f"node {node} needs a newer version of Sadik, because it cannot read {what}"
 
     def _cannot_read(self, level: int) -> bool:
-        """Whether a node of a feature level cannot read the layout or the members."""
+        """True if the cluster uses a transport or placement that nodes of this feature level lack."""
         if level < TRANSPORTS_LEVEL and self._table.other_transport():
             return True
         return level < PLACEMENTS_LEVEL and self.state.other_placement is not None

@@ -199,7 +199,7 @@ def first_layout(
     replicas: int = REPLICAS_DEFAULT,
     placement: Placement = BALANCED,
 ) -> Layout:
-    """The layout of a new cluster of these nodes. Raises InvalidRequest as ``next_layout``."""
+    """Make the first layout of a cluster. Raises InvalidRequest if ``next_layout`` refuses the nodes."""
     joins = [Change("join", node.node, node.capacity, node.host, node.zone) for node in nodes]
     return next_layout(replace(Layout.empty(partitions, replicas), placement=placement), joins)
 

@@ -59,7 +59,7 @@ class Suspicion:
 
 @dataclass(slots=True)
 class MemberSeen:
-    """What ``by`` knew of a member when it looked at it."""
+    """The state of the member ``node``, as the node ``by`` saw it at ``at_ms``."""
 
     by: str
     node: str

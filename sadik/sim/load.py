@@ -39,7 +39,7 @@ _TICK_S: Final = 0.001
 """Of the clocks by which nodes order writes."""
 _FILL_KEYS: Final = 200
 _RESERVE: Final = 2
-"""A pool begins with so many clients for each request that is due while one of them connects."""
+"""A new pool has this many clients, times the requests that arrive while one connection opens."""
 _SPARES_MAX: Final = 2000
 _NEVER: Final = float("inf")
 
@@ -305,7 +305,7 @@ class Client:
         return self._addresses[0]
 
     def twin(self) -> Client:
-        """The same client with connections of its own, which are not open yet. Both have one policy."""
+        """Copy this client. The copy shares its policy, and has no connections yet."""
         twin = copy(self)
         twin._addresses, twin._connections = list(self._addresses), {}
         twin._journal = None if self._journal is None else self._journal.another()

@@ -296,7 +296,7 @@ def kind_name(kind: int) -> str:
 
 
 def fault_words(kind: FaultKind, nodes: Sequence[str], others: Sequence[str] = (), detail: str = "") -> str:
-    """What a fault does, with the fields of ``history.Fault``."""
+    """Describe a fault in words. The arguments are the fields of ``history.Fault``."""
     who, whom = " ".join(nodes), " ".join(others)
     match kind:
         case "split":

@@ -21,7 +21,7 @@ _NAME: Final = re.compile(rf"(?!{HINTS}$|process-\d+$)[a-z][a-z0-9_-]{{0,63}}")
 
 @dataclass(frozen=True, slots=True)
 class EngineSetup:
-    """What a node tells an engine that it opens.
+    """The arguments with which a node opens an engine.
 
     Attributes:
         name: The name of the engine's entry point.

@@ -70,7 +70,7 @@ class KeyValueEngine(RecordEngine):
         super().__init__()
         self._corrupt: dict[bytes, int] = {}
 
-    # What an engine gives.
+    # A subclass implements these six methods.
 
     @abstractmethod
     def connect(self, directory: str) -> None:
@@ -103,7 +103,7 @@ class KeyValueEngine(RecordEngine):
     def disconnect(self) -> None:
         """Close the store."""
 
-    # What follows from it.
+    # The rest of the engine's interface is built on them.
 
     @classmethod
     def open_for(cls, setup: EngineSetup) -> Self:

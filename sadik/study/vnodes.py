@@ -189,7 +189,7 @@ def _sizes(vary: Sequence[str]) -> list[Size]:
 
 
 def _title(size: Size, sizes: Sequence[Size]) -> str:
-    """The number of nodes, and whatever else tells the clusters apart."""
+    """The title of a cluster's panel. It names partitions and sites only if the study varies them."""
     fields = zip(size, Size._fields, zip(*sizes, strict=True), strict=True)
     return ", ".join(
         f"{value:,} {name}" for value, name, every in fields if name == "nodes" or len(set(every)) > 1

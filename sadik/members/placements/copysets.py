@@ -29,7 +29,7 @@ SETS_MAX: Final = 4096
 _FINER_MAX: Final = 4
 """There are up to so many times more sets, if the smallest node would otherwise be in none."""
 _CANDIDATES: Final = 16
-"""So many of the fullest sets may give a partition to so many of the emptiest, in one step."""
+"""Each step moves one partition. It considers this many of the fullest sets, and of the emptiest."""
 _INERTIA: Final = 16
 """A set's distance from the mean size counts so many times less than a node's distance from its share.
 Without it the last percent of balance would change all sizes, and so move much data."""

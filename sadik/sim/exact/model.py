@@ -55,7 +55,7 @@ def keys_of(words: Sequence[str]) -> list[str]:
 
 
 def knows(command: str) -> bool:
-    """Whether ``run`` gives the reply of a server to this command, whatever other such commands have done."""
+    """True if the model covers this command, so ``run`` predicts the reply of a real node."""
     return _FORMS.fullmatch(command) is not None
 
 

@@ -368,7 +368,7 @@ class EngineSuite:
         assert len(engine.scan(b"", LAST, 3000, space=1)) == 3000 - len(few)
 
     def test_scan_of_big_values_ends_early(self, engine: Engine) -> None:
-        """A page of keys must not be a page of gigabytes; whoever walks goes on from its last key."""
+        """A scan stops at its limit of bytes, so a page stays small. The next scan goes on from there."""
         keys = in_order(range(12))
         engine.put_many([(key, key[:3], bytes(1000)) for key in keys])
         page = engine.scan(b"", LAST, 100, 2500)
