@@ -413,7 +413,8 @@ class Collector:
     ) -> bytes:
         old = stamp_at(max(0, now_ms - self._horizon_ms))
         past = old if by_age else self._vnodes.horizon
-        oldest = min(old, past)
+        aged = min(old, past)
+        oldest, past = max(aged, self._vnodes.proven), max(past, self._vnodes.proven)
         own = key_bytes(name)
         if own < len(name):
             return reduction.reduce_element(
@@ -433,6 +434,7 @@ class Collector:
                 now_ms=now_ms,
                 tombstone_horizon=oldest,
                 entry_horizon=past,
+                fold_horizon=aged,
             )
             if versions.stamp_max(left) < oldest and typed.look(left, bucket.floor, now_ms).kind:
                 return left if self._vnodes.may_have_elements(bucket, name) else b""

@@ -27,9 +27,13 @@ def reduce_key(
     now_ms: int,
     tombstone_horizon: int,
     entry_horizon: int,
+    fold_horizon: int | None = None,
 ) -> bytes:
-    """Reduce the set of a key that is, or was, a counter or a collection; arguments as for
-    ``collection.collect``.
+    """Reduce the set of a key that is, or was, a counter or a collection.
+
+    Args:
+        fold_horizon: Series that ended ten days before it are folded; by default ``tombstone_horizon``.
+        floor, tombstone_horizon, entry_horizon: As for ``collection.collect``.
     """
     view = typed.look(stored, floor, now_ms)
     heads = [value for value in values if value.kind == typed.HEAD and value.stamp > floor]
@@ -64,7 +68,8 @@ def reduce_key(
             # Another head has ended the collection. The newest head alone would bring the collection back.
             kept = {*heads, *sorted(plain, key=_age)[-1:]}
     totals = _counted(values, view.bottom)
-    upto = max(0, tombstone_horizon - _QUIET) // _FOLD_STEP * _FOLD_STEP
+    fold_horizon = tombstone_horizon if fold_horizon is None else fold_horizon
+    upto = max(0, fold_horizon - _QUIET) // _FOLD_STEP * _FOLD_STEP
     ended = [value for value in totals if value.stamp <= upto]
     newest_ended = max((value.stamp for value in ended if value.actor != typed.FOLD), default=0)
     if newest_ended:

@@ -42,6 +42,7 @@ class Vnodes(Store):
 
     Attributes:
         horizon: No other node can hold a value below this stamp that this node lacks.
+        proven: Every replica durably has every write below this stamp, and no older copy can arrive.
         marks: Tell WATCH whether a key has changed.
         before_leaving: Awaited before keys are removed because other nodes have them now. It gets their
             digests, and a function that gives the items of some of them.
@@ -64,6 +65,7 @@ class Vnodes(Store):
         limits = read_bytes_max, value_bytes_max, clock_offset_max_ms, collections_bytes_max
         super().__init__(engine, buckets, hybrid, entropy, *limits)
         self.horizon = horizon
+        self.proven = 0
         self.clock = clock
         self.before_leaving: Leaving = _leave
         self.marks = Marks(self.member_index, self.actor)
