@@ -87,6 +87,8 @@ EVENT_LOOP_FILES = (
     "node/exact/giving_back.py",
     "node/exact/restoring.py",
     "node/exact/service.py",
+    "node/forgetting/leader.py",
+    "node/forgetting/participant.py",
     "node/moves/copy_source.py",
     "node/moves/copying.py",
     "node/moves/moves.py",

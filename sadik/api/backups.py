@@ -39,6 +39,8 @@ def backups_of(node: Node, resp: RespServer, files: Files, entropy: Entropy, wor
         pace=Pace(node.admission),
         writing=node.coordinator.pauses.writing,
         exact=node.coordinator.exact_records,
+        proofs=node.proofs,
+        cluster_id=node.birth.cluster_id,
     )
     limit = node.config.limits.value_bytes_max
     lines = Lines(node.coordinator, resp.values, resp.run, resp.find_refused, node.clock, limit)

@@ -15,8 +15,10 @@ import msgspec
 
 from sadik.decoding import DECODE_ERRORS
 from sadik.env.files import Files
-from sadik.errors import DirectoryLocked, WrongFormat
+from sadik.errors import CorruptRecord, DirectoryLocked, WrongFormat
+from sadik.members.persistence import ALIVE
 from sadik.node import birth, process_directories
+from sadik.storage.engine import Engine
 from sadik.storage.manifest import MANIFEST_FILE
 from sadik.storage.segment_file import replace_file
 
@@ -137,6 +139,23 @@ def copies_in(files: Files, directory: str) -> list[str]:
     if lost := [place for place in places if not files.exists(f"{place}/{birth.FILE_NAME}")]:
         raise WrongFormat(f"{lost[0]} is missing or empty, and holds a part of this node's data")
     return places
+
+
+def origin_of(files: Files, directory: str, log: Engine) -> tuple[str, int]:
+    """The id of the cluster and the Unix time of a backup, or of a data directory with this log.
+
+    A damaged birth record gives no id, and a damaged log gives the time 0.
+    """
+    if files.exists(f"{directory}/{FILE_NAME}"):
+        record = read_record(files, directory)
+        return record.cluster_id, record.began_ms
+    cluster_id, made_ms = "", 0
+    with suppress(*DECODE_ERRORS):
+        data = read_file(files, f"{directory}/{birth.FILE_NAME}")
+        cluster_id = msgspec.json.decode(data, type=birth.BirthRecord).cluster_id
+    with suppress(CorruptRecord):
+        made_ms = int.from_bytes(birth.kept_in(log).get(ALIVE, b""), "big")
+    return cluster_id, made_ms
 
 
 def check_unused(files: Files, directory: str) -> None:

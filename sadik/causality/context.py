@@ -18,6 +18,9 @@ The bytes, little-endian, before they become url-safe base64 without padding (pi
 No entries and no floor, no context: the empty text covers nothing. The floor tells a reader that what it has
 seen is gone for good, and not just here. A write covers the entries alone, but its own event lies above the
 floor, wherever it is coordinated.
+
+A floor whose 16 bits of logic are all 1 is no flush, and hides nothing. It says that all replicas have had
+the events up to it, and may have forgotten them.
 """
 
 from __future__ import annotations
@@ -31,6 +34,7 @@ from blake3 import blake3
 from sadik.arguments import several
 from sadik.causality.vclock import VectorClock, clock_of_entries
 from sadik.errors import InvalidContext, InvalidRequest
+from sadik.ids import STAMP_LOGIC_BITS
 from sadik.kernels import versions
 
 VERSION: Final = 1
@@ -53,6 +57,11 @@ KEY_PURPOSE: Final = "sadik 2025 causal context v1"
 
 TO_STANDARD: Final = bytes.maketrans(b"-_", b"+/")
 TO_URL_SAFE: Final = bytes.maketrans(b"+/", b"-_")
+
+
+def is_flush(floor: int) -> bool:
+    """Whether the floor of a context stands for a flush, and not for forgotten deletes."""
+    return bool((floor + 1) % (1 << STAMP_LOGIC_BITS))
 
 
 def context_key(cluster_id: str) -> bytes:

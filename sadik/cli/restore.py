@@ -16,7 +16,7 @@ from rich.progress import BarColumn, Progress, TaskProgressColumn, TextColumn, T
 
 from sadik.api.http.bodies import decode_properties, properties_document
 from sadik.api.http.paths import escape
-from sadik.backup.directory import LOGS, copies_in
+from sadik.backup.directory import LOGS, copies_in, origin_of
 from sadik.backup.merging import Merged, hinted_packets
 from sadik.backup.originals import opened
 from sadik.backup.verification import Finding, damages_of
@@ -40,6 +40,8 @@ _PATIENCE_S: Final = 60.0
 _PAUSE_S: Final = 0.5
 _LOOK_S: Final = 0.1
 _REASONS_SHOWN: Final = 8
+_WITHOUT_ORIGIN: Final = "no parameters"
+"""The refusal of a query by a node of an earlier version. Its cluster forgets deletes by age only."""
 _JSON: Final = {"Content-Type": "application/json"}
 _BYTES: Final = {"Content-Type": "application/octet-stream"}
 
@@ -49,15 +51,19 @@ class Restore:
     """One run.
 
     Attributes:
-        sets: Keys and elements that the cluster has merged.
-        hidden: Those of them whose bucket was flushed after they were written.
+        origin: The cluster and the time of the backup, as a query. Without it the cluster takes all records.
+        sets: Keys and elements that the cluster has got.
+        outdated: Records that the cluster has left out, because it has them or has deleted them.
+        hidden: Records whose bucket was flushed after they were written.
         kept: Keys of exact buckets that the cluster has with another value.
         refused: Records that it has not taken, for ``reasons``.
         failure: Why it was given up.
     """
 
     remotes: list[Remote]
+    origin: dict[str, object] | None = None
     sets: int = 0
+    outdated: int = 0
     hidden: int = 0
     kept: int = 0
     refused: int = 0
@@ -71,7 +77,7 @@ class Restore:
             is_exact: The packets are of exact buckets. Each waits for the one before it.
         """
         queue = asyncio.Semaphore(1 if is_exact else _AT_ONCE * len(self.remotes))
-        query = {"exact": 1} if is_exact else None
+        query: dict[str, object] | None = {"exact": 1} if is_exact else self.origin
         turns = cycle(range(len(self.remotes)))
         async with asyncio.TaskGroup() as group:
             for _, packet in packets:
@@ -84,7 +90,7 @@ class Restore:
         if self.failure is not None:
             raise self.failure
 
-    async def _send_one(self, packet: bytes, first: int, query: dict[str, int] | None) -> None:
+    async def _send_one(self, packet: bytes, first: int, query: dict[str, object] | None) -> None:
         """Send a packet until a node takes it: what was merged before is merged again to the same."""
         clock = SystemClock()
         began_ns, turn = clock.monotonic_ns(), first
@@ -97,6 +103,9 @@ class Restore:
                 self._count(remote.parsed(answer))
                 return
             except RemoteError as error:
+                if query and query is self.origin and _WITHOUT_ORIGIN in str(error):
+                    query = None
+                    continue
                 is_over = clock.monotonic_ns() - began_ns > _PATIENCE_S * 1e9
                 if 400 <= error.status < 500 or is_over:
                     self.failure = self.failure or error
@@ -108,14 +117,21 @@ class Restore:
         self.sets += document["keys"]
         self.hidden += document["hidden"]
         self.refused += document["refused"]
+        self.outdated += document.get("outdated", 0)
         self.kept += document.get("kept", 0)
         self.reasons = list(dict.fromkeys([*self.reasons, *document["reasons"]]))[:_REASONS_SHOWN]
 
 
 @click.command(cls=Asking, short_help="Merge a backup into the cluster.")
 @click.argument("directory", metavar="DIR", type=Backup())
+@click.option(
+    "--all",
+    "takes_all",
+    is_flag=True,
+    help="Also merge old records that the cluster may have deleted. Deleted keys may come back.",
+)
 @click.pass_obj
-def restore(session: Session, directory: str) -> int:
+def restore(session: Session, directory: str, takes_all: bool = False) -> int:
     """Merge the backup DIR into the cluster, while clients use it.
 
     DIR may also be the data directory of a stopped node. The cluster may have more, fewer or other nodes than
@@ -147,7 +163,8 @@ def restore(session: Session, directory: str) -> int:
             raise WrongFormat(f"nothing in {directory} can be read")
         merged = Merged(engines)
         afterwards = set_buckets(session, merged.buckets)
-        run = Restore(remotes)
+        cluster_id, made_ms = origin_of(SystemFiles(), directory, engines[0])
+        run = Restore(remotes, None if takes_all else {"cluster_id": cluster_id, "made_ms": made_ms})
         columns = [TextColumn("restoring"), BarColumn(), TaskProgressColumn(), TimeRemainingColumn()]
         console = people(stderr=True)
         hidden = session.as_json or not console.is_terminal
@@ -167,6 +184,7 @@ def restore(session: Session, directory: str) -> int:
     unreadable = len(merged.unreadable | exact.unreadable)
     document = {
         "records": run.sets,
+        "outdated": run.outdated,
         "hidden": run.hidden,
         "kept": run.kept,
         "refused": run.refused,
@@ -175,7 +193,13 @@ def restore(session: Session, directory: str) -> int:
         "gaps": gaps,
         "damages": [damage._asdict() for damage in damages],
     }
-    session.show(document, f"{tables.counted(run.sets, 'record')} merged")
+    session.show(document, f"{tables.counted(run.sets - run.outdated, 'record')} merged")
+    if run.outdated:
+        what = tables.counted(run.outdated, "old record")
+        session.note(
+            f"{what} left out: the cluster has them, or has deleted them. If it has lost them, use --all",
+            "yellow",
+        )
     if run.hidden:
         what = tables.counted(run.hidden, "record")
         session.note(

@@ -6,7 +6,8 @@ is opaque, and of this form only one version is looked into. A context of a form
 and is taken as it is.
 
 A flush ends what is not above its stamp, the *floor*, which contexts tell: a read that does not show that
-falls short of nothing, and one that has not heard of the flush does.
+falls short of nothing, and one that has not heard of the flush does. The floor also rises when the cluster
+forgets deletes. A read need not have heard of that.
 
 Two cases where a context reaches less far and yet nothing is missing. A node that is alone in its cluster
 forgets entries of its former runs at once, as nobody else can hold what they cover: there a session does not
@@ -108,6 +109,8 @@ def covers(context: bytes, seen: Seen) -> bool:
     entries, floor = known
     # A full context may have left out the oldest.
     oldest = min(entries.values()) if len(entries) >= format_.ENTRIES_MAX else 0
+    if not format_.is_flush(seen.floor):
+        floor = max(floor, seen.floor)
     return floor >= seen.floor and all(
         entries.get(actor, 0) >= stamp or stamp <= floor or (actor not in entries and stamp < oldest)
         for actor, stamp in seen.entries.items()

@@ -25,7 +25,7 @@ from sadik.kernels.buffers import Buffer
 PROTOCOL_VERSION: Final = 3
 """In every header. Nodes of different versions refuse each other's first frame, and say so in their logs."""
 
-LEVEL: Final = 6
+LEVEL: Final = 7
 """Feature level of this version, told by gossip. Nodes of one protocol version work together whatever levels
 they have: what came with a level is used once all of them have it (``Members.check_level``).
 
@@ -36,6 +36,7 @@ they have: what came with a level is used once all of them have it (``Members.ch
     4   any commands in order in one CALLS; MULTI as one step; marks of watched keys; HTTP's writes in CALLS
     5   pauses and conversions of buckets; the properties together and updates=one
     6   other placements than balanced; the property resolver; addresses with the scheme of a transport
+    7   proofs that deletes may be forgotten; the property evict
 """
 
 DATA: Final = 0
@@ -138,6 +139,8 @@ class Kind(IntEnum):
     """Merkle comparison (``node/repair/exchange_messages.py``)."""
     COPY = 65
     """Asks for all version sets of some partitions, page by page (``node/moves/copy_messages.py``)."""
+    PROOF = 66
+    """A step of the proof that deletes may be forgotten (``node/forgetting/messages.py``)."""
 
     LISTEN = 80
     """The sender has subscribers of channels and wants what is published (``api/resp/pubsub.py``)."""

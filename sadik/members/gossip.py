@@ -24,6 +24,7 @@ from typing import NamedTuple, Protocol
 from sadik.comms.messages import LEVEL, Packed, Unsigned, decoded, encode
 from sadik.errors import ProtocolError, StorageError, Unavailable
 from sadik.ids import NodeId
+from sadik.members.proof_record import ToldProofs
 from sadik.members.summary import RECORDS_MAX, Summary
 
 
@@ -65,6 +66,7 @@ class GossipMessage(Packed, frozen=True):
         slots: Slots of those that seem to differ.
         level: The sender's ``LEVEL``.
         wall_ms, is_unfit: As ``Health.told``; 0 from a node that does not say.
+        proofs: ``ProofRecord.told``.
     """
 
     unused: dict[str, bytes]
@@ -74,6 +76,7 @@ class GossipMessage(Packed, frozen=True):
     level: Unsigned = 0
     wall_ms: Unsigned = 0
     is_unfit: bool = False
+    proofs: ToldProofs | None = None
 
 
 class Learned(NamedTuple):
@@ -84,7 +87,7 @@ class Learned(NamedTuple):
         rejected: Exports that could not be merged, with the reasons.
         agrees: The sender knows everything that this node knows, and the other way round.
         is_news: Something has changed here, or there since the sender's last message.
-        wall_ms, is_unfit: As the message tells them.
+        wall_ms, is_unfit, proofs: As the message tells them.
     """
 
     changed: tuple[str, ...]
@@ -93,6 +96,7 @@ class Learned(NamedTuple):
     is_news: bool
     wall_ms: int
     is_unfit: bool
+    proofs: ToldProofs | None = None
 
 
 @dataclass(slots=True)
@@ -129,7 +133,9 @@ class Gossip:
         """Begin anew with a node: it is another run, which may have lost what it was told."""
         self._known.pop(node, None)
 
-    def message(self, node: NodeId, wall_ms: int = 0, is_unfit: bool = False) -> bytes:
+    def message(
+        self, node: NodeId, wall_ms: int = 0, is_unfit: bool = False, proofs: ToldProofs | None = None
+    ) -> bytes:
         """Encode a request or reply, with what the node seems to lack."""
         known = self._known.setdefault(node, _Known())
         exports, slots = {}, {}
@@ -145,7 +151,7 @@ class Gossip:
                 slots[name] = summary.slots()
             known.told[name] = summary.number
         sums = {item.name: item.summary.digest() for item in self._shared}
-        return encode(GossipMessage({}, exports, sums, slots, LEVEL, wall_ms, is_unfit))
+        return encode(GossipMessage({}, exports, sums, slots, LEVEL, wall_ms, is_unfit, proofs))
 
     def learn(self, node: NodeId, message: bytes) -> Learned:
         """Merge a message of another node.
@@ -172,9 +178,8 @@ class Gossip:
         for item in self._shared:
             if item not in differing:
                 known.told[item.name] = item.summary.number
-        return Learned(
-            tuple(changed), tuple(rejected), not differing, is_news, received.wall_ms, received.is_unfit
-        )
+        told = received.wall_ms, received.is_unfit, received.proofs
+        return Learned(tuple(changed), tuple(rejected), not differing, is_news, *told)
 
     def check_level(self, nodes: Iterable[NodeId], level: int, what: str) -> None:
         """Raise ``Unavailable`` unless some nodes have a feature level (``messages.LEVEL``).

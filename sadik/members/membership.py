@@ -51,6 +51,7 @@ from sadik.members.own_address import TRANSPORTS_LEVEL, OwnAddress
 from sadik.members.own_record import OwnRecord, admission
 from sadik.members.persistence import ALIVE, Persistence
 from sadik.members.plan import Plan
+from sadik.members.proof_record import OLD_COPY, ProofRecord, ToldProofs
 from sadik.members.staging import PLACEMENTS_LEVEL, Change, LayoutState
 from sadik.members.state import Member, as_document, presence, refusal
 from sadik.members.statistics import MembersStatistics
@@ -90,6 +91,7 @@ class Members:
         state: The layout and staged changes. Read only: changes go through the methods here.
         commits: Changes the layout.
         health: Clocks of the nodes, and who coordinates no writes.
+        proofs: The proofs by which deletes are forgotten.
         reports: Who acts by which step of the layout.
         view: The current view.
         on_fault: Called once when there is a ``fault``, with it.
@@ -131,6 +133,7 @@ class Members:
         self.state: LayoutState = open_layout(facts, stored or told or {})
         self.reports = Reports()
         self.health = Health(clock)
+        self.proofs = ProofRecord(stored, store, is_founder=facts.founder)
         self._gossip = Gossip([self._table, self.state, self.reports, *shared])
         self._kept = Persistence(self._table, self.state, stored, store)
         self._alive_stored_ms: int | None = None
@@ -448,7 +451,7 @@ class Members:
             raise InvalidRequest(f"node {sender} is not a member here")
         self._counts["bytes_in"] += len(payload)
         self._learn(sender, payload)
-        reply = self._gossip.message(sender, *self.health.told())
+        reply = self._message(sender)
         self._counts["bytes_out"] += len(reply)
         return reply
 
@@ -547,11 +550,28 @@ class Members:
         return True
 
     async def _call(self, node: NodeId, timeout_ms: int) -> Learned:
-        message, asked_ns = self._gossip.message(node, *self.health.told()), self._clock.monotonic_ns()
+        message, asked_ns = self._message(node), self._clock.monotonic_ns()
         self._counts["bytes_out"] += len(message)
         reply = await self._peers.call(node, Kind.GOSSIP, message, timeout_ms=timeout_ms)
         self._counts["bytes_in"] += len(reply)
         return self._learn(node, reply, asked_ns)
+
+    def _message(self, node: NodeId) -> bytes:
+        return self._gossip.message(node, *self.health.told(), self.proofs.told())
+
+    def _refuse_old_copy(self, node: NodeId, told: ToldProofs) -> None:
+        """Raise InvalidRequest if this node or the other one runs on an old copy of its directory.
+
+        Their gossip then fails, so neither counts the other as up.
+        """
+        was_new = self.proofs.recorded is None
+        if not self.proofs.hear(told):
+            self._note_fault(partial(self._own.fail, OLD_COPY))
+            raise InvalidRequest(f"node {self.me} runs on an old copy of its data directory")
+        if was_new:
+            self._store_changes()
+        if told.recorded < self.proofs.forgotten:
+            raise InvalidRequest(f"node {node} runs on an old copy of its data directory")
 
     def _learn(self, node: NodeId, message: bytes, asked_ns: int | None = None) -> Learned:
         learned = self._gossip.learn(node, message)
@@ -564,6 +584,8 @@ class Members:
                 self._outdated[node] = identity.actor
                 log.warning("%s", self._why_outdated(identity), extra={"subject": node})
             raise InvalidRequest(self._why_outdated(identity))
+        if learned.proofs is not None:
+            self._refuse_old_copy(node, learned.proofs)
         self.health.note(node, learned.wall_ms, learned.is_unfit, asked_ns)
         self._met_ns = self._clock.monotonic_ns()
         if learned.rejected:
@@ -645,6 +667,8 @@ class Members:
         """Store changed members and layout; after an error of the disk the next round tries again."""
         now_ms = self._clock.wall_ms()
         try:
+            # This comes first: other values without it are a directory of an earlier version.
+            self.proofs.save()
             last_ms = self._alive_stored_ms
             if last_ms is None or abs(now_ms - last_ms) >= ALIVE_INTERVAL_MS:
                 self._store(ALIVE, encode_alive(now_ms))

@@ -2,6 +2,8 @@
 
 Open: lock the directory, check the birth record, open the engines, load the buckets, draw an actor. Start:
 links, membership, requests, background work. Everything from outside (clock, files, ...) is an argument.
+
+Over 600 lines, because all parts are connected in one place.
 """
 
 from __future__ import annotations
@@ -46,6 +48,9 @@ from sadik.node.birth import (
 from sadik.node.buckets import BucketRegistry
 from sadik.node.collection import Collector, Horizon
 from sadik.node.coordinator.coordinator import Coordinator
+from sadik.node.forgetting.doubted_keys import end_doubt
+from sadik.node.forgetting.leader import ProofLeader
+from sadik.node.forgetting.participant import ProofParticipant
 from sadik.node.handing_over import HandOver
 from sadik.node.instruments import CoordinatorInstruments
 from sadik.node.items import Item
@@ -313,6 +318,7 @@ class Node:
             store=self._store,
         )
         self.moves.lacks_exact = self.coordinator.exact.lacks
+        self._connect_proofs()
         self.administration = Administration(
             overview=Overview(
                 members=self.members,
@@ -333,6 +339,24 @@ class Node:
         self.members.subscribe(self._on_view)
         self.peers.watch(lambda identity: None, self._on_link_down)
         self._on_view(self.members.view)
+
+    def _connect_proofs(self) -> None:
+        record = self.members.proofs
+        self.proofs = ProofParticipant(
+            members=self.members,
+            peers=self.peers,
+            vnodes=self.vnodes,
+            hints=self.hints,
+            exchange=self.exchange,
+            moves=self.moves,
+            under_way=self.coordinator.batches.quorums.flying,
+            has_cleared=lambda since_ms: True,
+            sync=self._sync_all,
+        )
+        self.proof_leader = ProofLeader(self.members, self.proofs, self.config.limits.clock_offset_max_ms)
+        self.moves.on_loss = self.proofs.note_loss
+        self.exchange.end_doubt = partial(end_doubt, self.vnodes, record, self.proofs, Pace(self.admission))
+        self.coordinator.forgotten = lambda: record.forgotten.stamp
 
     @classmethod
     def open(
@@ -412,6 +436,8 @@ class Node:
             if not in_memory and files.exists(mark := f"{config.data_directory}/{FROM_BACKUP}"):
                 # The mark goes only when the disk has the new lives.
                 node.coordinator.exact.begin_anew()
+                node.proofs.note_loss()
+                node.members.proofs.save()
                 engine.sync()
                 files.remove(mark)
                 files.sync_directory(config.data_directory)
@@ -463,9 +489,12 @@ class Node:
             # The layout that the seed has told is in memory only. If it has this node, its disk was lost.
             self.sync.sync_soon()
             self.exchange.is_empty = self.members.view.me >= 0
+            if self.exchange.is_empty:
+                self.proofs.note_loss()
         self.replay.start()
         self.exchange.start()
         self.moves.start()
+        self.proof_leader.start()
         self._started = True
         self.coordinator.start()
 
@@ -499,6 +528,7 @@ class Node:
                 self.replay.stop,
                 self.exchange.stop,
                 self.moves.stop,
+                self.proof_leader.stop,
                 self.coordinator.exact.stop,
             ):
                 end.push_async_callback(stop)
@@ -523,6 +553,7 @@ class Node:
         self.coordinator.on_bucket(name)
 
     def _set_horizon(self) -> None:
+        self.proofs.check()
         view = self.members.view
         # Exchange skips nodes that hints wait for.
         waiting = not self.hints.waiting.isdisjoint(view.nodes)
@@ -563,6 +594,10 @@ class Node:
 
     async def _layout_kept(self) -> None:
         await self.sync.on_disk(self._layout_ticket)
+
+    async def _sync_all(self) -> None:
+        await self.sync.all_on_disk()
+        await self.hint_sync.all_on_disk()
 
     def collect(self) -> bool:
         """Run collection on one page of keys; True while there are more."""

@@ -192,6 +192,9 @@ class SimNode:
         finally:
             leftovers.close()
             self._trace.note("ended", self.name, self.failure)
+        if self.failure:
+            # The node has closed its engines, so they cannot be looked at.
+            self.serving = None
         self._gone(silent=False)
 
     def _open_engine(

@@ -126,6 +126,7 @@ class Plan:
         lost: Nodes, by number, that never come back when all else is healed.
         rearrangements: What operators change of the layout meanwhile.
         exact_steps: What further clients send to the exact bucket, if the shape has one.
+        proof_pause_s: The pause of proofs that deletes may be forgotten; 0 for that of real nodes.
     """
 
     seed: int
@@ -145,6 +146,7 @@ class Plan:
     lost: tuple[int, ...] = ()
     rearrangements: tuple[Rearrangement, ...] = ()
     exact_steps: tuple[ExactStep, ...] = ()
+    proof_pause_s: float = 0.0
 
 
 def encode_plan(plan: Plan) -> bytes:

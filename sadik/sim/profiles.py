@@ -67,6 +67,7 @@ class Profile:
         flaps: How often a split comes back between the same nodes.
         rots: How often the disk that rots does so.
         night_s: Latest second at which a night begins (``Plan.night_s``).
+        proof_pause_s: As in ``Plan``.
         rearrangements: The most changes of the layout that operators make.
         placements: Those that a cluster may begin with and change to; empty for the shape's alone.
         exact: Numbers of replicas that an exact bucket may have; empty for no exact bucket.
@@ -93,6 +94,7 @@ class Profile:
     flaps: int = 1
     rots: int = 1
     night_s: float = 0.0
+    proof_pause_s: float = 0.0
     rearrangements: int = 0
     placements: tuple[Placement, ...] = ()
     exact: tuple[int, ...] = ()
@@ -269,6 +271,16 @@ PROFILES: Final[dict[str, Profile]] = {
         night_s=20.0,
         horizons_ms=(6 * 3_600_000, 7 * 3_600_000, 24 * 3_600_000),
     ),
+    "proofs": Profile(
+        # Deletes are forgotten within seconds, between the faults.
+        faults=(*NETWORK, "crash", "pause", "power_cut", "wiped", "restored"),
+        shape=Shape(exchange_interval_ms=300),
+        nodes=(3, 3, 5),
+        workloads=("removals", "removals", "types", "queues"),
+        horizon_s=10.0,
+        proof_pause_s=0.2,
+        reaches=("delete forgotten",),
+    ),
     "quorums": Profile(
         # The bucket has quorums of its own, which do not always meet.
         faults=("split", "crash", "pause"),
@@ -444,6 +456,7 @@ def draw_plan(
         sessions=sessions,
         http=rng.choice((0, 0, 0, 1, 2)),
         night_s=rng.uniform(0.1, 1.0) * chosen.night_s,
+        proof_pause_s=chosen.proof_pause_s,
         rhythms=tuple(rng.choice(_RHYTHMS) for _ in range(machines)) if chosen.horizons_ms else (),
         lost=(unlucky,) if loses and shape.nodes >= _FOR_LOSSES else (),
     )

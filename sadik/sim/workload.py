@@ -101,6 +101,8 @@ CONTENTION: Final = Workload((("rmw", 8), ("forge", 1), ("read", 2)), keys=2)
 """Clients read, think and write the same key, so siblings come and go."""
 RECREATION: Final = Workload((("set", 3), ("rmw", 2), ("del", 2), ("delete", 3), ("read", 3)), keys=4)
 """Keys are deleted and made again."""
+REMOVALS: Final = Workload((("set", 3), ("rmw", 2), ("del", 3), ("delete", 2), ("read", 3)), keys=20)
+"""Deleted keys rest for long enough to be forgotten."""
 EXPIRY: Final = Workload(
     (("set", 3), ("rmw", 2), ("expire", 2), ("read", 3), ("get", 1)), keys=5, ttl_ms=(200, 3000), mortal=0.6
 )
@@ -173,10 +175,11 @@ WORKLOADS: Final[dict[str, Workload]] = {
     "types": TYPES,
     "counts": COUNTS,
     "queues": QUEUES,
+    "removals": REMOVALS,
 }
 USUAL: Final = tuple(
     name
     for name in WORKLOADS
-    if name not in ("claims", "wide", "overwrites", "flushes", "types", "counts", "queues")
+    if name not in ("claims", "wide", "overwrites", "flushes", "types", "counts", "queues", "removals")
 )
 """Those that a profile draws from unless it names some."""

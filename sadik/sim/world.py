@@ -14,6 +14,7 @@ from sadik.client.contexts import seen_by
 from sadik.comms.transport import Identity
 from sadik.ids import NodeId, stamp_ms
 from sadik.kernels import versions
+from sadik.members.proof_record import OLD_COPY
 from sadik.members.view import View
 from sadik.node import birth
 from sadik.node.repair.hint_records import Hint
@@ -115,7 +116,7 @@ class World:
             sync_s=plan.sync_s,
             with_http=plan.http > 0 or plan.shape.exact_n > 0,
         )
-        self.cluster.forgets = plan.night_s > 0
+        self.cluster.forgets = plan.night_s > 0 or plan.proof_pause_s > 0
         self._formed = disks is not None
         self._tried: set[str] = set()
         self._flushed_ms = 0
@@ -209,7 +210,7 @@ class World:
             ),
             # Within a night all of them grow old.
             hint_life_ms=0 if plan.night_s else shape.hint_age_ms,
-            forgets=plan.night_s > 0,
+            forgets=self.cluster.forgets,
             converge_within_ms=1000 * self._equal_s,
             agree_within_ms=1000 * READY_S,
             # Where packets may take a hundred times as long nobody can tell them from silence.
@@ -300,7 +301,8 @@ class World:
         last = self._nemesis.last_end.get(node.name)
         foreign = last is not None and last.kind == "copied"
         slept = self.plan.night_s > 0 and "this node was away" in node.failure
-        if node.failure.startswith("WrongFormat") and (foreign or slept):
+        is_old = node.failure == OLD_COPY and any(one.kind in ("restored", *ROT) for one in hurt)
+        if is_old or (node.failure.startswith("WrongFormat") and (foreign or slept)):
             self._adopt_empty_disk(node)
             return
         rotten = any(one.kind in ROT for one in hurt)
@@ -354,6 +356,8 @@ class World:
         now_ms = self.now_ms()
         self.history.add(run := Run(node.name, now_ms))
         self._runs[node.name] = run
+        if self.plan.proof_pause_s:
+            node.node.proof_leader.pause_s = self.plan.proof_pause_s
         self._watch(node)
         held = self._held.pop(node.name, None)
         fault = self._nemesis.last_end.pop(node.name, None)

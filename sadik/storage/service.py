@@ -106,6 +106,17 @@ class SyncService:
             return
         await result_of(partial(self.wait, ticket))
 
+    async def all_on_disk(self) -> None:
+        """Return once all earlier writes survive a power cut. Raises as ``on_disk``."""
+        # A sync that runs already may have begun before the last write.
+        for _ in range(1 if self._running is None else 2):
+            if self._running is None:
+                self._begin()
+            if self._running is not None:
+                await self._idle.wait()
+        if self._failed is not None:
+            raise self._failed
+
     async def stop(self) -> None:
         """Wait for the running sync; then make everything durable.
 

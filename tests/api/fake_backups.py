@@ -33,7 +33,7 @@ class FakeRestoring:
     def __init__(self, administration: FakeAdministration) -> None:
         self._fail = administration._fail
 
-    async def merge(self, packet: bytes) -> dict[str, Any]:
+    async def merge(self, packet: bytes, cluster_id: str = "", made_ms: int = 0) -> dict[str, Any]:
         self._fail()
         if packet != b"packet":
             raise InvalidRequest("this is no packet of version sets")

@@ -39,6 +39,8 @@ def restoring_at(one: Cluster, name: str) -> Restoring:
         sync=node.sync,
         pace=Pace(node.admission),
         exact=node.coordinator.exact_records,
+        proofs=node.proofs,
+        cluster_id=node.birth.cluster_id,
         writing=node.coordinator.pauses.writing,
     )
 

@@ -27,6 +27,7 @@ from tests.node import (
     test_time_passes,
 )
 from tests.node.exact import test_catching_up, test_copying, test_endings, test_last_copy, test_rare_states
+from tests.node.forgetting import test_proofs
 from tests.node.moves import test_moves_of_buckets
 from tests.sim import test_one_cluster, test_one_cluster_moves
 
@@ -43,6 +44,7 @@ _STORIES = {
         test_accounts_as_a_model,
         test_following_moved,
         test_quorum_sites,
+        test_proofs,
     )
     for name, value in vars(module).items()
     if name.startswith("test_")

@@ -10,9 +10,12 @@ from sadik.commands.call import Call
 from sadik.commands.command import Handler
 from sadik.kernels import batch as columns
 from sadik.kernels import replica, versions
-from sadik.node import collection, store
+from sadik.members.membership import Members
+from sadik.node import collection, node, store
 from sadik.node.collection import Horizon
+from sadik.node.forgetting.participant import ProofParticipant
 from sadik.node.moves.moves import Moves
+from sadik.node.repair.exchange_rounds import Exchanges
 from sadik.node.vnode import Vnodes
 from sadik.storage.engine import STORED, ReadBatch
 from tests.mutants.mutant import Shim, mutant, replaced, wrapped_handlers
@@ -135,6 +138,61 @@ def collection_uncovers_an_older_sibling() -> Iterator[None]:
         return versions.forget(left, entry_horizon)
 
     with replaced(collection, "collect", eager):
+        yield
+
+
+async def _done(*arguments: Any) -> str:
+    return ""
+
+
+@mutant("T1", claims=("test_no_delete_is_forgotten_before_a_comparison_on_request",))
+def a_proof_waits_for_no_exchange() -> Iterator[None]:
+    """A proof takes empty hints for equal replicas. A replica that got neither the delete nor a hint keeps
+    the value."""
+    with replaced(Exchanges, "hops", 0):
+        yield
+
+
+@mutant("T1", claims=("test_a_late_hint_brings_no_deleted_value_back",))
+def a_proof_waits_for_no_hints() -> Iterator[None]:
+    """A fallback delivers the old value after all replicas have forgotten its delete."""
+    with replaced(ProofParticipant, "_drain", _done):
+        yield
+
+
+@mutant("T1", claims=("test_a_power_cut_after_a_proof_brings_no_deleted_value_back",))
+def a_proof_waits_for_no_sync() -> Iterator[None]:
+    """A power cut takes the delete from one replica after the others have forgotten it."""
+    with replaced(node.Node, "_sync_all", _done):
+        yield
+
+
+@mutant(
+    "T1",
+    caught_by=("T1", "D3"),
+    profiles=("proofs",),
+    claims=("test_an_old_copy_of_a_disk_stays_out_unless_it_is_accepted",),
+)
+def an_old_copy_of_a_disk_is_let_in() -> Iterator[None]:
+    """A node starts on a copy from before a forgotten delete, and exchange spreads the value."""
+    with replaced(Members, "_refuse_old_copy", lambda *arguments: None):
+        yield
+
+
+@mutant(
+    "T1",
+    claims=(
+        "test_a_restore_brings_no_forgotten_delete_back",
+        "test_a_lost_segment_brings_no_deleted_value_back",
+    ),
+)
+def old_records_are_taken_for_lost_ones() -> Iterator[None]:
+    """A backup or a damaged log has a value whose delete is forgotten, and the cluster takes it back."""
+
+    async def none_is_outdated(*arguments: Any) -> Any:
+        return lambda item: False
+
+    with replaced(ProofParticipant, "outdated_since", none_is_outdated):
         yield
 
 

@@ -67,11 +67,7 @@ async def answer(backups: Backups | None, target: Target, method: str, body: byt
     if target.route is Route.LINES:
         return await _lines(backups.lines, target, method, body)
     if target.route is Route.RESTORE:
-        if dict(parse_query(target.query)) == {"exact": "1"}:
-            return _document(await backups.restoring.write_exact(body))
-        if target.query:
-            raise InvalidRequest(f"{target.route.template} takes exact=1, or no parameters")
-        return _document(await backups.restoring.merge(body))
+        return _document(await _restore(backups.restoring, target, body))
     if method == "POST":
         _query(target)
         order = decode_document(body or b"{}", CheckpointOrder, "this is not what is taken here")
@@ -86,6 +82,16 @@ async def answer(backups: Backups | None, target: Target, method: str, body: byt
     offset = _number(given["offset"], "offset")
     piece = await backups.checkpoints.read(given["checkpoint"], given["file"], offset)
     return web.Response(body=piece, headers={"Content-Type": _BYTES})
+
+
+async def _restore(restoring: Restoring, target: Target, body: bytes) -> Mapping[str, object]:
+    given = dict(parse_query(target.query))
+    if given == {"exact": "1"}:
+        return await restoring.write_exact(body)
+    if given.keys() - {"cluster_id", "made_ms"}:
+        raise InvalidRequest(f"{target.route.template} takes exact=1, or cluster_id and made_ms")
+    made_ms = _number(given.get("made_ms", "0"), "made_ms")
+    return await restoring.merge(body, given.get("cluster_id", ""), made_ms)
 
 
 def _check_process(siblings: Siblings, named: str) -> None:

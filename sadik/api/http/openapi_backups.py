@@ -65,10 +65,16 @@ def paths() -> Json:
                 "summary": "Merge version sets of a backup on all replicas of their keys",
                 "description": "The body is a packet as nodes send them to each other. It may be repeated.",
                 "parameters": [
-                    {
-                        **_query("exact", "The sets are of exact buckets.", {**_INTEGER, "enum": [1]}),
-                        "required": False,
-                    }
+                    {**parameter, "required": False}
+                    for parameter in (
+                        _query("exact", "The sets are of exact buckets.", {**_INTEGER, "enum": [1]}),
+                        _query(
+                            "cluster_id",
+                            "The cluster of the backup. It leaves out sets that it may have deleted.",
+                            {"type": "string"},
+                        ),
+                        _query("made_ms", "The Unix time of the backup.", _INTEGER),
+                    )
                 ],
                 "requestBody": {"content": {_BYTES: {"schema": {}}}},
                 "responses": responses("What was merged.", "Restored", *_ERRORS, "507", *BODY_ERRORS),

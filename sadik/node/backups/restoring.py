@@ -2,7 +2,7 @@
 
 The keys are placed anew: this cluster may have other nodes, another layout, another hash and other buckets'
 properties than the one that was backed up. A merge changes nothing where all is known, so everything may come
-again.
+again. Old records of this cluster's own backups stay out, because their deletes may be forgotten.
 
 The keys of an exact bucket go to the owners of their partitions instead (``exact/restoring.py``). A bucket
 must be exact here if it is exact in the backup, and only then.
@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Collection, Sequence
 from contextlib import AbstractContextManager
+from itertools import filterfalse
 from typing import Any, Final
 
 from sadik.comms.peers import Peers
@@ -23,6 +24,7 @@ from sadik.members.copies import Copies
 from sadik.members.view import View
 from sadik.node.exact.records import ExactRecords
 from sadik.node.exact.restoring import Piece, pieces_of
+from sadik.node.forgetting.participant import ProofParticipant
 from sadik.node.items import Item, hash_names, key_bytes
 from sadik.node.pace import Pace
 from sadik.node.repair.pushes import push
@@ -60,6 +62,8 @@ class Restoring:
         sync: SyncService,
         pace: Pace,
         exact: ExactRecords,
+        proofs: ProofParticipant,
+        cluster_id: str,
         writing: Callable[[Collection[bytes]], AbstractContextManager[None]],
     ) -> None:
         self._writing = writing
@@ -70,13 +74,18 @@ class Restoring:
         self._sync = sync
         self._pace = pace
         self._exact = exact
+        self._proofs = proofs
+        self._cluster_id = cluster_id
 
-    async def merge(self, packet: bytes) -> dict[str, Any]:
+    async def merge(self, packet: bytes, cluster_id: str = "", made_ms: int = 0) -> dict[str, Any]:
         """Merge a packet of version sets (``packets``) where they belong.
 
+        Args:
+            cluster_id, made_ms: The cluster and the time of the backup.
         Returns:
             How many ``keys`` came; how many are ``hidden``, because their bucket was flushed later; how many
-            were ``refused``, with the first ``reasons``.
+            were ``refused``, with the first ``reasons``. For a backup of this cluster also how many are
+            ``outdated``, and were left out.
         Raises:
             InvalidRequest: This is no such packet.
             Unavailable: Too few replicas can be reached. What was done may be done again.
@@ -84,8 +93,16 @@ class Restoring:
         """
         began_ns = self._vnodes.clock.monotonic_ns()
         buckets = self._decode(packet)
+        decoding_ns = self._vnodes.clock.monotonic_ns() - began_ns
         with self._writing(buckets):
-            return await self._merge(buckets, began_ns, len(packet))
+            is_outdated = await self._proofs.outdated_since(made_ms)
+            began_ns = self._vnodes.clock.monotonic_ns() - decoding_ns
+            if cluster_id != self._cluster_id:
+                return await self._merge(buckets, began_ns, len(packet))
+            wanted = {name: [*filterfalse(is_outdated, items)] for name, items in buckets.items()}
+            document = await self._merge(wanted, began_ns, len(packet))
+            keys = sum(map(len, buckets.values()))
+            return document | {"keys": keys, "outdated": keys - document["keys"]}
 
     async def _merge(self, buckets: dict[bytes, list[Item]], began_ns: int, size: int) -> dict[str, Any]:
         hidden = unfit = 0

@@ -13,7 +13,7 @@ from typing import Any, Final, cast
 
 import numpy as np
 
-from sadik.causality.context import decode_whole, encode_context
+from sadik.causality.context import decode_whole, encode_context, is_flush
 from sadik.comms.peers import Peers
 from sadik.config import NodeConfig
 from sadik.env.entropy import Entropy
@@ -106,6 +106,8 @@ class Coordinator(Calls):
         vnodes.buckets.resolvers.node = node
         self._buckets = vnodes.buckets
         self._context_key = context_key
+        # Gives the stamp below which the cluster forgets deletes.
+        self.forgotten: Callable[[], int] = lambda: 0
         self._ticker: asyncio.TimerHandle | None = None
         self._open = False
         self._was_ready = False
@@ -319,11 +321,13 @@ class Coordinator(Calls):
     def encode_context(self, record: Record, entries: versions.Entries | None = None) -> bytes:
         """The opaque context of all that ``record`` knows, or of other entries; ``b""`` for nothing."""
         entries = record.context() if entries is None else entries
-        if not (entries or record.floor):
-            return b""
         has_choice = not (self.view.alone or self.is_exact(record.bucket))
+        # Otherwise a session would take a read for stale once the deletes that it has seen are forgotten.
+        floor = max(record.floor, self.forgotten() - 1) if has_choice else record.floor
+        if not (entries or floor):
+            return b""
         hint = node_hint(record.fastest or self.node_id) if has_choice else None
-        return encode_context(entries, record.digest, self._context_key, hint=hint, floor=record.floor)
+        return encode_context(entries, record.digest, self._context_key, hint=hint, floor=floor)
 
     def decode_context(self, context: bytes, record: Record) -> Sequence[tuple[int, int]]:
         """The entries of a context that was made for the same address. Raises InvalidContext.
@@ -332,7 +336,8 @@ class Coordinator(Calls):
         flush, so the client's write is not hidden.
         """
         entries, floor = decode_whole(context, record.digest, self._context_key)
-        record.floor = max(record.floor, floor)
+        if is_flush(floor):
+            record.floor = max(record.floor, floor)
         return entries
 
     # Buckets and options.

@@ -64,6 +64,7 @@ class Moves:
         waits: What the next step waits for, in words, or empty.
         has_late_writes: Tells whether this node may still bring other nodes writes from before the last move.
             They do not take the move for over until then.
+        on_loss: Called when this node takes over a partition whose old replicas are all gone.
         lacks_exact: Gives the reason why this node is no voter of its exact partitions yet, or nothing.
     """
 
@@ -85,6 +86,7 @@ class Moves:
         self.waits = ""
         self.has_late_writes: Callable[[], bool] = lambda: False
         self.lacks_exact: Callable[[], str] = lambda: ""
+        self.on_loss: Callable[[], None] = lambda: None
         self._members = members
         self._buckets = buckets
         self._copying = copying
@@ -100,6 +102,8 @@ class Moves:
         self._mark = self._since = -1
         self._stepped_ns = 0
         self._whole = -1
+        # Marks of layouts: a second look at all keys is wanted, and was taken.
+        self._second_look = self._looked_again = -1
         # By the mark of a layout: why not all has come.
         self._lacks: dict[int, str] = {}
         # The last layout that has changed the N of buckets.
@@ -214,6 +218,17 @@ class Moves:
             reports.is_whole(node, layout.mark) for node in self._members.present() - {self._members.me}
         )
 
+    def has_only_own_keys(self) -> bool:
+        """Whether this node has given back all keys of others, late ones too.
+
+        The first call under a layout starts another look at all keys.
+        """
+        mark = self._members.state.layout.mark
+        if self._second_look != mark:
+            self._second_look = mark
+            self._wake.set()
+        return self._looked_again == mark
+
     # For people
 
     @property
@@ -291,6 +306,8 @@ class Moves:
             for partition, nodes in old.items():
                 # What only those had that never come back is lost.
                 left = sum(node in present for node in nodes)
+                if not left:
+                    self.on_loss()
                 if len(known.get(partition, ())) < min(needed, left):
                     old_ones = ", ".join(nodes)
                     why = f"partition {partition} is not compared yet with enough of {old_ones}"
@@ -330,13 +347,17 @@ class Moves:
         copies = sorted(self._buckets.copies(), key=in_order)
         strange = {one: (view.targets(one).primaries != view.me).all(axis=1) for one in copies}
         everywhere = np.all([*strange.values()], axis=0)
+        looks_again = self._second_look == layout.mark != self._looked_again
+        looks_at_all = looks_again or self._returned != layout.mark
         for n, is_strange in strange.items():
-            foreign = np.flatnonzero(is_strange if self._returned != layout.mark else everywhere).tolist()
+            foreign = np.flatnonzero(is_strange if looks_at_all else everywhere).tolist()
             if foreign:
                 owners = partial(view.preference, count=view.effective_n(n), copies=n)
                 is_done &= len(await self._giving_back.give_back(n, foreign, owners)) == len(foreign)
         if not is_done or self._members.state.layout.mark != layout.mark:
             return _AGAIN_S
+        if looks_again:
+            self._looked_again = layout.mark
         late_s = _LATE_S - (self._clock.monotonic_ns() - self._stepped_ns) / 1e9
         if self._returned != layout.mark:
             if late_s > 0:

@@ -15,7 +15,7 @@ both move are being written.
 Everything is bounded, and nothing is kept from one exchange to the next: what is left over differs again.
 
 A node that is to become a replica merges keys that are being written to as well: it must end up with all that
-the peer has, however busy a key is.
+the peer has, however busy a key is. So does a round that a proof of deletes waits for.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class Progress:
     partitions_done: int = 0  # Compared, or left out because they were unbuilt.
     unbuilt: int = 0  # Partitions whose trees were still being built at either side.
     keys_compared: int = 0  # Listed on either side, in leaves that differ.
-    keys_moving: int = 0  # Differed, and were being written to.
+    keys_moving: int = 0  # Differed, and were left out because they were being written to.
     keys_repaired: int = 0  # Changed here or there.
     keys_unreadable: int = 0  # Could be read at neither side that has them.
     keys_given_up: int = 0  # Could not be read here, and no other replica has them.
@@ -260,13 +260,16 @@ class Comparison:
         """Merge what the peer has of the first of some keys, then push what it has not."""
         standing: dict[bytes, Held] = {}
         incoming: list[Item] = []
+        moving: set[bytes] = set()
         for (key, listed, _), held, theirs in zip(part, ours, found, strict=False):
             if theirs is None:
                 continue
-            if theirs.is_moved and held.listed != listed and not self._merge_moving:
-                self._progress.keys_moving += 1
-                self._missed.add(self._trees.partition_of(key))
-                continue
+            if theirs.is_moved and held.listed != listed:
+                moving.add(key)
+                if not self._merge_moving:
+                    self._progress.keys_moving += 1
+                    self._missed.add(self._trees.partition_of(key))
+                    continue
             if theirs.stored is None:
                 self._missed.add(self._trees.partition_of(key))
             standing[key] = theirs
@@ -288,7 +291,7 @@ class Comparison:
                 outgoing.append((key, held.name, held.whole))
         for items in _packets(outgoing):
             repaired |= self._count(items, await self._push(items))
-        self._progress.keys_repaired += len(repaired)
+        self._progress.keys_repaired += len(repaired - moving)
 
     def _count(self, items: Sequence[Item], statuses: bytes) -> set[bytes]:
         """Keys that a merge has changed; those that it refused are counted."""

@@ -81,6 +81,10 @@ class Exchanges:
         pause_ms: Between two looks at what differs.
     Attributes:
         whole_rounds: Rounds that have compared everything with every other node.
+        rounds_begun: The number of the last round that has begun.
+        last_complete: The number of the last round that has left out no key and no node of this node's part.
+        merges_moving: Rounds also merge the keys that clients are writing to.
+        end_doubt: Gives up the regions that the engine cannot read.
         is_empty: This node has begun without the data that the layout gives it. It compares itself with all
             others until one round has brought everything.
     """
@@ -126,7 +130,9 @@ class Exchanges:
         self._total = Progress()
         self._errors: list[str] = []
         self._rounds = self._exchanges = self._failures = self.whole_rounds = 0
-        self.is_empty = False
+        self.rounds_begun = self.last_complete = 0
+        self.is_empty = self.merges_moving = False
+        self.end_doubt: Callable[[], Awaitable[None]] = self._accept_loss
         self._losses_mended = 0
         self._resumed_ns = 0
         peers.serve(Kind.EXCHANGE, self._answer)
@@ -147,6 +153,15 @@ class Exchanges:
     def is_complete(self) -> bool:
         """Whether this node has what it should, as far as it knows; what hints bring left aside."""
         return not (self.is_empty or self._holdings.engine.in_doubt)
+
+    @property
+    def hops(self) -> int:
+        """The rounds of all nodes that bring a write from one replica to all others."""
+        view = self._view
+        if view is None or view.has_one_node:
+            return 0
+        # A write goes to the first replica of its site, then to the other site, then to the rest there.
+        return 3 if self._interval_ms and len(set(view.sites)) > 1 else 1
 
     def repair(self, partition: int | None) -> None:
         """Compare one partition, or all of this node's, with all replicas now."""
@@ -202,13 +217,17 @@ class Exchanges:
         everybody |= requested
         losses = self._hints.losses
         view = self._view
+        self.rounds_begun += 1
+        has_all = partition is None and view is not None and all(view.up)
         try:
             for node in view.nodes if view is not None and view.me >= 0 else ():
                 if node == self._me or not (everybody or node > self._me):
                     continue
                 if requested or node not in self._hints.waiting:
                     await self._exchange(node, partition, everybody=everybody)
-                elif everybody:
+                    continue
+                has_all = False
+                if everybody:
                     self._note(node, "is being sent its hints")
             await self._guard(self._me, self._mend_unreadable(whole=everybody and partition is None))
             self._rounds += 1
@@ -216,9 +235,19 @@ class Exchanges:
                 self.whole_rounds += 1
                 self.is_empty = False
                 self._losses_mended = losses
+            if has_all and view is self._view and not self._has_left_out_keys():
+                self.last_complete = self.rounds_begun
         finally:
             self._running = False
             self._peer = ""
+
+    def _has_left_out_keys(self) -> bool:
+        done = self._round
+        is_whole = self.is_complete and all(self._holdings.trees.unreadable.values())
+        return bool(self._errors or done.unbuilt or done.keys_moving or done.keys_refused or not is_whole)
+
+    async def _accept_loss(self) -> None:
+        self._holdings.engine.accept_loss()
 
     async def _mend_unreadable(self, *, whole: bool) -> None:
         """Mend or give up what cannot be read here. In doubt that is everything that may have been in some
@@ -233,7 +262,7 @@ class Exchanges:
         elif whole and view.me >= 0 and not view.has_one_node and self._unreadable.may_give_up():
             left = done.unbuilt + done.keys_repaired + done.keys_unreadable + done.keys_refused
             if not left and not self._errors:
-                engine.accept_loss()
+                await self.end_doubt()
                 log.warning("what could not be read is given up: all other nodes have been compared with")
 
     async def _exchange(self, node: NodeId, partition: int | None, *, everybody: bool) -> None:
@@ -257,6 +286,7 @@ class Exchanges:
             call=partial(self._call, node, layout=view.layout.mark),
             push=partial(self._push_items, node),
             pause=self._pause,
+            merge_moving=self.merges_moving,
         )
         await self._guard(node, comparison.run())
         if self._round.keys_repaired > repaired:

@@ -1,0 +1,1 @@
+"""Decides when deletes may be forgotten: by a proof of all members, or else by their age."""

@@ -1,0 +1,64 @@
+"""The payloads of PROOF calls. The leader sends a step until the member's answer says that it is done."""
+
+from __future__ import annotations
+
+from enum import IntEnum
+from typing import Final
+
+from sadik.comms.messages import Packed, Unsigned
+from sadik.members.proof_record import NO_PROOF, Proof
+
+LEVEL: Final = 7
+"""The feature level of proofs."""
+TIMEOUT_MS: Final = 10_000
+
+
+class ProofStep(IntEnum):
+    """A task for each member. A step may be repeated."""
+
+    REPORT = 0
+    """Only answer."""
+    SUSPEND = 1
+    """Forget nothing more until a new proof is complete."""
+    DRAIN = 2
+    """Have no earlier request under way, no earlier message on a link, and no hint."""
+    GIVE_BACK = 3
+    """Hold no key of which the member is no replica."""
+    COMPARE = 4
+    """Complete a round of exchange with a greater number than ``after``."""
+    RECORD = 5
+    """Remove the values that had ended at the time ``after``. Then sync, and store the proof."""
+    FORGET = 6
+    """Forget the deletes below the stamp of the proof."""
+
+
+class ProofRequest(Packed, frozen=True):
+    """A step for one member. A member in another epoch does no step but SUSPEND."""
+
+    step: ProofStep
+    epoch: bytes = b""
+    after: Unsigned = 0
+    proof: Proof = NO_PROOF
+
+
+class ProofReply(Packed, frozen=True):
+    """The state of a member.
+
+    Attributes:
+        waits: The reason why the step is not done, or empty.
+        epoch: Changes with every event that may undo an earlier step, such as a restart.
+        cluster: A digest of the layout and of the members' names.
+        rounds: The number of the last round of exchange that the member has begun.
+        hops: The rounds that a write may need from one replica to all others.
+        recorded: The number of the last proof that the member has stored.
+        lost_ms: The last time at which the member may have lost data; 0 for never.
+    """
+
+    waits: str
+    epoch: bytes
+    cluster: bytes
+    wall_ms: Unsigned
+    rounds: Unsigned
+    hops: Unsigned
+    recorded: Unsigned
+    lost_ms: Unsigned

@@ -1,0 +1,207 @@
+"""A member's part in a proof: it does the leader's steps, and stops forgetting at any disturbance.
+
+A replica that is being filled gets old records in any order, such as the head of a collection before its
+elements. So a proof counts only until the next restart, broken link, move, restore or loss of data.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Collection, Mapping
+from typing import Final
+
+from sadik.comms.messages import DATA, LANES, Kind, decoded, encode
+from sadik.comms.peers import Peers
+from sadik.errors import InvalidRequest, SadikError
+from sadik.ids import NodeId, stamp_ms
+from sadik.kernels import digest, versions
+from sadik.members.membership import Members
+from sadik.node.forgetting.messages import TIMEOUT_MS, ProofReply, ProofRequest, ProofStep
+from sadik.node.items import Item
+from sadik.node.moves.moves import Moves
+from sadik.node.repair.exchange_rounds import Exchanges
+from sadik.node.repair.hints import HintStore
+from sadik.node.vnode import Vnodes
+
+_LOOK_S: Final = 0.05
+_LOOKS: Final = 20
+
+
+class ProofParticipant:
+    """Answers PROOF calls, and sets ``Vnodes.proven``.
+
+    Args:
+        under_way: The batches that this node coordinates at the moment.
+        has_cleared: ``Collector.has_cleared``.
+        sync: Returns once all writes to the data and to the hints are on disk.
+    """
+
+    def __init__(
+        self,
+        *,
+        members: Members,
+        peers: Peers,
+        vnodes: Vnodes,
+        hints: HintStore,
+        exchange: Exchanges,
+        moves: Moves,
+        under_way: Collection[object],
+        has_cleared: Callable[[int], bool],
+        sync: Callable[[], Awaitable[None]],
+    ) -> None:
+        self._members = members
+        self._record = members.proofs
+        self._peers = peers
+        self._vnodes = vnodes
+        self._hints = hints
+        self._exchange = exchange
+        self._moves = moves
+        self._under_way = under_way
+        self._has_cleared = has_cleared
+        self._sync = sync
+        self._suspensions = self._losses = 0
+        self._earlier: set[object] = set()
+        members.subscribe(lambda view: self.suspend())
+        peers.serve(Kind.PROOF, self._on_call)
+
+    def suspend(self) -> None:
+        """Forget nothing more until a new proof is complete."""
+        self._suspensions += 1
+        self._vnodes.proven = 0
+        self._earlier.clear()
+        self._exchange.merges_moving = False
+
+    def note_loss(self) -> None:
+        """Record that this node may lack writes that it once had, or should have."""
+        self.suspend()
+        self._record.note_loss(self._now_ms())
+
+    def check(self) -> None:
+        """Suspend the proof if the engine has lost data, or if new writes could get stamps below it."""
+        if self._vnodes.engine.losses != self._losses:
+            self._losses = self._vnodes.engine.losses
+            self.note_loss()
+        if self._now_ms() < stamp_ms(self._vnodes.proven):
+            self.suspend()
+
+    async def outdated_since(self, made_ms: int) -> Callable[[Item], bool]:
+        """Prepare all members for records from an old copy of this cluster's data.
+
+        Args:
+            made_ms: The time of the copy.
+        Returns:
+            A test for records that must stay out. A replica that has lost nothing since then has such a
+            record already, or has forgotten its delete.
+        """
+        members = self._members
+        replies = await self._suspend_all()
+        damaged = {node for node, reply in replies.items() if reply.lost_ms >= max(1, made_ms)}
+
+        def is_outdated(item: Item) -> bool:
+            place, name, stored = item
+            if versions.stamp_max(stored) >= self._record.forgotten.stamp:
+                return False
+            bucket, view = self._vnodes.buckets.of(name), members.view
+            owners = view.owners(view.partition_of(place), bucket.properties.n, bucket.name)
+            return not bucket.is_exact and not damaged.issuperset(owners)
+
+        return is_outdated
+
+    async def _suspend_all(self) -> dict[NodeId, ProofReply]:
+        """Suspend the members that can be reached. A broken link has suspended the others."""
+        nodes = [self._members.me, *self._members.linked()]
+        outcomes = await self.ask(dict.fromkeys(nodes, ProofRequest(ProofStep.SUSPEND)))
+        return {node: reply for node, reply in outcomes.items() if isinstance(reply, ProofReply)}
+
+    async def ask(
+        self, requests: Mapping[NodeId, ProofRequest], lane: int = DATA
+    ) -> dict[NodeId, ProofReply | SadikError]:
+        """The reply or the error of each of some members, which may include this one."""
+
+        async def ask_one(node: NodeId, request: ProofRequest) -> ProofReply | SadikError:
+            try:
+                if node == self._members.me:
+                    return await self._answer(request)
+                call = self._peers.call(node, Kind.PROOF, encode(request), timeout_ms=TIMEOUT_MS, lane=lane)
+                return decoded(await call, ProofReply)
+            except SadikError as error:
+                return error
+
+        outcomes = await asyncio.gather(*(ask_one(*one) for one in requests.items()))
+        return dict(zip(requests, outcomes, strict=True))
+
+    async def _on_call(self, sender: NodeId, payload: bytes) -> bytes:
+        if sender not in self._members.linked():
+            raise InvalidRequest(f"node {sender} is not a member here")
+        return encode(await self._answer(decoded(payload, ProofRequest)))
+
+    async def _answer(self, request: ProofRequest) -> ProofReply:
+        waits = ""
+        if request.step == ProofStep.SUSPEND:
+            self.suspend()
+        elif request.epoch == self._epoch():
+            waits = await self._do(request)
+        return ProofReply(
+            waits=waits,
+            epoch=self._epoch(),
+            cluster=self._cluster(),
+            wall_ms=self._now_ms(),
+            rounds=self._exchange.rounds_begun,
+            hops=self._exchange.hops,
+            recorded=(self._record.recorded or self._record.forgotten).number,
+            lost_ms=self._record.lost_ms,
+        )
+
+    async def _do(self, request: ProofRequest) -> str:
+        """Work on a step. Returns the reason why it is not done yet, or ``""``."""
+        match request.step:
+            case ProofStep.DRAIN:
+                return await self._drain()
+            case ProofStep.GIVE_BACK if not self._moves.has_only_own_keys():
+                return "moves data"
+            case ProofStep.COMPARE:
+                self._exchange.merges_moving = True
+                if self._exchange.last_complete <= request.after:
+                    return "has not completed its next round of exchange"
+            case ProofStep.RECORD:
+                if not self._has_cleared(request.after):
+                    return "removes the elements of deleted keys"
+                await self._sync()
+                self._record.record(request.proof)
+                await self._sync()
+            case ProofStep.FORGET if request.proof == self._record.recorded:
+                # The log has this value before the first removal.
+                self._record.forget(request.proof)
+                self._vnodes.proven = request.proof.stamp
+        return ""
+
+    async def _drain(self) -> str:
+        if not all(self._members.view.up):
+            return "does not see all nodes"
+        self._earlier = self._earlier or {*self._under_way}
+        for _ in range(_LOOKS):
+            self._earlier.intersection_update(self._under_way)
+            if not self._earlier:
+                break
+            await asyncio.sleep(_LOOK_S)
+        else:
+            return "has earlier requests under way"
+        if not self._hints.waiting:
+            # A link keeps the order of messages, so a reply shows that all earlier ones have arrived.
+            others = sorted(self._members.present() - {self._members.me})
+            for lane in LANES:
+                outcomes = await self.ask(dict.fromkeys(others, ProofRequest(ProofStep.REPORT)), lane)
+                if silent := [node for node, one in outcomes.items() if isinstance(one, SadikError)]:
+                    return f"cannot reach node {silent[0]}"
+        return f"has hints for node {min(self._hints.waiting)}" if self._hints.waiting else ""
+
+    def _cluster(self) -> bytes:
+        members = self._members
+        return digest.digest(" ".join([str(members.state.layout.mark), *sorted(members.present())]).encode())
+
+    def _epoch(self) -> bytes:
+        self.check()
+        return digest.digest(b"%d %d %b" % (self._members.facts.actor, self._suspensions, self._cluster()))
+
+    def _now_ms(self) -> int:
+        return max(0, self._vnodes.clock.wall_ms())
