@@ -566,7 +566,9 @@ class Members:
         """
         was_new = self.proofs.recorded is None
         if not self.proofs.hear(told):
-            self._note_fault(partial(self._own.fail, OLD_COPY))
+            # Proofs need this node, so a node that it has heard before cannot get ahead of it.
+            if node not in self._heard:
+                self._note_fault(partial(self._own.fail, OLD_COPY))
             raise InvalidRequest(f"node {self.me} runs on an old copy of its data directory")
         if was_new:
             self._store_changes()

@@ -40,6 +40,10 @@ class ToldProofs(Packed, frozen=True):
     recorded: Proof
     forgotten: Proof
 
+    def __post_init__(self) -> None:
+        if self.recorded < self.forgotten:
+            raise ValueError("a node forgets by a proof that it has not stored")
+
 
 class _StoredProofs(Packed, frozen=True):
     recorded: Proof | None

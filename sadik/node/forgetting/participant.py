@@ -163,7 +163,7 @@ class ProofParticipant:
                 self._exchange.merges_moving = True
                 if self._exchange.last_complete <= request.after:
                     return "has not completed its next round of exchange"
-            case ProofStep.RECORD:
+            case ProofStep.RECORD if request.proof > self._record.forgotten:
                 if not self._has_cleared(request.after):
                     return "removes the elements of deleted keys"
                 await self._sync()
