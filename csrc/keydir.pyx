@@ -18,7 +18,7 @@ from keydir_read cimport (
 )
 from keydir_table cimport (
     SLOT_DEAD, SLOT_REMOVED, SLOT_UNREADABLE, Slot, Table, bit_length, byteswap64, close_gap, home, holds, insert,
-    length_class, prefetch, prefetch_home, rebuild, seek, slot_bytes,
+    length_class, prefetch, prefetch_home, rebuild, seek, shrink_table, slot_bytes,
 )
 from record cimport (
     FLAG_DEAD_, FLAG_REMOVED_, FLAG_STEP_, FLAG_SYSTEM_, FLAG_UNREADABLE_, RECORD_HEADER, RECORD_SEQ_MAX, crc32c_prepare,
@@ -99,6 +99,8 @@ cdef class Keydir:
     cdef uint16_t last_space, other_space
     cdef int64_t keys_
     cdef uint32_t sweeping
+    cdef uint32_t unshrunk  # tables that `shrink` has not looked at since a key went
+    cdef uint32_t shrinking
     cdef list views
     cdef dict space_index
     cdef list spaces_free
@@ -315,6 +317,18 @@ cdef class Keydir:
 
     # The tables
 
+    def shrink(self, uint64_t slots):
+        cdef uint64_t looked = 0
+        while self.unshrunk and looked < slots:
+            self.unshrunk -= 1
+            self.shrinking = (self.shrinking + 1) % self.partitions
+            try:
+                looked += shrink_table(&self.tables[self.shrinking])
+            except MemoryError:
+                # The table stays as it is.
+                break
+        return self.unshrunk != 0
+
     cdef inline Table* table_of(self, uint64_t high) noexcept nogil:
         return &self.tables[high >> (64 - self.bits)] if self.bits else self.tables
 
@@ -359,6 +373,7 @@ cdef class Keydir:
         self.uncount(&table.slots[place])
         close_gap(table, place)
         self.keys_ -= 1
+        self.unshrunk = self.partitions
 
     cdef int take(self, uint32_t segment, const index_entry* entry, int rule) except -1:
         """Let one record into the index if the rule says it is the newest of its key; returns whether it was."""
@@ -518,6 +533,7 @@ cdef class Keydir:
                 # All gaps are closed at once: a collection that was deleted leaves a run of a hundred thousand.
                 table.used -= dropped
                 self.keys_ -= dropped
+                self.unshrunk = self.partitions
                 rebuild(table, table.capacity, table.allocated - table.capacity, table.crowds != NULL)
         return before - self.keys_
 
@@ -1111,6 +1127,12 @@ cdef class Keydir:
 
     def __len__(self):
         return self.keys_
+
+    def growth_bytes(self):
+        cdef uint32_t i, largest = 0
+        for i in range(self.partitions):
+            largest = max(largest, self.tables[i].allocated)
+        return (<uint64_t>largest + (largest >> 3)) * sizeof(Slot)
 
     def bytes_used(self):
         cdef uint32_t i

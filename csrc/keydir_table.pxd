@@ -38,6 +38,7 @@ cdef enum:
     GALLOP_AFTER = 24
     CAPACITY_MIN = 8
     CROWD_MIN = 64
+    DISTANCE_MAX = 256  # from their homes, for the keys of a shrunk table on average
 
 cdef struct Slot:
     uint64_t high       # digest, first half as a big-endian number
@@ -66,6 +67,7 @@ cdef struct Table:
     uint32_t used
     uint32_t bits       # leading bits of the digest that all keys of the table share
     uint32_t pushed     # slots that were moved to make room since the last rebuild, in sixteens
+    uint32_t uneven     # `used` when the keys were too uneven for a smaller table; 0: they were not
 
 
 cdef inline unsigned length_class(uint32_t length) noexcept nogil:
@@ -211,7 +213,7 @@ cdef inline int rebuild(Table* table, uint64_t capacity, uint64_t tail, bint cro
     if capacity > 0xf0000000u:
         raise MemoryError("a partition has too many keys")
     made.crowds = make_crowds(table, capacity) if crowded else NULL
-    made.pushed = 0
+    made.pushed = made.uneven = 0
     while True:
         slots = <Slot*>calloc(capacity + tail, sizeof(Slot))
         if slots == NULL:
@@ -239,15 +241,47 @@ cdef inline int rebuild(Table* table, uint64_t capacity, uint64_t tail, bint cro
     table[0] = made
     return 0
 
+cdef inline uint64_t shrink_table(Table* table) except? 0:
+    """Make a table smaller if a quarter of it is empty; returns the number of slots that were looked at.
+
+    A walk that removes keys in the order of their digests leaves the rest at one end. In a smaller table
+    they would form one long run, so such a table waits.
+    """
+    cdef uint64_t place, own, target = 0, distance = 0, looked = table.allocated
+    cdef Table made = table[0]
+    if table.capacity <= 2 * CAPACITY_MIN or <uint64_t>table.used * 4 >= <uint64_t>table.capacity * 3:
+        return 0
+    if table.uneven and max(table.used, table.uneven) - min(table.used, table.uneven) <= table.uneven >> 5:
+        return 0
+    made.capacity = <uint32_t>max(<uint64_t>CAPACITY_MIN, <uint64_t>table.used * 6 // 5)
+    made.crowds = make_crowds(table, made.capacity)
+    for place in range(table.allocated):
+        if table.slots[place].meta:
+            own = home(&made, table.slots[place].high, table.slots[place].low)
+            target = max(target, own)
+            distance += target - own
+            target += 1
+    free(made.crowds)
+    if distance > <uint64_t>table.used * DISTANCE_MAX:
+        table.uneven = table.used
+    else:
+        rebuild(table, made.capacity, max(target, <uint64_t>made.capacity) - made.capacity + 4 + (made.capacity >> 6), True)
+    return looked
+
 cdef inline Slot* insert(Table* table, uint64_t high, uint64_t low) except NULL:
     """An empty slot in its right place for a digest that is not there; counts and fields are the caller's."""
     cdef uint64_t place, gap
     # Nine tenths full at most, an eighth more at a time: 36 to 41 bytes a key.
     if (<uint64_t>table.used + 1) * 10 > <uint64_t>table.capacity * 9:
-        rebuild(
-            table, max(CAPACITY_MIN, table.capacity + (table.capacity >> 3) + 1), 4 + (table.capacity >> 6),
-            table.crowds != NULL,
-        )
+        try:
+            rebuild(
+                table, max(CAPACITY_MIN, table.capacity + (table.capacity >> 3) + 1), 4 + (table.capacity >> 6),
+                table.crowds != NULL,
+            )
+        except MemoryError:
+            # The record is in the log already, so a fuller table is better than a failed engine.
+            if table.used >= table.capacity:
+                raise
     while True:
         place = seek(table, high, low)
         gap = place
@@ -255,7 +289,10 @@ cdef inline Slot* insert(Table* table, uint64_t high, uint64_t low) except NULL:
             gap += 1
         if table.pushed > table.allocated >> 1:
             # That cost as much as a rebuild, which gives crowds that have grown more places.
-            rebuild(table, table.capacity, table.allocated - table.capacity, True)
+            try:
+                rebuild(table, table.capacity, table.allocated - table.capacity, True)
+            except MemoryError:
+                table.pushed = 0
         elif gap < table.allocated - 1:
             break
         else:

@@ -18,6 +18,8 @@ from sadik.storage.snapshot import write_snapshot
 
 _WHOLE_STEP: Final = 1 << 62
 _CLOSE_SNAPSHOT_BYTES: Final = 1 << 30
+_SHRINK_SLOTS: Final = 1 << 17
+"""A millisecond or two."""
 _SWEEP_STEP_NS: Final = 2_000_000
 _SWEEP_STEPS_MAX: Final = 1000
 """Then compaction has a turn, though more spaces may have been retired meanwhile."""
@@ -50,6 +52,10 @@ class Maintenance:
         Raises:
             StorageFailed: A write could not be rolled back.
         """
+        more = self._run_jobs(bytes_max)
+        return self._log.index.shrink(_SHRINK_SLOTS) or more
+
+    def _run_jobs(self, bytes_max: int) -> bool:
         moved = 0
         while moved < bytes_max:
             if self._job is None:
@@ -95,6 +101,7 @@ class Maintenance:
                 "compacted_bytes": self.compactor.bytes_moved,
                 "compacted_segments": self.compactor.segments_deleted,
                 "doubt_below_ticket": log.index.doubt_below,
+                "index_growth_bytes": log.index.growth_bytes(),
                 "failure": failure or "",
             },
         )

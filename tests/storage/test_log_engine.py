@@ -328,6 +328,24 @@ def test_index_and_open_stay_within_their_memory(tmp_path: Path) -> None:
     engine.close()
 
 
+@pytest.mark.parametrize("shared", [0, 8], ids=["keys", "elements"])
+def test_the_index_shrinks_when_keys_have_gone(tmp_path: Path, shared: int) -> None:
+    """The keys go in the order of their digests, as collection removes them."""
+    engine, chance = LogEngine.open(str(tmp_path / "log"), partitions=2), random.Random(1)
+    keys = [bytes(shared) + chance.randbytes(16 - shared) for _ in range(20_000)]
+    engine.put_many([(key, b"", key) for key in keys])
+    kept, gone = sorted(keys[:2000]), sorted(keys[2000:])
+    for first in range(0, len(gone), 1000):
+        engine.remove_many(gone[first : first + 1000])
+        settle(engine)
+        assert engine.get_many(kept) == kept
+    assert engine.statistics().index_bytes < 48 * len(kept)
+    assert [entry.digest for entry in engine.scan(b"", b"\xff" * 16, 5000)] == kept
+    engine.put_many([(key, b"", key) for key in keys])
+    assert engine.get_many(keys) == keys
+    engine.close()
+
+
 def test_real_files_behave_as_the_simulated_ones(tmp_path: Path) -> None:
     """Rotation, maintenance, kill (nothing closed) and reopening on the operating system's files."""
     path = str(tmp_path / "deep" / "log")

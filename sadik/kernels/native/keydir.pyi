@@ -45,6 +45,12 @@ class Keydir:
     def bytes_used(self) -> int:
         """Memory of the tables."""
 
+    def growth_bytes(self) -> int:
+        """Further memory that the largest table takes for a moment when it grows."""
+
+    def shrink(self, slots: int) -> bool:
+        """Shrink tables of which a quarter is empty, about ``slots`` slots; False when all is done."""
+
     def attach(self, view: Buffer, salt: Buffer, size: int) -> int:
         """Make a segment known and return its handle; of ``view`` the first ``size`` bytes may be touched.
 

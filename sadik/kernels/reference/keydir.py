@@ -104,6 +104,12 @@ class Keydir:
     def bytes_used(self) -> int:
         return _SLOT_BYTES * len(self._keys)
 
+    def growth_bytes(self) -> int:
+        return 0
+
+    def shrink(self, slots: int) -> bool:
+        return False
+
     def attach(self, view: Buffer, salt: Buffer, size: int) -> int:
         held = memoryview(view).cast("B")
         if size > len(held):
