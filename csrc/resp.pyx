@@ -518,7 +518,13 @@ cdef class Parser:
                     self.bulk_length = -1
                     self.missing -= 1
                     continue
-            self.collect()
+            try:
+                self.collect()
+            except MemoryError:
+                length, unread = self.bulk_length, self.bulk_length - self.filled + 2
+                self.exceed(self.missing, f"the node has no memory for an argument of {length} bytes")
+                self.bulk_length, self.filled = length, unread
+                continue
             if self.filled < self.bulk_length or self.end - self.position < 2:
                 return C_NEED_INPUT
             self.partial.append(<bytes>self.growing)
@@ -552,11 +558,7 @@ cdef class Parser:
             if self.growing == NULL:
                 self.growing = PyBytes_FromStringAndSize_new(NULL, size)
             else:
-                try:
-                    _PyBytes_Resize(&self.growing, size)
-                except MemoryError:
-                    # The part that came is gone with the old object: nothing can follow on this connection.
-                    self.fail("Protocol error: out of memory")
+                _PyBytes_Resize(&self.growing, size)
         memcpy(PyBytes_data(self.growing) + self.filled, self.window + self.position, part)
         self.filled = need
         self.consume(part)

@@ -45,7 +45,7 @@ ALERTS: Final = (
         "critical",
         "sadik_ready == 0",
         "2m",
-        f"{_NODE} cannot read or write some keys: too few replicas are up",
+        f"{_NODE} cannot read or write some keys: too few replicas are up, or the node is in trouble",
         "sadik doctor",
     ),
     Alert(
@@ -101,6 +101,23 @@ ALERTS: Final = (
         "0m",
         f"{_NODE} refuses writes because its disk has failed",
         "Look at the disk and the node's log, then start the node again",
+    ),
+    Alert(
+        "SadikMemoryFull",
+        "critical",
+        "max by (instance) (sadik_memory_full) == 1",
+        "1m",
+        f"{_NODE} refuses writes that add data, because its memory is full",
+        "Delete keys, raise --memory-max, or add nodes",
+    ),
+    Alert(
+        "SadikMemoryNearlyFull",
+        "warning",
+        f"sum by (instance) (sadik_memory_bytes) > {troubles.MEMORY_SHARE}"
+        " * min by (instance) (sadik_memory_max_bytes > 0)",
+        "10m",
+        f"{_NODE} has little memory left",
+        "Delete keys, raise --memory-max, or add nodes",
     ),
     Alert(
         "SadikMemberDown",
@@ -358,7 +375,7 @@ ROWS: Final[dict[str, tuple[Panel, ...]]] = {
                 )
             },
         ),
-        Panel("Memory", "bytes", {"{{instance}}": _of_node("sum", "process_resident_memory_bytes")}),
+        Panel("Memory", "bytes", {"{{instance}}": _of_node("sum", "sadik_memory_bytes")}),
         Panel("Processor", "percentunit", {"{{instance}}": _rate("process_cpu_seconds_total")}),
         Panel(
             "Busiest process",

@@ -54,6 +54,7 @@ CLUSTER_DEFAULT: Final = "sadik"
 PARTITIONS_DEFAULT: Final = 1024
 """Q of a new cluster: 100 nodes still hold about 30 of the 3072 replicas each, so loads stay even."""
 VNODES_MAX: Final = 1024
+_MEMORY_MIN: Final = 64 * MIB
 RESP_CLUSTER_DEFAULT: Final = Address("127.0.0.1", 7382)
 
 EngineName = str
@@ -371,9 +372,20 @@ class LimitsConfig(Component):
         256 * MIB,
         "bytes",
         "Memory for whole sets, hashes and sorted sets, which commands such as SMEMBERS and ZRANGE need. "
-        "These commands refuse a collection that is larger.",
+        "These commands refuse a collection that is larger. The default falls to a quarter of --memory-max.",
         low=MIB,
         high=1 << 44,
+    )
+    has_collections_bytes: bool = field(default=False, compare=False)
+    """The operator has given ``collections_bytes_max``, so it does not fall."""
+    memory_max: int | None = setting(
+        None,
+        "bytes",
+        "Memory of the node with all its processes, without mapped files, such as 2GiB, 2gb or 512m. At the "
+        "limit the node refuses writes that add data; reads and deletes go on. 0 sets no limit. Default: "
+        "seven tenths of what the machine and the control group allow. A ulimit lowers it.",
+        high=1 << 46,
+        is_memory=True,
     )
     request_timeout_ms: int = setting(
         5 * SECOND,
@@ -699,6 +711,11 @@ class NodeConfig(Component):
         return self.node_id and process_name(self.node_id, self.process or 1)
 
     def _check_sizes(self) -> None:
+        if 0 < (self.limits.memory_max or 0) < _MEMORY_MIN:
+            raise InvalidRequest(
+                f"memory_max ({self.limits.memory_max} bytes) leaves no room for data: give at least "
+                f"{_MEMORY_MIN // MIB}MiB, or 0 for no limit"
+            )
         value_bytes = ("value_bytes_max", self.limits.value_bytes_max)
         for order in (
             (
@@ -842,6 +859,7 @@ def build(values: Mapping[str, Any]) -> NodeConfig:
     # A node with an address of its own may have neighbours on its machine, and one of them may need the port.
     if not given.keys() & {"resp", "resp_cluster"} and RESP_CLUSTER_DEFAULT.port not in ports:
         parts["resp"] |= {"cluster": RESP_CLUSTER_DEFAULT, "cluster_is_optional": True}
+    parts["limits"]["has_collections_bytes"] = "collections_bytes_max" in given
     own = parts.pop("")
     components = {attribute: _components()[attribute](**chosen) for attribute, chosen in parts.items()}
     return NodeConfig(**own, **components)

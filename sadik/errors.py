@@ -135,6 +135,10 @@ class StorageFull(StorageError):
     code = "OOM"
 
 
+class MemoryFull(StorageFull):
+    """The node has reached ``--memory-max``. Nothing was changed. Clients get it as ``StorageFull``."""
+
+
 class QuotaReached(StorageFull):
     """A user, or a bucket, holds as many bytes as it may. Nothing was changed; deletes make room."""
 

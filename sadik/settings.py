@@ -55,7 +55,7 @@ UNITS: Final[Mapping[str, Mapping[str, int]]] = {
 }
 """What may follow a number, by kind; ascending."""
 _MORE_UNITS: Final[Mapping[str, Mapping[str, str]]] = {
-    "bytes": {"b": "", "byte": ""},
+    "bytes": {"b": "", "byte": "", "ki": "kib", "mi": "mib", "gi": "gib"},
     "milliseconds": {
         **dict.fromkeys(("msec", "millisecond"), "ms"),
         **dict.fromkeys(("sec", "second"), "s"),
@@ -239,6 +239,8 @@ class Setting:
     """Attribute of ``NodeConfig`` that holds it, or empty for its own fields."""
     field: str = ""
     group: str = ""
+    is_memory: bool = False
+    """``512m`` and ``2gb`` are powers of 1024, as in the memory limits of Docker and systemd."""
 
     def check(self, value: object) -> None:
         """Accept a legal value of the right type; None only where it is the default.
@@ -282,11 +284,13 @@ class Setting:
         units = {unit.lower(): size for unit, size in UNITS.get(self.kind, UNITLESS).items()}
         found = re.fullmatch(r"([0-9]{1,19})(\.[0-9]{1,9})?\s*([A-Za-z]*)", text.strip())
         unit = found[3].lower() if found else ""
-        if unit not in units:
+        if self.is_memory and unit in _TWO_SIZES:
+            unit = f"{unit[0]}ib"
+        elif unit not in units:
             unit = _MORE_UNITS.get(self.kind, {}).get(unit.removesuffix("s"), unit)
         if found and unit in units:
             value = (int(found[1]) + Fraction(found[2] or 0)) * units[unit]
-            if value.denominator == 1:
+            if value.denominator == 1 or (self.is_memory and unit):
                 return int(value)
         hint = ""
         if found and self.kind == "bytes" and (power := _TWO_SIZES.get(unit)):

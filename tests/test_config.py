@@ -38,7 +38,7 @@ def test_every_number_has_a_unit_or_is_a_count(component):
     """A limit whose unit is guessed is guessed wrongly."""
     for option in (o for o in SETTINGS.values() if o.field in component.__dataclass_fields__):
         if option.kind == "bytes":
-            assert "bytes" in option.name or option.name.endswith("_rate_max")
+            assert "bytes" in option.name or option.name.endswith("_rate_max") or option.is_memory
         if option.kind == "milliseconds":
             assert option.name.endswith("_ms")
 

@@ -7,7 +7,7 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} cannot read or write some keys: too few replicas are up"
+          summary: "{{ $labels.instance }} cannot read or write some keys: too few replicas are up, or the node is in trouble"
           description: "sadik doctor"
       - alert: SadikRequestsFail
         expr: "sum by (instance, code) (rate(sadik_client_errors_total{cause=\"cluster\"}[2m])) > 0"
@@ -51,6 +51,20 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses writes because its disk has failed"
           description: "Look at the disk and the node's log, then start the node again"
+      - alert: SadikMemoryFull
+        expr: "max by (instance) (sadik_memory_full) == 1"
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} refuses writes that add data, because its memory is full"
+          description: "Delete keys, raise --memory-max, or add nodes"
+      - alert: SadikMemoryNearlyFull
+        expr: "sum by (instance) (sadik_memory_bytes) > 0.8 * min by (instance) (sadik_memory_max_bytes > 0)"
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has little memory left"
+          description: "Delete keys, raise --memory-max, or add nodes"
       - alert: SadikMemberDown
         expr: "sadik_members - sadik_members_live > 0"
         for: 10m

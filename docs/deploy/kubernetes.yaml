@@ -122,6 +122,8 @@ spec:
                   - until sadik can-stop "$SADIK_NODE_ID"; do sleep 2; done
           resources:
             requests: {cpu: "1", memory: 1Gi}
+            # The node refuses writes that add data at seven tenths of this limit.
+            limits: {memory: 1Gi}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

@@ -8,6 +8,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, InfoM
 
 import sadik
 from sadik.api.cluster_metrics import export_cluster
+from sadik.env.platforms import resident_bytes
 from sadik.metrics.instruments import SECONDS, CounterChild, HistogramChild
 from sadik.metrics.registry import Registry
 from sadik.node.node import Node
@@ -43,6 +44,20 @@ def export_node(registry: Registry, node: Node) -> None:
         "sadik_ready",
         "1 while `/ready` is 200: default quorums can be met, and no other node should be asked instead.",
         lambda: int(node.coordinator.ready()),
+    )
+    memory = node.vnodes.memory
+    registry.gauge_function(
+        "sadik_memory_bytes", "Memory of the process, without mapped files.", resident_bytes
+    )
+    registry.gauge_function(
+        "sadik_memory_max_bytes",
+        "The limit on the memory of all processes of the node together; 0 if there is none.",
+        lambda: memory.bytes_max,
+    )
+    registry.gauge_function(
+        "sadik_memory_full",
+        "1 while the node is at `--memory-max`, and refuses writes that add data.",
+        lambda: int(memory.is_full),
     )
     export_cluster(registry, node)
 

@@ -23,7 +23,7 @@ import msgspec
 import uvloop
 
 import sadik
-from sadik.api import descriptors
+from sadik.api import descriptors, memory
 from sadik.api.backups import backups_of
 from sadik.api.disk import disk_of, export_disk
 from sadik.api.http import whole_node
@@ -86,7 +86,11 @@ take it, because version sets are configured small, would never be up.
 
 
 def run(
-    config: NodeConfig, on_ready: Callable[[Serving], None] | None = None, *, drained: Drained | None = None
+    config: NodeConfig,
+    on_ready: Callable[[Serving], None] | None = None,
+    *,
+    drained: Drained | None = None,
+    shared: memory.SharedUse | None = None,
 ) -> int:
     """Run a node until SIGTERM or SIGINT; returns the exit code.
 
@@ -96,7 +100,8 @@ def run(
         SadikError, OSError: The node could not start, or its last sync failed.
     """
     events = configure_logging(config.log)
-    return uvloop.run(serve(descriptors.raise_limit(config), on_ready, events=events, drained=drained))
+    config = descriptors.raise_limit(config)
+    return uvloop.run(serve(config, on_ready, events=events, drained=drained, shared=shared))
 
 
 def open_engine(
@@ -453,11 +458,13 @@ async def serve(
     *,
     events: Sequence[Event] = (),
     drained: Drained | None = None,
+    shared: memory.SharedUse | None = None,
 ) -> int:
     """Run a node until a signal, or a fault of its membership; returns the exit code.
 
     Args:
         events: As ``configure_logging`` keeps them.
+        shared: The memory that the processes of the node use, if there are several.
     """
     loop = asyncio.get_running_loop()
     clock, entropy, files, names = SystemClock(), SystemEntropy(), SystemFiles(), Names()
@@ -471,6 +478,8 @@ async def serve(
     for address in (config.peer, *config.seed_nodes):
         # Raises before anything is written, if an address has the wrong form.
         transport_for(address)
+    budget = memory.budget_of(config.limits.memory_max)
+    config = memory.fit(config, budget)
     certificates = _certificates(config)
     if not _has_birth_record(config, files):
         await _unless_stopped(_try_ports(config), stop)
@@ -491,6 +500,9 @@ async def serve(
         gc.collect()
         gc.freeze()
         gc.set_threshold(YOUNG_OBJECTS_MAX)
+        watch = memory.MemoryWatch(node, budget, shared)
+        cleanup.callback(watch.stop)
+        watch.start()
         optional = {"resp-cluster": serving.resp_cluster_address, "probe": serving.probe_address}
         more = "".join(f"{name}={address} " for name, address in optional.items() if address)
         # The supervisor of several processes says when their node is ready.

@@ -22,11 +22,12 @@ from typing import Final
 from sadik.commands.call import run_command
 from sadik.commands.command import Interruption, NeedsAnswer, NeedsNode, NeedsTask, Partial
 from sadik.commands.error_replies import failures_in, refusal, refusal_of_parts, reply_of
+from sadik.commands.growth import check_growth
 from sadik.commands.job import REPLIES_BYTES, Job, Pipeline, Run
 from sadik.commands.services import Services
 from sadik.commands.session import CommandError
 from sadik.commands.values import NOT_RUN, Failure, Reply, size_of
-from sadik.errors import Misrouted, SadikError, Unavailable
+from sadik.errors import MemoryFull, Misrouted, SadikError, Unavailable
 from sadik.node.coordinator.calls import TICK_MS
 from sadik.node.copies import Copies, SentPrints, Unloaded, Unread
 from sadik.node.options import Options
@@ -192,11 +193,17 @@ class TransactionLoop:
             job.result = run_command(self._server, pipeline, pipeline.session, transaction, job, job)
             if transaction.copies.refused and (failure := transaction.refusal_of(mark)) is not None:
                 raise failure if isinstance(failure, Misrouted) else Unread(failure)
+            if len(transaction.log) > mark:
+                memory = self._store.memory
+                if memory.is_full or memory.full_terms:
+                    check_growth(job, transaction.log[mark:], memory)
         except Exception as error:  # noqa: BLE001  One command must not fail the others.
             transaction.undo(mark)
             job.later = None
             if isinstance(error, Unread):
                 job.result = refusal(error.failure)
+            elif isinstance(error, MemoryError):
+                job.result = refusal(MemoryFull("the node has no memory for this command; nothing was done"))
             elif isinstance(error, (Interruption, Unloaded, Misrouted)):
                 job.result, job.is_interrupted = error.with_traceback(None), True
             else:

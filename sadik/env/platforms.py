@@ -6,6 +6,7 @@ import ctypes
 import errno
 import fcntl
 import os
+import re
 import resource
 import signal
 import sys
@@ -22,6 +23,11 @@ _PEAK_UNIT: Final = 1 if sys.platform == "darwin" else 1024
 _OPEN_FILES_MACOS: Final = 10_240
 """More can be refused there although the hard limit allows them."""
 _PR_SET_PDEATHSIG: Final = 1
+_STACK_BYTES: Final = 8 << 20
+_SIZE: Final = re.compile(r"\n(RssAnon|VmSwap|VmData|VmSize):\s*(\d+) kB")
+_MALLOC_TRIM, _MALLOPT = (getattr(ctypes.CDLL(None), name, None) for name in ("malloc_trim", "mallopt"))
+_M_MMAP_THRESHOLD: Final = -3
+_peak = [0]
 
 
 def sync_data(descriptor: int) -> None:
@@ -41,18 +47,66 @@ def sync_data(descriptor: int) -> None:
         os.fsync(descriptor)
 
 
+def private_bytes() -> int | None:
+    """Memory of this process, with swap and without mapped files; None where the system does not tell."""
+    sizes = _sizes()
+    if "RssAnon" not in sizes:
+        return None
+    used = sizes["RssAnon"] + sizes.get("VmSwap", 0)
+    _peak[0] = max(_peak[0], used)
+    return used
+
+
+def _sizes() -> dict[str, int]:
+    """Some sizes of this process in bytes, by the names that Linux gives them."""
+    return {name: int(kib) << 10 for name, kib in _SIZE.findall(_text_of("/proc/self/status"))}
+
+
 def resident_bytes() -> int:
-    """Memory of this process; where the system does not tell, the most that it ever had."""
-    try:
-        with open("/proc/self/statm", encoding="ascii") as file:
-            return int(file.read().split()[1]) * resource.getpagesize()
-    except OSError:
-        return peak_resident_bytes()
+    """``private_bytes``; where the system does not tell, the most memory that this process ever had."""
+    return private_bytes() or peak_resident_bytes()
 
 
 def peak_resident_bytes() -> int:
-    """The most memory that this process ever had."""
-    return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * _PEAK_UNIT
+    """The greatest ``private_bytes`` that was measured, or else the system's peak, which has mapped files."""
+    return _peak[0] if private_bytes() else resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * _PEAK_UNIT
+
+
+def release_free_memory() -> None:
+    """Give the free pages of the heap to the system. Of the allocators only that of glibc must be asked."""
+    if _MALLOC_TRIM is not None:
+        _MALLOC_TRIM(ctypes.c_size_t(0))
+
+
+def keep_large_blocks_apart() -> None:
+    """Keep blocks of a MiB out of the heap. Resource limits count the heap whole, also its free parts."""
+    if _MALLOPT is not None:
+        _MALLOPT(_M_MMAP_THRESHOLD, 1 << 20)
+
+
+def allowed_bytes(groups: str = "/sys/fs/cgroup", own: str = "/proc/self/cgroup") -> int:
+    """Memory of this machine within the limits of the control groups, or 0. Arguments as ``count_cores``."""
+    # No limit is "max" in version 2, and a huge number in version 1. Beyond "high" a process hardly runs.
+    texts = [
+        _text_of(f"{directory}/memory.{name}").strip()
+        for directory in _groups("memory", groups, own)
+        for name in ("max", "high", "limit_in_bytes")
+    ]
+    return min(filter(None, [machine_bytes(), *(int(text) for text in texts if text.isdigit())]), default=0)
+
+
+def resource_limit_bytes(threads: int) -> int | None:
+    """The greatest ``private_bytes`` within ``ulimit -d`` and ``ulimit -v``; None without such limits.
+
+    These limits also count addresses that were never touched, such as the stacks of ``threads`` more threads.
+    """
+    sizes, found = _sizes(), []
+    stack = resource.getrlimit(resource.RLIMIT_STACK)[0]
+    stacks = threads * (_STACK_BYTES if stack == resource.RLIM_INFINITY else stack)
+    for kind, name in ((resource.RLIMIT_DATA, "VmData"), (resource.RLIMIT_AS, "VmSize")):
+        if (limit := resource.getrlimit(kind)[0]) != resource.RLIM_INFINITY:
+            found.append(max(0, limit - stacks - sizes.get(name, 0) + sizes.get("RssAnon", 0)))
+    return min(found, default=None)
 
 
 def machine_bytes() -> int:
@@ -71,7 +125,7 @@ def count_cores(groups: str = "/sys/fs/cgroup", own: str = "/proc/self/cgroup") 
         own: The file that names the groups of this process.
     """
     cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
-    for directory in _cpu_groups(groups, own):
+    for directory in _groups("cpu", groups, own):
         # Version 2 has both numbers in one file. No quota is "max" there, and -1 in version 1.
         texts = [_text_of(f"{directory}/cpu.{name}") for name in ("max", "cfs_quota_us", "cfs_period_us")]
         match " ".join(texts).split():
@@ -80,7 +134,7 @@ def count_cores(groups: str = "/sys/fs/cgroup", own: str = "/proc/self/cgroup") 
     return cores
 
 
-def _cpu_groups(groups: str, own: str) -> Iterator[str]:
+def _groups(controller: str, groups: str, own: str) -> Iterator[str]:
     """The directories that may hold a quota of this process: those of its groups, and all above them.
 
     A container has its own group, or one above that, mounted as the root. ``own`` may still give the whole
@@ -88,10 +142,10 @@ def _cpu_groups(groups: str, own: str) -> Iterator[str]:
     """
     for line in _text_of(own).splitlines() or ["0::/"]:
         controllers, _, path = line.partition(":")[2].partition(":")
-        if controllers and "cpu" not in controllers.split(","):
+        if controllers and controller not in controllers.split(","):
             continue
         parts = [part for part in path.split("/") if part]
-        for mount in {f"{groups}/{controllers}", f"{groups}/cpu"} if controllers else {groups}:
+        for mount in {f"{groups}/{controllers}", f"{groups}/{controller}"} if controllers else {groups}:
             ends = (parts[first:] for first in range(len(parts)))
             below = next((end for end in ends if os.path.isdir("/".join([mount, *end]))), [])
             yield from ("/".join([mount, *below[:depth]]) for depth in range(len(below) + 1))

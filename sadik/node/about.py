@@ -63,6 +63,7 @@ class About:
             "engine": statistics.engine,
             "sync": self._config.storage.sync,
             "writable": statistics.writable,
+            "memory_max_bytes": self._vnodes.memory.bytes_max,
             "keys": statistics.keys,
             "stored_bytes": statistics.stored_bytes,
             "live_bytes": statistics.live_bytes,

@@ -1,5 +1,5 @@
-"""Unfit nodes leave the coordination to other replicas. Their disk takes no writes, their clock is off, or
-they are about to stop (``handing_over.py``).
+"""Unfit nodes leave the coordination to other replicas. Their disk takes no writes, their memory is full,
+their clock is off, or they are about to stop (``handing_over.py``).
 
 An unfit node still works as a replica as far as it can, and the other replicas make the quorum. But the
 writes that it coordinates fail, and any node may forward writes to it. So the node says by gossip that it is
@@ -71,7 +71,7 @@ class Fitness:
     def look(self) -> None:
         """Find out which nodes are unfit now. This takes some microseconds."""
         now_ns = self.clock.monotonic_ns()
-        self.trouble = self._clock_trouble() or self._disk_trouble(now_ns)
+        self.trouble = self._clock_trouble() or self._disk_trouble(now_ns) or self._memory_trouble()
         if self._refused:
             self._refused = {node: until_ns for node, until_ns in self._refused.items() if until_ns > now_ns}
         is_unfit = self.trouble is not None or self.is_stopping
@@ -106,6 +106,10 @@ class Fitness:
             f"the clock of node {self.node} is {abs(ahead_ms)} ms {side} those of the other nodes, "
             f"{self._offset_max_ms} ms are allowed; nothing was done"
         )
+
+    def _memory_trouble(self) -> StorageError | None:
+        memory = self._vnodes.memory
+        return memory.error() if memory.is_full else None
 
     def _disk_trouble(self, now_ns: int) -> StorageError | None:
         """The latest refusal of the disk, until a write succeeds or the engine says that one would."""

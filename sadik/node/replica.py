@@ -17,7 +17,7 @@ from typing import Final
 from sadik.comms.messages import BULK, DATA, REPLY, Kind
 from sadik.comms.peers import Peers
 from sadik.comms.transport import Frame
-from sadik.errors import InvalidRequest, ProtocolError, StorageError, StorageFailed
+from sadik.errors import InvalidRequest, MemoryFull, ProtocolError, StorageError, StorageFailed
 from sadik.ids import NodeId
 from sadik.kernels import packets, replica
 from sadik.members.view import View
@@ -26,7 +26,7 @@ from sadik.node.hinted_reads import compare_with_hints
 from sadik.node.instruments import CoordinatorInstruments
 from sadik.node.relays import Relays
 from sadik.node.repair.hints import HintStore
-from sadik.node.store import NOT_STORED
+from sadik.node.store import NO_MEMORY, NOT_STORED
 from sadik.node.vnode import Vnodes
 from sadik.storage.service import SyncService
 
@@ -80,6 +80,9 @@ class Replica:
         ticket = 0
         try:
             ticket = self._vnodes.merge(batch)
+        except MemoryFull:
+            # The deletes among the sets are stored.
+            ticket = self._vnodes.ticket_last
         except StorageError as error:
             log.warning("version sets from other nodes are not stored: %s", error)
         replies: Replies = []
@@ -128,6 +131,10 @@ class Replica:
                 self._peers.send(node, Kind.HINTED | REPLY, frame.request, (bytes((replica.INVALID,)),))
                 continue
             self._received[_HINT].value += batch.count
+            if self._vnodes.memory.is_overfull:
+                refusal = bytes((NO_MEMORY,)) * batch.count
+                self._peers.send(node, Kind.HINTED | REPLY, frame.request, (refusal,))
+                continue
             payload, ticket = b"", 0
             try:
                 sets = [(batch.digest(i), batch.name(i), batch.payload(i)) for i in range(batch.count)]

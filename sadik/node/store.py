@@ -19,6 +19,7 @@ from sadik.kernels import deadlines, replica, versions
 from sadik.kernels.buffers import Buffer
 from sadik.node.buckets import Bucket, BucketRegistry
 from sadik.node.elements.index import MemberIndex
+from sadik.node.memory import MemoryLimit, growing
 from sadik.node.records import Journal, Record, draw_actor
 from sadik.node.repair.trees import Trees
 from sadik.node.stamps import StampBound
@@ -26,6 +27,8 @@ from sadik.storage.engine import DIGEST_BYTES, ERROR, Engine, ReadBatch
 
 NOT_STORED: Final = 5
 """Status of a version set that the engine did not take. ``replica.merge`` has the other statuses."""
+NO_MEMORY: Final = 6
+"""Status of a version set for which the node has no memory."""
 
 
 class Span:
@@ -47,6 +50,7 @@ class Store(Journal):
         applied_at: The wall clock at the latest ``apply``, as a stamp.
         ticket_last: Ticket of the latest write.
         refusal: Why the engine has refused the latest write; None if it took the write.
+        memory: Says whether the node has memory for more data.
         deadlines: Stored keys of which a value will expire.
         member_index: Collections in memory.
     """
@@ -69,6 +73,7 @@ class Store(Journal):
         self.applied_at = 0
         self.ticket_last = 0
         self.refusal: StorageError | None = None
+        self.memory = MemoryLimit()
         self.trees: Trees | None = None
         self.read_bytes_max = read_bytes_max
         self._value_bytes_max = value_bytes_max
@@ -259,7 +264,11 @@ class Store(Journal):
         stamp_last = replica.apply(
             batch, stored, self.actor, stamp_first, stamp_limit, now_ms, self._value_bytes_max, asks
         )
-        return self._store(batch, stamp_last, stamp_limit) if stamp_last else 0
+        if not stamp_last:
+            return 0
+        if self.memory.is_full:
+            self.memory.refuse_growth(batch)
+        return self._store(batch, stamp_last, stamp_limit)
 
     def merge(self, batch: columns.Batch) -> int:
         """Merge version sets of other nodes into the stored ones.
@@ -269,14 +278,28 @@ class Store(Journal):
         Returns:
             The ticket of the write; 0 if nothing was stored.
         Raises:
+            MemoryFull: Some sets have the status ``NO_MEMORY``. The others are merged, up to ``ticket_last``.
             StorageError: All sets have the status ``NOT_STORED``.
         """
         try:
             self.lay_out(batch, True)
-            return self._merge(batch)
+            refused = self._leave_out_growing(batch) if self.memory.is_overfull else None
+            ticket = self._merge(batch)
         except StorageError:
             batch.status[:] = bytes((NOT_STORED,)) * batch.count
             raise
+        if refused:
+            for index in refused:
+                batch.status[index] = NO_MEMORY
+            raise self.memory.error()
+        return ticket
+
+    def _leave_out_growing(self, batch: columns.Batch) -> list[int]:
+        """Empty the sets that need more memory, so that the merge skips them; returns their places."""
+        refused = growing(self.engine, batch)
+        for index in refused:
+            batch.payload_lengths[8 * index : 8 * index + 8] = bytes(8)
+        return refused
 
     def _merge(self, batch: columns.Batch) -> int:
         for span in batch.spans:

@@ -18,6 +18,11 @@ def usual_reserve(log: Log, segment_bytes_max: int) -> int:
     Of what is free alone it would be less after each open on a full disk, and nothing in the end.
     """
     room = log.free_bytes(1 << 62) + sum(made.size for made in log.segments.values())
+    return reserve_of(room, segment_bytes_max)
+
+
+def reserve_of(room: int, segment_bytes_max: int) -> int:
+    """The reserve of a log whose files and free space have so many bytes together."""
     return min(segment_bytes_max, room // _SHARE)
 
 

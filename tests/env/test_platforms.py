@@ -5,6 +5,7 @@ from __future__ import annotations
 import builtins
 import errno
 import fcntl
+import mmap
 import os
 import resource
 
@@ -57,6 +58,34 @@ def test_macos_syncs_down_to_the_disk(monkeypatch, synced, error, expected):
     else:
         platforms.sync_data(0)
         assert synced == expected
+
+
+@pytest.mark.parametrize(
+    ("own", "files", "expected"),
+    [
+        ("0::/", {"memory.max": "max"}, 8000),
+        ("0::/", {"memory.max": "4096\n"}, 4096),
+        ("0::/a/b", {"a/b/memory.max": "max", "a/memory.max": "500", "c/memory.max": "1"}, 500),
+        ("0::/a", {"a/memory.max": "500", "a/memory.high": "400"}, 400),
+        ("4:memory:/a", {"memory/a/memory.limit_in_bytes": "9223372036854771712"}, 8000),
+        ("4:memory:/docker/x\n1:cpu:/", {"memory/memory.limit_in_bytes": "700"}, 700),
+    ],
+)
+def test_memory_is_that_of_the_tightest_control_group(tmp_path, monkeypatch, own, files, expected):
+    monkeypatch.setattr(platforms, "machine_bytes", lambda: 8000)
+    for name, text in {**files, "own": own}.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text)
+    assert platforms.allowed_bytes(str(tmp_path), str(tmp_path / "own")) == expected
+
+
+def test_mapped_files_are_no_memory_of_the_process(tmp_path):
+    with open(tmp_path / "file", "w+b") as file:
+        file.truncate(64 << 20)
+        before = platforms.resident_bytes()
+        with mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ) as mapped:
+            assert mapped.find(b"x") == -1
+            assert platforms.resident_bytes() < before + (32 << 20)
 
 
 def test_memory_is_told_without_proc(monkeypatch):

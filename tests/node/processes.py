@@ -26,11 +26,15 @@ async def start_process(one: Cluster, node: str, number: int) -> str:
     return name
 
 
-def arrangement_of(one: Cluster, node: str, wanted: int) -> Arrangement:
+def arrangement_of(one: Cluster, node: str, wanted: int, free_bytes: int = 1 << 40) -> Arrangement:
     """The decisions of a node's first process. A process has a directory if it has a disk."""
     entropy = SeededEntropy(one.names.index(node))
+
+    async def disk() -> tuple[int, int]:
+        return one.node(node).engine.statistics().live_bytes, free_bytes
+
     return Arrangement(
-        one.node(node), wanted, lambda number: process_name(node, number) in one.disks, entropy
+        one.node(node), wanted, lambda number: process_name(node, number) in one.disks, entropy, disk
     )
 
 

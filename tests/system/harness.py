@@ -24,8 +24,9 @@ class NodeProcess:
     http_port: int = 0
     ready_line: str = ""
 
-    def start(self) -> NodeProcess:
-        command = [sys.executable, "-m", "sadik.cli.node", "--data", self.directory]
+    def start(self, *wrapper: str) -> NodeProcess:
+        """``wrapper`` is a command that runs its further arguments in its own place."""
+        command = [*wrapper, sys.executable, "-m", "sadik.cli.node", "--data", self.directory]
         for listener in ("--resp", "--http", "--peer"):
             command += [listener, "127.0.0.1:0"]
         command += self.options

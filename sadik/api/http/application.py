@@ -301,7 +301,8 @@ class Application:
             case Route.READY:
                 if not self._coordinator.ready():
                     raise problems.loading(self._coordinator.trouble)
-                return _json({"status": "ready"})
+                trouble = self._coordinator.trouble
+                return _json({"status": "ready"} | ({"trouble": trouble} if trouble else {}))
             case Route.METRICS:
                 accepted = ",".join(request.headers.getall("Accept", []))
                 body, content_type = await whole_node.metrics(self._administration, self._registry, accepted)

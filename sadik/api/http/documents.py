@@ -372,9 +372,10 @@ class Facts(TypedDict):
 
 
 class State(TypedDict):
-    """The state of the node in one word."""
+    """The state of the node in one word, and the trouble of a node that is ready all the same."""
 
     status: Literal["ok", "ready"]
+    trouble: NotRequired[str]
 
 
 class FailedReplica(TypedDict):

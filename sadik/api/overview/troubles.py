@@ -10,11 +10,14 @@ from sadik.api.disk import Disk
 from sadik.api.resp.cluster_port import machine_of
 from sadik.commands.client_errors import CLUSTER
 from sadik.node.fitness import STOPS
+from sadik.node.memory import FULL
 from sadik.settings import Address
 
 OPEN_FILES_MIN: Final = 4096
 """Limit on open files below which connections run out before anything else does."""
 OPEN_FILES_SHARE: Final = 0.8
+MEMORY_SHARE: Final = 0.8
+"""A node that uses more of its limit is nearly full."""
 MIXED_MS: Final = 3_600_000
 """How long nodes may run different versions: an upgrade, one node after another."""
 UNDELIVERED_MS: Final = 600_000
@@ -58,6 +61,7 @@ def troubles(
         *_majorities(exact),
         *_losses(exact),
         *_quorums(nodes, reports),
+        *_memory(reports),
         *_failures(reports),
         *_absent(nodes, limits.horizon_ms, now_ms),
         *_processes(nodes, reports),
@@ -145,12 +149,24 @@ def _quorums(nodes: Sequence[Mapping[str, Any]], reports: Mapping[str, Any]) -> 
     for name, one in reports.items():
         if (trouble := one["status"].get("trouble")) == STOPS:
             yield "warning", f"Node {name} is stopping", "It ends when its clients have their last replies"
-        elif trouble and name not in failed:
+        elif trouble and name not in failed and not trouble.startswith(FULL):
             yield (
                 "warning",
                 f"Node {name} has others coordinate its writes: {trouble.partition('; ')[0]}",
                 "Make room on its disk, or set its clock by NTP. Then it coordinates again by itself",
             )
+
+
+def _memory(reports: Mapping[str, Any]) -> Findings:
+    advice = "Delete keys, raise --memory-max, or add nodes: `sadik join` moves data to them"
+    for name, one in reports.items():
+        trouble, most = one["status"].get("trouble") or "", one["status"].get("memory_max_bytes")
+        if trouble.startswith(FULL):
+            text = f"Node {name} refuses writes that add data, because {trouble.partition('; ')[0]}"
+            yield "error", text, advice
+        elif most and one["memory_bytes"] > MEMORY_SHARE * most:
+            used = f"{one['memory_bytes'] >> 20} of {most >> 20} MiB"
+            yield "warning", f"The memory of node {name} is nearly full: {used} are used", advice
 
 
 def _failures(reports: Mapping[str, Any]) -> Findings:

@@ -9,16 +9,17 @@ moment goes on from there.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 from sadik.env.entropy import Entropy
 from sadik.env.pauses import Pauses, jittered_ns
-from sadik.errors import SadikError, Unavailable
+from sadik.errors import SadikError, StorageFull, Unavailable
 from sadik.ids import node_of, process_name, process_number
 from sadik.node.buckets import ELEMENTS
 from sadik.node.node import Node
 from sadik.node.whole_buckets.scattering import at_risk, warning
+from sadik.storage.reserve import reserve_of
 
 log = logging.getLogger("sadik.supervisor")
 
@@ -27,6 +28,8 @@ _PAUSES: Final = Pauses(1000, 30_000)
 """Between two attempts to commit. Nodes that were started together must not keep splitting the votes."""
 _QUIET_NS: Final = 5_000_000_000
 """A wait is reported after this time. At a start, links and gossip take less."""
+_COPY_COST: Final = 1.5
+"""Bytes of disk for a byte that moves: the copy, its snapshot, and the record of the original's removal."""
 
 
 class Arrangement:
@@ -35,13 +38,19 @@ class Arrangement:
     Args:
         wanted: The number of processes that the node is to have.
         has_directory: Tells whether the process of a number has a directory.
+        disk: Gives the bytes of live data of all processes, and the free bytes of their disk.
     Attributes:
         needed: Numbers of the processes that must run, beside those that have a directory.
         waits: The reason why the node does not have the wanted number yet, once that has lasted; or empty.
     """
 
     def __init__(
-        self, node: Node, wanted: int, has_directory: Callable[[int], bool], entropy: Entropy
+        self,
+        node: Node,
+        wanted: int,
+        has_directory: Callable[[int], bool],
+        entropy: Entropy,
+        disk: Callable[[], Awaitable[tuple[int, int]]],
     ) -> None:
         self.needed: set[int] = set()
         self.waits = ""
@@ -49,6 +58,7 @@ class Arrangement:
         self._wanted = wanted
         self._has_directory = has_directory
         self._entropy = entropy
+        self._disk = disk
         self._failures, self._failure, self._retry_ns = 0, "", 0
         self._unhindered_ns = node.clock.monotonic_ns()
 
@@ -106,8 +116,9 @@ class Arrangement:
         if self._node.clock.monotonic_ns() < self._retry_ns:
             return self._failure
         try:
+            await self._check_disk(count)
             made = await members.commits.divide(me, self._wanted)
-        except SadikError as error:
+        except (SadikError, OSError) as error:
             self._failures, self._failure = self._failures + 1, str(error)
             pause_ns = jittered_ns(_PAUSES.after(self._failures), self._entropy)
             self._retry_ns = self._node.clock.monotonic_ns() + pause_ns
@@ -116,6 +127,20 @@ class Arrangement:
         for bucket in at_risk(self._node.buckets) if self._wanted > 1 else ():
             log.warning("with %d processes, %s", self._wanted, warning(bucket.name))
         return ""
+
+    async def _check_disk(self, count: int) -> None:
+        """Raise ``StorageFull`` unless the disk can hold the moving data twice. A move cannot be undone."""
+        live, free = await self._disk()
+        fewer, more = sorted((count, self._wanted))
+        # A bucket that is together may have most of the data, and moves whole.
+        share = 1 if self._node.buckets.together else 1 - fewer / more
+        reserve = reserve_of(live + free, self._node.config.storage.segment_bytes_max)
+        needed = int(_COPY_COST * share * live) + reserve
+        if free < needed:
+            raise StorageFull(
+                f"the move needs {(needed >> 20) + 1} MiB of free disk, and {free >> 20} MiB are free; "
+                f"make room, or start with --processes {count}"
+            )
 
     def _note(self, reason: str) -> None:
         now_ns = self._node.clock.monotonic_ns()

@@ -12,6 +12,8 @@ from typing import Final
 import msgspec
 
 from sadik.api import process
+from sadik.api.http import whole_node
+from sadik.api.memory import SharedUse
 from sadik.api.supervision.arrangement import Arrangement, is_outside, is_spare
 from sadik.api.supervision.ports import Ports
 from sadik.config import NodeConfig
@@ -81,13 +83,13 @@ class Child:
         # The node, and the ticket of its last write, at the moment when it was found to be spare.
         self._spare: tuple[Node, int] | None = None
 
-    def run(self) -> int:
+    def run(self, memory: SharedUse) -> int:
         """Serve until SIGTERM, or until the process is spare; returns the exit code.
 
         Raises:
             SadikError, OSError: As ``process.run``.
         """
-        code = process.run(self._config, self._begin, drained=self._drained)
+        code = process.run(self._config, self._begin, drained=self._drained, shared=memory)
         if self._spare is not None and not code:
             node, ticket = self._spare
             # The links are closed now. A write or a layout that came during the stop keeps the directory.
@@ -137,8 +139,13 @@ class Child:
 
     async def _arrange(self, node: Node) -> None:
         files, root = SystemFiles(), self._config.data_directory
+
+        async def disk() -> tuple[int, int]:
+            status = await whole_node.status(node.administration, node.coordinator)
+            return status["live_bytes"], files.free_bytes(root)
+
         arrangement = Arrangement(
-            node, self._wanted, lambda number: files.exists(directory_of(root, number)), SystemEntropy()
+            node, self._wanted, lambda number: files.exists(directory_of(root, number)), SystemEntropy(), disk
         )
         while True:
             await arrangement.step()

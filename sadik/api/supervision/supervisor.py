@@ -23,6 +23,7 @@ import msgspec
 import sadik
 from sadik.api import process
 from sadik.api.logs import announce, configure_logging
+from sadik.api.memory import SharedUse
 from sadik.api.supervision.child import BEAT_S, MESSAGE_BYTES_MAX, Child, State
 from sadik.api.supervision.directory import Directory, needs_supervisor
 from sadik.api.supervision.ports import Ports
@@ -105,6 +106,7 @@ class Supervisor:
         self._ports = ports
         self._guard = guard
         self._clock = SystemClock()
+        self._memory = SharedUse()
         self._selector = selectors.PollSelector()
         self._end_with_parent = EndWithParent()
         self._places = {number: _Place(number) for number in (1, *directory.found)}
@@ -209,7 +211,7 @@ class Supervisor:
             self._directory.close()
             self._ports.close()
             child = Child(config, self._ports, channel, wanted=self._directory.wanted, is_new=self._is_new)
-            code = self._guard(child.run, config.log)
+            code = self._guard(lambda: child.run(self._memory), config.log)
             sys.stderr.flush()
         finally:
             # The supervisor's own cleanup must not run here.
@@ -269,6 +271,7 @@ class Supervisor:
         place.channel.close()
         state, place.channel, place.state = place.state, None, State()
         code = os.waitstatus_to_exitcode(os.waitpid(place.pid, 0)[1])
+        self._memory.tell(place.number, 0)
         if state.is_spare:
             self._delete(place)
         elif self._is_stopping:

@@ -28,7 +28,7 @@ from sadik.node.coordinator.flight import Flight
 from sadik.node.fitness import Fitness, is_refusal
 from sadik.node.needs import Needs, needs_of
 from sadik.node.options import Options
-from sadik.node.store import NOT_STORED
+from sadik.node.store import NO_MEMORY, NOT_STORED
 
 _REASONS_MAX: Final = 16
 _REPLICA_SETS: Final = {
@@ -42,6 +42,7 @@ _UNTAKEN: Final = {
     replica.LIMIT: "would exceed the limit of a version set",
     replica.CLOCK: "its clock is too far behind the stamp",
     NOT_STORED: "its storage failed",
+    NO_MEMORY: "its memory is full",
 }
 
 
@@ -109,9 +110,11 @@ def leave_unbatched(batch: columns.Batch) -> None:
 def fail_writes(batch: columns.Batch, error: SadikError) -> list[int]:
     """Fail the writes that this node coordinates, because its engine has refused them; returns these writes.
 
-    Reads that have seen such a write run again. So do deletes beside other writes on a full disk, because the
-    engine keeps room for deletes alone.
+    Reads that have seen such a write run again. So do deletes beside other writes if disk or memory is
+    full, because the node takes deletes alone.
     """
+    # The traceback leads back to the batch, and that cycle would keep the refused values in memory.
+    error.__traceback__ = None
     failed = []
     here = {batch.kinds[index] for index in range(batch.count) if batch.places[index] == columns.HERE}
     frees = isinstance(error, StorageFull) and any(kind & columns.WRITES for kind in here - {columns.DELETE})

@@ -176,6 +176,8 @@ class ExactBatches:
         stamp = replica.apply(part, stored, term.actor, stamp, STAMP_LIMIT, now_ms, self._value_bytes_max)
         if stamp:
             try:
+                if vnodes.memory.is_full or term in vnodes.memory.full_terms:
+                    vnodes.memory.refuse_growth(part)
                 term.write(part, upkeep.packet_of(part), stamp=stamp)
             except StorageError as error:
                 refusals.fail_writes(part, error)

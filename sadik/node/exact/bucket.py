@@ -277,9 +277,17 @@ class ExactBucket:
         if following in self._followings:
             self._followings.remove(following)
             self._take(following.partitions, None)
-            if self.ledger.vnodes.refusal is not None:
-                # The own disk is the cause, so the owner is still there.
+            if self.ledger.vnodes.refusal is not None or self.ledger.vnodes.memory.is_overfull:
+                # The own disk or memory is the cause, so the owner is still there.
                 self._by |= dict.fromkeys(following.partitions, following.owner)
+
+    def tell_memory(self) -> None:
+        """Tell the owners that this node's memory has become full, or has room again."""
+        for following in list(self._followings):
+            try:
+                following.confirm()
+            except StorageError as error:
+                following.leave(str(error))
 
     def doubt(self, partition: int) -> None:
         """A record cannot be read. Another replica's copy must replace this one."""

@@ -51,7 +51,8 @@ class Following:
     def confirm(self) -> None:
         """Tell the owner of all that is stored now, once it is durable. Raises ``StorageError``."""
         self._ledger.save()
-        message = Confirm(self._round, self._ledger.life, not self._copying.left)
+        is_full = self._ledger.vnodes.memory.is_full
+        message = Confirm(self._round, self._ledger.life, not self._copying.left, is_full)
         self._ledger.when_durable(partial(self._send, message))
 
     def _send(self, message: Message) -> None:

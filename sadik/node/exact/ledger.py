@@ -23,6 +23,7 @@ from sadik.kernels import packets, replica
 from sadik.members.persistence import reading
 from sadik.node.buckets import Bucket
 from sadik.node.exact.voting import DOUBTED, INCOMPLETE, NO_BALLOT, NOWHERE, SOUND, Ballot, Position, Voters
+from sadik.node.memory import growing
 from sadik.node.vnode import Vnodes
 from sadik.storage.engine import ABSENT
 from sadik.storage.service import SyncService
@@ -332,10 +333,16 @@ class Ledger:
         return int.from_bytes(digest[:2], "big") >> (16 - self.partition_bits)
 
     def batch_of(self, *given: bytes) -> columns.Batch | None:
-        """Packets of version sets as writes that replace the stored sets. Raises ``ProtocolError``."""
+        """Packets of version sets as writes that replace the stored sets.
+
+        Raises:
+            MemoryFull, ProtocolError: This replica cannot take them.
+        """
         if not any(given):
             return None
         batch = packets.decode_sets(list(given))[0]
+        if self.vnodes.memory.is_overfull and growing(self.vnodes.engine, batch):
+            raise self.vnodes.memory.error()
         count = batch.count
         batch.set_bucket(0, count, self.bucket.space, 0)
         # A merge into nothing leaves each set as it is, and fills the columns that the engine needs.

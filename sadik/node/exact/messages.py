@@ -84,6 +84,8 @@ class Confirm(_Message, tag=5, frozen=True):
     round: int
     life: int
     is_whole: bool
+    is_full: bool = False
+    """The replica has reached its limit of memory."""
 
 
 class Range(NamedTuple):

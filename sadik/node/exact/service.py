@@ -71,6 +71,7 @@ class Exact:
         self._talks = Talks(peers, self._on_new)
         peers.watch(lambda identity: self._on_link(identity.node), lambda node, reason: self._on_link(node))
         self._unfit: Collection[NodeId] = ()
+        self._memory, self._is_full = vnodes.memory, False
         self._is_running = False
         self._was_in_doubt = vnodes.engine.in_doubt
         for name in vnodes.buckets.names():
@@ -133,6 +134,10 @@ class Exact:
 
     def on_tick(self, now_ns: int, unfit: Collection[NodeId]) -> None:
         self._is_running = True
+        if self._memory.is_full != self._is_full:
+            self._is_full = self._memory.is_full
+            for bucket in self.buckets.values():
+                bucket.tell_memory()
         if unfit is not self._unfit:
             self._unfit = unfit
             for bucket in self.buckets.values():

@@ -76,6 +76,7 @@ class Follower:
         talk: None while the replica does not follow.
         life: 0 until the replica has answered.
         is_whole: The replica follows, and has all records.
+        is_full: Its memory is full, as of its last answer.
         left: The partitions that the replica still copies, as of its last question.
         answered, confirmed: The last round that the replica has answered, and the last one that counts.
         silent_ns: The time since which an answer is due; 0 if none is.
@@ -84,6 +85,7 @@ class Follower:
     talk: Talk | None = None
     life: int = 0
     is_whole: bool = False
+    is_full: bool = False
     left: Sequence[int] = ()
     answered: int = 0
     confirmed: int = 0
@@ -257,8 +259,8 @@ class Term(Mint):
             if message.life != follower.life:
                 follower.life, follower.confirmed = message.life, 0
             if message.is_whole:
-                if not follower.is_whole:
-                    follower.is_whole, follower.left = True, ()
+                if not follower.is_whole or follower.is_full != message.is_full:
+                    follower.is_whole, follower.is_full, follower.left = True, message.is_full, ()
                     self._count_open()
                 self._count(follower, message.round)
         elif isinstance(message, Compare):
@@ -334,6 +336,11 @@ class Term(Mint):
 
     def _count_open(self) -> None:
         is_open = not self.is_retiring and is_majority(self.stand.voters, self._whole())
+        roomy = [voter for voter in self._whole() if not self._followers[voter.node].is_full]
+        if is_open and not is_majority(self.stand.voters, roomy):
+            self.ledger.vnodes.memory.full_terms.add(self)
+        else:
+            self.ledger.vnodes.memory.full_terms.discard(self)
         if is_open != self.is_open:
             self.is_open = is_open
             self._keeper.on_change()

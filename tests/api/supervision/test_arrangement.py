@@ -117,6 +117,22 @@ def test_the_change_waits_for_a_node_that_is_down() -> None:
     run(story())
 
 
+def test_the_change_waits_for_room_on_the_disk() -> None:
+    async def story() -> None:
+        async with cluster(1, engine="log") as one:
+            await fill(one)
+            live = one.node("n1").engine.statistics().live_bytes
+            for free, count, waits in ((live // 2, 1, "the move needs 1 MiB of free disk"), (live, 2, "")):
+                arrangement = arrangement_of(one, "n1", 2, free)
+                for _ in range(60):
+                    await step(one, "n1", arrangement)
+                assert arrangement.waits.partition(",")[0] == waits
+                assert one.node("n1").members.state.layout.processes == {"n1": count}
+                assert await values(one) == ALL
+
+    run(story())
+
+
 def test_no_process_starts_beside_an_older_version(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(gossip, "LEVEL", 2)
 

@@ -147,13 +147,20 @@ function errors({ total, nodes }) {
   return h("section", { class: "errors" }, h("h2", {}, "Errors of the last minute"), table(columns, rows));
 }
 
+/** A node's memory, with its limit once half of that is used. */
+function memory({ memory_bytes: used, status: { memory_max_bytes: most } }) {
+  if (!most) return bytes(used);
+  const both = `${bytes(used)} of ${bytes(most)}`;
+  return h("span", { title: both }, used > most / 2 ? both : bytes(used));
+}
+
 function nodes(overview) {
   const columns = [
     ["Node", "", nameOf],
     ["Requests/s", "number", ({ report }) => rate(report.requests.per_second)],
     ["p99", "number", ({ report }) => milliseconds(report.requests.p99_ms)],
     ["CPU", "number", ({ report }) => `${Math.round(100 * report.cpu)} %`],
-    ["Memory", "number", ({ report }) => bytes(report.memory_bytes)],
+    ["Memory", "number", ({ report }) => memory(report)],
     ["Data", "number", ({ report }) => bytes(report.status.stored_bytes)],
     ["Disk left", "number", ({ report }) => diskLeft(report)],
     [

@@ -1,0 +1,179 @@
+"""Finds the limit on a node's memory, measures the use, and frees caches near the limit.
+
+The measure is the memory that the system has given to the node, without mapped files. ``node/memory.py`` has
+the effect of the limit.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import logging
+import mmap
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Final, NamedTuple
+
+from sadik.config import MIB, NodeConfig
+from sadik.env import platforms
+from sadik.errors import InvalidRequest
+from sadik.ids import PROCESSES_MAX
+from sadik.node.memory import OVERFULL_SHARE
+from sadik.node.node import Node
+
+log = logging.getLogger("sadik.memory")
+
+_DEFAULT_SHARE: Final = 0.7
+"""The rest is for the writes of other nodes, for requests, for whole collections, and for the page cache."""
+_COLLECTIONS_SHARE: Final = 0.25
+_TIGHT_SHARE: Final = 0.9
+"""Above this part of the limit the node frees what it can."""
+_THREADS: Final = 4
+"""Threads that a node may start later. Resource limits count their whole stacks."""
+_OPENING_BYTES: Final = 32 * MIB
+"""Addresses that a node takes when it opens, and hardly touches."""
+_LAST_BYTES: Final = 4 * MIB
+"""With fewer addresses left a node is full, whatever it uses."""
+_GROWTH_PER_S: Final = 1 << 30
+"""No node grows faster, so the next look comes before the room is used up."""
+_PAUSE_MIN_S: Final = 0.01
+_PAUSE_MAX_S: Final = 0.5
+_FREEING_NS: Final = 50_000_000
+_FREEING_REST: Final = 20
+"""After freeing, the node rests for ``_FREEING_NS``, or so many times as long as the freeing took."""
+_COLD_NS: Final = 3_000_000_000
+"""Near the limit a large collection leaves the memory if no command has used it for so long."""
+
+
+class Budget(NamedTuple):
+    """Limits in bytes for all processes of a node together, and for this process; 0 stands for none."""
+
+    node: int = 0
+    process: int = 0
+
+    def beside(self, others: int) -> int:
+        """The limit of the node while its other processes use so many bytes."""
+        return min(filter(None, (self.node, self.process and self.process + others)), default=0)
+
+
+def budget_of(asked: int | None) -> Budget:
+    """The limits by ``--memory-max`` and by the system. Raises InvalidRequest if none can be kept."""
+    if asked == 0:
+        return Budget()
+    if (used := platforms.private_bytes()) is None:
+        if asked:
+            raise InvalidRequest("--memory-max needs Linux with /proc, which tells the memory of a process")
+        return Budget()
+    allowed = platforms.allowed_bytes()
+    node = int(_DEFAULT_SHARE * allowed)
+    if asked and 0 < allowed < asked * OVERFULL_SHARE:
+        log.warning(
+            "--memory-max leaves no room within the %d MiB that the system allows: the limit is %d MiB",
+            allowed // MIB,
+            node // MIB,
+        )
+    elif asked:
+        node = asked
+    limited = platforms.resource_limit_bytes(_THREADS)
+    if limited is None:
+        return Budget(node)
+    # The heap keeps its addresses when data goes, and large tables of later data need others.
+    return Budget(node, used + max(0, limited - _OPENING_BYTES - used) // 2)
+
+
+def fit(config: NodeConfig, budget: Budget) -> NodeConfig:
+    """``config`` with no more memory for whole collections than the budget leaves, unless that is given."""
+    limits, bytes_max = config.limits, budget.beside(0)
+    room = max(MIB, int(_COLLECTIONS_SHARE * bytes_max))
+    if not bytes_max or limits.has_collections_bytes or limits.collections_bytes_max <= room:
+        return config
+    return replace(config, limits=replace(limits, collections_bytes_max=room))
+
+
+class SharedUse:
+    """The memory that each process of a node uses. Processes that are forked later share this table."""
+
+    def __init__(self) -> None:
+        self._bytes = memoryview(mmap.mmap(-1, 8 * (PROCESSES_MAX + 1))).cast("q")
+
+    def tell(self, process: int, used_bytes: int) -> int:
+        """Note the use of one process; returns that of all others."""
+        self._bytes[process] = used_bytes
+        return sum(self._bytes) - used_bytes
+
+
+class MemoryWatch:
+    """Keeps the ``MemoryLimit`` of a node up to date.
+
+    Args:
+        shared: None for a node of one process.
+        measure: Gives the memory of this process, or None if the system does not tell now.
+    """
+
+    def __init__(
+        self,
+        node: Node,
+        budget: Budget,
+        shared: SharedUse | None = None,
+        measure: Callable[[], int | None] = platforms.private_bytes,
+    ) -> None:
+        self._node, self._budget, self._shared, self._measure = node, budget, shared, measure
+        self._own_bytes = self._freeing_ns = self._ageing_ns = 0
+        self._timer: asyncio.TimerHandle | None = None
+
+    def start(self) -> None:
+        """Look now, and then the more often the less room there is."""
+        if self._budget.process:
+            platforms.keep_large_blocks_apart()
+        if self._budget.beside(0):
+            self._look()
+
+    def stop(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def _look(self) -> None:
+        limit, pause_s = self._node.vnodes.memory, _PAUSE_MAX_S
+        try:
+            used, bytes_max = self._use()
+            if (excess := used - int(_TIGHT_SHARE * bytes_max)) > 0 and self._free(excess):
+                used, bytes_max = self._use()
+            was_full = limit.is_full
+            limit.note(used, bytes_max)
+            if limit.is_full != was_full:
+                self._node.coordinator.fitness.look()
+                if was_full:
+                    log.info("the memory has room again, and the node takes all writes")
+                else:
+                    log.warning("writes that add data are refused: %s", str(limit.error()).partition(";")[0])
+            pause_s = min(max((bytes_max - used) / _GROWTH_PER_S, _PAUSE_MIN_S), _PAUSE_MAX_S)
+        finally:
+            self._timer = asyncio.get_running_loop().call_later(pause_s, self._look)
+
+    def _use(self) -> tuple[int, int]:
+        """The memory that the node needs, and its limit."""
+        self._own_bytes = self._measure() or self._own_bytes
+        own = self._own_bytes
+        if self._node.config.storage.engine == "log":
+            # A table of the index is copied when it grows. A bucket that is together has only one table.
+            own += int(self._node.engine.statistics().details["index_growth_bytes"])
+        others = self._shared.tell(self._node.config.process, own) if self._shared else 0
+        bytes_max = self._budget.beside(others)
+        if self._budget.process and (limited := platforms.resource_limit_bytes(0)) is not None:
+            # Holes in the heap, and maps under ``ulimit -v``, may have taken addresses since the start.
+            bytes_max = min(bytes_max, others + max(1, limited - _LAST_BYTES))
+        return own + others, bytes_max
+
+    def _free(self, wanted_bytes: int) -> bool:
+        """Drop collections from their cache, and give free pages to the system; False if that is not due."""
+        now_ns = self._node.clock.monotonic_ns
+        if (began_ns := now_ns()) < self._freeing_ns:
+            return False
+        if ages := began_ns >= self._ageing_ns:
+            self._ageing_ns = began_ns + _COLD_NS
+        self._node.vnodes.member_index.shed(wanted_bytes, ages=ages)
+        # A refused request stays in a cycle with its error, however large its values are.
+        gc.collect(2 if ages and self._node.vnodes.memory.is_full else 1)
+        platforms.release_free_memory()
+        self._freeing_ns = began_ns + max(_FREEING_NS, _FREEING_REST * (now_ns() - began_ns))
+        return True

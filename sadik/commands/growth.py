@@ -1,0 +1,28 @@
+"""The commands that a node with a full memory refuses (``node/memory.py``)."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from sadik.commands.job import Job
+from sadik.node.memory import MemoryLimit, adds_data
+from sadik.node.records import Record
+
+
+def check_growth(job: Job, changed: Sequence[Record], memory: MemoryLimit) -> None:
+    """Raise ``MemoryFull`` for a command that adds data. The caller undoes its changes."""
+    is_full = memory.is_full or any(record.mint in memory.full_terms for record in changed)
+    if is_full and _grows(job, changed):
+        raise memory.error()
+
+
+def _grows(job: Job, changed: Sequence[Record]) -> bool:
+    """Whether a command that has changed some records adds data. ``EXEC`` does if one of its commands does.
+
+    The flag ``denyoom`` decides, as in Redis. A script is judged by its changes, so it may release a lock.
+    """
+    commands = [one.command for one in job.inner or (job,) if one.command is not None]
+    if any(command.grows and not command.is_script for command in commands):
+        return True
+    has_script = any(command.is_script for command in commands)
+    return has_script and any(adds_data(record.name, record.base, record.stored) for record in changed)

@@ -1,0 +1,85 @@
+"""Where the limit of memory comes from, and what a node does as it nears the limit."""
+
+from __future__ import annotations
+
+import pytest
+
+from sadik.api.memory import Budget, MemoryWatch, SharedUse, budget_of, fit
+from sadik.config import GIB, MIB, SETTINGS, build
+from sadik.env import platforms
+from sadik.errors import InvalidRequest
+from tests.commands.nodes import BUCKETS, serving
+from tests.node.cluster import run
+
+
+@pytest.mark.parametrize("text", ["2GiB", "2gb", "2G", "2Gi", "2 GB", "2048m", "2.0g", "2147483648"])
+def test_sizes_as_people_write_them(text: str) -> None:
+    assert SETTINGS["memory_max"].number(text) == 2 * GIB
+
+
+def test_a_size_without_its_unit_is_refused() -> None:
+    with pytest.raises(InvalidRequest, match=r"memory_max \(512 bytes\) leaves no room"):
+        build({"memory_max": 512})
+
+
+@pytest.mark.parametrize(
+    ("asked", "ulimit", "expected"),
+    [(None, None, 700), (0, 500, 0), (850, None, 850), (1000, None, 700), (600, 532, 270), (None, 0, 40)],
+)
+def test_the_limit_stays_within_the_system(
+    monkeypatch: pytest.MonkeyPatch, asked: int | None, ulimit: int | None, expected: int
+) -> None:
+    monkeypatch.setattr(platforms, "allowed_bytes", lambda: 1000 * MIB)
+    monkeypatch.setattr(platforms, "private_bytes", lambda: 40 * MIB)
+    monkeypatch.setattr(platforms, "resource_limit_bytes", lambda threads: ulimit and ulimit * MIB)
+    assert budget_of(asked and asked * MIB).beside(0) == pytest.approx(expected * MIB)
+
+
+def test_no_limit_is_promised_without_a_measure(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(platforms, "private_bytes", lambda: None)
+    assert budget_of(None) == Budget()
+    with pytest.raises(InvalidRequest, match="needs Linux"):
+        budget_of(GIB)
+
+
+def test_only_the_default_for_collections_falls() -> None:
+    for given, expected in (({}, 100), ({"collections_bytes_max": 256 * MIB}, 256)):
+        assert fit(build(given), Budget(400 * MIB)).limits.collections_bytes_max == expected * MIB
+
+
+def test_processes_share_one_limit() -> None:
+    async def story() -> None:
+        async with serving(1, BUCKETS[0]) as nodes:
+            node, shared = nodes.node("n1"), SharedUse()
+            watch = MemoryWatch(node, Budget(1000 * MIB), shared, lambda: 800 * MIB)
+            watch.start()
+            for other_mib, is_full in ((195, False), (201, True), (195, True), (180, False)):
+                shared.tell(2, other_mib * MIB)
+                await nodes.pass_s(1)
+                assert ("memory" in node.coordinator.trouble) == is_full
+            watch.stop()
+
+    run(story())
+
+
+def test_collections_leave_their_cache_unless_they_are_large_and_in_use() -> None:
+    async def story() -> None:
+        async with serving(1, BUCKETS[0]) as nodes:
+            node, client = nodes.node("n1"), nodes.caller("n1")
+            index = node.vnodes.member_index
+            for key, count in (("small", 3), ("cold", 300), ("hot", 300)):
+                await client("RPUSH", key, *["v" * 1000] * count)
+                assert await client("LLEN", key) == count
+            await client("LPOP", "hot")
+            hot = index.get(nodes.digest(b"hot"))
+            assert len(index) == 3
+            watch = MemoryWatch(node, Budget(1000 * MIB), None, lambda: 950 * MIB)
+            watch.start()
+            for _ in range(8):
+                await client("LPOP", "hot")
+                await nodes.pass_s(1)
+            watch.stop()
+            assert (len(index), index.get(nodes.digest(b"hot"))) == (1, hot)
+            assert await client("LLEN", "cold") == 300
+
+    run(story())

@@ -1,0 +1,96 @@
+"""A real node is filled to its limit of memory, and emptied again."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import time
+import urllib.request
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+import pytest
+
+from tests.system.harness import NodeProcess, encode, read_reply
+
+REFUSED = b"-OOM the memory is full"
+
+
+@contextlib.contextmanager
+def running(directory: Path, options: Sequence[str], *wrapper: str) -> Iterator[NodeProcess]:
+    node = NodeProcess(str(directory), [*options, "--log-level", "error"]).start(*wrapper)
+    try:
+        yield node
+    finally:
+        code, log = node.stop()
+    assert (code, [line for line in log.splitlines() if "sadik.audit" not in line]) == (0, [])
+
+
+def get(node: NodeProcess, path: str) -> str:
+    with urllib.request.urlopen(f"http://127.0.0.1:{node.http_port}{path}", timeout=30) as answer:
+        return answer.read().decode()
+
+
+def fill(node: NodeProcess, value: bytes = b"v") -> None:
+    """Write new keys on one connection, until the node has refused them for a second."""
+    request = encode(b"MSET", *(word for at in range(500) for word in (b"######:%d" % at, value)))
+    refused = 0
+    with node.connect() as client, client.makefile("rb") as replies:
+        for number in range(20_000):
+            client.sendall(request.replace(b"######", b"%06d" % number))
+            reply = read_reply(replies)
+            refused = 0 if reply == b"+OK" else refused + 1
+            if refused:
+                assert reply.startswith(REFUSED)
+                if refused == 10:
+                    return
+                time.sleep(0.1)
+    pytest.fail("the node has no limit")
+
+
+def check_calm(node: NodeProcess) -> None:
+    """A full node says so, reads and deletes, and takes writes again after a flush."""
+    overview = json.loads(get(node, "/v1/overview"))
+    report = overview["nodes"][0]["report"]
+    assert report["status"]["writable"]
+    assert 0.8 < report["memory_bytes"] / report["status"]["memory_max_bytes"] < 1.25
+    assert any("memory" in one["text"] for one in overview["troubles"])
+    assert node.command(b"EXISTS", b"000000:1") == node.command(b"DEL", b"000000:1") == b":1"
+    # Refused values must not stay in memory.
+    for _ in range(30):
+        node.command(b"SET", b"large", bytes(1 << 20))
+    assert node.command(b"FLUSHDB") == b"+OK"
+    until = time.monotonic() + 60
+    while (reply := node.command(b"SET", b"k", b"v")) != b"+OK":
+        assert reply.startswith(REFUSED)
+        assert time.monotonic() < until
+        time.sleep(0.1)
+
+
+@pytest.mark.parametrize(
+    ("options", "value_bytes"),
+    [
+        ("--memory-max 72mb", 1),
+        ("--memory-max 72Mi --engine memory", 4000),
+        pytest.param("--memory-max 128m --processes 2 --process-ports 0", 1, marks=pytest.mark.torture),
+    ],
+)
+def test_a_node_at_its_limit_stays_calm(tmp_path: Path, options: str, value_bytes: int) -> None:
+    with running(tmp_path, options.split()) as node:
+        fill(node, b"v" * value_bytes)
+        check_calm(node)
+
+
+def test_a_node_stays_within_its_ulimit(tmp_path: Path) -> None:
+    with running(tmp_path, ()) as node:
+        assert node.process is not None
+        # The libraries of numpy reserve addresses for each core.
+        idle_kib = int(Path(f"/proc/{node.process.pid}/status").read_text().split("VmData:")[1].split()[0])
+    script = f'ulimit -d $(({idle_kib} + 64000)) && exec "$@"'
+    with running(tmp_path, (), "sh", "-c", script, "sh") as node:
+        fill(node)
+        with node.connect() as client, client.makefile("rb") as replies:
+            client.sendall(encode(b"SET", b"large", bytes(63 << 20)) + encode(b"PING"))
+            assert read_reply(replies).startswith(b"-LIMIT the node has no memory")
+            assert read_reply(replies) == b"+PONG"
+        check_calm(node)
