@@ -202,6 +202,9 @@ cdef inline int insert_ordered(Order* order, Element* one) except -1:
         insert_block(order, block + 1)
         # At the very end the new block stays nearly empty: scores that rise, as times do, fill every block.
         half = index if block + 2 == order.count and index == BLOCK_MAX else BLOCK_MAX // 2
+        if block == 0 and index == 0:
+            # The same at the very beginning, where LPUSH adds.
+            half = 1
         move_items(order.blocks[block + 1], 0, order.blocks[block], half, BLOCK_MAX - half)
         order.counts[block] = <int32_t>half
         order.counts[block + 1] = <int32_t>(BLOCK_MAX - half)
