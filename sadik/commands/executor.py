@@ -26,6 +26,7 @@ from sadik.commands.forwarding import Forwarding
 from sadik.commands.job import JOBS_MAX, Budget, Job, Pipeline, Run
 from sadik.commands.loop import TransactionLoop, retry
 from sadik.commands.parts import is_long, run_in_parts
+from sadik.commands.reply_room import output_limit
 from sadik.commands.router import Router
 from sadik.commands.services import Services
 from sadik.commands.session import Session
@@ -71,7 +72,7 @@ class Executor:
         self._is_due = False
         self._holders: dict[bytes, TransactionLoop] = {}
         self._tasks: set[asyncio.Task[None]] = set()
-        self.forwarding = Forwarding(server, self, config.limits.request_timeout_ms)
+        self.forwarding = Forwarding(server, self, config.limits)
 
     # Admission.
 
@@ -117,7 +118,11 @@ class Executor:
         if command.handler is None:
             job.is_awaited = True
         elif not command.uses_data:
-            job.reply = self._run_keyless(pipeline, pipeline.session, job)
+            if command.is_stateless:
+                # The reply is no longer than the request.
+                job.reply = self._run_keyless(pipeline, pipeline.session, job)
+            else:
+                job.reply = self._run_within_budget(pipeline, job)
             return
         elif command.blocks:
             job.is_awaited = pipeline.may_wait and runs_alone
@@ -129,6 +134,21 @@ class Executor:
             job.is_awaited = is_long(job)
         if job.reply is NOT_RUN:
             pipeline.is_pending = True
+
+    def _run_within_budget(self, pipeline: Pipeline, job: Job) -> Reply:
+        """Run a command without keys. Such commands run when they are added, so a spent budget ends that."""
+        budget = pipeline.budget
+        if budget.left <= 0 and budget.on_spent is None:
+            return self._not_run()
+        reply = self._run_keyless(pipeline, pipeline.session, job)
+        budget.left -= size_of(reply)
+        if budget.left <= 0:
+            pipeline.is_closed = True
+        return reply
+
+    def _not_run(self) -> Reply:
+        limit = output_limit(self._server.limits.output_bytes_max)
+        return refusal(LimitReached(f"not run: what this request answers exceeds {limit}"))
 
     def run_keyless(self, session: Session, job: Job) -> Reply:
         """The reply of a command that needs no transaction."""
@@ -208,9 +228,7 @@ class Executor:
                     pipeline.is_held = True
                     pipeline.budget.on_spent(pipeline)
                     return {}
-                job.finish(
-                    refusal(LimitReached("not run: what this request answers exceeds the output limit"))
-                )
+                job.finish(self._not_run())
             elif job.wait is not None or job.is_awaited:
                 self.spawn(self._run_task(pipeline, job))
                 return {}

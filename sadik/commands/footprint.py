@@ -2,14 +2,32 @@
 
 from __future__ import annotations
 
+from sadik.config import RespConfig
 from sadik.errors import LimitReached
 from sadik.node.copies import Unread
 from sadik.node.exact.upkeep import check_entry
 from sadik.node.transaction import Transaction
 
 
+def check_made(limits: RespConfig, size: int) -> None:
+    """End a script that makes the node keep too many bytes. One string of Lua may become many copies."""
+    bytes_max = limits.request_bytes_max + 4 * limits.script_bytes_max
+    if size > bytes_max:
+        raise Unread(
+            LimitReached(
+                f"the commands of the script take more than {bytes_max} bytes (--resp-request-bytes-max and "
+                "four times --resp-script-bytes-max); nothing was done"
+            )
+        )
+
+
 def check_footprint(
-    transaction: Transaction, used_first: int, log_first: int, read_max: int, is_one_entry: bool
+    transaction: Transaction,
+    used_first: int,
+    log_first: int,
+    read_max: int,
+    is_one_entry: bool,
+    limits: RespConfig | None = None,
 ) -> int:
     """End a step that holds too many bytes. Otherwise return the ``Transaction.size`` for the next check.
 
@@ -17,6 +35,7 @@ def check_footprint(
         used_first, log_first: The lengths of the transaction's ``used`` and ``log`` before the step.
         read_max: The limit for the stored values that the step has read or replaced.
         is_one_entry: The writes must fit into one entry of an exact bucket.
+        limits: For a script, whose writes can be much larger than its request.
     Raises:
         Unread: With the error for the client.
     """
@@ -33,5 +52,7 @@ def check_footprint(
             check_entry(written)
         except LimitReached as failure:
             raise Unread(failure) from None
+    if limits is not None:
+        check_made(limits, sum(written))
     # The size of the transaction counts each state of a value. So it only says when to look again.
     return transaction.size + min(transaction.read_bytes_max, max(read_max - read, read_max // 8))

@@ -22,7 +22,7 @@ cdef class Message:
 @cython.final
 cdef class Forwarding:
     cdef object _server, _coordinator, _executor, _timeout_ms, _loop, _now_ns
-    cdef object _add_command, _submit, _resume
+    cdef object _add_command, _submit, _resume, _message_bytes_max
     cdef bint _is_stopped
 
     @cython.locals(job=Job, messages=dict, is_shared=bint)
@@ -41,8 +41,8 @@ cdef class Forwarding:
     cdef _add(self, Pipeline pipeline, words)
 
 
-@cython.locals(job=Job, replies=list)
-cpdef bytes _packed(list jobs)
+@cython.locals(job=Job, replies=list, size=Py_ssize_t)
+cpdef bytes _packed(clients, Py_ssize_t bytes_max, list jobs)
 @cython.locals(replies=list)
 cdef list _replies_in(node, Py_ssize_t count, payload)
 cdef _taken(node, reply)

@@ -17,6 +17,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from dataclasses import replace
 from functools import partial
+from itertools import islice
 from typing import Any, Final, Protocol, TypeAlias
 
 from sadik.commands import bucket_copies, dumps, native, transactions, watching
@@ -24,12 +25,14 @@ from sadik.commands.admission import job_of
 from sadik.commands.error_replies import checked, is_node_refusal, refusal, reply_of
 from sadik.commands.job import REPLIES_BYTES, Budget, Job, Pipeline, Run
 from sadik.commands.replies import encode, from_resp, is_reply
+from sadik.commands.reply_room import fit_message
 from sadik.commands.services import Services
 from sadik.commands.session import Session
 from sadik.commands.values import NOT_RUN, Encoded, Failure, NotRun, Raised, Reply, pack, size_of, unpack
 from sadik.comms.failure import decode_failure, encode_failure
 from sadik.comms.messages import decoded
 from sadik.comms.peers import Answer
+from sadik.config import LimitsConfig
 from sadik.env.awaiting import result_of, settle
 from sadik.errors import ProtocolError, SadikError, Unavailable
 from sadik.ids import NodeId
@@ -42,6 +45,8 @@ _INNER: Final = {row.word.upper(): row for row in (native.WRITE, watching.MARK, 
 """Commands that only nodes send."""
 _PRINTED_KEYS_MAX: Final = 16
 """A command with more keys travels without fingerprints, because a script may read few of its keys."""
+_MESSAGE_BYTES_MIN: Final = 64 << 20
+"""Links take messages of this size, however small version sets are."""
 
 Replied: TypeAlias = "Callable[[list[Reply] | Exception], None]"
 """Takes the replies of another node, or an error. ``Unavailable`` says if the commands may have run."""
@@ -86,18 +91,15 @@ class Message:
 
 
 class Forwarding:
-    """Both ends of forwarded commands.
+    """Both ends of forwarded commands."""
 
-    Args:
-        timeout_ms: For commands without a time limit of their own.
-    """
-
-    def __init__(self, server: Services, executor: Pipelines, timeout_ms: int) -> None:
+    def __init__(self, server: Services, executor: Pipelines, limits: LimitsConfig) -> None:
         self._server = server
         self._coordinator = coordinator = server.coordinator
         self._executor = executor
         self._add_command, self._submit, self._resume = executor.add, executor.submit, executor.resume
-        self._timeout_ms = timeout_ms
+        self._timeout_ms = limits.request_timeout_ms
+        self._message_bytes_max = max(2 * limits.set_bytes_max, _MESSAGE_BYTES_MIN)
         self._loop = asyncio.get_running_loop()
         self._now_ns = coordinator.batches.now_ns
         self._is_stopped = False
@@ -298,7 +300,7 @@ class Forwarding:
 
     def _run_calls(self, clients: list[CallsOfClient], sent: SentPrints | None, answer: Answer) -> None:
         """Run the commands of a message, and answer their packed replies."""
-        self._run(clients, Message(_packed, answer), sent)
+        self._run(clients, Message(partial(_packed, clients, self._message_bytes_max), answer), sent)
 
     def _run_command(
         self, bucket: bytes, protocol: int, arguments: list[bytes], quorums: Options | None = None
@@ -370,8 +372,14 @@ def _replies_in(node: NodeId, count: int, payload: bytes) -> list[Reply]:
     raise Unavailable(f"node {node} has not answered each command", maybe_applied=True)
 
 
-def _packed(jobs: list[Job]) -> bytes:
-    """The replies of commands for the node that has sent them."""
+def _packed(clients: list[CallsOfClient], bytes_max: int, jobs: list[Job]) -> bytes:
+    """The replies of commands for the node that has sent them. A link would drop a longer message."""
+    size = 0
+    for job in jobs:
+        size += size_of(job.reply)
+    if size > bytes_max:
+        rest = iter(jobs)
+        fit_message([list(islice(rest, len(client.commands))) for client in clients], bytes_max)
     replies = []
     for job in jobs:
         reply = job.reply

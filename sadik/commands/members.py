@@ -22,13 +22,15 @@ from sadik.commands.arguments import (
 )
 from sadik.commands.call import Call
 from sadik.commands.command import Handler, Partial
+from sadik.commands.error_replies import refusal
 from sadik.commands.glob import matcher
 from sadik.commands.keys import SCAN_COUNT_DEFAULT, SCAN_COUNT_MAX, parse_cursor
 from sadik.commands.replies import encode, join
+from sadik.commands.reply_room import ReplyRoom
 from sadik.commands.scores import pack
 from sadik.commands.session import CommandError
-from sadik.commands.values import Encoded, Failure, Joined, Pairs, Reply
-from sadik.errors import LimitReached
+from sadik.commands.values import Encoded, Failure, Joined, Pairs, Reply, size_of
+from sadik.errors import LimitReached, SadikError
 from sadik.kernels import members as kernel
 from sadik.kernels import typed
 from sadik.node.records import Record
@@ -41,6 +43,8 @@ STEP: Final = 5000
 """Elements that are looked at, or shown, in a step of a few milliseconds."""
 REPEATS_MAX: Final = 1 << 20
 """Elements that a negative count gives at once."""
+_DRAWN_MAX: Final = 64
+"""Names that are drawn before their size is known. They take 4 MiB at most."""
 
 T = TypeVar("T")
 Steps = Generator[None, None, T]
@@ -79,12 +83,20 @@ class Computation:
 
     def _take(self, steps: Steps[Handler]) -> Steps[None]:
         # To catch the result in a StopIteration would cost more than a short computation.
-        self._rest = yield from steps
+        try:
+            self._rest = yield from steps
+        except SadikError as failure:
+            self._rest = failing(failure)
 
 
 def giving(reply: Reply) -> Handler:
     """The handler that ends a computation with a reply."""
     return lambda call: reply
+
+
+def failing(failure: SadikError) -> Handler:
+    """The handler that ends a computation with an error. The traceback would keep all of its data."""
+    return giving(refusal(failure.with_traceback(None)))
 
 
 def shown_in_steps(items: Sequence[T], shape: Callable[[Any], Reply], protocol: int) -> Steps[Handler]:
@@ -275,9 +287,55 @@ def pick(call: Call, kind: int, with_values: bytes = b"", shown: Callable[[bytes
     members = call.members(kind)
     if members is None:
         return []
-    names = members.random(min(abs(count), max(len(members), -count)), call.random(), count < 0)
+    if count < 0:
+        draw = partial(_drawn, members, -count, call.random(), shown if shows_values else None)
+        room = partial(ReplyRoom, call.server.limits.output_bytes_max, members.bytes_used())
+        return Computation(_repeated(draw, -count, room, call.session.protocol))(call)
+    names = members.random(min(count, len(members)), call.random())
     shape = partial(_with_values, members, shown) if shows_values else list
     return Computation(shown_in_steps(names, shape, call.session.protocol))(call)
+
+
+def _drawn(
+    members: kernel.Members, count: int, seed: int, shown: Callable[[bytes], Reply] | None
+) -> Iterator[tuple[int, Reply]]:
+    """Independent random elements in arrays of a step each, with the number of elements so far."""
+    items: list[Any] = []
+    drawn = size = 0
+    while drawn < count and len(members):
+        for name in members.random(min(_DRAWN_MAX, count - drawn), seed ^ drawn, True):
+            items.append(name if shown is None else (name, shown(members.get(name) or b"")))
+            drawn, size = drawn + 1, size + size_of(items[-1])
+            if size >= PART_BYTES or len(items) == STEP or drawn == count:
+                yield drawn, items if shown is None else Pairs(items)
+                # The other names of this draw may have gone meanwhile.
+                items, size = [], 0
+                break
+
+
+def _repeated(
+    draw: Callable[[], Iterator[tuple[int, Reply]]],
+    count: int,
+    new_room: Callable[[], ReplyRoom],
+    protocol: int,
+) -> Steps[Handler]:
+    """The reply of ``_drawn``. A long one is drawn twice, because the first pass only measures it."""
+    room = new_room()
+    for number, (drawn, part) in enumerate(draw()):
+        room.take(size_of(part))
+        if drawn == count and not number:
+            return giving(part)
+        yield
+    # Other clients may have changed the collection, so the second pass counts, too.
+    room, parts = new_room(), []
+    for drawn, part in draw():
+        room.take(size_of(part))
+        parts.append(encode(part, protocol))
+        if drawn == count:
+            return giving(Encoded(join(parts)))
+        yield
+    # They have emptied it.
+    return giving([])
 
 
 def _with_values(members: kernel.Members, shown: Callable[[bytes], Reply], names: Sequence[bytes]) -> Reply:

@@ -14,6 +14,7 @@ from sadik.commands.arguments import check_value_bytes
 from sadik.commands.call import ELEMENT_BYTES_MAX, Call, long_element_error
 from sadik.commands.error_replies import failures_in, refusal, refusal_of_parts
 from sadik.commands.job import Job
+from sadik.commands.reply_room import output_limit
 from sadik.commands.values import Reply, size_of
 from sadik.errors import LimitReached
 
@@ -48,7 +49,8 @@ async def run_in_parts(call: Call) -> Reply:
         parts = [job_of(session, command, one) for one in _by_coordinator(call, words)]
         found = await call.server.executor.run_jobs(session, parts)
         if (left := left - size_of(found)) < 0:
-            found.append(refusal(LimitReached("what this request answers exceeds the output limit")))
+            limit = output_limit(call.server.limits.output_bytes_max)
+            found.append(refusal(LimitReached(f"the reply with its copy exceeds {limit}")))
         if failed := failures_in(found):
             # Parts before it are done, and those after it do not run.
             return refusal_of_parts(

@@ -34,8 +34,8 @@ cdef class ScriptRun:
     cdef Session _session
     cdef Confinement _confinement
     cdef list _keys, _later, _lines
-    cdef Py_ssize_t _used_first, _log_first, _size_max
-    cdef set _listed
+    cdef Py_ssize_t _used_first, _log_first, _size_max, _kept_bytes
+    cdef set _listed, _questions
     cdef dict _strays, _last_replies
     cdef bint _read_only
 

@@ -17,12 +17,12 @@ from sadik.commands.call import Call, run_command
 from sadik.commands.command import NeedsAnswer, NeedsNode
 from sadik.commands.crossing import scattered, switch
 from sadik.commands.error_replies import refusal
-from sadik.commands.footprint import check_footprint
+from sadik.commands.footprint import check_footprint, check_made
 from sadik.commands.job import Job
 from sadik.commands.lua.interpreter import LOGGER
 from sadik.commands.script_store import ScriptStore
 from sadik.commands.session import CommandError
-from sadik.commands.values import Failure, Reply, plain
+from sadik.commands.values import Failure, Reply, plain, size_of
 from sadik.errors import Misrouted, SadikError
 from sadik.node.copies import Unread
 from sadik.node.records import Record
@@ -135,6 +135,8 @@ class ScriptRun:
         self._session.user, self._session.bucket = self._call.session.user, self._call.session.bucket
         self._confinement = Confinement(call, keys[0] if keys else None)
         self._later: list[list[bytes]] = []
+        self._questions: set[Hashable] = set()
+        self._kept_bytes = 0
         # Keys that KEYS or SCAN has named. They exist, so a delete need not read them.
         self._listed: set[bytes] = set()
         self._strays: dict[Record, None] = {}
@@ -185,7 +187,13 @@ class ScriptRun:
                 self._log_first,
                 transaction.read_bytes_max,
                 self._call.replication.is_linearizable,
+                self._call.server.limits,
             )
+
+    def _check_kept(self, kept: Reply) -> None:
+        """Count a message or a listing, which stays in memory until the script has ended."""
+        self._kept_bytes += size_of(kept)
+        check_made(self._call.server.limits, self._kept_bytes)
 
     # For Lua (``interpreter.Host``).
 
@@ -252,7 +260,11 @@ class ScriptRun:
         call, name = self._call, own.command.name
         if name in _LISTS:
             run = partial(call.server.executor.execute, self._session, [own.arguments], is_part=True)
-            (reply,) = call.fetched((self._session.protocol, *own.arguments), run)
+            question = self._session.protocol, *own.arguments
+            (reply,) = call.fetched(question, run)
+            if question not in self._questions:
+                self._questions.add(question)
+                self._check_kept([own.arguments, reply])
             found = plain(reply)
             if isinstance(found, list | bytes):
                 # The reply of SCAN begins with its cursor.
@@ -261,6 +273,7 @@ class ScriptRun:
                 )
             return reply
         if name == "publish":
+            self._check_kept(own.arguments)
             self._later.append(own.arguments)
             return 0
         if name == "time":

@@ -25,6 +25,7 @@ from sadik.commands.crossing import CROSSES, scattered
 from sadik.commands.error_replies import refusal
 from sadik.commands.footprint import check_footprint
 from sadik.commands.job import Job, Pipeline
+from sadik.commands.reply_room import output_limit
 from sadik.commands.script_run import Confinement
 from sadik.commands.services import Services
 from sadik.commands.session import CommandError, Session
@@ -177,9 +178,8 @@ def run_as_one_step(call: Call) -> Reply:
             if isinstance(reply, Failure) and reply.code == CROSSES and call.replication.is_linearizable:
                 raise CommandError(reply.value)
             if (left := left - size_of(reply)) < 0:
-                raise LimitReached(
-                    "the replies of this transaction exceed the output limit; nothing was done"
-                )
+                limit = output_limit(server.limits.output_bytes_max)
+                raise LimitReached(f"the replies of this transaction exceed {limit}; nothing was done")
             replies.append(reply)
             if not len(replies) % _ALIVE_EVERY:
                 server.coordinator.keep_links_alive()

@@ -116,6 +116,7 @@ class Interpreter:
             b"elapsed": self._elapsed_s,
             b"seconds_max": time_ms_max / 1000,
             b"kib_max": bytes_max // 1024,
+            b"reserve_kib": (_RESERVE_BYTES + 2 * _SLACK_BYTES) // 1024,
             b"too_long": self._too_long.encode(),
             b"sha1": self._sha1,
             b"version": version.encode(),
@@ -170,7 +171,9 @@ class Interpreter:
                 words.extend(arguments)
             form, reply = self._run(*words)
         except self._memory_error as error:
-            raise LimitReached("the script took more memory than allowed; nothing was done") from error
+            raise LimitReached(
+                "the script took more memory than allowed (--resp-script-bytes-max); nothing was done"
+            ) from error
         finally:
             self._host = self._host_call = None
         if self._failure is not None:

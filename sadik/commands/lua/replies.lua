@@ -9,7 +9,15 @@ local DEPTH_MAX = 7995 -- of tables in a reply, as with Redis
 
 local NULL = { [2] = "$-1\r\n", [3] = "_\r\n" }
 
+local NO_MEMORY = "not enough memory" -- the error of Lua itself
+
+local room -- bytes that are left for the strings of the reply, which may all be the same one
+
 local function bulk(text)
+  room = room - #text
+  if room < 0 then
+    error(NO_MEMORY, 0)
+  end
   return "$" .. #text .. "\r\n" .. text .. "\r\n"
 end
 
@@ -154,8 +162,9 @@ function encode_table(out, value, client, script, depth)
   out[head] = "*" .. count .. "\r\n"
 end
 
-local function encode(value, client, script)
+local function encode(value, client, script, bytes_max)
   local out = {}
+  room = bytes_max or huge
   add(out, value, client, script, 0)
   return concat(out)
 end
@@ -215,4 +224,4 @@ local function decode(reply, at)
   return found, behind
 end
 
-return { encode = encode, decode = decode, number_text = number_text }
+return { encode = encode, decode = decode, number_text = number_text, no_memory = NO_MEMORY }

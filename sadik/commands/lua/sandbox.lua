@@ -12,21 +12,27 @@ local clock, getinfo, sethook, collect = os.clock, debug.getinfo, debug.sethook,
 local error, getmetatable, loadstring = error, getmetatable, loadstring
 local pairs, pcall, rawget, rawset, select, setfenv = pairs, pcall, rawget, rawset, select, setfenv
 local setmetatable, tonumber, tostring, type, unpack = setmetatable, tonumber, tostring, type, unpack
-local xpcall = xpcall
+local gcinfo, xpcall = gcinfo, xpcall
 local create, resume = coroutine.create, coroutine.resume
 
 local CHECKED_EVERY = 1000 -- instructions of the virtual machine
 local ALIVE_EVERY = 0.1 -- seconds
 local AS_IS, OK, RESP, ENDED, ITEMS, UNUSUAL = 0, 1, 2, 3, 4, 5 -- the forms of a reply
 local DIRECT_MAX = host.direct_max
+local RESERVE_KIB = host.reserve_kib
+local NO_MEMORY = replies.no_memory
 local SOURCE = "@user_script"
 local TOO_LONG = host.too_long
-local TOO_LARGE = "ERR the script has taken more memory than allowed, and was stopped; nothing was done"
+local TOO_LARGE = "ERR the script has taken more memory than allowed (--resp-script-bytes-max), and was stopped; "
+  .. "nothing was done"
+-- Python copies each word of a command, though all may be one string. The words may take so many times the script's memory.
+local WORDS_FACTOR = 4
 
 local scripts = {} -- SHA-1 -> compiled function
 local number_text = replies.number_text
 local environment -- global variables of the running script
 local host_call, seconds_max, kib_allowed = host.call, host.seconds_max, host.kib_max
+local direct_kib = WORDS_FACTOR * kib_allowed / DIRECT_MAX -- while Lua has less memory, a few words always fit
 local deadline, alive_at, kib_max = nil, 0, 0
 local is_running = false
 local halted -- why the script must end, whatever it catches
@@ -292,7 +298,7 @@ local redis = {
 
 -- The words of a command, or nil and what is wrong with them.
 local function words_of(...)
-  local words, count = { ... }, select("#", ...)
+  local words, count, size = { ... }, select("#", ...), 0
   if count == 0 then
     return nil, "ERR Please specify at least one argument for this redis lib call"
   end
@@ -303,6 +309,10 @@ local function words_of(...)
     elseif kind ~= "string" then
       return nil, "ERR Lua redis lib command arguments must be strings or integers"
     end
+    size = size + #words[number]
+  end
+  if size > WORDS_FACTOR * kib_max * 1024 then
+    halt(TOO_LARGE)
   end
   return words
 end
@@ -329,7 +339,7 @@ end
 local function caller(raises)
   return function(...)
     local reply, form = nil, UNUSUAL
-    if select("#", ...) <= DIRECT_MAX then
+    if select("#", ...) <= DIRECT_MAX and gcinfo() < direct_kib then
       reply, form = taken(host_call(...))
       if not form then
         return reply
@@ -534,7 +544,7 @@ local function attempt(chunk, client)
   if ok and (kind == "string" or (kind == "number" and found % 1 == 0 and found < 2 ^ 53 and found > -2 ^ 53)) then
     form = AS_IS
   elseif ok then
-    ok, found = pcall(replies.encode, found, client, resp)
+    ok, found = pcall(replies.encode, found, client, resp, (kib_max + RESERVE_KIB) * 1024)
   end
   is_running = false
   return ok, found, form
@@ -563,8 +573,8 @@ local function run(sha, client, ...)
   is_running, environment = false, nil
   if called and ok then
     return form, found
-  elseif halted then
-    found = { err = halted }
+  elseif halted or found == NO_MEMORY then
+    found = { err = halted or TOO_LARGE }
   elseif type(found) ~= "table" then
     found = { err = "ERR " .. tostring(called and found or ok) }
   end

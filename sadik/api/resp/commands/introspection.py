@@ -18,8 +18,10 @@ from sadik.commands.call import Call
 from sadik.commands.command import Command
 from sadik.commands.containers import container, find
 from sadik.commands.glob import matcher
+from sadik.commands.replies import encode
+from sadik.commands.reply_room import ReplyRoom
 from sadik.commands.session import CommandError
-from sadik.commands.values import Reply, Status, Unordered
+from sadik.commands.values import Encoded, Reply, Status, Unordered
 from sadik.node.rights import Right
 
 Commands = Mapping[bytes, Command]
@@ -101,15 +103,27 @@ def info(commands: Commands, call: Call) -> Reply:
     names = call.arguments[2:]
     if not names:
         return all_rows(commands, call)
-    found = [_named(commands, name) for name in names]
-    return [None if command is None else _row(command) for command in found]
+    room, rows = ReplyRoom(call.server.limits.output_bytes_max), dict[str, Encoded]()
+    found: list[Reply] = []
+    for name in names:
+        command = _named(commands, name)
+        if command is None:
+            found.append(None)
+            continue
+        if command.name in rows:
+            room.take(len(rows[command.name].value))
+        else:
+            rows[command.name] = Encoded(encode(_row(command), call.session.protocol))
+        found.append(rows[command.name])
+    return found
 
 
 def docs(commands: Commands, call: Call) -> Reply:
     """COMMAND DOCS [name ...]: unknown names are left out."""
-    names = call.arguments[2:]
+    names = dict.fromkeys(call.arguments[2:])
     found = [_named(commands, name) for name in names] if names else list(commands.values())
-    return {command.name: _documentation(command) for command in found if command is not None}
+    by_name = {command.name: command for command in found if command is not None}
+    return {name: _documentation(command) for name, command in by_name.items()}
 
 
 def _named(commands: Commands, name: bytes) -> Command | None:

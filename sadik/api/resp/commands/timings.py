@@ -9,9 +9,10 @@ from sadik.commands.arguments import as_text, parse_integer
 from sadik.commands.call import Call
 from sadik.commands.command import Command
 from sadik.commands.containers import container
+from sadik.commands.reply_room import ReplyRoom
 from sadik.commands.session import CommandError
 from sadik.commands.statistics import CommandFigures
-from sadik.commands.values import OK, Reply
+from sadik.commands.values import OK, Reply, size_of
 
 _ENTRIES_DEFAULT: Final = 10
 
@@ -30,7 +31,7 @@ def slowlog_get(call: Call) -> Reply:
         if count < -1:
             raise CommandError(refusal)
     entries = call.server.instruments.slow_log.entries
-    return [
+    found: Reply = [
         [
             entry.id,
             entry.at_s,
@@ -41,6 +42,9 @@ def slowlog_get(call: Call) -> Reply:
         ]
         for entry in islice(entries, len(entries) if count == -1 else min(count, len(entries)))
     ]
+    # Entries share the name of their client, and the reply has a copy for each.
+    ReplyRoom(call.server.limits.output_bytes_max).check(size_of(found))
+    return found
 
 
 def slowlog_length(call: Call) -> Reply:
