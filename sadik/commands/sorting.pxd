@@ -9,16 +9,16 @@ from sadik.kernels.native.members cimport Members
 
 @cython.final
 cdef class _Order:
-    cdef object by, offset, count, store
-    cdef bint sorts, descending, alpha
-    cdef list gets
+    cdef readonly object by, offset, count, store
+    cdef readonly bint sorts, descending, alpha
+    cdef readonly list gets
 
 
 @cython.locals(order=_Order, at=Py_ssize_t, word=bytes)
 cdef _Order _parse(words, bint may_store)
-cdef list _look_up(Call call, bytes pattern, elements)
+@cython.locals(size=Py_ssize_t, pattern=bytes, element=bytes, value=bytes)
+cdef list _look_up(Call call, list wanted)
+cdef bytes _value(Call call, bytes pattern, bytes element)
 cdef _number(bytes weight)
-@cython.locals(members=Members, kind=int, elements=list)
-cdef list _sorted(Call call, _Order order)
-@cython.locals(order=_Order)
+@cython.locals(order=_Order, members=Members, kind=int)
 cpdef sort(Call call)
