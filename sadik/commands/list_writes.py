@@ -28,6 +28,7 @@ from sadik.commands.members import PART_BYTES, PART_ELEMENTS, all_popped, last_r
 from sadik.commands.ordered import Ordered, part_of
 from sadik.commands.session import CommandError
 from sadik.commands.sorted_set_ranges import ByRank
+from sadik.commands.sweeps import MANY, Stage, sweep
 from sadik.commands.values import NO_ARRAY, OK, Reply
 from sadik.kernels import typed
 
@@ -226,23 +227,37 @@ def remove(call: Call) -> Reply:
 
 def trim(call: Call) -> Reply:
     """LTRIM key start stop: removes the elements outside of a range."""
-    name, key, low, high = call.arguments
+    return _trim(call.arguments[2], call.arguments[3], None, call)
+
+
+def _trim(low: bytes, high: bytes, stage: Stage | None, call: Call) -> Reply:
+    """Remove one part. ``stage`` is None until a sweep has begun."""
     span, found = ByRank(low, high), Ordered(call, call.record)
     if found.members is None:
         return OK
     first, stop = span.ranks(found.members)
     if first == stop:
-        # The elements go one by one, because DEL would also end pushes that this node has not seen.
+        # DEL would also end pushes that this node has not seen.
         low, high, first, stop = b"1", b"0", 0, 0
-    head = min(first, PART_ELEMENTS)
-    tail = min(found.length - stop, PART_ELEMENTS - head)
-    found.remove(found.entries(0, head) + found.entries(found.length - tail, found.length))
+    swept = None
+    if first + found.length - stop > MANY:
+        swept, stage = sweep(
+            call, found.members, [(0, first), (stop, found.length)], stage or Stage.NEW, MANY
+        )
+    if swept is None:
+        head = min(first, PART_ELEMENTS)
+        tail = min(found.length - stop, PART_ELEMENTS - head)
+        found.remove(found.entries(0, head) + found.entries(found.length - tail, found.length))
+    else:
+        head, tail = swept
     if head + tail == first + found.length - stop:
         return OK
     if first < stop:
         # The range is counted from the ends that have moved.
         low, high = (b"%d" % _moved(int(end), head, tail) for end in (low, high))
-    return Partial(OK, [name, key, low, high])
+    return Partial(
+        OK, [*call.arguments[:2], low, high] if stage is None else partial(_trim, low, high, stage)
+    )
 
 
 def _moved(index: int, head: int, tail: int) -> int:

@@ -29,15 +29,12 @@ from sadik.commands.members import (
 )
 from sadik.commands.scores import pack, parse_bound
 from sadik.commands.session import CommandError
+from sadik.commands.sweeps import Stage, sweep
 from sadik.commands.values import NO_ARRAY, Encoded, Pairs, Reply
-from sadik.ids import stamp_at
 from sadik.kernels import members as kernel
 from sadik.kernels import typed
 from sadik.node.records import Record
 from sadik.node.replication.interface import ONE_NODE, REPLICA
-
-_LATEST: Final = (1 << 64) - 1
-"""No stamp is later."""
 
 
 class Span:
@@ -241,10 +238,10 @@ def zrank(reverse: bool, call: Call) -> Reply:
 
 def zremrange(by: Parse, call: Call) -> Reply:
     """ZREMRANGEBYRANK, ZREMRANGEBYSCORE and ZREMRANGEBYLEX key start stop: how many were removed."""
-    return _remove_range(by(call.arguments[2], call.arguments[3]), 0, call)
+    return _remove_range(by(call.arguments[2], call.arguments[3]), 0, None, call)
 
 
-def _remove_range(span: Span, removed: int, call: Call) -> Reply:
+def _remove_range(span: Span, removed: int, stage: Stage | None, call: Call) -> Reply:
     """Remove one part of a range. Each part looks the range up again, because others change the set."""
     members, owner = call.members(typed.SORTED), call.record
     if members is None:
@@ -252,8 +249,12 @@ def _remove_range(span: Span, removed: int, call: Call) -> Reply:
     first, stop = span.ranks(members)
     if first == stop:
         return 0
-    count = 0 if removed else _end_oldest(call, members, first, stop)
-    if not count:
+    swept = None
+    if stop - first > PART_ELEMENTS:
+        swept, stage = sweep(call, members, [(first, stop)], stage or Stage.NEW, PART_ELEMENTS)
+    if swept is not None:
+        count = swept[0]
+    else:
         names = [name for name, _ in members.range(first, min(stop, first + PART_ELEMENTS))]
         take(call, owner, names)
         count = len(names)
@@ -262,28 +263,8 @@ def _remove_range(span: Span, removed: int, call: Call) -> Reply:
     if isinstance(span, ByRank):
         # The members behind the removed ones have moved up to their ranks.
         span = ByRank(b"%d" % first, b"%d" % (stop - count - 1))
-    rest = partial(_remove_range, span, removed + count)
+    rest = partial(_remove_range, span, removed + count, stage)
     return Partial(count, rest, f"{removed + count} elements were removed")
-
-
-def _end_oldest(call: Call, members: kernel.Members, first: int, stop: int) -> int:
-    """Remove the oldest members of a large range by one stamp in the record of their key; returns how many.
-
-    The stamp can only remove members that are older than all members outside of the range. The past of a
-    rate limiter is such a range.
-    """
-    if stop - first <= PART_ELEMENTS:
-        return 0
-    # Other nodes may be writing members that nobody has seen yet. The stamp must not end these members.
-    latest = stamp_at(call.now_ms - call.server.underway_ms) if call.transaction.asks else _LATEST
-    floor, count = members.clearance(first, stop, latest)
-    if count <= PART_ELEMENTS:
-        return 0
-    owner = call.record
-    owner.end_elements(floor)
-    if count == len(members) and owner.expires_at_ms != -1:
-        owner.expire(-1)
-    return count
 
 
 def zpop(reverse: bool, call: Call) -> Reply:

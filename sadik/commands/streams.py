@@ -31,8 +31,10 @@ from sadik.commands.list_writes import place
 from sadik.commands.members import PART_ELEMENTS, last_reply, sum_of_parts
 from sadik.commands.ordered import Entry, Ordered
 from sadik.commands.replies import texts_of
+from sadik.commands.reply_room import ReplyRoom
 from sadik.commands.session import CommandError
-from sadik.commands.values import NO_ARRAY, Encoded, Reply
+from sadik.commands.sweeps import MANY, Stage, sweep
+from sadik.commands.values import NO_ARRAY, Encoded, Reply, size_of
 from sadik.kernels import members as kernel
 from sadik.kernels import resp, typed
 from sadik.node.elements.watches import Watched
@@ -198,8 +200,12 @@ def _remove(stream: Ordered, entries: Sequence[Entry]) -> None:
     stream.remove(entries, True)
 
 
-def _trim(call: Call, trim: Trim) -> tuple[int, list[bytes] | None]:
-    """Remove one part of the oldest entries. Returns their number, and the XTRIM that does the rest."""
+def _trim(call: Call, trim: Trim, stage: Stage | None) -> tuple[int, list[bytes] | Handler | None]:
+    """Remove one part of the oldest entries. Returns their number, and the XTRIM that does the rest.
+
+    Args:
+        stage: None until a sweep has begun.
+    """
     stream = Ordered(call, call.record, _STREAM)
     first = _first_rank(stream)
     if trim.by == b"MAXLEN":
@@ -207,19 +213,29 @@ def _trim(call: Call, trim: Trim) -> tuple[int, list[bytes] | None]:
     else:
         count = _ranks(stream.members, trim.threshold)[0] - first
     count = max(0, min(count, trim.limit or count))
-    part = min(count, PART_ELEMENTS)
-    _remove(stream, stream.entries(first, first + part))
+    swept = None
+    if count > MANY and stream.members is not None:
+        # The newest entry goes by itself, because it leaves its id behind.
+        span = first, min(first + count, stream.length - 1)
+        swept, stage = sweep(call, stream.members, [span], stage or Stage.NEW, MANY)
+    part = min(count, PART_ELEMENTS) if swept is None else swept[0]
+    if swept is None:
+        _remove(stream, stream.entries(first, first + part))
     if part == count:
         return part, None
     threshold = b"%d" % trim.threshold if trim.by == b"MAXLEN" else _text_of(trim.threshold)
-    return part, [b"XTRIM", call.arguments[1], trim.by, b"~", threshold, b"LIMIT", b"%d" % (count - part)]
+    rest = [b"XTRIM", call.arguments[1], trim.by, b"~", threshold, b"LIMIT", b"%d" % (count - part)]
+    return part, rest if stage is None else partial(_trim_by, rest, stage)
+
+
+def _trim_by(words: list[bytes], stage: Stage | None, call: Call) -> Reply:
+    removed, rest = _trim(call, _parse_trim(words, False), stage)
+    return removed if rest is None else Partial(removed, rest)
 
 
 def trim_entries(call: Call) -> Reply:
     """XTRIM key {MAXLEN | MINID} [= | ~] threshold [LIMIT count]: how many entries were removed."""
-    trim = _parse_trim(call.arguments, False)
-    removed, rest = _trim(call, trim)
-    return removed if rest is None else Partial(removed, rest)
+    return _trim_by(call.arguments, None, call)
 
 
 def add(call: Call) -> Reply:
@@ -247,7 +263,7 @@ def add(call: Call) -> Reply:
     stream.open([value])
     stream.add(name, value)
     is_short = trim.by == b"MAXLEN" and stream.length < trim.threshold
-    rest = _trim(call, trim)[1] if trim.by and not is_short else None
+    rest = _trim(call, trim, None)[1] if trim.by and not is_short else None
     return _text_in(name) if rest is None else Partial(_text_in(name), rest)
 
 
@@ -368,6 +384,8 @@ def read(call: Call) -> Reply:
         raise CommandError(
             f"ERR {call.arguments[0].decode('latin-1')} command is not allowed with BLOCK option from scripts"
         )
+    # Each stream may come whole once, so only repetitions take room.
+    room, keys = ReplyRoom(call.server.limits.output_bytes_max), set()
     for key, text in wanted.after:
         members, seen = call.members_of(key, typed.STREAM), _ID_MAX if text == b"$" else _parse_id(text)
         if (
@@ -375,6 +393,9 @@ def read(call: Call) -> Reply:
             and seen < _ID_MAX
             and (newer := _range(members, seen + 1, _ID_MAX, wanted.count_max))
         ):
+            if key in keys:
+                room.take(size_of(newer))
+            keys.add(key)
             found.append((key, newer))
     return _by_key(call, found)
 
