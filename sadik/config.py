@@ -337,6 +337,12 @@ class StorageConfig(Component):
         "it cannot read. Keys that may have been in it answer with the data that is left. Without this "
         "option these keys answer with errors until other nodes have restored them.",
     )
+    accept_old_copy: bool = setting(
+        False,
+        "flag",
+        "Give this option for one start, to let an old copy of the data directory into the cluster. Keys "
+        "that were deleted after the copy come back on all nodes.",
+    )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -406,7 +412,8 @@ class LimitsConfig(Component):
     horizon_ms: int = setting(
         10 * DAY,
         "milliseconds",
-        "How long nodes remember deletes. A node that was away for longer must rejoin empty.",
+        "The longest time for which nodes remember deletes while all are up; usually it takes minutes. A "
+        "node that was away for longer must rejoin empty.",
         low=6 * HOUR,
         high=3650 * DAY,
     )

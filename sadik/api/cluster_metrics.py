@@ -13,7 +13,7 @@ from typing import Final
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
 from sadik.comms.messages import BULK, DATA
-from sadik.ids import node_of
+from sadik.ids import node_of, stamp_ms
 from sadik.members.distances import round_trips
 from sadik.metrics.registry import Registry
 from sadik.node.exact.report import standing_of
@@ -382,6 +382,11 @@ def _siblings(node: Node) -> Iterator[Metric]:
     )
     yield _counter(
         "sadik_reduced_sets_total", "Version sets that collection made smaller.", collector.reduced
+    )
+    yield _gauge(
+        "sadik_deletes_forgotten_timestamp_seconds",
+        "Unix time up to which deletes are forgotten by proof; 0 before the first. Later tombstones stay.",
+        stamp_ms(node.members.proofs.forgotten.stamp) // 1000,
     )
 
 

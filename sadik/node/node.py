@@ -342,6 +342,7 @@ class Node:
 
     def _connect_proofs(self) -> None:
         record = self.members.proofs
+        record.accepts_old_copy = self.config.storage.accept_old_copy
         self.proofs = ProofParticipant(
             members=self.members,
             peers=self.peers,

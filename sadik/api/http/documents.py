@@ -344,10 +344,12 @@ class Restored(TypedDict):
     Attributes:
         hidden: Keys whose bucket was flushed after they were written.
         kept: Keys that an exact bucket keeps with another value.
+        outdated: Keys that were left out, because the cluster has them or has deleted them.
     """
 
     keys: int
     hidden: int
+    outdated: NotRequired[int]
     kept: NotRequired[int]
     refused: int
     reasons: list[str]
