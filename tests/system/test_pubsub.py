@@ -108,6 +108,27 @@ def test_message_in_a_transaction_follows_what_was_stored_before(clients: list[r
 
 
 @PROTOCOLS
+def test_no_message_overtakes_a_subscription_at_a_busy_node(
+    cluster: Cluster, clients: list[redis.Redis]
+) -> None:
+    """The node finds both in its sockets, and the socket of the message was ready first."""
+    here, there, _ = clients
+    with here.pubsub() as subscriber:
+        subscriber.subscribe("first")
+        take(subscriber, 1)
+        cluster[0].pause()
+        try:
+            there.publish("other", "unheard")
+            there.ping()
+            subscriber.subscribe("task")
+            there.publish("task", "done")
+            there.ping()
+        finally:
+            cluster[0].resume()
+        assert take(subscriber, 2) == [("subscribe", None, b"task", 2), ("message", None, b"task", b"done")]
+
+
+@PROTOCOLS
 def test_subscription_outlives_the_restart_of_another_node(
     cluster: Cluster, clients: list[redis.Redis]
 ) -> None:

@@ -90,6 +90,10 @@ class Gathering:
             self._hasty_turns_next = min(2 * self._hasty_turns_next, _HASTY_MAX)
         return self.line.take()
 
+    def hurry(self) -> None:
+        """Gather no more input for the next turn."""
+        self._end_wait()
+
     def on_sent(self, requests: Hashable) -> None:
         """Requests are under way, and will be answered soon."""
         self.awaited[requests] = self._clock.monotonic_ns()

@@ -34,6 +34,7 @@ cdef class Asker:
 @cython.final
 cdef class Pipelines:
     cdef object _coordinator, _pubsub, _clock, _now_ns, _done, _on_spent
+    cdef dict _publishers
     cdef Executor _executor
     cdef HistogramChild _latency
     cdef CounterChild _bytes_out

@@ -91,7 +91,7 @@ class Pipelines:
     ) -> None:
         self._coordinator = coordinator
         self._executor = executor
-        self._pubsub = pubsub
+        self._pubsub, self._publishers = pubsub, pubsub.publishers
         self._latency, self._bytes_out = instruments.latency, instruments.bytes_out
         self._clock = clock
         self._now_ns = clock.monotonic_ns
@@ -245,6 +245,10 @@ class Pipelines:
         self._executor.submit(pipeline)
 
     def _answer(self, pipeline: Pipeline) -> None:
+        if self._publishers and pipeline.session.id in self._publishers:
+            # A subscription that follows the reply must not get the message.
+            self._pubsub.after_input(partial(self._done, pipeline))
+            return
         asker = pipeline.owner
         connection = asker.connection
         try:
@@ -268,11 +272,26 @@ class Pipelines:
 
     async def _confirm(self, pipeline: Pipeline, asker: Asker, data: bytes) -> None:
         """Send confirmations once the other nodes know that this one has subscribers."""
-        await self._pubsub.until_told()
+        await self._pubsub.until_told(partial(self._run_later_subscriptions, asker))
         connection = asker.connection
         held, connection.held = connection.held, None
         connection.send(data + (held or b""))
+        self._run_later_subscriptions(asker)
         self._end(pipeline, asker)
+
+    def _run_later_subscriptions(self, asker: Asker) -> None:
+        """Run the changes of subscriptions that have come while a connection waits for a confirmation."""
+        connection = asker.connection
+        if connection.closing or connection.blocked or connection.session.reply_mode != "on":
+            return
+        later = Pipeline(connection.session, Budget(REPLIES_BYTES, None), self._push_replies, self._now_ns())
+        later.owner = Asker(connection, asker.round)
+        self._fill_subscriptions(later, connection, connection.lane)
+        if later.jobs:
+            self._executor.submit(later)
+
+    def _push_replies(self, pipeline: Pipeline) -> None:
+        pipeline.owner.connection.push(self._encoded(pipeline, pipeline.owner))
 
     async def _send_long(self, pipeline: Pipeline, asker: Asker, data: bytes) -> None:
         await asker.connection.send_in_parts(data)

@@ -1,20 +1,28 @@
 """Publish and subscribe: who listens at this node, and the way of messages to and from the other nodes.
 
 A message is handed to each connection that listens at the moment and whose user may read the bucket from
-which it was published; it is stored nowhere. The node at which it
-is published sends it to every linked node that has subscribers: a node with its first subscriber says LISTEN
-to the others before the subscription is confirmed, and one that gets a message with nobody to take it answers
-it, which ends the sending until the next LISTEN. So nodes without subscribers cost nothing.
+which it was published; it is stored nowhere. The node at which it is published sends it to every linked node
+that has subscribers. A node with its first subscriber says LISTEN to the others. A node without subscribers
+answers a message, which ends the sending until the next LISTEN. So nodes without subscribers cost nothing.
 
 A subscription counts from the moment of its command, because clients such as Celery do not wait for the
-confirmation. Only the confirmation waits for the other nodes (``pipelines.py``).
+confirmation. They read a key on another connection, and wait for a message if the key is missing. Another
+process may serve that read, so no later message may overtake the subscription:
+
+- In a cluster a message is delivered after the input that clients have sent before it.
+- A connection stays a subscriber between its subscriptions, so its node gets messages without a gap.
+- The processes of a node always listen to each other.
+
+Only the confirmation waits for the other nodes (``pipelines.py``).
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import partial
+from operator import call
 from typing import Final
 
 from sadik.commands.glob import matcher
@@ -24,7 +32,7 @@ from sadik.comms.messages import REPLY, Kind, Packed, decoded, encode
 from sadik.comms.peers import Peers
 from sadik.comms.transport import Frame, Identity
 from sadik.errors import InvalidRequest, ProtocolError, SadikError
-from sadik.ids import NodeId
+from sadik.ids import NodeId, node_of
 from sadik.node.rights import Right
 
 log = logging.getLogger("sadik.resp")
@@ -46,17 +54,32 @@ class PubSub:
 
     Args:
         connections: The open connections of the server, by the ids of their sessions.
+        name: The name of this process.
+        after_input: Calls a function once the input that clients have sent so far has run.
     Attributes:
         channels, patterns: Name -> the sessions that listen, by id; none is without a session.
         listening: Other nodes that want messages: all that have subscribers, and some that had.
+        publishers: Session id -> the number of its messages that wait for their delivery here.
     """
 
-    def __init__(self, connections: Mapping[int, Recipient]) -> None:
+    def __init__(
+        self,
+        connections: Mapping[int, Recipient],
+        name: str = "",
+        after_input: Callable[[Callable[[], object]], object] = call,
+    ) -> None:
         self.channels: dict[bytes, dict[int, Session]] = {}
         self.patterns: dict[bytes, dict[int, Session]] = {}
         self._matchers: dict[bytes, Callable[[bytes], object]] = {}
         self._connections = connections
+        self._node = node_of(name)
+        self.after_input = after_input
+        self._subscribers: set[int] = set()
+        """The sessions that have subscribed, also those without a subscription at the moment."""
+        self._unconfirmed: list[Callable[[], None]] = []
+        self.publishers: dict[int, int] = {}
         self._peers: Peers | None = None
+        self._siblings: set[NodeId] = set()
         self._linked: set[NodeId] = set()
         self.listening: set[NodeId] = set()
         self._told: dict[NodeId, asyncio.Task[None]] = {}
@@ -85,6 +108,7 @@ class PubSub:
         if session.id not in self._connections:
             # Its client has gone, or is no connection of this server.
             return []
+        self._subscribers.add(session.id)
         self._tell_all()
         counts = []
         for name in names:
@@ -97,10 +121,19 @@ class PubSub:
         """True while some linked node has not answered LISTEN."""
         return not all(task.done() for task in self._told.values())
 
-    async def until_told(self) -> None:
-        """Wait until all linked nodes have answered LISTEN, but not for a silent one."""
-        if self._told:
+    async def until_told(self, before_message: Callable[[], None] = lambda: None) -> None:
+        """Wait until all linked nodes have answered LISTEN, but not for a silent one.
+
+        Args:
+            before_message: Is called before each delivery meanwhile.
+        """
+        if not self._told:
+            return
+        self._unconfirmed.append(before_message)
+        try:
             await asyncio.wait(self._told.values(), timeout=_LISTEN_MS / 1000)
+        finally:
+            self._unconfirmed.remove(before_message)
 
     def unsubscribe(self, session: Session, channels: Iterable[bytes]) -> list[int]:
         """End subscriptions, if there are any; returns how many the session has left after each."""
@@ -131,42 +164,63 @@ class PubSub:
         return counts
 
     def leave(self, session: Session) -> None:
-        """End all subscriptions of a session."""
+        """End all subscriptions of a session, which is closed or reset."""
+        self._subscribers.discard(session.id)
         self.unsubscribe(session, list(session.channels))
         self.unsubscribe_patterns(session, list(session.patterns))
 
     # Messages.
 
-    def publish(self, channel: bytes, message: bytes, bucket: bytes) -> int:
+    def publish(self, channel: bytes, message: bytes, bucket: bytes, session_id: int = 0) -> int:
         """Hand a message to the subscribers here and send it to other nodes; returns how many are here."""
+        published = Published(channel, message, bucket)
         if self.listening and self._peers is not None:
-            payload = encode(Published(channel, message, bucket))
+            payload = encode(published)
             for node in self.listening:
                 # A message for a node that cannot take it is lost, as on a broken link.
                 self._peers.send(node, Kind.PUBLISH, self._peers.next_request(), (payload,))
-        return self._deliver(channel, message, bucket)
+        if not (self._wanted() or session_id in self.publishers):
+            return self._deliver(published)
+        self.publishers[session_id] = self.publishers.get(session_id, 0) + 1
+        self.after_input(partial(self._deliver_own, published, session_id))
+        return sum(
+            self._takes(session, bucket) for _, sessions in self._audiences(channel) for session in sessions
+        )
 
-    def _deliver(self, channel: bytes, message: bytes, bucket: bytes) -> int:
+    def _deliver_own(self, published: Published, session_id: int) -> None:
+        if left := self.publishers.pop(session_id) - 1:
+            self.publishers[session_id] = left
+        self._deliver(published)
+
+    def _deliver(self, published: Published) -> int:
+        for before_message in self._unconfirmed:
+            before_message()
         receivers = 0
+        for head, sessions in self._audiences(published.channel):
+            receivers += self._push(sessions, (*head, published.channel, published.message), published.bucket)
+        return receivers
+
+    def _audiences(self, channel: bytes) -> Iterator[tuple[tuple[bytes, ...], Iterable[Session]]]:
+        """The groups of sessions that listen to a channel, each with the first words of its messages."""
         if channel in self.channels:
-            words = (b"message", channel, message)
-            receivers += self._push(self.channels[channel].values(), words, bucket)
+            yield (b"message",), self.channels[channel].values()
         for pattern, sessions in self.patterns.items():
             if self._matchers[pattern](channel):
-                receivers += self._push(sessions.values(), (b"pmessage", pattern, channel, message), bucket)
-        return receivers
+                yield (b"pmessage", pattern), sessions.values()
+
+    def _takes(self, session: Session, bucket: bytes) -> bool:
+        return not self._connections[session.id].closing and session.user.may(Right.READ, bucket)
 
     def _push(self, sessions: Iterable[Session], words: Sequence[bytes], bucket: bytes) -> int:
         encoded: dict[int, bytes] = {}
         receivers = 0
         for session in sessions:
-            connection = self._connections[session.id]
-            if connection.closing or not session.user.may(Right.READ, bucket):
+            if not self._takes(session, bucket):
                 continue
             protocol = session.protocol
             if protocol not in encoded:
                 encoded[protocol] = push(words, protocol)
-            connection.push(encoded[protocol])
+            self._connections[session.id].push(encoded[protocol])
             receivers += 1
         return receivers
 
@@ -183,25 +237,29 @@ class PubSub:
     def stop(self) -> None:
         """Tell other nodes nothing more."""
         self._linked.clear()
+        self._siblings.clear()
         for node in list(self._told):
             self._forget(node)
 
-    def _has_subscribers(self) -> bool:
-        return bool(self.channels or self.patterns)
+    def _wanted(self) -> set[NodeId]:
+        """The linked nodes whose messages this one wants."""
+        return self._linked if self._subscribers else self._siblings
 
     def _on_link_up(self, identity: Identity) -> None:
         self._linked.add(identity.node)
-        if self._has_subscribers():
-            self._tell_all()
+        if node_of(identity.node) == self._node:
+            self._siblings.add(identity.node)
+        self._tell_all()
 
     def _on_link_down(self, node: NodeId, reason: str) -> None:
         self._linked.discard(node)
+        self._siblings.discard(node)
         self.listening.discard(node)
         self._forget(node)
 
     def _tell_all(self) -> None:
-        """Say LISTEN to all nodes that have not heard it."""
-        for node in self._linked - self._told.keys():
+        """Say LISTEN to all wanted nodes that have not heard it."""
+        for node in self._wanted() - self._told.keys():
             self._told[node] = asyncio.get_running_loop().create_task(self._tell(node))
 
     async def _tell(self, node: NodeId) -> None:
@@ -229,13 +287,13 @@ class PubSub:
 
     def _on_published(self, batch: list[tuple[NodeId, Frame]]) -> None:
         for node, frame in batch:
-            if self._has_subscribers():
+            if self._subscribers or node in self._siblings:
                 try:
                     published = decoded(frame.payload, Published)
                 except ProtocolError as error:
                     log.warning("a message of node %s is not delivered: %s", node, error)
                     continue
-                self._deliver(published.channel, published.message, published.bucket)
+                self.after_input(partial(self._deliver, published))
             elif self._peers is not None:
                 self._forget(node)
                 self._peers.send(node, Kind.PUBLISH | REPLY, frame.request, ())

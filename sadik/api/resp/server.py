@@ -20,6 +20,7 @@ from sadik.api.resp.cluster_port import ClusterPort
 from sadik.api.resp.commands import table
 from sadik.api.resp.commands.settings import without_effect
 from sadik.api.resp.connection import Connection
+from sadik.api.resp.input_barrier import InputBarrier
 from sadik.api.resp.pubsub import PubSub
 from sadik.client.replies import ErrorReply
 from sadik.commands.executor import Executor
@@ -97,8 +98,9 @@ class RespServer:
         self.executor = Executor(self, table.COMMANDS, config, clock)
         self.values = PlainValues(self)
         self._connections: dict[int, Connection] = {}
-        self.pubsub = PubSub(self._connections)
-        self.batcher = Batcher(coordinator, self.executor, self.pubsub, instruments, config, clock)
+        barrier = InputBarrier(lambda: self.batcher.gathering.hurry())
+        self.pubsub = PubSub(self._connections, coordinator.node_id, barrier.add)
+        self.batcher: Batcher = Batcher(coordinator, self.executor, self.pubsub, instruments, config, clock)
         self._last_id = 0
         self.cluster = ClusterPort(coordinator, clock)
         self._listeners: list[Listener] = []

@@ -50,9 +50,9 @@ def test_subscriber_that_does_not_read_is_cut_off_and_a_silent_one_stays() -> No
 class Side:
     """The subscriptions of a node with one RESP2 client, which keeps what it is sent."""
 
-    def __init__(self) -> None:
+    def __init__(self, name: str = "") -> None:
         self.got: list[bytes] = []
-        self.pubsub = PubSub({1: SimpleNamespace(closing=False, push=self.got.append)})
+        self.pubsub = PubSub({1: SimpleNamespace(closing=False, push=self.got.append)}, name)
         self.session = Session(id=1, address="", local_address="", created_ms=0, authenticated=True)
 
 
@@ -87,6 +87,26 @@ def test_nodes_send_messages_only_where_somebody_listens() -> None:
             here.pubsub.publish(name, b"unheard", b"0")
             assert sent == []
         assert there.got == []
+        await end(two)
+
+    asyncio.run(story())
+
+
+def test_the_first_subscription_of_a_process_gets_the_messages_of_its_siblings_at_once() -> None:
+    async def story() -> None:
+        two = Two()
+        here, there = Side(), Side(f"{A}~2")
+        here.pubsub.connect(two.a)
+        there.pubsub.connect(two.b)
+        await two.link()
+        await there.pubsub.until_told()
+        here.pubsub.publish(b"other", b"unheard", b"0")
+        for _ in range(20):
+            await asyncio.sleep(0)
+        there.pubsub.subscribe(there.session, [b"c"])
+        here.pubsub.publish(b"c", b"x", b"0")
+        await until(lambda: bool(there.got))
+        assert there.got == [words(b"message", b"c", b"x")]
         await end(two)
 
     asyncio.run(story())

@@ -26,7 +26,7 @@ def publish(call: Call) -> Reply:
     _, channel, message = call.arguments
     _check_channels([channel])
     check_value_bytes(call.server, len(message))
-    return server_of(call).pubsub.publish(channel, message, call.session.bucket)
+    return server_of(call).pubsub.publish(channel, message, call.session.bucket, call.session.id)
 
 
 def subscribe(call: Call) -> Reply:

@@ -136,6 +136,66 @@ def test_no_later_command_overtakes_subscriptions(nodes: int, word: bytes) -> No
     run(story())
 
 
+@pytest.mark.parametrize("keeps_one", [True, False], ids=["beside another", "after a gap"])
+@pytest.mark.parametrize("publisher", ["n1", "n2"])
+def test_no_message_overtakes_a_subscription_that_waits_for_its_turn(publisher: str, keeps_one: bool) -> None:
+    async def story() -> None:
+        async with cluster(3) as one:
+            await listening(one)
+            subscriber, worker = one.connect("n1"), one.connect(publisher)
+            await subscriber.call(b"SUBSCRIBE", b"first")
+            await subscriber.call(b"UNSUBSCRIBE", b"none" if keeps_one else b"first")
+            await worker.call(b"PUBLISH", b"other", b"unheard")
+            await one.pass_s(0.1)
+            one.lives["n1"].server.batcher.gathering.on_sent("requests that the next turn waits for")
+            # The worker's connection is the first in the turn, but its command is complete last.
+            request = command(b"PUBLISH", b"task", b"done")
+            worker.send(request[:1])
+            subscriber.send(command(b"SUBSCRIBE", b"task"))
+            worker.send(request[1:])
+            await one.pass_s(0.1)
+            assert subscriber.replies()[2:] == [
+                words(b"subscribe", b"task", 1 + keeps_one),
+                words(b"message", b"task", b"done"),
+            ]
+
+    run(story())
+
+
+def test_a_subscription_gets_no_message_whose_publish_was_answered_before() -> None:
+    async def story() -> None:
+        async with cluster(3) as one:
+            await listening(one)
+            await one.connect("n1").call(b"SUBSCRIBE", b"other")
+            client = one.connect("n1")
+            client.send(command(b"PUBLISH", b"task", b"early"), command(b"SUBSCRIBE", b"task"))
+            await one.pass_s(0.1)
+            assert client.replies() == [b":0\r\n", words(b"subscribe", b"task", 1)]
+
+    run(story())
+
+
+def test_a_subscription_counts_while_an_earlier_one_waits_for_a_silent_node() -> None:
+    async def story() -> None:
+        async with cluster(3) as one:
+            await listening(one)
+            subscriber, worker = one.connect("n1"), one.connect("n1")
+            one.cut("n3")
+            subscriber.send(command(b"SUBSCRIBE", b"a"))
+            await one.pass_s(0.1)
+            subscriber.send(command(b"SUBSCRIBE", b"b"), command(b"PING"))
+            await worker.call(b"PUBLISH", b"b", b"done")
+            await one.pass_s(3)
+            assert subscriber.replies() == [
+                words(b"subscribe", b"a", 1),
+                words(b"subscribe", b"b", 2),
+                words(b"message", b"b", b"done"),
+                words(b"pong", b""),
+            ]
+
+    run(story())
+
+
 def test_messages_wait_for_the_confirmation_while_a_node_is_silent() -> None:
     async def story() -> None:
         async with cluster(3) as one:

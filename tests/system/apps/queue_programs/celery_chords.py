@@ -23,11 +23,31 @@ def collect(numbers, place):
     return numbers
 
 
+def wait_for(place, result):
+    """The result of a chord. A timeout tells how far the chord has come."""
+    try:
+        return result.get(timeout=120)
+    except celery.exceptions.TimeoutError:
+        backend, client = app.backend, app.backend.client
+        key = backend.get_key_for_task(result.id)
+        state = {
+            "queued": client.llen("celery"),
+            "unacknowledged": client.hlen("unacked"),
+            "parts": len(result.parent),
+            "parts stored": client.exists(*(backend.get_key_for_task(part.id) for part in result.parent)),
+            "parts counted": client.zcard(backend.get_key_for_group(result.parent.id, ".j")),
+            "runs of the body": bodies.count(place),
+            "result stored": client.exists(key),
+            "subscribers": client.pubsub_numsub(key)[0][1],
+        }
+        sys.exit(f"chord {place} has timed out: {state}")
+
+
 # All parts wait in the queue when the worker starts.
 results = [
     celery.chord(double.s(number) for number in range(int(parts)))(collect.s(place))
     for place, parts in enumerate(sys.argv[2:])
 ]
 with start_worker(app, pool="threads", concurrency=4, perform_ping_check=False, loglevel="ERROR"):
-    collected = [result.get(timeout=120) for result in results]
+    collected = [wait_for(place, result) for place, result in enumerate(results)]
 print(json.dumps({"version": celery.__version__, "collected": collected, "bodies": sorted(bodies)}))

@@ -1,0 +1,51 @@
+"""Lets work wait until the node has run the input that clients have sent so far.
+
+Such input may still be in a socket, or may wait for a turn (``gathering.py``). Messages of other nodes wait
+for neither, so they can overtake it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+
+log = logging.getLogger("sadik.resp")
+
+Work = Callable[[], object]
+
+
+class InputBarrier:
+    """Runs work in its order, three iterations of the event loop later.
+
+    Args:
+        hurry: Has a turn that waits begin in the next iteration.
+    """
+
+    def __init__(self, hurry: Callable[[], None]) -> None:
+        self._hurry = hurry
+        self._call_soon = asyncio.get_running_loop().call_soon
+        self._group: list[Work] = []
+
+    def add(self, work: Work) -> None:
+        if not self._group:
+            self._call_soon(self._await_sockets)
+        self._group.append(work)
+
+    def _await_sockets(self) -> None:
+        """Close the group. The loop reads all sockets before the next step."""
+        group, self._group = self._group, []
+        self._call_soon(self._await_turn, group)
+
+    def _await_turn(self, group: list[Work]) -> None:
+        self._hurry()
+        self._call_soon(_run, group)
+
+
+def _run(group: list[Work]) -> None:
+    for work in group:
+        try:
+            work()
+        except Exception:
+            # A bug must not leave other clients without their answers.
+            log.exception("a message or a reply was not sent")
