@@ -135,7 +135,8 @@ class BuildKernels(build_ext):
                 build_dir=str(BUILD),
                 include_path=[str(SOURCES), "."],
                 nthreads=0 if len(extensions) <= 1 else JOBS,
-                force=DEBUG,
+                # Only kernels have other directives in a debug build.
+                force=DEBUG and suffix == ".pyx",
             )
             found |= {extension.name: extension for extension in translated}
         for extension in self.extensions:

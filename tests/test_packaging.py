@@ -16,6 +16,7 @@ import pytest
 
 import sadik
 from sadik import kernels
+from tests import quick_compiler
 
 ROOT = Path(__file__).resolve().parent.parent
 LEFT_OUT = shutil.ignore_patterns(
@@ -52,15 +53,22 @@ def sdist(tmp_path_factory) -> Path:
 
 @pytest.fixture(scope="module")
 def wheel(sdist, tmp_path_factory) -> Path:
-    """The wheel, built from nothing but the source distribution.
+    """The wheel, built from the source distribution.
 
-    The debug flags compile several times faster and change nothing of what is packed.
+    The debug flags compile several times faster and change nothing of what is packed. The compiled Python
+    modules take longest, and this tree has built them from the same files. So most of them are only linked.
     """
     directory = tmp_path_factory.mktemp("wheel")
     with tarfile.open(sdist) as archive:
         archive.extractall(directory, filter="data")
     (tree,) = (path for path in directory.iterdir() if path.is_dir())
-    more = {"SADIK_DEBUG": "1"}
+    for declared in (ROOT / "sadik").rglob("*.pxd"):
+        for path in filter(Path.exists, (declared, declared.with_suffix(".py"))):
+            assert (tree / path.relative_to(ROOT)).read_bytes() == path.read_bytes()
+    quick_compiler.lend_modules(tree)
+    # Cython translates this module again, which uses the declarations of a module and of kernels.
+    (tree / "sadik/api/resp/batcher.py").touch()
+    more = {"SADIK_DEBUG": "1", **quick_compiler.environment()}
     build = ("-m", "build", "--wheel", "--no-isolation", "--outdir", directory, tree)
     errors: list[str] = []
     said = run(sys.executable, *build, more=more, told=errors)

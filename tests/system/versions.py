@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from tests import quick_compiler
 from tests.system.cluster_harness import Cluster, ClusterNode, HttpProblem, wait_until
 
 ROOT = Path(__file__).parents[2]
@@ -48,6 +49,7 @@ def built(commit: str) -> Path:
             kernels = ",".join(path.stem for path in (tree / "csrc").glob("*.pyx"))
             build = [sys.executable, "setup.py", "--quiet", "build_ext", "--inplace"]
             environment = os.environ | {"SADIK_BUILD": kernels, "PYTHONPATH": str(tree)}
+            environment |= quick_compiler.environment()
             subprocess.run(build, cwd=tree, env=environment, check=True, capture_output=True)
             mark.write(commit)
     return tree
