@@ -72,8 +72,9 @@ $(BUILT): setup.py $(KERNELS) | $(TOOLS)
 # With what tests and checks need beside.
 tools: build $(TEST)
 
+# Tests import a small part of these packages, and Python compiles that part then.
 $(TEST): pyproject.toml tests/constraints.txt | $(TOOLS)
-	$(INSTALL) '.[test,apps]' --constraint tests/constraints.txt
+	$(INSTALL) '.[test,apps]' --no-compile --constraint tests/constraints.txt
 	@touch $@
 
 # A newcomer sees the cluster, and of the build no more than its failure.
@@ -91,7 +92,7 @@ test: tools
 	$(BIN)/python -m pytest $(if $(TESTS),-m 'not torture' $(TESTS),$(SIDE_BY_SIDE))
 
 test-all: tools
-	$(BIN)/python -m pytest -m 'not torture' --hypothesis-profile deep $(SIDE_BY_SIDE) $(TESTS)
+	$(BIN)/python -m pytest -m 'not torture' --hypothesis-profile deep --durations 60 $(SIDE_BY_SIDE) $(TESTS)
 
 check: tools
 	$(BIN)/ruff check .
