@@ -23,6 +23,7 @@ values.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple, Protocol
@@ -86,6 +87,14 @@ class Entry(NamedTuple):
     flags: int
     name: bytes
     value: bytes | None
+
+
+def by_space(entries: Sequence[Entry]) -> dict[int, list[Entry]]:
+    """Group entries by their spaces."""
+    groups: dict[int, list[Entry]] = defaultdict(list)
+    for entry in entries:
+        groups[entry.space].append(entry)
+    return groups
 
 
 class PackedScan(NamedTuple):
@@ -233,13 +242,23 @@ class Engine(Protocol):
         ...
 
     def scan_packed(
-        self, after: bytes, stop: bytes, count: int, bytes_max: int, without: Collection[int] = ()
+        self,
+        after: bytes,
+        stop: bytes,
+        count: int,
+        bytes_max: int,
+        without: Collection[int] = (),
+        dead: bool | None = None,
     ) -> PackedScan:
         """Look at up to ``count`` >= 1 entries as ``scan`` does, for those who pass them on: without garbage,
         what cannot be read, and the spaces ``without``.
 
         Ends with the entry that brings names and values to ``bytes_max`` bytes. A walk goes on until ``last``
         is ``stop``.
+
+        Args:
+            dead: True gives only the entries that are flagged dead, and False only the others. The log engine
+                skips the rest without reading it, so its pages reach further than ``count`` entries.
         """
         ...
 

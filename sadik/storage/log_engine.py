@@ -213,14 +213,20 @@ class LogEngine:
         self, after: bytes, stop: bytes, count: int, bytes_max: int = VALUE_BYTES_MAX, space: int = 0
     ) -> list[Entry]:
         found = self._keydir.scan(after, stop, count, bytes_max, space)
-        if any(value is None and inspect(self._log, digest) for digest, *_, value in found):
+        if any(inspect(self._log, row[0]) for row in found if row[4] is None):
             found = self._keydir.scan(after, stop, count, bytes_max, space)
-        return [Entry._make(row) for row in found]
+        return [_new_tuple(Entry, row) for row in found]
 
     def scan_packed(
-        self, after: bytes, stop: bytes, count: int, bytes_max: int, without: Collection[int] = ()
+        self,
+        after: bytes,
+        stop: bytes,
+        count: int,
+        bytes_max: int,
+        without: Collection[int] = (),
+        dead: bool | None = None,
     ) -> PackedScan:
-        return _new_tuple(PackedScan, self._keydir.scan_packed(after, stop, count, bytes_max, without))
+        return _new_tuple(PackedScan, self._keydir.scan_packed(after, stop, count, bytes_max, without, dead))
 
     def count(self, space: int) -> int:
         return self._keydir.count(space)

@@ -251,16 +251,24 @@ class RecordEngine(ABC):
         return self._walk(after, stop, count, bytes_max, space)
 
     def scan_packed(
-        self, after: bytes, stop: bytes, count: int, bytes_max: int, without: Collection[int] = ()
+        self,
+        after: bytes,
+        stop: bytes,
+        count: int,
+        bytes_max: int,
+        without: Collection[int] = (),
+        dead: bool | None = None,
     ) -> PackedScan:
         last, bytes_left, unreadable = stop, bytes_max, 0
         digests, names, values = [], [], []
         entries = self.scan(after, stop, count, bytes_max)
-        for last, space, _, name, value in entries:
+        for last, space, flags, name, value in entries:
             if space in without or self._spaces.is_garbage(space):
                 continue
             if value is None:
                 unreadable += 1
+                continue
+            if dead is not None and dead != bool(flags & segment.FLAG_DEAD):
                 continue
             digests.append(last)
             names.append(name)

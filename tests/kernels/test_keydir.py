@@ -182,6 +182,7 @@ def test_twins_agree_on_any_history(history: list[tuple[Any, ...]], partitions: 
             [bench.keydir.scan(asked[1], b"\xf0" * 16, 3, 500, space) for space in range(6)],
             bench.keydir.scan_packed(b"", LAST, 10_000, 1 << 30),
             bench.keydir.scan_packed(bytes(16), b"\x80" * 16, 5, 1 << 30, (1, 3, 9)),
+            [bench.keydir.scan_packed(b"", LAST, 3, 1 << 30, (2,), dead) for dead in (False, True)],
         )
         for bench in benches
     ]

@@ -446,6 +446,20 @@ class EngineSuite:
         assert met == [(one.digest, one.name, one.value) for one in walk(engine) if one.space in (1, 4)]
         assert pages <= 2 + 100 // count + 100 * 40 // bytes_max
 
+    @pytest.mark.parametrize("count", [1, 500])
+    @pytest.mark.parametrize("dead", [False, True])
+    def test_packed_scans_choose_by_the_dead_flag(self, engine: Engine, count: int, dead: bool) -> None:
+        for i in range(300):
+            engine.put(digest(i), b"n", b"v", 1, FLAG_DEAD if i % 150 else 0)
+        met: list[bytes] = []
+        after = b""
+        while after != LAST:
+            found = engine.scan_packed(after, LAST, count, 1 << 20, dead=dead)
+            assert found.last > after
+            met += [key for key, _, _ in unpacked(found)]
+            after = found.last
+        assert met == sorted(digest(i) for i in range(300) if bool(i % 150) == dead)
+
     # Counts and spaces.
 
     def test_count_follows_spaces_and_the_dead_flag(self, engine: Engine) -> None:
