@@ -13,6 +13,7 @@ from buffers cimport PyBuffer_Release, acquire
 from tuples cimport fields_of
 from record cimport FLAG_DEAD_
 from sadik.kernels.native.batch cimport AT_HERE, AT_HERE_BLIND, Batch
+from type_view cimport View, is_total, since_of, view_set
 from version_batch cimport IS_ABSENT, IS_ERROR, IS_STORED, Slot, Work, check_work, run
 from version_set cimport (
     COUNT_LIMIT,
@@ -330,6 +331,28 @@ cdef bint is_dead(Set* source) noexcept nogil:
     return True
 
 
+cdef inline bint hides_more(const Set* made, const Set* base) noexcept nogil:
+    """Whether a write to a key has ended elements, or has left a total that does not count."""
+    cdef View before, after
+    cdef Py_ssize_t i, offset = 0
+    cdef const uint8_t* head = made.heads
+    view_set(base, 0, 0, False, &before)
+    view_set(made, 0, 0, False, &after)
+    for i in range(made.value_count):
+        if is_total(head) and since_of(head, made.bodies + offset) <= after.bottom:
+            return True
+        offset += body_bytes(head)
+        head += HEAD_BYTES
+    return before.kind != 0 and after.bottom > before.bottom
+
+
+cdef inline int64_t due_of(const Set* made, const Set* base, uint32_t space, int64_t now_ms) noexcept nogil:
+    """`Batch.due` of a write."""
+    if not space >> 31 and (has_types(base) or has_types(made)) and hides_more(made, base):
+        return now_ms
+    return due_after(first_expiry(made, -1), base, now_ms)
+
+
 def merge(Batch batch not None, stored, stamp_limit, int64_t now_ms=0):
     cdef Stored source = Stored()
     cdef Work work
@@ -411,7 +434,7 @@ def merge(Batch batch not None, stored, stamp_limit, int64_t now_ms=0):
             open_trusted(arena.data + arena.used, length, &merged)
             work.before[i] = fingerprint_of(work.digests + 16 * i, &base)
             work.after[i] = fingerprint_of(work.digests + 16 * i, &merged)
-            work.due[i] = due_after(first_expiry(&merged, -1), &base, now_ms)
+            work.due[i] = due_of(&merged, &base, work.spaces[i], now_ms)
             flags[i] = FLAG_DEAD_ if is_dead(&merged) else 0
             arena.used += length
             made[i + 1] += length
@@ -438,6 +461,7 @@ def describe(Batch batch not None, list met not None, int64_t now_ms):
     cdef const uint8_t* digests = <const uint8_t*>PyByteArray_AS_STRING(batch.digests)
     cdef const uint8_t* sets = <const uint8_t*>PyByteArray_AS_STRING(batch.sets)
     cdef const int64_t* at = <const int64_t*>PyByteArray_AS_STRING(batch.set_offsets)
+    cdef const uint32_t* spaces = <const uint32_t*>PyByteArray_AS_STRING(batch.spaces)
     for i in range(batch.count):
         one = met[i]
         if not 0 <= at[i] <= at[i + 1] <= len(batch.sets):
@@ -449,5 +473,5 @@ def describe(Batch batch not None, list met not None, int64_t now_ms):
             raise CorruptRecord("not a version set")
         (<uint64_t*>PyByteArray_AS_STRING(batch.before))[i] = fingerprint_of(digests + 16 * i, &base)
         (<uint64_t*>PyByteArray_AS_STRING(batch.after))[i] = fingerprint_of(digests + 16 * i, &made)
-        (<int64_t*>PyByteArray_AS_STRING(batch.due))[i] = due_after(first_expiry(&made, -1), &base, now_ms)
+        (<int64_t*>PyByteArray_AS_STRING(batch.due))[i] = due_of(&made, &base, spaces[i], now_ms)
         PyByteArray_AS_STRING(batch.flags)[i] = FLAG_DEAD_ if is_dead(&made) else 0

@@ -6,15 +6,16 @@
 * An expired value or a tombstone stays while it hides an older sibling: RESP shows the newest value, and one
   that a newer one has hidden must not come into sight again.
 * A value below its bucket's truncation stamp (FLUSHDB) goes.
-* A tombstone goes after the horizon, an entry without values when no other copy can hold what it covers; in
-  a cluster neither goes while a node of the layout is away (``Horizon``).
+* A tombstone goes once every replica has it (``Vnodes.proven``), or after the horizon. An entry without
+  values goes when no other copy can hold what it covers. Neither goes while a node of the layout is away.
+* The head of an emptied collection stays until the horizon, because another node may be adding an element.
 * A key with nothing left is removed from the engine.
 * A collection that was deleted comes back where elements are newer than the delete: on the other side of a
   split they were added to the old one.
 
-What expires is found by its time (``Vnodes.deadlines``), the rest by a walk through all keys, which also
-finds what was there at the start. Each step reads a page, decides by a pure function, and writes what
-changed as one batch.
+Keys that expire or hide elements are found by their time (``Vnodes.deadlines``), and tombstones by their flag
+(``sweeping.py``). A slow walk through all keys finds the rest, and what was there at the start. Each step
+reads a page, decides by a pure function, and writes what changed as one batch.
 """
 
 from __future__ import annotations
@@ -33,13 +34,17 @@ from sadik.node.buckets import Bucket
 from sadik.node.items import digest_in, key_bytes
 from sadik.node.ranges import LAST_DIGEST
 from sadik.node.records import Record
+from sadik.node.sweeping import HiddenElements, Tombstones
 from sadik.node.vnode import Vnodes
 from sadik.storage.engine import DIGEST_BYTES, Entry
 
 _PAGE_KEYS = 256
 _PAGE_BYTES = 16 * 1024 * 1024
-_EXPIRE_PAGES = 8
+_EXPIRE_PAGES = 16
 _EXPIRE_NS = 4_000_000
+_EXPIRE_NS_MAX = 16_000_000
+_ENDED_MAX = 256
+"""While so many keys wait for the removal of their elements, no further ones are looked for."""
 _OBSOLETE_MAX = 100_000
 """Deadlines of keys that are gone, 24 bytes each, of which no notice is taken."""
 GRACE_MS = 1000
@@ -155,10 +160,7 @@ def collect(
         # Others may have an older value that its writer had missed: the newest one goes on hiding that.
         newest = max(visible, key=lambda value: (value.stamp, value.actor))
         if newest.stamp >= tombstone_horizon:
-            gone = newest._replace(
-                flags=versions.TOMBSTONE, kind=typed.EXPIRED, expires_at_ms=-1, metadata=b"", payload=b""
-            )
-            return versions.encode(entries, [gone])
+            return versions.encode(entries, [reduction.expired_string(newest)])
     return left
 
 
@@ -185,7 +187,6 @@ class Collector:
     """Of one node.
 
     Attributes:
-        collected: Keys removed from the engine since the start.
         reduced: Version sets made smaller.
         expired: Keys whose value went because its time to live had passed.
         expiring: Keys with a time to live per bucket, as the last whole round found them.
@@ -195,7 +196,7 @@ class Collector:
     """
 
     def __init__(self, vnodes: Vnodes, clock: Clock, horizon_ms: int) -> None:
-        self.collected = 0
+        self._removed = 0
         self.reduced = 0
         self.expired = 0
         self.collect_exact: Callable[[Sequence[Entry], int], int] = lambda entries, now_ms: 0
@@ -212,6 +213,25 @@ class Collector:
         self._counting: dict[bytes, int] = {}
         self.sibling_keys = self.siblings_max = 0
         self._sibling_keys = self._siblings_max = 0
+        self._hidden = HiddenElements(vnodes, self._to_owners)
+        self._tombstones = Tombstones(vnodes, self._hidden, self._to_owners)
+        # The end of the last ``expire``, if it has left work.
+        self._paused_ns: int | None = None
+
+    @property
+    def collected(self) -> int:
+        """Records removed from the engine since the start."""
+        return self._removed + self._hidden.removed + self._tombstones.removed
+
+    def has_cleared(self, since_ms: int) -> bool:
+        """Whether the elements and totals are removed that were hidden here at a past time of the wall clock.
+
+        Until then no replica may forget the deletes of that time. It could make such a key anew, and the new
+        record would replace the one that hides them. The first call with a time starts the work.
+        """
+        if self._is_first or not self._tombstones.has_swept(since_ms):
+            return False
+        return not 0 <= self._vnodes.deadlines.first <= since_ms and self._hidden.has_cleared(since_ms)
 
     def step(self) -> bool:
         """Look at one page; False at the end of a round.
@@ -240,25 +260,36 @@ class Collector:
         return True
 
     def expire(self) -> bool:
-        """Take out some of what has expired; False when there is no more.
+        """Take out some of what has expired, is hidden or may be forgotten; False when there is no more.
 
         Several pages at a time: a busy event loop comes back to this only after all that clients have sent.
+        The longer that took, the longer the step.
 
         Raises:
             StorageError: The engine refused; the next step tries again.
         """
-        until_ns = self._clock.monotonic_ns() + _EXPIRE_NS
+        now_ns, paused_ns = self._clock.monotonic_ns(), self._paused_ns
+        waited_ns, self._paused_ns = 0 if paused_ns is None else now_ns - paused_ns, None
+        until_ns = now_ns + min(max(_EXPIRE_NS, waited_ns // 2), _EXPIRE_NS_MAX)
         for _ in range(_EXPIRE_PAGES):
-            if not self._expire_page():
+            now_ms = self._clock.wall_ms() - GRACE_MS
+            has_worked = self._hidden.step(now_ms)
+            if len(self._hidden) < _ENDED_MAX:
+                has_worked |= self._expire_page(now_ms)
+            # Expiry alone stays below this limit, so it cannot starve the sweep.
+            if len(self._hidden) < _ENDED_MAX + _PAGE_KEYS:
+                has_worked |= self._tombstones.step(now_ms)
+            if not has_worked:
                 # Until all keys have been looked at once, those that were there at the start may have expired
                 # unnoticed.
                 return self._is_first and self.step()
-            if self._clock.monotonic_ns() >= until_ns:
+            if (now_ns := self._clock.monotonic_ns()) >= until_ns:
                 break
+        self._paused_ns = now_ns
         return True
 
-    def _expire_page(self) -> bool:
-        now_ms = self._clock.wall_ms() - GRACE_MS
+    def _expire_page(self, now_ms: int) -> bool:
+        first_ms = self._vnodes.deadlines.first
         digests = self._vnodes.deadlines.take(now_ms, _PAGE_KEYS)
         if not digests:
             return False
@@ -267,26 +298,35 @@ class Collector:
             waiting: list[Entry] = []
             entries = self._vnodes.engine.entries(digests, _PAGE_BYTES)
             if sum([len(entry.value or b"") for entry in entries]) >= _PAGE_BYTES:
-                digests = self._put_off(digests, entries[-1].digest, now_ms)
+                digests = self._put_off(digests, entries[-1].digest, first_ms)
             # A key that was written several times may be there as often.
             entries = list({entry.digest: entry for entry in entries}.values())
-            plain = self._plain(entries, now_ms)
-            if len(plain) < len(entries):
-                waiting += [entry for entry in entries if entry not in plain]
-            for entry in plain:
+            exact: list[Entry] = []
+            for entry in entries:
                 bucket = self._bucket_of(entry)
-                if entry.value is None or bucket is None:
+                if not entry.value or bucket is None:
                     continue
-                if 0 < versions.all_gone_at(entry.value) <= now_ms and not bucket.properties.lww:
+                gone_at_ms = versions.all_gone_at(entry.value)
+                if gone_at_ms < 0:
+                    self._hidden.add(entry, bucket, first_ms)
+                if bucket.is_exact:
+                    exact.append(entry)
+                elif 0 < gone_at_ms <= now_ms and not bucket.properties.lww:
                     changed.append((entry, b""))
                     continue
-                left = self._collected(bucket, entry.name, entry.value, *versions.decode(entry.value), now_ms)
-                if left != entry.value:
-                    changed.append((entry, left))
+                else:
+                    decoded = versions.decode(entry.value)
+                    if gone := reduction.expired_head(entry.value, *decoded, bucket.floor, now_ms):
+                        changed.append((entry, gone))
+                        continue
+                    left = self._collected(bucket, entry.name, entry.value, *decoded, now_ms)
+                    if left != entry.value:
+                        changed.append((entry, left))
                 waiting.append(entry)
+            self._to_owners(exact, now_ms)
             self._write(changed, now_ms)
         except StorageError:
-            self._put_off(digests, b"", now_ms)
+            self._put_off(digests, b"", first_ms)
             raise
         self._wait_for(waiting, now_ms)
         return True
@@ -298,16 +338,19 @@ class Collector:
         for entry in entries:
             bucket = self._bucket_of(entry)
             (exact if bucket is not None and bucket.is_exact and entry.value else plain).append(entry)
-        if exact:
-            self.expired += self.collect_exact(exact, now_ms)
+        self._to_owners(exact, now_ms)
         return plain
 
-    def _put_off(self, digests: bytes, last: bytes, now_ms: int) -> bytes:
+    def _to_owners(self, entries: Sequence[Entry], now_ms: int) -> None:
+        if entries:
+            self.expired += self.collect_exact(entries, now_ms)
+
+    def _put_off(self, digests: bytes, last: bytes, due_ms: int) -> bytes:
         """Leave those behind ``last``, or all where that is empty, to the next step; returns the others."""
         places = range(0, len(digests), DIGEST_BYTES)
         stop = next((at + DIGEST_BYTES for at in places if last and digests.startswith(last, at)), 0)
         count = (len(digests) - stop) // DIGEST_BYTES
-        self._vnodes.deadlines.add(count, digests[stop:], array("q", [now_ms] * count))
+        self._vnodes.deadlines.add(count, digests[stop:], array("q", [due_ms] * count))
         return digests[:stop]
 
     def _wait_for(self, entries: Iterable[Entry], now_ms: int) -> None:
@@ -322,7 +365,7 @@ class Collector:
         """Store what is left of entries."""
         gone = [entry for entry, left in changes if not left]
         self._vnodes.remove(gone)
-        self.collected += len(gone)
+        self._removed += len(gone)
         self.expired += sum(
             [
                 _has_expired(entry.value or b"", now_ms) and not _has_expired(left, now_ms)
@@ -336,7 +379,11 @@ class Collector:
         living: list[Record] = []
         for record in changed:
             (dead if versions.is_dead(record.stored) else living).append(record)
-        self._vnodes.commit(dead)
+        if dead:
+            batch = self._vnodes.batch_of(dead)
+            # These keys have had their deadlines.
+            batch.due[:] = array("q", [-1] * len(dead))
+            self._vnodes.store(batch, dead)
         with suppress(StorageFull):
             self._vnodes.commit(living)
         self.reduced += len(changed)
@@ -386,6 +433,8 @@ class Collector:
                 self._sibling_keys += 1
                 self._siblings_max = max(self._siblings_max, live)
         left = self._collected(bucket, entry.name, entry.value, entries, values, now_ms)
+        if not left and is_element and self._vnodes.proven:
+            self._tombstones.note_used([entry], bucket)
         return None if left == entry.value else left
 
     def without_forgotten(self, name: bytes, stored: bytes, by_age: bool = False) -> bytes:
@@ -414,8 +463,10 @@ class Collector:
         old = stamp_at(max(0, now_ms - self._horizon_ms))
         past = old if by_age else self._vnodes.horizon
         aged = min(old, past)
-        oldest, past = max(aged, self._vnodes.proven), max(past, self._vnodes.proven)
-        own = key_bytes(name)
+        own, proven = key_bytes(name), self._vnodes.proven
+        if proven and own == len(name) and max(map(reduction.proof_needed, values), default=0) >= proven:
+            proven = 0
+        oldest, past = max(aged, proven), max(past, proven)
         if own < len(name):
             return reduction.reduce_element(
                 stored,
@@ -437,7 +488,11 @@ class Collector:
                 fold_horizon=aged,
             )
             if versions.stamp_max(left) < oldest and typed.look(left, bucket.floor, now_ms).kind:
-                return left if self._vnodes.may_have_elements(bucket, name) else b""
+                # Only a node that is alone knows that nobody is adding an element.
+                is_alone = past > stamp_at(self._clock.wall_ms() + self._horizon_ms)
+                used = max(versions.stamp_max(left), self._tombstones.last_used(digest_in(bucket, name)))
+                is_idle = is_alone or used < aged
+                return b"" if is_idle and not self._vnodes.may_have_elements(bucket, name) else left
         else:
             left = collect(
                 stored,

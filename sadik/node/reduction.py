@@ -16,6 +16,47 @@ _FOLD_STEP: Final = 1 << 42
 """Folds end at multiples of it, 18.6 hours."""
 _QUIET: Final = 864_000_000 << 16
 """Ten days in stamps: so long after its last increment a series may go on."""
+_BACKDATED: Final = 3_600_000 << 16
+"""An hour in stamps: EXPIRE and PERSIST write a string again with a stamp up to that old (``records.py``)."""
+
+
+def proof_needed(value: versions.Value) -> int:
+    """The stamp that a proof must have passed before it applies to a key with this value.
+
+    A proof covers the writes that were made before its time. A string may have been written an hour after its
+    stamp, but not after its expiry. A counter or collection takes writes until its expiry.
+    """
+    expiry = max(value.stamp, value.expires_at_ms << 16)
+    if value.kind == typed.EXPIRED:
+        if value.expires_at_ms >= 0:
+            return expiry
+        return int.from_bytes(value.metadata, "little") or value.stamp + _BACKDATED
+    if value.flags & versions.TOMBSTONE or value.kind in (typed.HEAD, typed.TOTAL):
+        return value.stamp
+    return value.stamp + _BACKDATED if value.expires_at_ms < 0 else min(value.stamp + _BACKDATED, expiry)
+
+
+def expired_string(value: versions.Value) -> versions.Value:
+    """The tombstone that stands for an expired string. Its metadata keeps the string's ``proof_needed``."""
+    needed = min(proof_needed(value), (1 << 64) - 1).to_bytes(8, "little")
+    return versions.Value(value.actor, value.stamp, versions.TOMBSTONE, typed.EXPIRED, -1, needed, b"")
+
+
+def expired_head(
+    stored: bytes, entries: versions.Entries, values: Sequence[versions.Value], floor: int, now_ms: int
+) -> bytes | None:
+    """A shortcut of ``reduce_key`` for a key that has expired by its only head; None for any other key."""
+    others = [value for value in values if value.kind != typed.TOTAL]
+    if len(others) != 1:
+        return None
+    actor, stamp, _, kind, expires_at_ms, _, _ = others[0]
+    if kind != typed.HEAD or stamp <= floor or not 0 <= expires_at_ms <= now_ms:
+        return None
+    view = typed.look(stored, floor, now_ms)
+    if view.kind or view.total is not None or view.bottom != expires_at_ms << 16:
+        return None
+    gone = versions.Value(actor, stamp, versions.TOMBSTONE, typed.EXPIRED, expires_at_ms, b"", b"")
+    return versions.encode(entries, [gone])
 
 
 def reduce_key(

@@ -15,14 +15,13 @@ from sadik.env.entropy import Entropy
 from sadik.errors import LimitReached, StorageError
 from sadik.kernels import batch as columns
 from sadik.kernels import typed, versions
-from sadik.members.copies import Copies
 from sadik.node.buckets import ELEMENTS, Bucket, BucketRegistry
 from sadik.node.elements.index import range_of
 from sadik.node.elements.marks import Marks
 from sadik.node.items import Item, Named, digest_in
 from sadik.node.records import Record
 from sadik.node.store import Store
-from sadik.storage.engine import DIGEST_BYTES, ERROR, STORED, VALUE_BYTES_MAX, Engine, Entry
+from sadik.storage.engine import DIGEST_BYTES, ERROR, STORED, VALUE_BYTES_MAX, Engine, Entry, by_space
 
 Address = tuple[bytes, ...]
 """Bucket and key; for an element of the key also its kind (``typed``) with its name."""
@@ -220,24 +219,26 @@ class Vnodes(Store):
             if kept.members.floor < view.bottom:
                 kept.members.raise_floor(view.bottom)
             if kept.members.floor == view.bottom:
-                # A search of the engine would meet every element that was ever removed.
                 return len(kept.members) > 0
         return any(name is not None for name in self.search_elements(bucket, record))
 
     def search_elements(self, bucket: Bucket, record: Record) -> Iterator[bytes | None]:
-        """For each stored element of a collection, its name if the element is live, and else None."""
+        """The names of a collection's live elements. None stands for a hidden one, or for some tombstones."""
         view, now_ms = record.view, self.clock.wall_ms()
         start = record.name + bytes((view.kind,))
         after, last = range_of(record.digest)
-        count = 1
-        while page := self.engine.scan(after, last, count, _PAGE_BYTES, bucket.space | ELEMENTS):
-            for entry in page:
+        count, without = 1, (bucket.space,)
+        while after < last:
+            page = self.engine.scan_packed(after, last, count, _PAGE_BYTES, without, dead=False)
+            if not page.taken:
+                yield None
+            for entry in self.engine.entries(bytes(page.digests)):
                 is_live = False
-                if entry.value is not None and entry.name.startswith(start):
+                if entry.value is not None and entry.name.startswith(start) and bucket.has(entry.space):
                     shown = typed.look(entry.value, view.bottom, now_ms, True)
                     is_live = shown.value is not None or shown.total is not None
                 yield entry.name[len(start) :] if is_live else None
-            after, count = page[-1].digest, _LOOK_KEYS
+            after, count = page.last, _LOOK_KEYS
 
     def too_much(self, bytes_max: int = 0) -> LimitReached:
         """The refusal of a request whose keys hold more than a limit, by default ``read_bytes_max``."""
@@ -264,15 +265,15 @@ class Vnodes(Store):
         gone = [entry.digest for entry in entries]
         self.engine.remove_many(gone)
         self.member_index.remove(gone)
-        if self.trees is None:
-            return
-        by_n: dict[Copies, list[Entry]] = {}
-        for entry in entries:
-            by_n.setdefault(self.buckets.of(entry.name).properties.n, []).append(entry)
-        for n, removed in by_n.items():
-            prints = [versions.fingerprint(entry.digest, entry.value or b"") for entry in removed]
-            digests = b"".join(entry.digest for entry in removed)
-            self.trees.update(n, len(removed), digests, array("Q", prints), bytes(8 * len(removed)))
+        for space, removed in by_space(entries).items():
+            if not space & ELEMENTS and len(self.member_index):
+                for entry in removed:
+                    self.member_index.forget_empty(entry.digest)
+            if self.trees is not None:
+                n = self.buckets.of(removed[0].name).properties.n
+                prints = [versions.fingerprint(entry.digest, entry.value or b"") for entry in removed]
+                digests = b"".join([entry.digest for entry in removed])
+                self.trees.update(n, len(removed), digests, array("Q", prints), bytes(8 * len(removed)))
 
 
 async def _leave(digests: bytes, items: Callable[[Sequence[int]], Sequence[Item]]) -> None:

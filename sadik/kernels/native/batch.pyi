@@ -99,7 +99,8 @@ class Batch:
         sets, set_offsets: Version sets that writes have made; int64, count + 1.
         before, after: uint64: fingerprints of the set that an operation has met and left.
         due: int64: Unix milliseconds at which a value expires in the set that a write has left, where none in
-            the set before it expires until then; else -1.
+            the set before it expires until then; else -1. It is the present time if ``replica.merge`` or
+            ``replica.describe`` finds that a key hides further elements, or holds a hidden total.
         values, value_starts, value_lengths: What reads have found; int64.
         spans: What the node knows of the buckets: (first, stop, bucket).
         errors: By operation, of those with status FAILED.

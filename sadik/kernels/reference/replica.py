@@ -42,13 +42,14 @@ from sadik.kernels.reference.batch import (
 from sadik.kernels.reference.members import score_text
 from sadik.kernels.reference.resp_plain import is_decimal
 from sadik.kernels.reference.segment import FLAG_DEAD
-from sadik.kernels.reference.typed import HEAD, SORTED, View, increment, is_typed
+from sadik.kernels.reference.typed import HEAD, SORTED, TOTAL, View, increment, is_typed
 from sadik.kernels.reference.typed import look as view_of
 from sadik.kernels.reference.versions import (
     ENTRIES_MAX,
     TOMBSTONE,
     all_gone_at,
     context,
+    decode,
     due,
     ephemeral,
     event,
@@ -378,6 +379,22 @@ def _replace(
     return columns.OK, made
 
 
+def _hides_more(made: bytes, base: bytes) -> bool:
+    """Whether a write to a key has ended elements, or has left a total that does not count."""
+    before, after = view_of(base, 0, 0), view_of(made, 0, 0)
+    totals = [one.payload for one in decode(made)[1] if one.kind == TOTAL and len(one.payload) == 24]
+    if any(int.from_bytes(total[:8], "little") <= after.bottom for total in totals):
+        return True
+    return before.kind != 0 and after.bottom > before.bottom
+
+
+def _due_of(batch: Batch, i: int, made: bytes, base: bytes, now_ms: int) -> int:
+    is_key = not item(batch.spaces, "I", i) >> 31
+    if is_key and (is_typed(base) or is_typed(made)) and _hides_more(made, base):
+        return now_ms
+    return due(made, base, now_ms)
+
+
 def merge(batch: Batch, stored: Stored, stamp_limit: int, now_ms: int = 0) -> tuple[int, int]:
     held = _open(batch, stored)
     _check_uint64(stamp_limit, "stamp_limit")
@@ -417,7 +434,7 @@ def merge(batch: Batch, stored: Stored, stamp_limit: int, now_ms: int = 0) -> tu
         batch.flags[i] = FLAG_DEAD if is_dead(result) else 0
         put(batch.before, "Q", i, fingerprint(batch.digest(i), base))
         put(batch.after, "Q", i, fingerprint(batch.digest(i), result))
-        put(batch.due, "q", i, due(result, base, now_ms))
+        put(batch.due, "q", i, _due_of(batch, i, result, base, now_ms))
         sets[i] = seen[i] = result
         stamp_last = max(stamp_last, stamp_max(one))
     batch.keep_sets(sets)
@@ -431,7 +448,7 @@ def describe(batch: Batch, met: list[bytes], now_ms: int) -> None:
         digest, made = batch.digest(i), batch.set(i)
         struct.pack_into("Q", batch.before, 8 * i, fingerprint(digest, base))
         struct.pack_into("Q", batch.after, 8 * i, fingerprint(digest, made))
-        struct.pack_into("q", batch.due, 8 * i, due(made, base, now_ms))
+        struct.pack_into("q", batch.due, 8 * i, _due_of(batch, i, made, base, now_ms))
         batch.flags[i] = FLAG_DEAD if is_dead(made) else 0
 
 

@@ -167,6 +167,12 @@ class MemberIndex:
                 "--collections-bytes-max; nothing was done"
             )
 
+    def forget_empty(self, digest: bytes) -> None:
+        """Forget the collection of a key that has ended, once it has no elements."""
+        kept = self.get(digest)
+        if kept is not None and not len(kept.members):
+            self._forget(digest)
+
     def remove(self, digests: Sequence[bytes]) -> None:
         """Records are gone from this node: of elements, or of whole keys."""
         for digest in digests if len(self._index) else ():
@@ -268,7 +274,7 @@ class MemberIndex:
         """Read some more elements; True if they were the last ones."""
         made, digest = reading.members, reading.digest
         taken, digests, name_lengths, value_lengths, names, values, last, unreadable = (
-            self._engine.scan_packed(reading.after, reading.last, count, _PAGE_BYTES)
+            self._engine.scan_packed(reading.after, reading.last, count, _PAGE_BYTES, (), False)
         )
         made.load(taken, digests, names, name_lengths, values, value_lengths)
         if unreadable:

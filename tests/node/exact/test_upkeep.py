@@ -79,3 +79,18 @@ def test_nothing_stays_of_keys_that_are_deleted_expired_emptied_or_replaced():
             assert await call(one, "n2", "HGETALL", "h") == b"*2\r\n" + bulk(b"g") + bulk(b"w")
 
     run(story())
+
+
+def test_popped_jobs_and_expired_fields_go_without_the_walk():
+    async def story():
+        async with exact_cluster(3) as one:
+            await one.pass_s(2)
+            for life in one.lives.values():
+                life.node.collector.step = lambda: False
+            for line in ("RPUSH q a b c", "LPOP q 2", "HSET h f v g w", "PEXPIRE h 10"):
+                assert not (await call(one, "n1", *line.split())).startswith(b"-")
+            await one.pass_s(65)
+            # q and its last job
+            assert [len(records_at(one, name)) for name in one.names] == [2, 2, 2]
+
+    run(story())
