@@ -19,6 +19,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator
 from contextlib import suppress
 from functools import partial
+from itertools import compress
 from typing import Final
 
 from sadik.errors import StorageError, StorageFailed
@@ -34,7 +35,11 @@ from sadik.storage.segment_file import (
     Reader,
     Run,
     Segment,
+    chosen_entries,
     count_below,
+    entry_flags,
+    entry_lengths,
+    flagged,
     nonzero,
     unpack_entry,
     walk,
@@ -59,6 +64,10 @@ _DELETION_BYTES: Final = 1 << 16
 # What select() says of an entry.
 _LIVE, _REMOVAL, _SYSTEM, _UNREADABLE = 1, 2, 3, 4
 _PLAIN: Final = bytes((0, _LIVE))
+_IS_REMOVAL: Final = bytes(mark == _REMOVAL for mark in range(256))
+_REMOVES_KEY: Final = bytes(
+    flags & (segment.FLAG_REMOVED | segment.FLAG_SYSTEM) == segment.FLAG_REMOVED for flags in range(256)
+)
 _Hides = Callable[[IndexEntry], bool]
 
 
@@ -141,13 +150,12 @@ class CopyTarget:
         mask[:] = mask.replace(bytes((_SYSTEM,)), bytes(1))
         for number in numbers:
             mask[number] = _SYSTEM
+        keeps_removals = _decide_removals(entries, mask, hides)
         numbers = list(nonzero(mask.replace(bytes((_LIVE,)), bytes(1))))
         for number in numbers:
             mark = mask[number]
             entry = unpack_entry(entries, number)
-            if mark == _REMOVAL:
-                mask[number] = hides(entry)
-            elif mark == _SYSTEM:
+            if mark == _SYSTEM:
                 current = _is_current(self.log, source, entry)
                 mask[number] = current and not entry.flags & segment.FLAG_UNREADABLE
                 if current and not mask[number] and not self.restore(entry):
@@ -155,21 +163,31 @@ class CopyTarget:
             else:
                 mask[number] = 0
                 _unreadable(self.log, source, entry.offset, entry.length)
-        return any(mask[number] for number in numbers)
+        return keeps_removals or any(mask[number] for number in numbers)
 
     def _move_special(self, source: Segment, writer: SegmentWriter, entries: bytes, mask: bytearray) -> None:
         """Follow the copied removal and system records: the index does not know them."""
-        offset = writer.tail
-        for number, mark in enumerate(mask):
-            if not mark:
-                continue
-            entry = unpack_entry(entries, number)
-            if entry.flags & segment.FLAG_REMOVED and not entry.flags & segment.FLAG_SYSTEM:
-                writer.segment.pinned += entry.length
-            known = self.log.system.get(entry.digest) if entry.flags & segment.FLAG_SYSTEM else None
-            if known is not None and (known.handle, known.offset) == (source.handle, entry.offset):
+        lengths = entry_lengths(entries)
+        removals = compress(entry_flags(entries).translate(_REMOVES_KEY), mask)
+        writer.segment.pinned += sum(compress(compress(lengths, mask), removals))
+        offset, counted = writer.tail, 0
+        for number in filter(mask.__getitem__, flagged(entries, segment.FLAG_SYSTEM)):
+            offset += sum(compress(lengths[counted:number], mask[counted:number]))
+            entry, counted = unpack_entry(entries, number), number
+            if _is_current(self.log, source, entry):
+                known = self.log.system[entry.digest]
                 known.handle, known.offset = writer.handle, offset
-            offset += entry.length
+
+
+def _decide_removals(entries: bytes, mask: bytearray, hides: _Hides) -> bool:
+    """Mark the removals that must be copied as live, and clear the others; returns whether any is copied."""
+    if _REMOVAL not in mask:
+        return False
+    chosen = mask.translate(_IS_REMOVAL)
+    verdicts = bytes(map(hides, chosen_entries(entries, chosen)))
+    for number, verdict in zip(compress(range(len(mask)), chosen), verdicts, strict=True):
+        mask[number] = verdict
+    return _LIVE in verdicts
 
 
 def _hides(limit: int, removals: Removals | None, entry: IndexEntry) -> bool:

@@ -7,6 +7,7 @@ removals of some; their index files are enough for that.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Generator, Iterator
 from typing import Final
 
@@ -29,6 +30,7 @@ REMOVAL_BYTES: Final = segment.RECORD_HEADER_BYTES
 _PARTITIONS: Final = 1024
 _NOT_A_VALUE: Final = segment.FLAG_REMOVED | segment.FLAG_SYSTEM
 _OF_A_STEP: Final = bytes((segment.FLAG_REMOVED | segment.FLAG_STEP,))
+_RUNS: Final = re.compile(re.escape(bytes((segment.FLAG_REMOVED,))) + b"+")
 
 
 class Removals:
@@ -104,13 +106,8 @@ class Removals:
 
 def _only_removals(entries: bytes) -> bytes:
     flags = entry_flags(entries).replace(_OF_A_STEP, bytes((segment.FLAG_REMOVED,)))
-    kept = []
-    at = flags.find(segment.FLAG_REMOVED)
-    while at >= 0:
-        start = at * segment.INDEX_ENTRY_BYTES
-        kept.append(entries[start : start + segment.INDEX_ENTRY_BYTES])
-        at = flags.find(segment.FLAG_REMOVED, at + 1)
-    return b"".join(kept)
+    size = segment.INDEX_ENTRY_BYTES
+    return b"".join([entries[run.start() * size : run.end() * size] for run in _RUNS.finditer(flags)])
 
 
 def _entries(log: Log, source: Segment) -> Iterator[bytes]:

@@ -12,7 +12,8 @@ from bisect import bisect_left
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
-from functools import cache
+from functools import cache, partial
+from itertools import compress
 from typing import Final, NamedTuple
 
 from sadik.env.files import File, Files
@@ -160,6 +161,16 @@ class IndexEntry(NamedTuple):
 def unpack_entry(entries: bytes, number: int) -> IndexEntry:
     """Entry ``number`` of packed ones."""
     return IndexEntry._make(_ENTRY.unpack_from(entries, number * _ENTRY.size))
+
+
+def chosen_entries(entries: bytes, marks: bytes | bytearray) -> Iterator[IndexEntry]:
+    """The packed entries whose marks are not zero."""
+    return map(partial(tuple.__new__, IndexEntry), compress(_ENTRY.iter_unpack(entries), marks))
+
+
+def entry_lengths(entries: bytes) -> memoryview:
+    """The length of every packed entry's record."""
+    return memoryview(entries).cast("I")[_OFFSET_AT // 4 + 1 :: _ENTRY.size // 4]
 
 
 def entry_flags(entries: bytes) -> bytes:
