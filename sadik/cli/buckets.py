@@ -131,6 +131,11 @@ _PROPERTIES: Final = (
         metavar="LIMIT",
         help="Limit of the stored data, such as 10GiB.",
     ),
+    click.Option(
+        ["--evict/--no-evict"],
+        default=None,
+        help="Make the bucket a cache. At --bytes it drops its coldest keys, and refuses no write.",
+    ),
 )
 
 

@@ -161,6 +161,10 @@ class RespInstruments:
         """A counter's value since then."""
         return counter.value - self._at_reset.get(counter, 0)
 
+    def reset_also(self, counter: CounterChild) -> None:
+        """After ``reset``, start a counter of the node again."""
+        self._at_reset[counter] = counter.value
+
     def reset(self, expired: int) -> None:
         """Start INFO's counters again (CONFIG RESETSTAT); those of Prometheus never fall.
 

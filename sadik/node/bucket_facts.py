@@ -79,7 +79,8 @@ class Bucket:
         is_removed: It was removed, and no client has written to it since.
         conversion: The latest one, which may be over.
         is_held: This node has paused the writes of its clients for a moment.
-        is_paused: The writes of clients wait, because it is held or is being converted.
+        is_braked: It is a cache, and this node evicts more slowly than clients write.
+        is_paused: The writes of clients wait, because it is held, braked, or being converted.
         is_undecided: A transaction on keys of several partitions gives it ``updates=one``.
     """
 
@@ -101,6 +102,7 @@ class Bucket:
     is_held: bool = False
     is_paused: bool = False
     is_undecided: bool = True
+    is_braked: bool = False
 
     @property
     def is_converted(self) -> bool:

@@ -43,6 +43,8 @@ class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True, 
             number, or not there, likewise.
         resolver: The name of the function that makes one value of siblings (``causality/resolvers.py``). Not
             there: readers see the newest.
+        evict: At ``bytes_max`` the bucket drops its coldest keys, and refuses no write (``node/caches``);
+            true, or not there.
     """
 
     n: Copies = 3
@@ -62,6 +64,7 @@ class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True, 
     together: bool | msgspec.UnsetType = msgspec.UNSET
     partition: int | msgspec.UnsetType | None = msgspec.UNSET
     resolver: str | msgspec.UnsetType | None = msgspec.UNSET
+    evict: bool | msgspec.UnsetType = msgspec.UNSET
 
 
 def are_updates_anywhere(properties: BucketProperties) -> bool:
@@ -99,6 +102,8 @@ def check_properties(properties: BucketProperties) -> None:
             name = "lww" if properties.lww else "consistent"
             raise InvalidRequest(f"resolver does not go with {name}, because such a bucket keeps no siblings")
     if properties.consistent:
+        if properties.evict:
+            raise InvalidRequest("evict does not go with consistent, because an exact bucket loses no key")
         for name in ("r", "w", "pr", "pw", "updates"):
             if getattr(properties, name) and getattr(properties, name) not in ("one", "spread"):
                 raise InvalidRequest(f"{name} does not go with consistent, because a majority always decides")

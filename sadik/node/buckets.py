@@ -23,6 +23,7 @@ from sadik.causality import resolvers
 from sadik.decoding import DECODE_ERRORS
 from sadik.errors import InvalidRequest, LimitReached, ProtocolError, StorageError
 from sadik.kernels import digest, versions
+from sadik.kernels.buffers import Buffer
 from sadik.members.copies import Copies, count_of
 from sadik.members.persistence import reading
 from sadik.members.summary import Summary
@@ -58,8 +59,8 @@ BUCKETS_MAX = 1 << 16
 SPARE_PREFIX: Final = b"sadik.spare."
 """Begins the names of the buckets that hold the keys of other buckets during a conversion."""
 
-_OPTIONAL: Final = ("tags", "requests_per_second", "bytes_max", "updates", "slots", "consistent", "together")
 _KEPT: Final = ("slots", "consistent", "together")
+_OPTIONAL: Final = ("tags", "requests_per_second", "bytes_max", "updates", "evict", *_KEPT)
 _WITH_SLOTS: Final = BucketProperties(slots=True)
 _DECODER: Final = msgspec.msgpack.Decoder(list[Shared])
 
@@ -80,6 +81,10 @@ class BucketRegistry:
             with ``updates=one``.
         unbatched: By name, the buckets whose commands no kernel may run: paused ones, and those with a
             resolver.
+        caches: By name, the buckets with ``evict`` and ``bytes_max``.
+        on_caches: Called after a fact of a cache has changed.
+        on_use: Takes a bucket with ``evict``, the digests of keys in use, whether some are written, and
+            whether they come from another replica.
         resolvers: Makes one value of siblings.
         newest: Gives a stamp that no value of earlier runs exceeds; until it is set, one beyond all stamps.
     """
@@ -106,6 +111,9 @@ class BucketRegistry:
         self.together: dict[bytes, Bucket] = {}
         self.with_one: dict[bytes, Bucket] = {}
         self.unbatched: dict[bytes, Bucket] = {}
+        self.caches: dict[bytes, Bucket] = {}
+        self.on_caches: Callable[[], None] = lambda: None
+        self.on_use: Callable[[Bucket, Buffer, bool, bool], None] = lambda *use: None
         self.resolvers = Resolvers(self._resolver_of)
         self._space_last = 0
         for name, value in engine.system_items():
@@ -360,6 +368,11 @@ class BucketRegistry:
         bucket.is_held = is_held
         self._note_pause(bucket)
 
+    def brake(self, bucket: Bucket, *, is_on: bool) -> None:
+        """Like ``hold``, for a cache that is too full."""
+        bucket.is_braked = is_on
+        self._note_pause(bucket)
+
     def resize(self, name: bytes, n: Copies, mark: int) -> None:
         """Give a bucket the N that the layout with a mark has for it; quorums beyond it become the default.
 
@@ -525,10 +538,13 @@ class BucketRegistry:
             self._kinds.add(bucket.properties)
         _file(self.together, bucket, belongs=bool(properties.together))
         _file(self.with_one, bucket, belongs=properties.updates == "one")
+        _file(self.caches, bucket, belongs=bool(properties.evict and properties.bytes_max))
+        if bucket.name in self.caches:
+            self.on_caches()
         self._note_pause(bucket)
 
     def _note_pause(self, bucket: Bucket) -> None:
-        bucket.is_paused = bucket.is_held or bucket.is_converted
+        bucket.is_paused = bucket.is_held or bucket.is_braked or bucket.is_converted
         _file(self.paused, bucket, belongs=bucket.is_paused)
         _file(self.unbatched, bucket, belongs=bucket.is_paused or bool(bucket.properties.resolver))
 

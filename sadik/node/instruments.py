@@ -52,6 +52,10 @@ class CoordinatorInstruments:
             "Reads answered without a write that had begun before, as a later answer of another "
             "replica showed.",
         ).child
+        self.evicted = registry.counter(
+            "sadik_evicted_keys_total",
+            "Keys that caches have dropped from this replica to stay within their limits.",
+        ).child
         self.sloppy = registry.counter(
             "sadik_sloppy_writes_total", "Writes sent to a fallback because a primary was down."
         ).child

@@ -87,6 +87,7 @@ class Quota:
         what: ``user`` or ``bucket``.
         requests_max: Requests a second in the cluster, 0 for no limit.
         bytes_max: Likewise.
+        evicts: The bucket is a cache, so it is never full.
         buckets: Those whose bytes count: all that the user may write, or the bucket itself.
         share: Requests a second that this node allows.
         asked: Requests since the last exchange.
@@ -101,6 +102,7 @@ class Quota:
         "asked",
         "buckets",
         "bytes_max",
+        "evicts",
         "held",
         "key",
         "name",
@@ -115,6 +117,7 @@ class Quota:
         self.what = "user" if key.startswith(b"u") else "bucket"
         self.name = key[1:].decode("latin-1")
         self.requests_max = self.bytes_max = 0
+        self.evicts = False
         self.buckets: dict[bytes, None] = {}
         self.share = self.wanted = 0.0
         self.asked = self.held = 0
@@ -124,7 +127,7 @@ class Quota:
 
     @property
     def is_full(self) -> bool:
-        return 0 < self.bytes_max <= self.held
+        return 0 < self.bytes_max <= self.held and not self.evicts
 
     def left(self, now_ns: int) -> float:
         """Requests that may come now: those of a second at most; 0 until as many are there as must be."""
@@ -319,7 +322,9 @@ class Quotas:
             limits = properties.requests_per_second or 0, properties.bytes_max or 0
             changed |= self._set(b"b" + name, *limits)
             if limits[1]:
-                self._quotas[b"b" + name].buckets[name] = None
+                quota = self._quotas[b"b" + name]
+                changed |= quota.evicts != bool(properties.evict)
+                quota.buckets[name], quota.evicts = None, bool(properties.evict)
         for quota in self._quotas.values():
             if quota.what == "user" and quota.bytes_max:
                 self._add_buckets(quota, names)

@@ -528,6 +528,9 @@ class Transaction(Journal):
         for record, members in reversed(self._shown.items()):
             members.put(record.digest, record.name, record.first)
         self._shown = {}
+        if self.bucket.properties.evict is True:
+            digests = b"".join([record.digest for record in self._keys.values()])
+            self._store.buckets.on_use(self.bucket, digests, False, False)
         if self._stamp:
             self._store.hybrid.advance(self._stamp)
 

@@ -11,6 +11,8 @@ def test_change_names_what_was_given_alone(sadik, scripted):
     """What is not named stays as it is; some words take a property back."""
     scripted.on("PATCH", "/v1/buckets/caf%C3%A9%2F1", CARTS)
     for options, wanted in (
+        (["--bytes", "1KiB", "--evict"], {"bytes_max": 1024, "evict": True}),
+        (["evict=false"], {"evict": False}),
         (["--requests-per-second", "9"], {"requests_per_second": 9}),
         (["-n", "ams=2,fra=1", "-r", "local", "-w", "3"], {"n": {"ams": 2, "fra": 1}, "r": "local", "w": 3}),
         (["-n", "5", "-w", "default", "--pw", "default"], {"n": 5, "w": None, "pw": None}),

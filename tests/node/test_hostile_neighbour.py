@@ -134,6 +134,8 @@ class Talk:
             case 9:
                 use = encode(Use({b"b0": rng.randrange(99)}, {b"b0": rng.randrange(99)}))
                 node.peers.send(NodeId("n4"), Kind.USE, node.peers.next_request(), (use,))
+                await coordinator.set_properties(b"cache", BucketProperties(evict=True, bytes_max=2000))
+                await self._cluster.set(name, key, bytes(3000), bucket=b"cache")
             case 10:
                 # Others keep what is written for it.
                 self._cluster.cut("n4")

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Final
 
 import sadik
-from sadik.api.resp.commands.settings import DEFAULTS
+from sadik.api.resp.commands.settings import DEFAULTS, of_bucket
 from sadik.commands.arguments import VALUE_BYTES_MAX_SETTING
 from sadik.commands.command import REDIS_VERSION
 from sadik.commands.instruments import RespInstruments
@@ -16,6 +16,7 @@ from sadik.commands.keys import NUMBERED_BUCKETS
 from sadik.config import NodeConfig
 from sadik.env.clock import Clock
 from sadik.env.platforms import machine_bytes, peak_resident_bytes, resident_bytes
+from sadik.node.buckets import ELEMENTS
 from sadik.node.coordinator.coordinator import Coordinator
 
 _CLUSTER: Final = (
@@ -86,7 +87,7 @@ def sections(
     # INFO changes this field on the port for clients of Redis Cluster.
     cluster: dict[str, str | int] = {"cluster_enabled": 0}
     cluster |= {name: _plain(status[name]) for name in _CLUSTER if name in status}
-    memory = machine_bytes()
+    memory, memory_max = machine_bytes(), status.get("memory_max_bytes", 0)
     peak = max(used, peak_resident_bytes())
     times = os.times()
     return {
@@ -114,8 +115,8 @@ def sections(
             "used_memory_peak_human": _human(peak),
             "total_system_memory": memory,
             "total_system_memory_human": _human(memory),
-            "maxmemory": 0,
-            "maxmemory_human": "0B",
+            "maxmemory": memory_max,
+            "maxmemory_human": _human(memory_max),
             "maxmemory_policy": "noeviction",
             "mem_fragmentation_ratio": "1.00",
         },
@@ -136,7 +137,7 @@ def sections(
             "instantaneous_output_kbps": f"{instruments.output_s / 1024:.2f}",
             "rejected_connections": since_reset(instruments.refused),
             "expired_keys": coordinator.about.expired() - instruments.expired_at_reset,
-            "evicted_keys": 0,
+            "evicted_keys": since_reset(coordinator.evicted),
             "keyspace_hits": since_reset(instruments.hits),
             "keyspace_misses": since_reset(instruments.misses),
             "total_error_replies": sum(instruments.errors().values()),
@@ -169,6 +170,19 @@ def sections(
         "Sadik": {f"sadik_{name}": _plain(value) for name, value in status.items()}
         | {"sadik_settings_without_effect": ",".join(changed)},
     }
+
+
+def memory_of(coordinator: Coordinator, name: bytes) -> dict[str, str | int]:
+    """The fields of the section Memory that depend on the connection's bucket."""
+    bucket, count_bytes = coordinator.vnodes.buckets.get(name), coordinator.vnodes.engine.count_bytes
+    spaces = (bucket.space, bucket.space | ELEMENTS) if bucket.stored else ()
+    fields: dict[str, str | int] = {
+        "used_memory_dataset": sum(map(count_bytes, spaces)),
+        "maxmemory_policy": of_bucket(bucket.properties)["maxmemory-policy"],
+    }
+    if limit := bucket.properties.bytes_max:
+        fields |= {"maxmemory": limit, "maxmemory_human": _human(limit)}
+    return fields
 
 
 def _human(size: int) -> str:

@@ -52,6 +52,7 @@ def learn_differences(
         flight.reasons.append((node, "its answer is malformed"))
         return bytes(len(chosen))
     theirs = flight.theirs.setdefault(node, {})
+    floors = memoryview(flight.batch.floors).cast("Q")
     for place, status, one in found:
         i, readable = chosen[place], status != replica.UNREADABLE
         try:
@@ -65,7 +66,8 @@ def learn_differences(
         else:
             if not undecided[place] and _proves_stale(flight, i, one, known):
                 instruments.stale_reads.value += 1
-            if merged != known:
+            # The other replica may have told of a flush since this node has read its own set.
+            if merged != known or (known and flight.bucket(i).floor > floors[i]):
                 flight.merged[i] = merged
                 # A write that follows the read must have a higher stamp.
                 if (stamp := versions.stamp_max(one)) <= vnodes.hybrid.limit():

@@ -15,6 +15,7 @@ from sadik.members.copies import Copies, sites_of
 from sadik.members.view import View, order_by
 from sadik.node import resolving
 from sadik.node.buckets import SPARE_PREFIX, BucketProperties, check_properties
+from sadik.node.caches.messages import LEVEL as CACHES_LEVEL
 from sadik.node.exact.records import ExactRecords
 from sadik.node.exact.service import BUCKETS_MAX
 from sadik.node.key_placement import are_placed_alike, least_used
@@ -64,6 +65,8 @@ class BucketChanges:
     def level_needed(self) -> int:
         """The feature level of nodes that can read the properties of all buckets."""
         kinds = self._buckets.kinds()
+        if any(one.evict for one in kinds):
+            return CACHES_LEVEL
         if any(one.resolver for one in kinds):
             return resolving.LEVEL
         if any(one.together for one in kinds):
@@ -114,6 +117,8 @@ class BucketChanges:
         if properties.resolver and properties.resolver != known.properties.resolver:
             load_resolver(properties.resolver)
             self.check_level(resolving.LEVEL, "buckets with a resolver")
+        if properties.evict and not known.properties.evict:
+            self.check_level(CACHES_LEVEL, "buckets with evict")
         if properties.updates == "anywhere":
             self.check_level(LEVEL, "updates anywhere")
         elif properties.updates:

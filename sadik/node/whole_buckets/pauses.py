@@ -16,7 +16,7 @@ from sadik.comms.peers import Peers
 from sadik.env.awaiting import until
 from sadik.errors import SadikError, Unavailable
 from sadik.ids import NodeId
-from sadik.node.buckets import ELEMENTS
+from sadik.node.buckets import ELEMENTS, Bucket
 from sadik.node.coordinator.calls import Calls
 from sadik.node.elements.loans import Loans
 from sadik.node.repair.hints import HintStore
@@ -79,6 +79,12 @@ class Pauses:
     async def next_change(self, name: bytes) -> None:
         """Return when a paused bucket has changed."""
         await self._changed.setdefault(name, asyncio.Event()).wait()
+
+    def brake(self, bucket: Bucket, *, is_on: bool) -> None:
+        """Pause the writes of this node's own clients to a cache, or end that pause."""
+        if is_on != bucket.is_braked:
+            self._buckets.brake(bucket, is_on=is_on)
+            self.on_bucket(bucket.name)
 
     def mark(self) -> str:
         """A text that each conversion changes. Raises ``Unavailable`` while a bucket is being converted."""

@@ -4,6 +4,8 @@ There are three kinds. *Live* ones can be set, and act from then on. *Fixed* one
 which hold while it runs, so CONFIG SET refuses another value. *Inert* ones have no counterpart here: clients
 and tools set them all the same, so CONFIG SET keeps them. It checks them as Redis does, and the log and INFO
 tell that they change nothing.
+
+Two live settings are properties of the connection's bucket: ``maxmemory`` and ``maxmemory-policy``.
 """
 
 from __future__ import annotations
@@ -13,6 +15,8 @@ import re
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
+
+import msgspec
 
 from sadik.api.audit import audited
 from sadik.api.listening import KEEPALIVE_S
@@ -24,6 +28,8 @@ from sadik.commands.containers import container
 from sadik.commands.glob import matcher
 from sadik.commands.session import CommandError
 from sadik.commands.values import OK, Reply
+from sadik.errors import InvalidRequest
+from sadik.node.buckets import BucketProperties
 
 if TYPE_CHECKING:
     from sadik.api.resp.commands.server_side import ServerSide
@@ -50,6 +56,7 @@ _UNITS: Final = {
     "gb": 1 << 30,
 }
 _EVENTS: Final = "Ag$lshzxeKEtmdn"
+_OF_BUCKET: Final[tuple[str, ...]] = ("maxmemory", "maxmemory-policy")
 _POLICIES: Final = (
     *("volatile-lru", "volatile-lfu", "volatile-random", "volatile-ttl"),
     *("allkeys-lru", "allkeys-lfu", "allkeys-random", "noeviction"),
@@ -61,7 +68,7 @@ class Setting(NamedTuple):
 
     Attributes:
         parse: Turns a given value into the text of CONFIG GET. Raises ValueError with Redis' reason.
-        apply: Makes the value act; None for an inert setting.
+        apply: Makes the value act; None for an inert setting, and for one of the bucket.
     """
 
     default: str
@@ -101,6 +108,12 @@ def _one_of(words: tuple[str, ...], given: str) -> str:
     if given.lower() not in words:
         raise ValueError(f"argument(s) must be one of the following: {', '.join(words)}")
     return given.lower()
+
+
+def _policy(given: str) -> str:
+    if (policy := _one_of(_POLICIES, given)) not in ("allkeys-lru", "noeviction"):
+        raise ValueError(f"{policy} is not supported; use allkeys-lru or noeviction")
+    return policy
 
 
 def _switch(given: str) -> str:
@@ -172,7 +185,7 @@ SETTABLE: Final = {
     "loglevel": Setting("notice", partial(_one_of, ("debug", "verbose", "notice", "warning"))),
     "maxmemory": _size(0),
     "maxmemory-clients": Setting("0", _memory_or_share),
-    "maxmemory-policy": Setting("noeviction", partial(_one_of, _POLICIES)),
+    "maxmemory-policy": Setting("noeviction", _policy),
     "maxmemory-samples": _count(5, 1, _INT32_MAX),
     "min-replicas-max-lag": _count(10, 0, _INT32_MAX),
     "min-replicas-to-write": _count(0, 0, _INT32_MAX),
@@ -204,17 +217,24 @@ def without_effect(settings: dict[str, str]) -> list[str]:
     return [name for name, one in SETTABLE.items() if one.apply is None and settings[name] != one.default]
 
 
+def of_bucket(properties: BucketProperties) -> dict[str, str]:
+    """The settings that are properties of a bucket."""
+    policy = "allkeys-lru" if properties.evict else "noeviction"
+    return {"maxmemory": str(properties.bytes_max or 0), "maxmemory-policy": policy}
+
+
 def get(call: Call) -> Reply:
     """CONFIG GET pattern [pattern ...]: sorted by name."""
     patterns = [matcher(pattern, ignore_case=True) for pattern in call.arguments[2:]]
+    settings = server_of(call).settings | of_bucket(call.server.coordinator.properties(call.session.bucket))
     return {
         name: value.encode("utf-8", "surrogateescape")
-        for name, value in sorted(server_of(call).settings.items())
+        for name, value in sorted(settings.items())
         if any(matches(name.encode()) for matches in patterns)
     }
 
 
-def set_(call: Call) -> Reply:
+async def set_(call: Call) -> Reply:
     """CONFIG SET name value [name value ...]: all or nothing."""
     settings = server_of(call).settings
     names, values = call.arguments[2::2], call.arguments[3::2]
@@ -239,6 +259,32 @@ def set_(call: Call) -> Reply:
         if len(given) > VALUE_BYTES_MAX:
             raise _not_set(argument, f"longer than {VALUE_BYTES_MAX} bytes")
         changes[name] = value
+    told: dict[str, object] = {**changes}
+    if for_bucket := {name: changes.pop(name) for name in _OF_BUCKET if name in changes}:
+        told["bucket"] = call.session.bucket.decode("latin-1")
+    with audited(call.session.user.name, call.session.address, "CONFIG SET", lambda: told):
+        await _change_bucket(call, for_bucket)
+        _change_node(call, changes)
+    return OK
+
+
+async def _change_bucket(call: Call, changes: dict[str, str]) -> None:
+    coordinator, bucket = call.server.coordinator, call.session.bucket
+    known = coordinator.properties(bucket)
+    if (wanted := of_bucket(known) | changes) == of_bucket(known):
+        return
+    if bytes_max := int(wanted["maxmemory"]):
+        server_of(call).check_quotas()
+    evict = wanted["maxmemory-policy"] != "noeviction"
+    properties = msgspec.structs.replace(known, bytes_max=bytes_max or None, evict=evict)
+    try:
+        await coordinator.set_properties(bucket, properties)
+    except InvalidRequest as refusal:
+        raise _not_set([*changes][-1].encode(), str(refusal)) from None
+
+
+def _change_node(call: Call, changes: dict[str, str]) -> None:
+    settings = server_of(call).settings
     for name, value in changes.items():
         if name in SETTABLE and value != settings[name]:
             apply = SETTABLE[name].apply
@@ -246,10 +292,7 @@ def set_(call: Call) -> Reply:
                 apply(server_of(call), int(value))
             else:
                 log.warning("%s: CONFIG SET %s has no effect here", call.session.address, name)
-    told: dict[str, object] = {**changes}
-    with audited(call.session.user.name, call.session.address, "CONFIG SET", lambda: told):
-        settings.update(changes)
-    return OK
+    settings.update(changes)
 
 
 def _not_set(argument: bytes, reason: str) -> CommandError:
@@ -261,6 +304,7 @@ def _not_set(argument: bytes, reason: str) -> CommandError:
 def reset_statistics(call: Call) -> Reply:
     """CONFIG RESETSTAT."""
     server_of(call).reset_statistics()
+    call.server.instruments.reset_also(call.server.coordinator.evicted)
     return OK
 
 
@@ -271,7 +315,7 @@ def rewrite(call: Call) -> Reply:
 
 _ADMIN: Final = ("admin", "noscript", "loading", "stale")
 _GROUP: Final = "server"
-_LIVE: Final = ", ".join(name for name, setting in SETTABLE.items() if setting.apply is not None)
+_LIVE: Final = ", ".join(name for name, setting in SETTABLE.items() if setting.apply or name in _OF_BUCKET)
 
 ROWS: Final = (
     container(
@@ -284,7 +328,7 @@ ROWS: Final = (
             Command(
                 *("config|set", -4, _ADMIN, 0, 0, 0, _GROUP, "2.0.0"),
                 f"Changes {_LIVE}; keeps other settings of Redis without effect.",
-                set_,
+                awaited=set_,
             ),
             Command(
                 *("config|resetstat", 2, _ADMIN, 0, 0, 0, _GROUP, "2.0.0"),

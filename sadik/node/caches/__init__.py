@@ -1,0 +1,1 @@
+"""Buckets that evict their coldest keys. Read ``evictor.py`` first."""

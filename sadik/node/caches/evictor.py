@@ -1,0 +1,254 @@
+"""Keeps each cache within its limit of bytes.
+
+A node's *share* of the limit follows from the partitions that it holds. A node above its share chooses cold
+keys (``hand.py``), and evicts them on all replicas (``replicas.py``). Writes wake the evictor, and wait if
+it falls behind. A node without caches runs nothing of this.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Final
+
+from sadik.comms.peers import Peers
+from sadik.env.awaiting import end, woken
+from sadik.errors import SadikError
+from sadik.ids import NodeId
+from sadik.kernels.buffers import Buffer
+from sadik.node.buckets import Bucket
+from sadik.node.caches.hand import Hand
+from sadik.node.caches.messages import Bury
+from sadik.node.caches.recency import Recency
+from sadik.node.caches.replicas import Replicas
+from sadik.node.caches.uses import Uses
+from sadik.node.coordinator.coordinator import Coordinator
+from sadik.node.needs import needs_of
+from sadik.storage.engine import DIGEST_BYTES
+
+log = logging.getLogger("sadik.caches")
+
+# Parts of a node's share.
+_AHEAD: Final = 0.004
+"""A node evicts so much more than it must, so that not every write causes an eviction."""
+_SETTLE_AT: Final = 0.01
+"""So many tombstones are settled at once. Fewer wait for the next full second."""
+_SPARE: Final = 0.05
+"""The excess that is allowed while tombstones must stay, so that a short outage makes none."""
+_PAUSE_AT: Final = 0.08
+"""The excess at which the writes of clients wait."""
+_ROOM: Final = 0.08
+"""A node keeps so much free for a while after writes had to wait, because more of them will come."""
+_EMPTY_AT: Final = 0.5
+"""A cache is emptied when tombstones that must stay take so much."""
+
+_AHEAD_BYTES_MAX: Final = 1 << 18
+_PAUSE_BYTES_MIN: Final = 1 << 14
+_PAUSE_NS: Final = 2_000_000_000
+"""Writes wait so long at most, because a node may have fallen silent."""
+_ROOM_NS: Final = 5_000_000_000
+_STEP_NS: Final = 5_000_000
+_STEP_PAGES: Final = 16
+_REST_S: Final = 0.001
+
+
+@dataclass(slots=True)
+class _Cache:
+    """One cache on this node.
+
+    Attributes:
+        basis: The facts that ``part`` and ``helpers`` were computed from.
+        part: The part of the keys that this node holds.
+        helpers: About how many replicas evict the same keys; 0 if too few nodes are up for a write.
+        share: This node's part of the limit, in bytes.
+        written: The operations in batches with writes since the latest step.
+        ceiling: Writes wait above so many bytes. It follows a cache down whose limit was lowered.
+    """
+
+    bucket: Bucket
+    hand: Hand
+    basis: object = None
+    part: float = 0.0
+    helpers: int = 0
+    share: float = 0.0
+    ceiling: float = math.inf
+    paused_ns: int = 0
+    pressed_until_ns: int = 0
+    written: int = 0
+
+
+class Evictor:
+    """The evictor of one node. ``is_move_over`` says that no former replica has data any more."""
+
+    def __init__(self, coordinator: Coordinator, peers: Peers, is_move_over: Callable[[], bool]) -> None:
+        self._coordinator = coordinator
+        self._vnodes, self._buckets = coordinator.vnodes, coordinator.vnodes.buckets
+        self._clock = coordinator.vnodes.clock
+        self._is_move_over = is_move_over
+        self._wake = asyncio.Event()
+        self._replicas = Replicas(coordinator, peers, coordinator.evicted, is_move_over, self._wake.set)
+        self._tombstones = self._replicas.tombstones
+        self._recency = Recency()
+        self._caches: dict[bytes, _Cache] = {}
+        self._task: asyncio.Task[None] | None = None
+        self._settling: asyncio.Task[None] | None = None
+        self._second = self._told_at = 0
+        self._uses = Uses(self._buckets.caches, lambda: coordinator.view, self._replicas.tell)
+        self._replicas.on_buried = self._on_buried
+        self._replicas.on_used = lambda digests: self._recency.note(digests)
+        self._buckets.on_use = self._on_use
+
+    def start(self) -> None:
+        """Evict from now on."""
+        self._buckets.on_caches = self._on_caches
+        self._on_caches()
+
+    async def stop(self) -> None:
+        self._buckets.on_caches = lambda: None
+        await end(self._task)
+        await end(self._settling)
+
+    def _on_caches(self) -> None:
+        if self._buckets.caches and (self._task is None or self._task.done()):
+            self._task = asyncio.get_running_loop().create_task(self._run(), name="eviction")
+        self._wake.set()
+
+    def _on_use(self, bucket: Bucket, digests: Buffer, writes: bool, is_merged: bool) -> None:
+        if not self._tombstones.is_storing:
+            self._recency.note(digests)
+        if not is_merged:
+            self._uses.note(bucket, digests)
+        if writes:
+            self._wake.set()
+            if not self._tombstones.is_storing and (cache := self._caches.get(bucket.name)) is not None:
+                cache.written += len(memoryview(digests)) // DIGEST_BYTES
+                if not bucket.is_braked:
+                    self._brake(cache)
+
+    def _on_buried(self, node: NodeId, order: Bury) -> None:
+        if node > self._coordinator.node_id and (cache := self._caches.get(order.bucket)) is not None:
+            cache.hand.give_way(digest for digest, _, _ in order.items)
+
+    async def _run(self) -> None:
+        while self._buckets.caches or self._caches or self._tombstones.leaving:
+            self._wake.clear()
+            try:
+                await self._step()
+            except Exception as error:
+                trace = None if isinstance(error, SadikError) else error
+                log.warning("eviction failed, trying again in a second: %s", error, exc_info=trace)
+                for cache in self._caches.values():
+                    cache.basis, cache.helpers = None, 0
+                    self._brake(cache)
+                await asyncio.sleep(1)
+            await asyncio.sleep(_REST_S)
+            await woken(self._wake, 1 - self._clock.wall_ms() % 1000 / 1000)
+        self._recency = Recency()
+
+    async def _step(self) -> None:
+        replicas, engine = self._replicas, self._vnodes.engine
+        self._follow_buckets()
+        self._recency.fit(sum([engine.count(cache.bucket.space) for cache in self._caches.values()]))
+        # All nodes settle at the full second, so they share the work of it.
+        before, self._second = self._second, self._clock.wall_ms() // 1000
+        if is_due := before != self._second:
+            self._recency.tick()
+            self._tombstones.give_up_overdue()
+        if self._told_at != self._recency.now:
+            self._told_at = self._recency.now
+            self._uses.tell()
+        is_urgent = False
+        for name, cache in self._caches.items():
+            self._plan(cache)
+            if cache.helpers and not cache.bucket.is_converted and name not in replicas.sweeping:
+                await self._evict(cache)
+            cache.written = 0
+            self._brake(cache)
+            is_urgent |= self._tombstones.leaving_bytes[name] > _SETTLE_AT * cache.share
+        if self._settling is not None and not self._settling.done():
+            return
+        tries_again = is_due and replicas.has_failed and replicas.are_all_there
+        if tries_again or ((is_due or is_urgent or replicas.is_busy) and replicas.has_buried):
+            self._settling = asyncio.get_running_loop().create_task(replicas.settle(), name="settling")
+            self._settling.add_done_callback(lambda task: self._wake.set())
+
+    def _follow_buckets(self) -> None:
+        buckets = self._buckets.caches
+        for name in sorted(self._caches.keys() ^ buckets.keys()):
+            if name in buckets:
+                hand = Hand(self._vnodes.engine, self._recency, buckets[name], self._coordinator.entropy)
+                self._caches[name] = _Cache(buckets[name], hand)
+            else:
+                self._coordinator.pauses.brake(self._caches.pop(name).bucket, is_on=False)
+
+    def _plan(self, cache: _Cache) -> None:
+        """Compute this node's share of a cache."""
+        view, bucket, is_over = self._coordinator.view, cache.bucket, self._is_move_over()
+        properties = bucket.properties
+        if cache.basis == (basis := (view.number, properties, is_over, bucket.floor)):
+            return
+        targets = view.targets(properties.n, bucket.name)
+        held = ((targets.also or targets).primaries == view.me).any(1) | (targets.primaries == view.me).any(1)
+        if isinstance(properties.partition, int):
+            held = held[[properties.partition % len(held)]]
+        # A former replica keeps its keys until the move is over.
+        cache.part = max(float(held.mean()), 0.0 if is_over else cache.part)
+        # A node that is cut off would evict keys that are hot on the other side.
+        takes_writes = held.any() and sum(view.up) >= needs_of(properties, None, targets.n).write
+        cache.helpers = min(targets.n, sum(view.up)) if takes_writes else 0
+        share = cache.part * (properties.bytes_max or 0)
+        if share != cache.share:
+            cache.share, cache.ceiling = share, math.inf
+        cache.basis, cache.hand.dead_share = basis, 0.0
+
+    async def _evict(self, cache: _Cache) -> None:
+        """Evict this node's part of a cache's excess, or as much as a step has time for."""
+        replicas, tombstones, bucket = self._replicas, self._tombstones, cache.bucket
+        excess = replicas.bytes_of(bucket) - tombstones.leaving_bytes[bucket.name] - cache.share
+        room = _ROOM * cache.share if self._clock.monotonic_ns() < cache.pressed_until_ns else 0
+        if excess + room <= 0:
+            return
+        forgets = replicas.are_all_there and not replicas.has_failed
+        excess += room if forgets else -_SPARE * cache.share
+        if excess <= 0:
+            return
+        wanted, ahead = math.ceil(excess / cache.helpers), int(min(_AHEAD * cache.share, _AHEAD_BYTES_MAX))
+        until_ns = self._clock.monotonic_ns() + _STEP_NS
+        for _ in range(_STEP_PAGES):
+            # However long it takes, a step keeps up with the writes before it.
+            if (
+                wanted <= 0
+                or replicas.is_busy
+                or (cache.written <= 0 and self._clock.monotonic_ns() > until_ns)
+            ):
+                return
+            choice = cache.hand.choose(wanted + ahead, tombstones.leaving, takes_tombstones=forgets)
+            dead_bytes = cache.hand.dead_share * self._vnodes.engine.count_bytes(bucket.space)
+            if not forgets and dead_bytes > _EMPTY_AT * replicas.bytes_of(bucket):
+                replicas.empty(bucket, "it is full of tombstones that not all nodes can confirm")
+                return
+            if choice.flushed:
+                self._vnodes.remove(choice.flushed)
+                self._wake.set()
+            await replicas.bury(bucket, tombstones.make(bucket, choice), forgets=forgets)
+            if choice.with_elements and replicas.bytes_of(bucket) <= cache.share - room:
+                # A collection was larger than the hand has counted.
+                return
+            wanted -= choice.size
+            cache.written -= choice.records
+
+    def _brake(self, cache: _Cache) -> None:
+        """Let the writes of clients wait while a cache is far above its share."""
+        bucket, now_ns = cache.bucket, self._clock.monotonic_ns()
+        stored, margin = self._replicas.bytes_of(bucket), max(_PAUSE_AT * cache.share, _PAUSE_BYTES_MIN)
+        if not bucket.is_braked:
+            cache.paused_ns = now_ns
+        elif now_ns - cache.paused_ns > _PAUSE_NS:
+            cache.ceiling = math.inf
+        cache.ceiling = min(cache.ceiling, max(stored, cache.share) + margin)
+        self._coordinator.pauses.brake(bucket, is_on=cache.helpers > 0 and stored > cache.ceiling)
+        if bucket.is_braked:
+            cache.pressed_until_ns = now_ns + _ROOM_NS

@@ -1,0 +1,80 @@
+"""The messages of eviction. The reply to each request is empty."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sadik.comms.messages import Packed, Unsigned
+from sadik.node.items import BucketName, Digest
+from sadik.storage.engine import DIGEST_BYTES
+
+LEVEL: Final = 7
+"""Feature level of nodes that know the property ``evict``."""
+
+
+class Bury(Packed, frozen=True, tag=0):
+    """Merge the tombstones of some keys, and remove the elements that these hide.
+
+    Attributes:
+        lot: The sender's number for these tombstones; 0 if no ``Forget`` will follow.
+    """
+
+    bucket: BucketName
+    lot: Unsigned
+    items: list[tuple[Digest, bytes, bytes]]
+
+
+class Settle(Packed, frozen=True, tag=1):
+    """Answer once all that you have stored is on disk, and all that you have sent has arrived."""
+
+    layout: Unsigned
+    stamp: Unsigned
+
+
+class Probe(Packed, frozen=True, tag=2):
+    """Follows all earlier messages of its lane. A node that keeps values for other nodes refuses it."""
+
+
+class Forget(Packed, frozen=True, tag=3):
+    """Remove the tombstones of some lots.
+
+    Attributes:
+        stamp: That of the ``Settle`` which all nodes have answered. With 0 the tombstones stay.
+    """
+
+    lots: list[Unsigned]
+    stamp: Unsigned
+
+
+class Used(Packed, frozen=True, tag=4):
+    """Clients of the sender have used the keys with these digests."""
+
+    digests: bytes
+
+    def __post_init__(self) -> None:
+        if len(self.digests) % DIGEST_BYTES:
+            raise ValueError(f"a digest has {DIGEST_BYTES} bytes")
+
+
+class Past(Packed, frozen=True, tag=5):
+    """What a node may have missed. The node handles it before any answer to a read.
+
+    Attributes:
+        facts: ``BucketRegistry.export`` of the caches, with their floors.
+        stamp: That of the latest ``Forget``.
+    """
+
+    facts: bytes
+    stamp: Unsigned
+
+
+class Request(Packed, frozen=True):
+    """EVICT."""
+
+    order: Bury | Settle | Probe
+
+
+class Notice(Packed, frozen=True):
+    """CACHE. It has no reply."""
+
+    news: Forget | Used | Past

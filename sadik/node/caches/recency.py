@@ -1,0 +1,85 @@
+"""The order in which this node has seen the keys of caches used.
+
+The order is in memory only, so a read writes nothing. It is a set-associative table: a key belongs to one
+set of a few slots, and takes the slot that was used longest ago. A key that the table lacks is cold.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import numpy as np
+import numpy.typing as npt
+
+from sadik.kernels.buffers import Buffer
+from sadik.storage.engine import DIGEST_BYTES
+
+_Numbers = npt.NDArray[np.int64]
+
+_WAYS: Final = 8
+_KEYS_PER_SET_MAX: Final = 5
+_SETS_MIN: Final = 1024
+_TAG_BITS: Final = 24
+"""A slot has the tick of a use, and below it so many bits of the key's digest."""
+_TAG: Final = (1 << _TAG_BITS) - 1
+_NOTED_MAX: Final = 4096
+
+
+class Recency:
+    """Takes 13 to 26 bytes for each key. The use of an element is a use of its key."""
+
+    def __init__(self) -> None:
+        self._slots: _Numbers = np.zeros((_SETS_MIN, _WAYS), np.int64)
+        self._noted = bytearray()
+        self._noted_max = 0
+        self._tick = 0
+        self.fit(0)
+
+    @property
+    def now(self) -> int:
+        """The latest tick."""
+        return self._tick
+
+    def fit(self, keys: int) -> None:
+        """Make room for so many keys."""
+        while keys > _KEYS_PER_SET_MAX * len(self._slots):
+            self._slots = np.concatenate((self._slots, self._slots))
+        # The uses of one tick have no order, so they must be few beside the keys.
+        self._noted_max = DIGEST_BYTES * min(max(keys // 16, 64), _NOTED_MAX)
+
+    def note(self, digests: Buffer) -> None:
+        """Note a use of some keys. The table takes many uses at once."""
+        self._noted += memoryview(digests)
+        if len(self._noted) >= self._noted_max:
+            self.tick()
+
+    def tick(self) -> None:
+        """Enter the noted uses. All further uses are later than these."""
+        if not self._noted:
+            return
+        sets, tags = self._places(bytes(self._noted))
+        self._noted.clear()
+        self._tick += 1
+        for _ in range(_WAYS):
+            found, entered = self._slots[sets], tags | self._tick << _TAG_BITS
+            found[found & _TAG == tags[:, None]] = -1
+            ways = found.argmin(axis=1)
+            self._slots[sets, ways] = entered
+            # Two keys of one set may have chosen the same slot.
+            lost = self._slots[sets, ways] != entered
+            if not lost.any():
+                return
+            sets, tags = sets[lost], tags[lost]
+
+    def ticks(self, digests: bytes) -> _Numbers:
+        """The tick of each key's latest use; 0 if none is known."""
+        self.tick()
+        sets, tags = self._places(digests)
+        found = self._slots[sets]
+        ticks: _Numbers = (found * (found & _TAG == tags[:, None])).max(axis=1) >> _TAG_BITS
+        return ticks
+
+    def _places(self, digests: bytes) -> tuple[_Numbers, _Numbers]:
+        # Bytes 2 to 7 are the same for a key and its elements, and do not depend on its placement.
+        bits = np.frombuffer(digests, ">i8")[::2].astype(np.int64)
+        return bits & (len(self._slots) - 1), bits >> _TAG_BITS & _TAG

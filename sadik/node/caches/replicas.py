@@ -1,0 +1,308 @@
+"""Evicts keys on all of their replicas, in three steps.
+
+1. *Bury*: each replica merges the tombstones. From here on the keys are gone, as after a DEL.
+2. *Settle*: all nodes confirm that the tombstones are on disk, and that no older value is on its way.
+3. *Forget*: each replica removes the tombstones.
+
+If a step fails, the tombstones stay, and repair spreads them like any others.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from functools import partial
+from typing import Final
+
+from sadik.comms.messages import DATA, LANES, Kind, decoded, encode
+from sadik.comms.peers import Peers
+from sadik.comms.transport import Frame
+from sadik.env.awaiting import until
+from sadik.errors import SadikError, Unavailable
+from sadik.ids import NodeId
+from sadik.metrics.instruments import CounterChild
+from sadik.node.buckets import ELEMENTS, Bucket
+from sadik.node.caches.messages import Bury, Forget, Notice, Past, Probe, Request, Settle, Used
+from sadik.node.caches.tombstones import Tombstones
+from sadik.node.caches.uses import other_replicas
+from sadik.node.coordinator.coordinator import Coordinator
+from sadik.node.items import Item
+
+log = logging.getLogger("sadik.caches")
+
+_TIMEOUT_MS: Final = 10_000
+_UNANSWERED_MAX: Final = 256
+_LEAVING_MAX: Final = 1 << 16
+_SETTLED: Final = b"caches:settled"
+_FORGOTTEN: Final = b"caches:forgotten"
+"""In the system table: the stamps of the latest ``Settle`` and the latest ``Forget``."""
+
+
+class Replicas:
+    """Both ends of the messages of eviction.
+
+    Args:
+        is_move_over: No former replica has data any more.
+        on_change: Called when this node has more room, or may evict more.
+
+    Attributes:
+        on_buried: Called with each eviction by another node.
+        on_used: Takes the digests of keys that clients have used at another node.
+        has_failed: The latest ``settle`` has failed.
+        sweeping: The buckets of which elements are being removed.
+    """
+
+    def __init__(
+        self,
+        coordinator: Coordinator,
+        peers: Peers,
+        evicted: CounterChild,
+        is_move_over: Callable[[], bool],
+        on_change: Callable[[], None],
+    ) -> None:
+        self.tombstones = Tombstones(coordinator.vnodes, evicted)
+        self.on_buried: Callable[[NodeId, Bury], None] = lambda node, order: None
+        self.on_used: Callable[[bytes], None] = lambda digests: None
+        self.has_failed = False
+        self.sweeping: list[bytes] = []
+        self._coordinator, self._me = coordinator, coordinator.node_id
+        self._buckets, self._engine = coordinator.vnodes.buckets, coordinator.vnodes.engine
+        self._peers = peers
+        self._evicted = evicted
+        self._is_move_over = is_move_over
+        self._on_change = on_change
+        # This node's lots, each with the replicas that have not answered, and the number of its view.
+        self._lots: dict[int, tuple[set[NodeId], int]] = {}
+        self._unanswered = 0
+        self._draining = asyncio.Lock()
+        self._drains_begun = self._drain_done = 0
+        self._stamps = dict.fromkeys((_SETTLED, _FORGOTTEN), 0)
+        self._stamps |= {
+            k: int.from_bytes(v[:8]) for k, v in self._engine.system_items() if k in self._stamps
+        }
+        self._from_disk = [bucket for bucket in self._buckets.caches.values() if self.bytes_of(bucket)]
+        peers.serve(Kind.EVICT, self._serve)
+        peers.on_batch(Kind.CACHE, self._on_notices)
+        peers.watch(lambda peer: self._tell_past([peer.node]), self._on_link_down)
+
+    def bytes_of(self, bucket: Bucket) -> int:
+        """The bytes of a bucket on this node."""
+        return self._engine.count_bytes(bucket.space) + self._engine.count_bytes(bucket.space | ELEMENTS)
+
+    @property
+    def are_all_there(self) -> bool:
+        """All nodes that may have a copy of a key are its replicas, and are up."""
+        view = self._coordinator.view
+        if not (view.holds_alone or all(view.up)):
+            return False
+        if self._is_move_over():
+            return True
+        # There is no former replica if each member holds all keys.
+        is_layout_all = view.layout.is_settled and self._coordinator.present_members() == {*view.nodes}
+        caches = self._buckets.caches.values()
+        return is_layout_all and all(view.targets(one.properties.n).everywhere for one in caches)
+
+    @property
+    def is_busy(self) -> bool:
+        """No further keys may be buried now."""
+        return self._unanswered >= _UNANSWERED_MAX or len(self.tombstones.leaving) >= _LEAVING_MAX
+
+    @property
+    def has_buried(self) -> bool:
+        """All replicas have a lot of this node, so it waits for ``settle``."""
+        return any(not waiting for waiting, _ in self._lots.values())
+
+    # For the node that evicts.
+
+    async def bury(self, bucket: Bucket, items: Sequence[Item], *, forgets: bool) -> None:
+        """Store tombstones, and send them to the replicas that are up. Raises ``StorageError``."""
+        if not (items := self.tombstones.store(bucket, items)):
+            return
+        view, lot = self._coordinator.view, self._peers.next_request() if forgets else 0
+        others = dict(other_replicas(view, bucket, b"".join([item[0] for item in items])))
+        if lot:
+            self.tombstones.add_lot(self._me, lot, bucket, items)
+            self._lots[lot] = {self._me, *others}, view.number
+        for node, theirs in others.items():
+            payload = encode(Request(Bury(bucket.name, lot, [items[at] for at in theirs.tolist()])))
+            self._unanswered += 1
+            try:
+                self._peers.ask(node, Kind.EVICT, payload, _TIMEOUT_MS, partial(self._on_answer, lot, node))
+            except SadikError as error:
+                self._on_answer(lot, node, error)
+        try:
+            await self._sweep(bucket, items)
+        finally:
+            if lot in self._lots:
+                self._lots[lot][0].discard(self._me)
+
+    def _on_answer(self, lot: int, node: NodeId, outcome: bytes | Exception) -> None:
+        self._unanswered -= 1
+        if lot in self._lots and isinstance(outcome, Exception):
+            self._fail([lot], outcome)
+        elif lot in self._lots:
+            self._lots[lot][0].discard(node)
+        self._on_change()
+
+    async def settle(self) -> None:
+        """Have the tombstones removed that all replicas have taken."""
+        view = self._coordinator.view
+        lots = {lot: number for lot, (waiting, number) in self._lots.items() if not waiting}
+        try:
+            order = Settle(view.layout.mark, self._coordinator.vnodes.stamp_above(0))
+            if not view.holds_alone:
+                await _all([self._settle_here(order), *(self._call(one, order) for one in self._others())])
+            # A replica that has restarted since its answer may have lost the tombstones.
+            sound = [lot for lot, number in lots.items() if number == self._coordinator.view.number]
+            self._end([lot for lot in lots if lot not in sound], 0)
+            self._end(sound, order.stamp)
+            self.has_failed = False
+        except SadikError as error:
+            self._fail(list(lots), error)
+
+    def _fail(self, lots: list[int], error: Exception) -> None:
+        if not self.has_failed:
+            log.info("the tombstones of evicted keys stay for now: %s", error)
+        self.has_failed = True
+        self._end(lots, 0)
+
+    def _end(self, lots: list[int], stamp: int) -> None:
+        if lots := [lot for lot in lots if self._lots.pop(lot, None)]:
+            for node in () if self._coordinator.view.holds_alone else self._others():
+                self.tell(node, Forget(lots, stamp))
+            self._forget(self._me, Forget(lots, stamp))
+
+    def empty(self, bucket: Bucket, reason: str) -> None:
+        """Flush a cache. Its floor hides every older value, so no tombstone is needed any more."""
+        keys, vnodes = self._engine.count(bucket.space), self._coordinator.vnodes
+        self._buckets.raise_floor(bucket.name, vnodes.stamp_above(bucket.floor))
+        self._evicted.value += keys
+        log.warning("cache %s is emptied, because %s", repr(bucket.name)[1:], reason)
+        self._tell_past(self._others())
+
+    def _others(self) -> list[NodeId]:
+        return sorted({*self._coordinator.view.nodes, *self._coordinator.linked_members()} - {self._me})
+
+    def _call(self, node: NodeId, order: Settle | Probe, lane: int = DATA) -> Awaitable[bytes]:
+        return self._peers.call(node, Kind.EVICT, encode(Request(order)), timeout_ms=_TIMEOUT_MS, lane=lane)
+
+    def tell(self, node: NodeId, news: Forget | Used | Past) -> None:
+        """Send a notice. It may be lost with its link."""
+        self._peers.send(node, Kind.CACHE, self._peers.next_request(), (encode(Notice(news)),))
+
+    def _tell_past(self, nodes: Iterable[NodeId]) -> None:
+        if self._buckets.caches:
+            past = Past(self._buckets.export(self._buckets.caches), self._stamps[_FORGOTTEN])
+            for node in sorted(self._coordinator.present_members().intersection(nodes)):
+                self.tell(node, past)
+
+    def _on_link_down(self, node: NodeId, reason: str) -> None:
+        if node in self._coordinator.view.nodes:
+            self._end(list(self._lots), 0)
+            self.tombstones.give_up_overdue(all_of_them=True)
+            self._on_change()
+
+    # For all nodes.
+
+    def _serve(self, peer: NodeId, payload: bytes) -> bytes | Awaitable[bytes]:
+        match order := decoded(payload, Request).order:
+            case Bury():
+                return self._bury_here(peer, order)
+            case Settle():
+                return self._settle_here(order)
+            case Probe():
+                self._check_hints()
+        return b""
+
+    def _bury_here(self, peer: NodeId, order: Bury) -> bytes | Awaitable[bytes]:
+        bucket = self._buckets.for_merge(order.bucket)
+        if len(self.tombstones.store(bucket, order.items)) < len(order.items):
+            raise Unavailable(f"node {self._me} refuses some tombstones")
+        self.on_buried(peer, order)
+        if order.lot:
+            self.tombstones.add_lot(peer, order.lot, bucket, order.items)
+        return self._sweep(bucket, order.items) if self._engine.count_bytes(bucket.space | ELEMENTS) else b""
+
+    async def _sweep(self, bucket: Bucket, items: Sequence[Item]) -> bytes:
+        self.sweeping.append(bucket.name)
+        try:
+            for _ in self.tombstones.sweep(bucket, items):
+                await asyncio.sleep(0)
+        finally:
+            self.sweeping.remove(bucket.name)
+            self._on_change()
+        return b""
+
+    async def _settle_here(self, order: Settle) -> bytes:
+        coordinator = self._coordinator
+        if order.layout != coordinator.view.layout.mark or not self.are_all_there:
+            raise Unavailable(f"node {self._me} does not see all nodes, or data moves")
+        ticket = max(self._record(_SETTLED, order.stamp), coordinator.vnodes.ticket_last)
+        await _all([coordinator.sync.secure(ticket), self._drain()])
+        return b""
+
+    async def _drain(self) -> None:
+        """Return once all values have arrived that this node is sending. Callers share the work."""
+        begun = self._drains_begun
+        async with self._draining:
+            if self._drain_done > begun:
+                return
+            self._drains_begun += 1
+            # A read may still repair other replicas with the value that it has found.
+            flying = self._coordinator.batches.quorums.flying
+            if not await until(partial({*flying}.isdisjoint, flying), _TIMEOUT_MS):
+                raise Unavailable(f"the requests of node {self._me} do not end")
+            self._check_hints()
+            await _all([self._call(node, Probe(), lane) for node in self._others() for lane in LANES])
+            self._drain_done = self._drains_begun
+
+    def _check_hints(self) -> None:
+        if self._coordinator.hints.has_sets:
+            raise Unavailable(f"node {self._me} has hints to deliver")
+
+    def _forget(self, peer: NodeId, order: Forget) -> None:
+        # Only a stamp that the nodes have settled says something about their disks.
+        if order.stamp <= self._stamps[_SETTLED]:
+            self._record(_FORGOTTEN, order.stamp)
+        for lot in order.lots:
+            (self.tombstones.forget if order.stamp else self.tombstones.give_up)(peer, lot)
+        self._on_change()
+
+    def _on_notices(self, messages: Sequence[tuple[NodeId, Frame]]) -> None:
+        for node, frame in messages:
+            try:
+                match news := decoded(frame[2], Notice).news:
+                    case Forget():
+                        self._forget(node, news)
+                    case Used():
+                        self.on_used(news.digests)
+                    case Past():
+                        self._catch_up(news)
+            except SadikError as error:
+                log.warning("a notice of node %s on its caches is not taken: %s", node, error)
+
+    def _catch_up(self, past: Past) -> None:
+        self._buckets.merge(past.facts)
+        if past.stamp > self._stamps[_SETTLED]:
+            # This disk has lost tombstones that the others have forgotten, so its values may be outdated.
+            for bucket in self._from_disk:
+                if bucket.name in self._buckets.caches:
+                    self.empty(bucket, "this node has started on an old copy of its disk")
+            self._from_disk = []
+            self._record(_SETTLED, past.stamp)
+
+    def _record(self, name: bytes, stamp: int) -> int:
+        """Raise a stamp in the system table; returns the ticket, or 0."""
+        if stamp <= self._stamps[name]:
+            return 0
+        ticket = self._engine.system_put(name, stamp.to_bytes(8))
+        self._stamps[name] = stamp
+        return ticket
+
+
+async def _all(work: Sequence[Awaitable[object]]) -> None:
+    """Wait for all of some work, and then raise its first error."""
+    for outcome in await asyncio.gather(*work, return_exceptions=True):
+        if isinstance(outcome, BaseException):
+            raise outcome

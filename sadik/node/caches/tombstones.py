@@ -1,0 +1,135 @@
+"""The tombstones of evicted keys on one replica: how they are made, stored and removed."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple
+
+from sadik.ids import NodeId, stamp_at
+from sadik.kernels import replica, typed, versions
+from sadik.metrics.instruments import CounterChild
+from sadik.node.buckets import ELEMENTS, Bucket
+from sadik.node.caches.hand import RECORD_BYTES, Choice
+from sadik.node.items import Item
+from sadik.node.ranges import range_of
+from sadik.node.vnode import Vnodes
+
+_ACTOR: Final = 255
+"""Writes these tombstones on all nodes. It writes no values, so its entry never covers one."""
+_GIVE_WAY_MS: Final = 2000
+"""The tombstone of a string is dated back so far. So a SET that is still on its way wins."""
+_PAGE_KEYS: Final = 2048
+_PAGE_BYTES: Final = 16 << 20
+_LOT_NS: Final = 30_000_000_000
+"""A lot waits so long for its ``Forget``."""
+
+
+class _Lot(NamedTuple):
+    bucket: Bucket
+    items: Sequence[Item]
+    size: int
+    until_ns: int
+
+
+class Tombstones:
+    """A *lot* is some tombstones that one node has made together, and will soon have removed.
+
+    Attributes:
+        leaving: The digests of all lots.
+        leaving_bytes: Their bytes, by bucket.
+        is_storing: The present write is no use of its keys.
+    """
+
+    def __init__(self, vnodes: Vnodes, evicted: CounterChild) -> None:
+        self.leaving: set[bytes] = set()
+        self.leaving_bytes: Counter[bytes] = Counter()
+        self.is_storing = False
+        self._vnodes, self._engine = vnodes, vnodes.engine
+        self._evicted = evicted
+        self._lots: dict[tuple[NodeId, int], _Lot] = {}
+
+    def make(self, bucket: Bucket, choice: Choice) -> list[Item]:
+        """A tombstone for each cold key. Raises ``ClockError``."""
+        now = self._vnodes.stamp_above(bucket.floor)
+        earlier = max(now - stamp_at(_GIVE_WAY_MS), bucket.floor + 1)
+        items = []
+        for digest, _, _, name, value in choice.cold:
+            stored = value or b""
+            # An earlier stamp would spare the newest elements or increments, which only others may have.
+            least = now if digest in choice.with_elements or typed.is_typed(stored) else earlier
+            stamp = max(least, versions.stamp_max(stored) + 1)
+            dead = versions.replace(stored, _ACTOR, stamp, versions.TOMBSTONE, 0, -1, b"", b"")
+            items.append((digest, name, dead))
+        return items
+
+    def store(self, bucket: Bucket, items: Sequence[Item]) -> list[Item]:
+        """Merge tombstones, and return those that the replica has taken. Raises ``StorageError``."""
+        if not items:
+            return []
+        keys, self.is_storing = self._engine.count(bucket.space), True
+        try:
+            statuses = self._vnodes.merge_items(items)
+        finally:
+            self.is_storing = False
+        self._evicted.value += max(0, keys - self._engine.count(bucket.space))
+        return [item for item, status in zip(items, statuses, strict=True) if status <= replica.KNOWN]
+
+    def sweep(self, bucket: Bucket, items: Sequence[Item]) -> Iterator[None]:
+        """Remove the elements that stored tombstones hide. This yields between pages."""
+        space, seen = bucket.space | ELEMENTS, 0
+        for digest, name, dead in items if self._engine.count_bytes(space) else ():
+            (after, last), stamp = range_of(digest), versions.stamp_max(dead)
+            while page := self._engine.scan(after, last, _PAGE_KEYS, _PAGE_BYTES, space):
+                own = [one for one in page if one.value and one.name.startswith(name)]
+                self._vnodes.remove([one for one in own if versions.stamp_max(one.value or b"") <= stamp])
+                after, seen = page[-1].digest, seen + len(page)
+                if seen >= _PAGE_KEYS:
+                    seen = 0
+                    yield
+
+    def add_lot(self, node: NodeId, number: int, bucket: Bucket, items: Sequence[Item]) -> None:
+        """Remember stored tombstones until ``forget`` or ``give_up``."""
+        self.give_up(node, number)
+        # Two nodes may have chosen the same key.
+        new = [item for item in items if item[0] not in self.leaving]
+        size = sum([RECORD_BYTES + len(name) + len(dead) for _, name, dead in new])
+        self._lots[node, number] = _Lot(bucket, items, size, self._vnodes.clock.monotonic_ns() + _LOT_NS)
+        self.leaving.update([item[0] for item in new])
+        self.leaving_bytes[bucket.name] += size
+
+    def forget(self, node: NodeId, number: int) -> None:
+        """Remove the keys of a lot that have nothing but its tombstone. Raises ``StorageError``."""
+        lot = self._lots.get((node, number))
+        self.give_up(node, number)
+        if lot is None or lot.bucket.is_exact:
+            return
+        bucket, sent = lot.bucket, {digest: dead for digest, _, dead in lot.items}
+        digests, has_elements = list(sent), self._engine.count_bytes(bucket.space | ELEMENTS) > 0
+        while entries := self._engine.entries(b"".join(digests), _PAGE_BYTES):
+            digests = digests[digests.index(entries[-1].digest) + 1 :]
+            gone = [one for one in entries if one.space == bucket.space and _is_only(one.value, sent[one[0]])]
+            if has_elements:
+                gone = [one for one in gone if not self._vnodes.may_have_elements(bucket, one.name)]
+            self._vnodes.remove(gone)
+
+    def give_up(self, node: NodeId, number: int) -> None:
+        """Let the tombstones of a lot stay. A hand or the collector finds them again."""
+        if (lot := self._lots.pop((node, number), None)) is not None:
+            self.leaving.difference_update([item[0] for item in lot.items])
+            self.leaving_bytes[lot.bucket.name] -= lot.size
+
+    def give_up_overdue(self, *, all_of_them: bool = False) -> None:
+        """Give up the lots whose ``Forget`` will not come."""
+        now_ns = self._vnodes.clock.monotonic_ns()
+        for place in [place for place, lot in self._lots.items() if all_of_them or lot.until_ns < now_ns]:
+            self.give_up(*place)
+
+
+def _is_only(stored: bytes | None, dead: bytes) -> bool:
+    """Whether a record has no value, and nothing that is newer than a tombstone."""
+    if stored is None:
+        return False
+    return stored == dead or (
+        versions.is_dead(stored) and versions.stamp_max(stored) <= versions.stamp_max(dead)
+    )

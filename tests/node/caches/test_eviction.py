@@ -1,0 +1,356 @@
+"""Caches on whole clusters, in virtual time."""
+
+from __future__ import annotations
+
+import asyncio
+import copy
+import random
+from collections.abc import AsyncIterator, Iterable
+from contextlib import asynccontextmanager
+from itertools import count
+from typing import Any
+
+import pytest
+
+from sadik.errors import InvalidRequest, Unavailable
+from sadik.ids import NodeId
+from sadik.kernels import versions
+from sadik.node.buckets import ELEMENTS, BucketProperties
+from tests.api.resp_harness import decode
+from tests.kernels.fuzz_resp import command
+from tests.node.cluster import BUCKET, SET, Cluster, cluster, run
+
+LIMIT = 200_000
+HEARTBEATS = {"gossip_interval_ms": 200, "heartbeat_interval_ms": 100, "peer_timeout_ms": 500}
+OK, NULL = b"+OK\r\n", b"$-1\r\n"
+
+
+@pytest.fixture(autouse=True)
+def moves_end_soon(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("sadik.node.moves.moves._LATE_S", 0.2)
+
+
+class Cache:
+    """A cluster whose bucket is a cache."""
+
+    def __init__(self, one: Cluster) -> None:
+        self.one = one
+        self._numbers = count()
+
+    def size(self) -> float:
+        """The bytes of the bucket as a part of the limit, while all nodes run."""
+        nodes = [life.node for life in self.one.lives.values()]
+        spaces = [(node, node.buckets.get(BUCKET).space | bit) for node in nodes for bit in (0, ELEMENTS)]
+        return sum(node.engine.count_bytes(space) for node, space in spaces) / min(len(nodes), 3) / LIMIT
+
+    def tombstones(self) -> int:
+        return sum(versions.is_dead(it) for name in self.one.lives for it in self.one.holdings(name).values())
+
+    def was_emptied(self) -> bool:
+        return any(life.node.buckets.get(BUCKET).floor for life in self.one.lives.values())
+
+    async def send(self, name: str, *texts: str) -> list[bytes]:
+        client = self.one.connect(name)
+        client.send(b"".join(command(*text.encode().split()) for text in texts))
+        return await client.wait(len(texts))
+
+    def writes(self, size: int = 900) -> list[str]:
+        """New keys for a twentieth of the limit."""
+        return [f"SET fill{next(self._numbers)} {'v' * size}" for _ in range(LIMIT // 20 // (size + 100))]
+
+    async def fill(self, times: float, *reads: str, name: str = "n1", size: int = 900) -> float:
+        """Write so many times the limit; returns the greatest size meanwhile."""
+        greatest = 0.0
+        for _ in range(round(20 * times)):
+            writes = self.writes(size)
+            assert (await self.send(name, *writes, *reads))[: len(writes)] == [OK] * len(writes)
+            greatest = max(greatest, self.size())
+        return greatest
+
+    async def read_everywhere(self, text: str) -> set[bytes]:
+        return {(await self.send(name, text))[0] for name in self.one.lives}
+
+
+@asynccontextmanager
+async def cache_on(nodes: int, *, together: bool = False, **options: Any) -> AsyncIterator[Cache]:
+    async with cluster(nodes, **{"engine": "log", "has_limits": True, "peers": HEARTBEATS, **options}) as one:
+        one.connect("n1")
+        await one.wait_until(lambda: all(life.node.moves.is_over() for life in one.lives.values()))
+        properties = BucketProperties(evict=True, bytes_max=LIMIT, together=together)
+        await one.node("n1").coordinator.set_properties(BUCKET, properties)
+        await one.wait_until(lambda: all(life.node.buckets.caches for life in one.lives.values()))
+        yield Cache(one)
+
+
+def pairs(numbers: Iterable[int], value: object = "v") -> str:
+    return " ".join(f"f{number} {value}" for number in numbers)
+
+
+@pytest.mark.parametrize(
+    ("nodes", "size", "options"),
+    [(1, 900, {}), (3, 1, {}), (3, 900, {"engine": "memory"}), (5, 900, {}), (5, 900, {"together": True})],
+)
+def test_a_cache_keeps_its_limit_and_no_tombstone(nodes: int, size: int, options: dict[str, Any]) -> None:
+    async def story() -> None:
+        async with cache_on(nodes, **options) as cache:
+            assert await cache.fill(10 if nodes == 1 else 2.5, size=size) < 1.2
+            await cache.one.pass_s(3)
+            assert 0.8 < cache.size() <= 1
+            assert (cache.tombstones(), cache.one.differences(), cache.was_emptied()) == (0, [], False)
+
+    run(story())
+
+
+def test_keys_of_all_types_stay_while_they_are_read_and_go_whole_afterwards() -> None:
+    async def story() -> None:
+        async with cache_on(3) as cache:
+            await cache.send(
+                "n1", "SET s v", "INCR c", f"HSET h {pairs(range(20))}", "RPUSH l a b", "SADD t a b"
+            )
+            reads = "GET s", "GET c", "HGET h f3", "LRANGE l 0 -1", "SCARD t"
+            before = await cache.send("n2", *reads, "HLEN h")
+            await cache.fill(4, *reads, name="n2")
+            assert await cache.send("n3", *reads, "HLEN h") == before
+            await cache.fill(3)
+            assert await cache.read_everywhere("EXISTS s c h l t") == {b":0\r\n"}
+            assert await cache.send("n3", "INCR c", "HSET h new v", "HLEN h", "RPUSH l c") == [b":1\r\n"] * 4
+
+    run(story())
+
+
+def test_a_lower_limit_evicts_a_large_collection_without_any_write() -> None:
+    async def story() -> None:
+        async with cache_on(3) as cache:
+            await cache.send("n1", "CONFIG SET maxmemory 10mb")
+            await cache.one.pass_s(0.5)
+            await cache.send("n1", *(f"HSET h {pairs(range(at, at + 500))}" for at in range(0, 5000, 500)))
+            assert await cache.send("n1", "HLEN h", "CONFIG SET maxmemory 100k") == [b":5000\r\n", OK]
+            await cache.one.pass_s(3)
+            assert cache.size() == 0
+
+    run(story())
+
+
+def test_writes_wait_for_a_slow_replica() -> None:
+    async def story() -> None:
+        async with cache_on(3) as cache:
+            cache.one.node("n3").sync.secure = lambda ticket: asyncio.sleep(0.3)  # type: ignore[method-assign]
+            assert await cache.fill(2, size=10) < 1.2
+            assert not cache.was_emptied()
+
+    run(story())
+
+
+def test_a_write_that_the_evicting_node_has_missed_wins() -> None:
+    async def story() -> None:
+        async with cache_on(3) as cache:
+            one = cache.one
+            await one.set("n1", b"k", b"old", w=3)
+            await one.pass_s(0.1)
+            await one.isolate("n3")
+            assert (await one.set("n3", b"k", b"new", w=1)).ok
+            await cache.fill(2)
+            assert await cache.send("n1", "GET k") == [NULL]
+            await cache.send("n1", "CONFIG SET maxmemory 1gb")
+            await one.settle()
+            assert await cache.read_everywhere("GET k") == {b"$3\r\nnew\r\n"}
+
+    run(story())
+
+
+@pytest.mark.parametrize(
+    ("times", "read"),
+    [(2, "GET k"), (7, "GET k"), (7, "EVAL_RO return(redis.call(ARGV[1],KEYS[1])) 1 k GET")],
+)
+def test_a_node_that_was_away_brings_no_older_value_back(times: int, read: str) -> None:
+    """Not even in the moment of its return. Only a long outage empties the cache."""
+
+    async def story() -> None:
+        async with cache_on(3) as cache:
+            one = cache.one
+            await one.set("n1", b"k", b"old", w=3)
+            await one.isolate("n3")
+            await one.set("n1", b"k", b"new")
+            assert await cache.fill(times) * 3 / 2 < 1.2
+            assert cache.was_emptied() == (times == 7)
+            client = one.connect("n3")
+            one.node("n3").members.subscribe(lambda view: client.send(read.encode() + b"\r\n"))
+            one.delay = lambda: 0.002
+            await one.heal()
+            assert set(await client.wait(2)) == {NULL}
+            await one.settle()
+            await cache.fill(2)
+            await one.pass_s(3)
+            assert (await cache.read_everywhere(read), cache.tombstones()) == ({NULL}, 0)
+
+    run(story())
+
+
+def test_a_late_hint_brings_no_older_value_back() -> None:
+    async def story() -> None:
+        async with cache_on(4) as cache:
+            one = cache.one
+            first, _, third, fallback = one.preference(b"k")
+            await one.node(fallback).replay.stop()
+            await one.isolate(third)
+            await one.set(first, b"k", b"old", w=3)
+            await one.heal()
+            await one.set(first, b"k", b"new", w=3)
+            await cache.fill(3)
+            await one.pass_s(3)
+            assert one.kept(fallback, b"k")
+            await one.stop(fallback)
+            await one.restart(fallback)
+            await one.settle()
+            assert await cache.read_everywhere("GET k") == {NULL}
+
+    run(story())
+
+
+@pytest.mark.parametrize("disk", ["power cut", "old copy", "empty"])
+def test_a_disk_that_has_lost_writes_brings_no_older_value_back(disk: str) -> None:
+    async def story() -> None:
+        async with cache_on(3, storage={"sync_interval_ms": 60_000}) as cache:
+            one = cache.one
+            await one.set("n1", b"k", b"old", w=3)
+            await one.stop("n3")
+            old = copy.deepcopy(one.disks["n3"])
+            await one.restart("n3")
+            await one.set("n1", b"k", b"new", w=3)
+            await cache.fill(3)
+            await one.pass_s(2)
+            assert not one.holds("n1", b"k")
+            one.crash("n3").power_cut(random.Random(1), "none")
+            await one.restart("n3", files={"old copy": old, "empty": type(old)()}.get(disk))
+            await one.settle()
+            assert await cache.read_everywhere("GET k") == {NULL}
+            assert cache.was_emptied() == (disk == "old copy")
+
+    run(story())
+
+
+def test_a_node_joins_a_full_cache() -> None:
+    async def story() -> None:
+        async with cache_on(4, spares=1) as cache:
+            await cache.send("n1", "SET hot v")
+            await cache.fill(2, "GET hot")
+            administration = cache.one.node("n1").administration
+            staged = await administration.stage({"action": "join", "node": "n4"})
+            await administration.commit(staged["version"], force=False)
+            await cache.fill(1, "GET hot")
+            await cache.one.wait_until(
+                lambda: all(it.node.moves.is_over() for it in cache.one.lives.values())
+            )
+            await cache.one.pass_s(2)
+            assert await cache.fill(2, "GET hot") < 1.2
+            assert cache.size() > 0.8
+            assert await cache.read_everywhere("GET hot") == {b"$1\r\nv\r\n"}
+
+    run(story())
+
+
+@pytest.mark.parametrize(
+    "seed", [*range(2), *(pytest.param(seed, marks=pytest.mark.torture) for seed in range(2, 30))]
+)
+def test_reads_show_the_latest_value_or_nothing_under_faults(seed: int) -> None:
+    """One node at a time is cut off or dead, so each read meets each acknowledged write."""
+
+    async def story() -> None:
+        rng, latest, found = random.Random(seed), dict[str, Any](), set()
+        async with cache_on(3 + seed % 2, seed=seed, exchange_interval_ms=1000) as cache:
+            one, away = cache.one, ""
+            await cache.send("n1", 'SADIK.BUCKET SET {"pr":2,"pw":2}')
+            await one.pass_s(0.5)
+            one.delay = lambda: rng.choice((0.0005, 0.001, 0.01))
+            for turn in range(100):
+                if rng.random() < 0.06:
+                    away = await _next_fault(one, rng, away)
+                name, number = rng.choice([it for it in one.names if it != away]), rng.randrange(25)
+                string, fields, counter = reads = f"GET s{number}", f"HVALS h{number}", f"GET c{number}"
+                for read, reply in zip(reads, await cache.send(name, *reads), strict=True):
+                    assert decode(reply) in (latest.get(read), None, []), (turn, read)
+                    found.add((read in latest, bool(decode(reply))))
+                writes = [f"SET s{number} {turn}", f"HSET h{number} {pairs(range(5), turn)}"]
+                latest |= {string: b"%d" % turn, fields: [b"%d" % turn] * 5}
+                if rng.random() < 0.2:
+                    writes = [f"DEL s{number} h{number}"]
+                    del latest[string], latest[fields]
+                replies = await cache.send(name, f"INCR c{number}", *writes, *cache.writes(300))
+                assert not [reply for reply in replies if reply.startswith(b"-")]
+                assert decode(replies[0]) in (1, int(latest.get(counter, 0)) + 1)
+                latest[counter] = b"%d" % decode(replies[0])
+            if away:
+                await _next_fault(one, rng, away)
+            one.delay = None
+            await one.pass_s(3)
+            # Each replica takes the values below a floor out of its sets in its own time.
+            await one.collect(0)
+            await one.settle()
+            assert cache.size() < 1.2
+            assert {(True, True), (True, False)} <= found
+
+    run(story())
+
+
+async def _next_fault(one: Cluster, rng: random.Random, away: str) -> str:
+    """Bring a node back, or take one away; returns the node that is away."""
+    if away:
+        await (one.heal() if away in one.lives else one.restart(away))
+        return ""
+    away = rng.choice(one.names)
+    if rng.random() < 0.5:
+        await one.isolate(away)
+    else:
+        one.crash(away)
+        await one.wait_until(one.is_agreed)
+    return away
+
+
+def test_config_and_info_speak_of_the_bucket_of_the_connection() -> None:
+    async def story() -> None:
+        async with cache_on(3) as cache:
+            await cache.fill(2)
+            await cache.one.pass_s(2)
+            settings, keys, info = await cache.send("n2", "CONFIG GET maxmemory *y-policy", "DBSIZE", "INFO")
+            assert decode(settings)[1::2] == [b"200000", b"allkeys-lru"]
+            lines = {b"maxmemory:200000", b"maxmemory_policy:allkeys-lru"}
+            assert {*lines, b"evicted_keys:%d" % (400 - decode(keys))} <= set(info.split())
+            *_, settings, info = await cache.send(
+                "n2", "CONFIG RESETSTAT", "SELECT 1", "CONFIG GET maxmemory", "INFO"
+            )
+            assert decode(settings) == [b"maxmemory", b"0"]
+            assert {b"evicted_keys:0", b"maxmemory_policy:noeviction", b"used_memory_dataset:0"} <= set(
+                info.split()
+            )
+            assert await cache.send("n2", "CONFIG SET maxmemory 1kb maxmemory-policy noeviction") == [OK]
+            await cache.one.pass_s(3)
+            assert (await cache.send("n3", "SET k v"))[0].startswith(b"-QUOTA")
+            assert await cache.send("n3", "DBSIZE", "CONFIG SET maxmemory 0") == [keys, OK]
+            assert cache.one.node("n3").buckets.get(BUCKET).properties == BucketProperties()
+
+    run(story())
+
+
+def test_evict_is_refused_for_exact_buckets_and_beside_older_nodes() -> None:
+    async def story() -> None:
+        async with cache_on(3) as cache:
+            node = cache.one.node("n1")
+            with pytest.raises(InvalidRequest, match="evict does not go with consistent"):
+                await node.coordinator.set_properties(b"b", BucketProperties(evict=True, consistent=True))
+            assert node.members.level_needed() == 7
+            node.members._gossip.levels[NodeId("n2")] = 6
+            with pytest.raises(Unavailable, match="buckets with evict"):
+                await node.coordinator.set_properties(b"b", BucketProperties(evict=True))
+
+    run(story())
+
+
+def test_the_bytes_of_a_bucket_include_its_tombstones() -> None:
+    async def story() -> None:
+        async with cluster(3, engine="log") as one:
+            await one.answer(one.submit("n1", [(SET, b"k", bytes(1000))]))
+            await Cache(one).send("n1", "DEL k")
+            await one.pass_s(0.1)
+            assert 60 < Cache(one).size() * LIMIT < 150
+
+    run(story())
