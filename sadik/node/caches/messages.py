@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from sadik.comms.messages import Packed, Unsigned
-from sadik.node.items import BucketName, Digest
+from sadik.node.items import BucketName, Digest, key_bytes
 from sadik.storage.engine import DIGEST_BYTES
 
 LEVEL: Final = 7
@@ -22,6 +22,12 @@ class Bury(Packed, frozen=True, tag=0):
     bucket: BucketName
     lot: Unsigned
     items: list[tuple[Digest, bytes, bytes]]
+
+    def __post_init__(self) -> None:
+        prefix = bytes((len(self.bucket),)) + self.bucket
+        for _, name, _ in self.items:
+            if not name.startswith(prefix) or key_bytes(name) != len(name):
+                raise ValueError("a name is not that of a key of the bucket")
 
 
 class Settle(Packed, frozen=True, tag=1):

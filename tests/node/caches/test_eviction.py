@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import copy
 import random
 from collections.abc import AsyncIterator, Iterable
@@ -134,7 +133,7 @@ def test_a_lower_limit_evicts_a_large_collection_without_any_write() -> None:
 def test_writes_wait_for_a_slow_replica() -> None:
     async def story() -> None:
         async with cache_on(3) as cache:
-            cache.one.node("n3").sync.secure = lambda ticket: asyncio.sleep(0.3)  # type: ignore[method-assign]
+            cache.one.node("n3").sync.secure = lambda ticket: cache.one.pass_s(0.3)  # type: ignore[method-assign]
             assert await cache.fill(2, size=10) < 1.2
             assert not cache.was_emptied()
 
