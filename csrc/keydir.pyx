@@ -39,6 +39,7 @@ cdef enum:
     SEGMENTS_MAX = 65535
     SPACES_MAX = 65535
     WINDOW = 32
+    SKIPS_PER_LOOK = 128
     # Equal parts of all digests, by their leading bits: what a walk through one space may pass over.
     STRETCH_BITS = 10
     STRETCHES = 1024
@@ -59,7 +60,7 @@ cdef struct Space:
     bint retired
     bint left_out       # of the page that is being made
     int64_t live
-    int64_t live_bytes  # of their records, by length class
+    int64_t live_bytes  # of their records and of tombstones, by length class
     int64_t slots
     uint64_t stretches[STRETCH_WORDS]  # a bit for each where a key may be
 
@@ -347,10 +348,10 @@ cdef class Keydir:
         self.spaces[slot.space].slots -= 1
         if not slot.meta & (SLOT_DEAD | SLOT_REMOVED):
             self.spaces[slot.space].live -= 1
-            self.spaces[slot.space].live_bytes -= slot_bytes(slot)
         if slot.meta & SLOT_REMOVED:
             self.removed -= 1
         else:
+            self.spaces[slot.space].live_bytes -= slot_bytes(slot)
             self.buried(slot.segment, slot.meta >> 16)
 
     cdef inline void buried(self, uint32_t segment, uint64_t seq) noexcept nogil:
@@ -364,9 +365,10 @@ cdef class Keydir:
         self.spaces[slot.space].stretches[slot.high >> 60] |= <uint64_t>1 << (slot.high >> 54 & 63)
         if not slot.meta & (SLOT_DEAD | SLOT_REMOVED):
             self.spaces[slot.space].live += 1
-            self.spaces[slot.space].live_bytes += slot_bytes(slot)
         if slot.meta & SLOT_REMOVED:
             self.removed += 1
+        else:
+            self.spaces[slot.space].live_bytes += slot_bytes(slot)
 
     cdef void drop(self, Table* table, uint64_t place) noexcept nogil:
         """Forget a key."""
@@ -1030,7 +1032,7 @@ cdef class Keydir:
                 taken += PyBytes_GET_SIZE(entry[4])
         return found
 
-    def scan_packed(self, after, stop, Py_ssize_t count, int64_t bytes_max, without=()):
+    def scan_packed(self, after, stop, Py_ssize_t count, int64_t bytes_max, without=(), dead=None):
         cdef list left_out = [self.space_index[space] for space in without if space in self.space_index]
         cdef uint32_t index
         cdef Range walk
@@ -1040,18 +1042,19 @@ cdef class Keydir:
         for index in left_out:
             self.spaces[index].left_out = True
         try:
-            return self.pack(&walk, bytes(stop), count, bytes_max)
+            return self.pack(&walk, bytes(stop), count, bytes_max, -1 if dead is None else 0 if dead else SLOT_DEAD)
         finally:
             for index in left_out:
                 self.spaces[index].left_out = False
 
-    cdef tuple pack(self, Range* walk, bytes last, Py_ssize_t count, int64_t bytes_max):
+    cdef tuple pack(self, Range* walk, bytes last, Py_ssize_t count, int64_t bytes_max, int unwanted):
+        """A page of `scan_packed`. It skips readable slots whose dead flag is `unwanted`; -1 skips none."""
         cdef bytearray digests = bytearray(16 * count)
         cdef BatchWork heads
         cdef PageWork work
         cdef Plan* plan
         cdef Slot* slot
-        cdef Py_ssize_t first, i, planned = 0, looked = 0
+        cdef Py_ssize_t first, i, planned = 0, looked = 0, skipped = 0
         cdef int64_t names = 0, values = 0
         cdef uint64_t reached[2]
         cdef bint more = True
@@ -1064,9 +1067,13 @@ cdef class Keydir:
                 if slot == NULL:
                     more = False
                     break
-                looked += 1
                 reached[0] = byteswap64(slot.high)
                 reached[1] = byteswap64(slot.low)
+                if <int>(slot.meta & (SLOT_DEAD | SLOT_UNREADABLE)) == unwanted and slot.meta >> 16 >= self.doubt_below:
+                    skipped += 1
+                    looked += skipped % SKIPS_PER_LOOK == 0
+                    continue
+                looked += 1
                 if self.spaces[slot.space].left_out or self.is_garbage(slot):
                     continue
                 memcpy(PyByteArray_AS_STRING(digests) + 16 * planned, reached, 16)

@@ -70,6 +70,8 @@ EVENT_LOOP_FILES = (
     "node/backups/checkpoints.py",
     "node/backups/copies.py",
     "node/backups/restoring.py",
+    "node/caches/evictor.py",
+    "node/caches/replicas.py",
     "node/whole_buckets/changes.py",
     "node/whole_buckets/conversions.py",
     "node/whole_buckets/one_coordinator.py",

@@ -134,6 +134,10 @@ class Kind(IntEnum):
     """An operator's order for another process of the sender's node (``node/siblings.py``)."""
     PAUSE = 60
     """Pauses the writes to a bucket, or tells its facts (``node/whole_buckets/pauses.py``)."""
+    EVICT = 61
+    """A step of the eviction of keys from a cache (``node/caches/messages.py``)."""
+    CACHE = 62
+    """Uses of keys in caches, their floors, or the end of an eviction; without a reply."""
 
     EXCHANGE = 64
     """Merkle comparison (``node/repair/exchange_messages.py``)."""

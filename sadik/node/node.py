@@ -46,6 +46,7 @@ from sadik.node.birth import (
     read_or_found,
 )
 from sadik.node.buckets import BucketRegistry
+from sadik.node.caches.evictor import Evictor
 from sadik.node.collection import Collector, Horizon
 from sadik.node.coordinator.coordinator import Coordinator
 from sadik.node.forgetting.doubted_keys import end_doubt
@@ -319,6 +320,7 @@ class Node:
         )
         self.moves.lacks_exact = self.coordinator.exact.lacks
         self._connect_proofs()
+        self.evictor = Evictor(self.coordinator, self.peers, self.moves.is_over)
         self.administration = Administration(
             overview=Overview(
                 members=self.members,
@@ -351,7 +353,7 @@ class Node:
             exchange=self.exchange,
             moves=self.moves,
             under_way=self.coordinator.batches.quorums.flying,
-            has_cleared=lambda since_ms: True,
+            has_cleared=self.collector.has_cleared,
             sync=self._sync_all,
         )
         self.proof_leader = ProofLeader(self.members, self.proofs, self.config.limits.clock_offset_max_ms)
@@ -496,6 +498,7 @@ class Node:
         self.exchange.start()
         self.moves.start()
         self.proof_leader.start()
+        self.evictor.start()
         self._started = True
         self.coordinator.start()
 
@@ -530,6 +533,7 @@ class Node:
                 self.exchange.stop,
                 self.moves.stop,
                 self.proof_leader.stop,
+                self.evictor.stop,
                 self.coordinator.exact.stop,
             ):
                 end.push_async_callback(stop)

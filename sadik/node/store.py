@@ -107,6 +107,9 @@ class Store(Journal):
                 first, stop, bucket.space, bucket.floor, properties.lww, -1 if ttl_ms is None else ttl_ms
             )
             spans.append(Span(first, stop, bucket, writes))
+            if properties.evict is True:
+                digests = batch.digests[DIGEST_BYTES * first : DIGEST_BYTES * stop]
+                self.buckets.on_use(bucket, digests, writes, merging)
         batch.spans = spans
 
     def bucket(self, name: bytes) -> Bucket:

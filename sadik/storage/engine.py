@@ -267,7 +267,7 @@ class Engine(Protocol):
         ...
 
     def count_bytes(self, space: int) -> int:
-        """Bytes of their records, about; O(1). Only the log engine leaves out what is flagged dead."""
+        """Bytes of all records of a space, about, also of those that are flagged dead; O(1)."""
         ...
 
     def spaces(self) -> list[int]:

@@ -34,7 +34,6 @@ from sadik.api.http import (
     bodies,
     explanations,
     key_pages,
-    openapi,
     operator_routes,
     page,
     preconditions,
@@ -111,7 +110,6 @@ class Application:
         self._values = values
         self._served = False
         self.budget = ByteBudget(limits.transfer_bytes_max)
-        self._document = openapi.encoded(limits)
 
     async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
         """Answer one request, whatever goes wrong; aiohttp calls this."""
@@ -308,7 +306,9 @@ class Application:
                 body, content_type = await whole_node.metrics(self._administration, self._registry, accepted)
                 return web.Response(body=body, headers={"Content-Type": content_type})
             case Route.OPENAPI:
-                return web.Response(body=self._document, headers={"Content-Type": _JSON})
+                from sadik.api.http import openapi  # Late, because it stays in the memory of a node.
+
+                return web.Response(body=openapi.encoded(self._limits), headers={"Content-Type": _JSON})
             case Route.INDEX if _is_browser(request):
                 return _file(request, page.PAGE)
             case Route.INDEX:

@@ -158,6 +158,7 @@ class BucketProperties(Struct, forbid_unknown_fields=True):
         partition: The partition of a bucket that is together. Without it the node chooses one.
         requests_per_second: Limit of the whole cluster; null for none.
         bytes_max: Limit of the whole cluster; null for none.
+        evict: At ``bytes_max`` the bucket drops its coldest keys. Left out of answers if it is false.
         updates: The coordinators of writes whose answer depends on the old value, such as INCR. ``spread``:
             one for each key. ``one``: the same for all keys. ``anywhere``: any node that holds the key. Null
             is ``spread`` until the first transaction on keys of several partitions, and ``one`` from then on.
@@ -183,6 +184,7 @@ class BucketProperties(Struct, forbid_unknown_fields=True):
     bytes_max: Positive | None = None
     updates: Literal["anywhere", "one", "spread"] | None = None
     resolver: str | None = None
+    evict: bool = False
     use: Use | UnsetType = UNSET
 
 

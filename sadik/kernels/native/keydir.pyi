@@ -161,9 +161,17 @@ class Keydir:
         """
 
     def scan_packed(
-        self, after: Buffer, stop: Buffer, count: int, bytes_max: int, without: Iterable[int] = ()
+        self,
+        after: Buffer,
+        stop: Buffer,
+        count: int,
+        bytes_max: int,
+        without: Iterable[int] = (),
+        dead: bool | None = None,
     ) -> tuple[int, bytearray, bytearray, bytearray, bytes, bytes, bytes, int]:
         """As ``Engine.scan_packed``: the fields of its result. ``count`` is at least 1.
+
+        128 keys that ``dead`` skips count as one. Keys in doubt or flagged unreadable are never skipped.
 
         Cost: about 0.15 us a key that is in no cache, and 0.2 us per KiB.
         """
@@ -172,7 +180,7 @@ class Keydir:
         """Keys of a space that are not dead; 0 when it is retired. Cost: O(1)."""
 
     def count_bytes(self, space: int) -> int:
-        """Bytes of their records, each rounded up by less than 1%. Cost: O(1)."""
+        """Bytes of their records and of dead ones, each rounded up by less than 1%. Cost: O(1)."""
 
     def spaces_known(self) -> list[int]:
         """Spaces with keys that are not retired, sorted. Beyond 65534 at a time, further ones are stored but

@@ -24,6 +24,7 @@ from sadik.kernels.reference.segment import (
 
 _STORED, _ABSENT, _ERROR = 0, 1, 2
 _SLOT_BYTES = 32
+_SKIPS_PER_LOOK = 128
 # What the native twin reads of a record's header without checking it: value length, number, digest, space,
 # name and flags.
 _FIELDS = struct.Struct("<12xIQ16sII")
@@ -391,13 +392,26 @@ class Keydir:
         return found
 
     def scan_packed(
-        self, after: Buffer, stop: Buffer, count: int, bytes_max: int, without: Iterable[int] = ()
+        self,
+        after: Buffer,
+        stop: Buffer,
+        count: int,
+        bytes_max: int,
+        without: Iterable[int] = (),
+        dead: bool | None = None,
     ) -> tuple[int, bytearray, bytearray, bytearray, bytes, bytes, bytes, int]:
         last, taken, unreadable = bytes(stop), 0, 0
         found: list[tuple[bytes, bytes, bytes]] = []
         left_out = set(without) | self._retired
-        for looked, (digest, _, _, name, value) in enumerate(self.scan(after, stop, count), 1):
-            if self._keys[digest].space not in left_out:
+        looked = skipped = 0
+        for digest, _, _, name, value in self.scan(
+            after, stop, count * (1 if dead is None else _SKIPS_PER_LOOK)
+        ):
+            key = self._keys[digest]
+            is_skipped = dead not in (None, key.dead) and not key.unreadable and key.seq >= self.doubt_below
+            skipped += is_skipped
+            looked += not is_skipped or skipped % _SKIPS_PER_LOOK == 0
+            if not is_skipped and key.space not in left_out:
                 if value is None:
                     unreadable += 1
                 else:
@@ -424,7 +438,8 @@ class Keydir:
         return len(self._live_in(space))
 
     def count_bytes(self, space: int) -> int:
-        return sum(key.counted for key in self._live_in(space))
+        keys = () if space in self._retired else self._keys.values()
+        return sum(key.counted for key in keys if key.space == space and not key.removed)
 
     def spaces_known(self) -> list[int]:
         return sorted({key.space for key in self._keys.values()} - self._retired)

@@ -28,7 +28,7 @@ from sadik.node.forgetting.participant import ProofParticipant
 from sadik.node.items import Item, hash_names, key_bytes
 from sadik.node.pace import Pace
 from sadik.node.repair.pushes import push
-from sadik.node.store import NOT_STORED
+from sadik.node.store import NO_MEMORY, NOT_STORED
 from sadik.node.vnode import Vnodes
 from sadik.storage.service import SyncService
 
@@ -40,6 +40,7 @@ _REFUSALS: Final = {
     replica.LIMIT: "has too many values of it",
     replica.CLOCK: "has a clock that is behind the time at which it was written",
     NOT_STORED: "cannot store it",
+    NO_MEMORY: "has no memory for it",
 }
 
 

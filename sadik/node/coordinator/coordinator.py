@@ -151,6 +151,7 @@ class Coordinator(Calls):
         self.on_link_down = self.batches.on_link_down
         self._forwards = Forwards(self.batches, peers, instruments)
         self._stale_reads = instruments.stale_reads
+        self.evicted = instruments.evicted
         self.loans = Loans(self.batches.now_ns, 2 * config.limits.request_timeout_ms)
         self.watches = Watches(self.batches, routing, vnodes, peers, self.loans)
         self._quorum_replication = QuorumReplication(

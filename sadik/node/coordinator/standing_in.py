@@ -83,6 +83,8 @@ class StandIn(Mint):
                 bucket = flight.bucket(i)
                 targets = view.targets(bucket.properties.n, bucket.name)
                 try:
+                    if self._vnodes.memory.is_full and batch.kinds[i] != columns.DELETE:
+                        raise self._vnodes.memory.error()
                     ticket = max(ticket, self._keep(view, batch.digest(i), batch.name(i), made, targets))
                 except (StorageError, LimitReached) as error:
                     # A set that is refused here must not be sent to other nodes.

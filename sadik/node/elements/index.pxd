@@ -17,7 +17,7 @@ cdef class Kept:
     cdef public object _record, _view
     cdef readonly uint64_t life
     cdef public Py_ssize_t size
-    cdef bint is_used
+    cdef public bint is_used
     cdef public Known known
 
     @cython.locals(known=Known)

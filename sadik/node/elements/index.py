@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence
+from itertools import islice
 from typing import Final
 
 from sadik.env.entropy import Entropy, random_uint64
@@ -29,6 +30,9 @@ _PAGE_KEYS: Final = 2048
 _FIRST_KEYS: Final = 64
 """Elements of the first page. Most collections are small, and a page takes room for all that it may hold."""
 _PAGE_BYTES: Final = 1024 * 1024
+_SHED_MAX: Final = 4096
+_LARGE_BYTES: Final = 256 * 1024
+"""A smaller collection is read again within a millisecond."""
 
 Listener = Callable[[columns.Batch], None]
 
@@ -190,6 +194,23 @@ class MemberIndex:
         """Forget all collections, because records have gone in another way than by ``remove``."""
         for half in list(self._kept):
             self._forget(half + bytes(8))
+
+    def shed(self, wanted_bytes: int, ages: bool) -> None:
+        """Forget some collections, the oldest first, because the node is short of memory.
+
+        Args:
+            ages: Large collections go, too, unless a command has used them since the last such call.
+        """
+        for half in list(islice(self._kept, _SHED_MAX)):
+            kept = self._kept[half]
+            size = kept.members.bytes_used()
+            if size < _LARGE_BYTES or (ages and not kept.is_used):
+                self._forget(half + bytes(8))
+                wanted_bytes -= size
+                if wanted_bytes <= 0:
+                    return
+            elif ages:
+                kept.is_used = False
 
     def get(self, digest: bytes) -> Kept | None:
         """A collection that is in memory whole, by its key; it may have elements below the present floor."""
