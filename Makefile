@@ -72,9 +72,8 @@ $(BUILT): setup.py $(KERNELS) | $(TOOLS)
 # With what tests and checks need beside.
 tools: build $(TEST)
 
-# Tests import a small part of these packages, and Python compiles that part then.
 $(TEST): pyproject.toml tests/constraints.txt | $(TOOLS)
-	$(INSTALL) '.[test,apps]' --no-compile --constraint tests/constraints.txt
+	$(INSTALL) '.[test,apps]' --constraint tests/constraints.txt
 	@touch $@
 
 # A newcomer sees the cluster, and of the build no more than its failure.
