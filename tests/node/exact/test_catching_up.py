@@ -93,8 +93,8 @@ def test_a_replica_that_was_away_ends_with_the_records_of_the_others(kind, seed,
                 assert not (await until_served(one, owner, *words)).startswith(b"-")
             await one.pass_s(0.01)
             expected = await contents(one, owner)
-            # The owners remove the records that no request can see.
-            for name in (owner, third):
+            # The owners remove the records that no request can see: first elements, and then their keys.
+            for name in (owner, third) * 2:
                 while one.node(name).collect():
                     pass
             await contents(one, owner)
