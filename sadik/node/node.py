@@ -47,9 +47,10 @@ from sadik.node.birth import (
 )
 from sadik.node.buckets import BucketRegistry
 from sadik.node.caches.evictor import Evictor
-from sadik.node.collection import Collector, Horizon
+from sadik.node.collection import Collector
 from sadik.node.coordinator.coordinator import Coordinator
 from sadik.node.forgetting.doubted_keys import end_doubt
+from sadik.node.forgetting.horizon import Horizon
 from sadik.node.forgetting.leader import ProofLeader
 from sadik.node.forgetting.participant import ProofParticipant
 from sadik.node.handing_over import HandOver

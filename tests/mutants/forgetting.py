@@ -12,7 +12,7 @@ from sadik.kernels import batch as columns
 from sadik.kernels import replica, versions
 from sadik.members.membership import Members
 from sadik.node import collection, node, store
-from sadik.node.collection import Horizon
+from sadik.node.forgetting.horizon import Horizon
 from sadik.node.forgetting.participant import ProofParticipant
 from sadik.node.moves.moves import Moves
 from sadik.node.repair.exchange_rounds import Exchanges

@@ -24,11 +24,11 @@ from sadik.members.view import View
 from sadik.node import node as assembly
 from sadik.node import store
 from sadik.node.buckets import BucketRegistry
-from sadik.node.collection import Horizon
 from sadik.node.coordinator import batches
 from sadik.node.coordinator.coordinator import Coordinator
 from sadik.node.coordinator.standing_in import StandIn
 from sadik.node.coordinator.updates import Updates
+from sadik.node.forgetting.horizon import Horizon
 from sadik.node.needs import Needs, needs_of
 from sadik.node.options import Options
 from sadik.node.replica import Replica

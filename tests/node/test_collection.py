@@ -13,7 +13,8 @@ from sadik.ids import stamp_at
 from sadik.kernels import deadlines, typed, versions
 from sadik.node import collection
 from sadik.node.buckets import BucketProperties
-from sadik.node.collection import GRACE_MS, Collector, Horizon, collect
+from sadik.node.collection import GRACE_MS, Collector, collect
+from sadik.node.forgetting.horizon import Horizon
 from sadik.node.records import Record
 from sadik.node.repair.trees import Trees
 from sadik.node.vnode import Vnodes

@@ -1,0 +1,65 @@
+"""Lets deletes go by their age, for clusters in which no proof succeeds."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from sadik.ids import stamp_at
+
+_REUNION_MS = 1_800_000
+"""Time for hints and exchange to bring everybody what was missed, once the last node is back: they take
+minutes. Where exchanges are rarer it is the time of ``_EXCHANGES`` of them.
+"""
+_EXCHANGES = 3
+
+
+class Horizon:
+    """The stamp below which every node of the layout has heard of everything.
+
+    Args:
+        horizon_ms: Age at which deletes may be forgotten.
+        exchange_interval_ms: How often replicas are compared.
+
+    Attributes:
+        stamp: The horizon; deletes with a smaller stamp may be forgotten. It stands still while a node is
+            away, and at the start of this one: a node that has missed a delete which all others have
+            forgotten brings the value back, however long it ran on its own side of a split.
+    """
+
+    def __init__(self, horizon_ms: int, exchange_interval_ms: int) -> None:
+        self.stamp = 0
+        self._reunion_ms = max(_REUNION_MS, _EXCHANGES * exchange_interval_ms)
+        # Without a timer replicas are compared on request only: one such comparison must have happened.
+        self._by_hand = not exchange_interval_ms
+        self._rounds = 0
+        self._horizon_ms = horizon_ms
+        self._complete_ms: int | None = None
+        self._waiting_ms: int | None = None
+        self._looked_ms: int | None = None
+
+    def look(self, up: Iterable[bool], now_ms: int, rounds: int = 0, *, waiting: bool = False) -> int:
+        """Take note of which nodes of the layout are up; returns ``stamp``.
+
+        Args:
+            rounds: Complete comparisons of this node's data with all others, since the start.
+            waiting: A node that is up has not taken all its hints yet, so it has not heard of everything.
+        """
+        if not waiting:
+            self._waiting_ms = None
+        elif self._waiting_ms is None:
+            self._waiting_ms = now_ms
+        # Exchange skips nodes that hints wait for: after so long such a node counts as away.
+        missed = self._waiting_ms is not None and now_ms - self._waiting_ms >= self._reunion_ms
+        # So does this node if it was stopped itself: others seem to have been up all the time.
+        passed_ms = 0 if self._looked_ms is None else now_ms - self._looked_ms
+        self._looked_ms = now_ms
+        if passed_ms >= _REUNION_MS or missed or not all(up):
+            self._complete_ms, self._rounds = None, rounds
+        elif self._complete_ms is None:
+            self._complete_ms = now_ms
+        elif now_ms - self._complete_ms < self._reunion_ms:
+            # Time in which exchange skips a node does not count.
+            self._complete_ms += passed_ms if waiting else 0
+        elif not waiting and (not self._by_hand or rounds > self._rounds):
+            self.stamp = stamp_at(max(0, now_ms - self._horizon_ms))
+        return self.stamp
