@@ -370,12 +370,43 @@ cdef class Keydir:
         else:
             self.spaces[slot.space].live_bytes += slot_bytes(slot)
 
-    cdef void drop(self, Table* table, uint64_t place) noexcept nogil:
-        """Forget a key."""
-        self.uncount(&table.slots[place])
-        close_gap(table, place)
-        self.keys_ -= 1
+    cdef void drop(self, Table* table, uint64_t place, uint64_t count=1) noexcept nogil:
+        """Forget some neighbouring keys."""
+        cdef uint64_t i
+        for i in range(place, place + count):
+            self.uncount(&table.slots[i])
+        close_gap(table, place, count)
+        self.keys_ -= count
         self.unshrunk = self.partitions
+
+    cdef void drop_neighbours(self, const uint8_t* data, uint64_t size) noexcept nogil:
+        """Forget the key of a removal record, and those of the next removals while they are its neighbours.
+
+        Collections make long runs of slots. A run then moves once, and not once for each element.
+        """
+        cdef record_header header
+        cdef uint64_t halves[2]
+        cdef uint64_t high, low, place = 0, count = 0
+        cdef Table* table = NULL
+        while (count + 1) * RECORD_HEADER <= size:
+            memcpy(&header, data + count * RECORD_HEADER, RECORD_HEADER)
+            if not record_flags(&header) & FLAG_REMOVED_ or header.seq == 0 or (count and record_bytes(&header) != RECORD_HEADER):
+                break
+            memcpy(halves, header.digest, 16)
+            high = byteswap64(halves[0])
+            low = byteswap64(halves[1])
+            if count == 0:
+                table = self.table_of(high)
+                if not table.used:
+                    break
+                place = seek(table, high, low)
+            if not holds(&table.slots[place + count], high, low):
+                break
+            count += 1
+            if record_bytes(&header) != RECORD_HEADER:
+                break
+        if count:
+            self.drop(table, place, count)
 
     cdef int take(self, uint32_t segment, const index_entry* entry, int rule) except -1:
         """Let one record into the index if the rule says it is the newest of its key; returns whether it was."""
@@ -401,10 +432,6 @@ cdef class Keydir:
         if entry.flags & FLAG_UNREADABLE_:
             flags |= SLOT_UNREADABLE
         if entry.flags & FLAG_REMOVED_:
-            if rule == LIVE:
-                if slot != NULL:
-                    self.drop(table, place)
-                return 1
             flags |= SLOT_REMOVED
         if slot == NULL:
             space = self.space_of(entry.space)
@@ -483,7 +510,10 @@ cdef class Keydir:
             entry.flags = <uint8_t>record_flags(&header)
             if base + at + entry.length > self.segments[segment].size:
                 self.segments[segment].size = base + at + entry.length
-            self.take(segment, &entry, LIVE)
+            if entry.flags & FLAG_REMOVED_:
+                self.drop_neighbours(data + at, size - at)
+            else:
+                self.take(segment, &entry, LIVE)
             at += entry.length
             count += 1
         return count
@@ -675,6 +705,9 @@ cdef class Keydir:
             return None
         return Location(slot.segment, slot.offset, slot.meta >> 16,
                         (FLAG_DEAD_ if slot.meta & SLOT_DEAD else 0) | (FLAG_UNREADABLE_ if slot.meta & SLOT_UNREADABLE else 0))
+
+    def present(self, digests):
+        return [digest for digest in digests if self.slot_for(digest) != NULL]
 
     def flag_unreadable(self, digest):
         cdef Slot* slot = self.slot_for(digest)

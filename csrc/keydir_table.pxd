@@ -302,11 +302,18 @@ cdef inline Slot* insert(Table* table, uint64_t high, uint64_t low) except NULL:
     table.pushed += <uint32_t>((gap - place) >> 4)
     return &table.slots[place]
 
-cdef inline void close_gap(Table* table, uint64_t place) noexcept nogil:
-    """Empty a slot and move back those behind it that are not at home."""
-    cdef uint64_t stop = place + 1
-    while table.slots[stop].meta and home(table, table.slots[stop].high, table.slots[stop].low) < stop:
-        stop += 1
-    memmove(&table.slots[place], &table.slots[place + 1], (stop - place - 1) * sizeof(Slot))
-    memset(&table.slots[stop - 1], 0, sizeof(Slot))
-    table.used -= 1
+cdef inline void close_gap(Table* table, uint64_t place, uint64_t count) noexcept nogil:
+    """Empty some neighbouring slots, and move those behind them back towards their homes."""
+    cdef uint64_t own, source = place + count
+    table.used -= <uint32_t>count
+    while table.slots[source].meta:
+        own = home(table, table.slots[source].high, table.slots[source].low)
+        if own >= source:
+            break
+        if own > place:
+            memset(&table.slots[place], 0, (own - place) * sizeof(Slot))
+            place = own
+        table.slots[place] = table.slots[source]
+        place += 1
+        source += 1
+    memset(&table.slots[place], 0, (source - place) * sizeof(Slot))

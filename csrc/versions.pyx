@@ -10,7 +10,7 @@ from cpython.bytearray cimport PyByteArray_AS_STRING, PyByteArray_FromStringAndS
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
 from cpython.mem cimport PyMem_Free, PyMem_Malloc
 from cpython.number cimport PyNumber_Index
-from libc.stdint cimport int64_t, uint8_t, uint64_t
+from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcmp, memcpy, memmove, memset
 
 from buffers cimport PyBuffer_Release, acquire
@@ -467,6 +467,35 @@ cpdef uint64_t fingerprint(digest, data) except? 0:
             PyBuffer_Release(&view)
     finally:
         PyBuffer_Release(&name)
+
+
+def hidden_elements(digests, name_lengths, set_lengths, bytes names not None, bytes sets not None, bytes key not None,
+                    uint64_t bottom):
+    cdef bytes places = bytes(digests), name_sizes = bytes(name_lengths), set_sizes = bytes(set_lengths)
+    cdef Py_ssize_t i, name_at = 0, set_at = 0, count = len(places) // 16
+    cdef uint32_t name_bytes, set_bytes
+    cdef const uint8_t* digest
+    cdef Set source
+    cdef list found = []
+    cdef bytearray prints = bytearray(8 * count)
+    if len(name_sizes) != 4 * count or len(set_sizes) != 4 * count:
+        raise ValueError("the lengths are not those of so many records")
+    for i in range(count):
+        memcpy(&name_bytes, PyBytes_AS_STRING(name_sizes) + 4 * i, 4)
+        memcpy(&set_bytes, PyBytes_AS_STRING(set_sizes) + 4 * i, 4)
+        if <Py_ssize_t>name_bytes > len(names) - name_at or <Py_ssize_t>set_bytes > len(sets) - set_at:
+            raise ValueError("the lengths reach beyond the records")
+        if set_bytes and <Py_ssize_t>name_bytes > len(key) \
+                and memcmp(PyBytes_AS_STRING(names) + name_at, PyBytes_AS_STRING(key), len(key)) == 0:
+            if open_checked(<const uint8_t*>PyBytes_AS_STRING(sets) + set_at, set_bytes, &source) != FAULT_NONE:
+                raise CorruptRecord(f"number {i} is not a version set")
+            if greatest_stamp(source.entries, source.entry_count) <= bottom:
+                digest = <const uint8_t*>PyBytes_AS_STRING(places) + 16 * i
+                store64(<uint8_t*>PyByteArray_AS_STRING(prints) + 8 * len(found), fingerprint_of(digest, &source))
+                found.append(PyBytes_FromStringAndSize(<const char*>digest, 16))
+        name_at += name_bytes
+        set_at += set_bytes
+    return found, PyBytes_FromStringAndSize(PyByteArray_AS_STRING(prints), 8 * len(found))
 
 
 def fingerprints(Py_ssize_t count, digests, data, offsets):

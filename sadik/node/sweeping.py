@@ -6,7 +6,7 @@
 
 from __future__ import annotations
 
-from collections import OrderedDict
+from collections import OrderedDict, defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import accumulate, compress, pairwise
@@ -14,6 +14,7 @@ from typing import Final
 
 from sadik.ids import stamp_at
 from sadik.kernels import typed, versions
+from sadik.members.copies import Copies
 from sadik.node.buckets import ELEMENTS, Bucket
 from sadik.node.items import KEY_DIGEST_BYTES, digest_in, key_bytes
 from sadik.node.ranges import LAST_DIGEST, range_of
@@ -108,47 +109,46 @@ class HiddenElements:
 
     def step(self, now_ms: int) -> bool:
         """Read a page of elements; False if no key waits. After a ``StorageError`` the keys still wait."""
-        hidden: list[Entry] = []
+        engine, flushed = self._vnodes.engine, self._vnodes.buckets.leaving
+        hidden: dict[Copies, tuple[list[bytes], bytearray]] = defaultdict(lambda: ([], bytearray()))
         reached: list[tuple[bytes, bytes]] = []
         count, size = _PAGE_KEYS, _PAGE_BYTES
         for digest, ended in self._keys.items():
             if count <= 0 or size <= 0:
                 break
-            page = self._read(digest, ended, now_ms, hidden)
-            taken = sum([len(entry.value or b"") for entry in page])
-            count, size = count - len(page) - _KEY_COST, size - taken
-            reached.append((digest, page[-1].digest if page and self._has_more(page[-1]) else b""))
-        self._vnodes.remove(hidden)
-        self.removed += len(hidden)
+            count -= _KEY_COST
+            bucket = self._vnodes.buckets.of(ended.name)
+            if not (bottom := self._bottom_of(digest, bucket, now_ms)):
+                reached.append((digest, b""))
+                continue
+            if not ended.after:
+                ended.bottom = bottom
+            first, last = range_of(digest)
+            page = engine.scan_packed(ended.after or first, last, _PAGE_KEYS, _PAGE_BYTES, flushed)
+            count, size = count - page.taken, size - len(page.values)
+            reached.append((digest, b"" if page.last == last else page.last))
+            found, prints = versions.hidden_elements(*page[1:6], ended.name, bottom)
+            if found and bucket.is_exact:
+                self._to_owners([entry for entry in engine.entries(b"".join(found)) if entry.value], now_ms)
+            elif found:
+                all_found, all_prints = hidden[bucket.properties.n]
+                all_found += found
+                all_prints += prints
+        for n, (all_found, all_prints) in hidden.items():
+            self._vnodes.remove_elements(n, all_found, all_prints)
+            self.removed += len(all_found)
         for digest, after in reached:
             self._advance(digest, after)
         return bool(reached)
 
-    def _has_more(self, last: Entry) -> bool:
-        return bool(self._vnodes.engine.scan(last.digest, range_of(last.digest)[1], 1, 1, last.space))
-
-    def _read(self, digest: bytes, ended: _Ended, now_ms: int, hidden: list[Entry]) -> list[Entry]:
-        """The next page of a key's elements. Those that may go are added to ``hidden``."""
-        engine, name = self._vnodes.engine, ended.name
-        bucket = self._vnodes.buckets.of(name)
+    def _bottom_of(self, digest: bytes, bucket: Bucket, now_ms: int) -> int:
+        """The stamp up to which a key hides elements; 0 if none of them is left to remove."""
         # The key is read for each page, because a later expiry may have arrived.
-        stored = next((entry.value for entry in engine.entries(digest)), None) or b""
-        kind, _, bottom, *_ = typed.glance(stored, bucket.floor, now_ms, False)
-        if bottom <= bucket.floor or (kind and self._cleared.get(digest) == bottom):
-            return []
-        if not ended.after:
-            ended.bottom = bottom
-        first, last = range_of(digest)
-        page = engine.scan(ended.after or first, last, _PAGE_KEYS, _PAGE_BYTES, bucket.space | ELEMENTS)
-        stamp_max = versions.stamp_max
-        found = [
-            one for one in page if one.value and stamp_max(one.value) <= bottom and one.name.startswith(name)
-        ]
-        if not bucket.is_exact:
-            hidden += found
-        elif found:
-            self._to_owners(found, now_ms)
-        return page
+        found = self._vnodes.engine.entries(digest)
+        kind, _, bottom, *_ = typed.glance(
+            found[0].value or b"" if found else b"", bucket.floor, now_ms, False
+        )
+        return 0 if bottom <= bucket.floor or (kind and self._cleared.get(digest) == bottom) else bottom
 
     def _advance(self, digest: bytes, after: bytes) -> None:
         """Note how far a key is read. A large collection then waits behind the others."""

@@ -15,6 +15,7 @@ from sadik.env.entropy import Entropy
 from sadik.errors import LimitReached, StorageError
 from sadik.kernels import batch as columns
 from sadik.kernels import typed, versions
+from sadik.members.copies import Copies
 from sadik.node.buckets import ELEMENTS, Bucket, BucketRegistry
 from sadik.node.elements.index import range_of
 from sadik.node.elements.marks import Marks
@@ -274,6 +275,13 @@ class Vnodes(Store):
                 prints = [versions.fingerprint(entry.digest, entry.value or b"") for entry in removed]
                 digests = b"".join([entry.digest for entry in removed])
                 self.trees.update(n, len(removed), digests, array("Q", prints), bytes(8 * len(removed)))
+
+    def remove_elements(self, n: Copies, digests: Sequence[bytes], prints: bytearray) -> None:
+        """``remove`` for elements in buckets of property ``n``, with their fingerprints (uint64 each)."""
+        self.engine.remove_many(digests)
+        self.member_index.remove(digests)
+        if self.trees is not None:
+            self.trees.update(n, len(digests), b"".join(digests), prints, bytes(len(prints)))
 
 
 async def _leave(digests: bytes, items: Callable[[Sequence[int]], Sequence[Item]]) -> None:

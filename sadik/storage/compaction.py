@@ -18,9 +18,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator
 from contextlib import suppress
-from functools import partial
 from itertools import compress
-from typing import Final
+from typing import Final, NamedTuple
 
 from sadik.errors import StorageError, StorageFailed
 from sadik.kernels import segment
@@ -39,6 +38,7 @@ from sadik.storage.segment_file import (
     count_below,
     entry_flags,
     entry_lengths,
+    entry_numbers,
     flagged,
     nonzero,
     unpack_entry,
@@ -68,7 +68,16 @@ _IS_REMOVAL: Final = bytes(mark == _REMOVAL for mark in range(256))
 _REMOVES_KEY: Final = bytes(
     flags & (segment.FLAG_REMOVED | segment.FLAG_SYSTEM) == segment.FLAG_REMOVED for flags in range(256)
 )
-_Hides = Callable[[IndexEntry], bool]
+
+
+class NeededRemovals(NamedTuple):
+    """The removal records that may still hide something: those from ``seq_min`` on that pass ``test``."""
+
+    seq_min: int
+    test: Callable[[IndexEntry], bool] | None
+
+    def __call__(self, entry: IndexEntry) -> bool:
+        return entry.seq >= self.seq_min and (self.test is None or self.test(entry))
 
 
 class CopyTarget:
@@ -79,7 +88,7 @@ class CopyTarget:
         self.room = room
         self.writer: SegmentWriter | None = None
 
-    def copy(self, source: Segment, run: Run, hides: _Hides) -> int:
+    def copy(self, source: Segment, run: Run, hides: NeededRemovals) -> int:
         """Copy what is live of a run and point the index there; returns bytes written.
 
         Args:
@@ -135,7 +144,7 @@ class CopyTarget:
         writer.segment.note(1, entry.seq, entry.seq)
         return True
 
-    def _decide(self, source: Segment, entries: bytes, mask: bytearray, hides: _Hides) -> bool:
+    def _decide(self, source: Segment, entries: bytes, mask: bytearray, hides: NeededRemovals) -> bool:
         """Settle the entries that the index alone cannot: removals, system records, unreadable ones.
 
         Returns whether any of them is copied.
@@ -179,20 +188,21 @@ class CopyTarget:
                 known.handle, known.offset = writer.handle, offset
 
 
-def _decide_removals(entries: bytes, mask: bytearray, hides: _Hides) -> bool:
+def _decide_removals(entries: bytes, mask: bytearray, hides: NeededRemovals) -> bool:
     """Mark the removals that must be copied as live, and clear the others; returns whether any is copied."""
     if _REMOVAL not in mask:
         return False
     chosen = mask.translate(_IS_REMOVAL)
-    verdicts = bytes(map(hides, chosen_entries(entries, chosen)))
-    for number, verdict in zip(compress(range(len(mask)), chosen), verdicts, strict=True):
+    # Most removals are decided by their numbers. Integers stand for the columns, so no loop is needed.
+    kept = int.from_bytes(chosen) & int.from_bytes(bytes(map(hides.seq_min.__le__, entry_numbers(entries))))
+    mask[:] = (int.from_bytes(mask) - _REMOVAL * int.from_bytes(chosen) + _LIVE * kept).to_bytes(len(mask))
+    if hides.test is None:
+        return bool(kept)
+    asked = kept.to_bytes(len(mask))
+    verdicts = bytes(map(hides.test, chosen_entries(entries, asked)))
+    for number, verdict in zip(compress(range(len(mask)), asked), verdicts, strict=True):
         mask[number] = verdict
     return _LIVE in verdicts
-
-
-def _hides(limit: int, removals: Removals | None, entry: IndexEntry) -> bool:
-    """Whether a removal record may hide something in another segment."""
-    return entry.seq >= limit and (removals is None or removals.hides(entry))
 
 
 def _unreadable(log: Log, source: Segment, offset: int, length: int) -> None:
@@ -360,11 +370,12 @@ class Compactor:
         target = CopyTarget(log, room)
         # Before anything moves: what is copied away is not dead, only twice there.
         limits = [survey.removals_below(victim) for victim in victims]
+        test = None if removals is None else removals.hides
         done: list[Segment] = []
         try:
             for victim, limit in zip(victims, limits, strict=True):
                 if victim.damaged or survey.live(victim):
-                    yield from self._copy(victim, target, partial(_hides, limit, removals))
+                    yield from self._copy(victim, target, NeededRemovals(limit, test))
                 done.append(victim)
         except StorageFailed:
             raise
@@ -399,7 +410,7 @@ class Compactor:
             self._delete(victim, wanted)
             yield _DELETION_BYTES
 
-    def _copy(self, victim: Segment, target: CopyTarget, hides: _Hides) -> Generator[int, None, None]:
+    def _copy(self, victim: Segment, target: CopyTarget, hides: NeededRemovals) -> Generator[int, None, None]:
         log = self._log
         file = log.files.open(victim.path)
         try:
@@ -427,7 +438,7 @@ class Compactor:
         finally:
             close_quietly(file)
 
-    def _hole(self, victim: Segment, gap: Gap, target: CopyTarget, hides: _Hides) -> None:
+    def _hole(self, victim: Segment, gap: Gap, target: CopyTarget, hides: NeededRemovals) -> None:
         """A region of a victim is unreadable: its live keys are errors from now on, and the file is kept as
         long as they are; for good where no snapshot says what else was there.
         """

@@ -285,8 +285,8 @@ class LogEngine:
         return self.remove_many([bytes(memoryview(digest))])
 
     def remove_many(self, digests: Sequence[bytes]) -> int:
-        find, doubt = self._keydir.find, self._keydir.doubt_below
-        gone = [digest for digest in several(digests, "digests") if doubt or find(digest) is not None]
+        wanted = several(digests, "digests")
+        gone = list(wanted) if self._keydir.doubt_below else self._keydir.present(wanted)
         return self._appender.write_removals(gone) if gone else self._log.seq_next - 1
 
     # System table

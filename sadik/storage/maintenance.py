@@ -9,7 +9,7 @@ from typing import Final
 
 from sadik.env.files import File
 from sadik.errors import StorageError, StorageFailed
-from sadik.storage.compaction import WAIT, Compactor, CopyTarget
+from sadik.storage.compaction import WAIT, Compactor, CopyTarget, NeededRemovals
 from sadik.storage.engine import Statistics
 from sadik.storage.log_files import NO_ROOM, Log, close_quietly, number_of
 from sadik.storage.recovery import Tail
@@ -159,7 +159,8 @@ class Maintenance:
                     for piece in walk(Reader(file), tail.segment.codec, tail.start, tail.stop):
                         if isinstance(piece, Run):
                             target = self._with_room(target, len(piece.data))
-                            yield len(piece.data) + target.copy(tail.segment, piece, tail.hides)
+                            moved = target.copy(tail.segment, piece, NeededRemovals(0, tail.hides))
+                            yield len(piece.data) + moved
                 finally:
                     close_quietly(file)
                 self.tails.pop()

@@ -173,6 +173,11 @@ def entry_lengths(entries: bytes) -> memoryview:
     return memoryview(entries).cast("I")[_OFFSET_AT // 4 + 1 :: _ENTRY.size // 4]
 
 
+def entry_numbers(entries: bytes) -> memoryview:
+    """The sequence number of every packed entry."""
+    return memoryview(entries).cast("Q")[2 :: _ENTRY.size // 8]
+
+
 def entry_flags(entries: bytes) -> bytes:
     """The flags byte of every packed entry."""
     return entries[36 :: _ENTRY.size]

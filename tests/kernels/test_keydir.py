@@ -436,3 +436,23 @@ def test_garbage_is_absent_unless_something_newer_may_be_lost(twin: ModuleType) 
     assert bench.keydir.read(digest(3)) is None
     with pytest.raises(CorruptRecord):
         bench.keydir.read(digest(0))
+
+
+@pytest.mark.parametrize("seed", range(30))
+def test_removals_of_neighbours_leave_all_other_keys(seed):
+    rng, bench = random.Random(seed), Bench(native, 2)
+    handle = bench.segment()
+    halves = [half for _ in range(12) for half in [rng.randbytes(8)] * rng.choice((1, 1, 20, 20, 70))]
+    keys = sorted(half + rng.randbytes(8) for half in halves[:500])
+    for key in rng.sample(keys, len(keys)):
+        bench.put(handle, key, b"")
+    left = keys
+    while left:
+        first = rng.randrange(len(left))
+        gone = [key for key in left[first : first + rng.randint(1, 40)] if rng.random() < 0.9]
+        items, offset = [(key, b"", b"") for key in gone], bench.ends[handle]
+        laid = bench.codecs[handle].encode_many(offset, bench.seq, items, 0, records.FLAG_REMOVED)
+        assert bench.keydir.put(handle, offset, laid) == len(gone)
+        left = [key for key in left if key not in gone]
+        assert bench.keydir.present(keys) == [row[0] for row in bench.keydir.scan(b"", LAST, 1000)] == left
+        assert len(bench.keydir) == bench.keydir.count(1) == len(left)

@@ -236,6 +236,30 @@ def test_fingerprints_are_those_of_each(rows: list[tuple[bytes, bytes]]) -> None
     assert list(struct.unpack(f"<{len(rows)}Q", found)) == [native.fingerprint(*row) for row in rows]
 
 
+@given(st.lists(st.tuples(st.sampled_from((b"k", b"key", b"key1", b"kex1")), sets), max_size=6), stamps)
+def test_hidden_elements_are_the_old_ones_of_one_key(rows, bottom):
+    digests = [bytes([number]) * 16 for number in range(len(rows))]
+    lengths = [struct.pack(f"<{len(rows)}I", *(len(row[at]) for row in rows)) for at in (0, 1)]
+    names, data = (b"".join(row[at] for row in rows) for at in (0, 1))
+    hidden = {
+        digest: native.fingerprint(digest, stored)
+        for digest, (name, stored) in zip(digests, rows, strict=True)
+        if name == b"key1" and stored and native.stamp_max(stored) <= bottom
+    }
+    found = same("hidden_elements", b"".join(digests), *lengths, names, data, b"key", bottom)
+    assert found == (list(hidden), struct.pack(f"<{len(hidden)}Q", *hidden.values()))
+
+
+@TWINS
+def test_hidden_elements_of_columns_that_do_not_fit(twin):
+    two = struct.pack("<I", 2)
+    with pytest.raises(CorruptRecord):
+        twin.hidden_elements(bytes(16), two, two, b"k1", b"xx", b"k", 1)
+    for wrong in ((b"", two, b"k1", b"xx"), (two, two, b"k", b"xx"), (two, two, b"k1", b"x")):
+        with pytest.raises(ValueError, match="lengths"):
+            twin.hidden_elements(bytes(16), *wrong, b"k", 1)
+
+
 @TWINS
 def test_fingerprints_of_what_is_no_set(twin: Any) -> None:
     offsets = struct.pack("<3q", 0, 0, 1)

@@ -117,6 +117,9 @@ class Keydir:
     def find(self, digest: Buffer) -> Location | None:
         """Where a key's newest record is, None when it is absent."""
 
+    def present(self, digests: Iterable[bytes]) -> list[bytes]:
+        """The digests for which ``find`` has a record."""
+
     def flag_unreadable(self, digest: Buffer) -> bool:
         """Answer reads of this key by an error until it is written or removed; False when it is absent."""
 

@@ -227,6 +227,25 @@ def fingerprint(digest: Buffer, data: Buffer) -> int:
         ValueError: ``digest`` is shorter than 16 bytes.
     """
 
+def hidden_elements(
+    digests: Buffer,
+    name_lengths: Buffer,
+    set_lengths: Buffer,
+    names: bytes,
+    sets: bytes,
+    key: bytes,
+    bottom: int,
+) -> tuple[list[bytes], bytes]:
+    """The digests and the fingerprints (uint64 each) of a key's elements with no stamp above ``bottom``.
+
+    Args:
+        digests, name_lengths, set_lengths, names, sets: The columns of a packed scan.
+        key: The name of the key. The names of its elements begin with it.
+    Raises:
+        ValueError: The columns do not fit together.
+        CorruptRecord: An element has no version set.
+    """
+
 def fingerprints(count: int, digests: Buffer, data: Buffer, offsets: Buffer) -> bytearray:
     """The fingerprint of each set ``data[offsets[i]:offsets[i + 1]]``, uint64 each; of no bytes it is 0.
 

@@ -282,6 +282,9 @@ class Keydir:
         flags = (FLAG_DEAD if key.dead else 0) | (FLAG_UNREADABLE if key.unreadable else 0)
         return Location(key.segment, key.offset, key.seq, flags)
 
+    def present(self, digests: Iterable[bytes]) -> list[bytes]:
+        return [digest for digest in digests if self.find(digest) is not None]
+
     def flag_unreadable(self, digest: Buffer) -> bool:
         key = self._keys.get(_digest(digest))
         if key is not None:

@@ -371,6 +371,30 @@ def fingerprint(digest: Buffer, data: Buffer) -> int:
     return state or 1
 
 
+def hidden_elements(
+    digests: Buffer,
+    name_lengths: Buffer,
+    set_lengths: Buffer,
+    names: bytes,
+    sets: bytes,
+    key: bytes,
+    bottom: int,
+) -> tuple[list[bytes], bytes]:
+    count = len(bytes(digests)) // 16
+    if not len(bytes(name_lengths)) == len(bytes(set_lengths)) == 4 * count:
+        raise ValueError("the lengths are not those of so many records")
+    found, prints = [], b""
+    lengths = zip(*(struct.unpack(f"<{count}I", one) for one in (name_lengths, set_lengths)), strict=True)
+    for i, (name_bytes, set_bytes) in enumerate(lengths):
+        if name_bytes > len(names) or set_bytes > len(sets):
+            raise ValueError("the lengths reach beyond the records")
+        name, names, stored, sets = names[:name_bytes], names[name_bytes:], sets[:set_bytes], sets[set_bytes:]
+        if stored and name != key and name.startswith(key) and stamp_max(stored) <= bottom:
+            found.append(bytes(digests)[16 * i : 16 * i + 16])
+            prints += fingerprint(found[-1], stored).to_bytes(8, "little")
+    return found, prints
+
+
 def fingerprints(count: int, digests: Buffer, data: Buffer, offsets: Buffer) -> bytearray:
     names, sets, places = bytes(digests), bytes(data), memoryview(offsets).cast("B")
     if count < 0 or len(names) < 16 * count or len(places) < 8 * (count + 1):
