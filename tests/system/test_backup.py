@@ -250,3 +250,29 @@ def test_an_exact_bucket_through_backups_and_other_numbers_of_processes(tmp_path
         assert sadik(node, "restore", backup)["kept"] == 0
         assert node.document("GET", "/v1/buckets/0")["consistent"]
         assert node.pipeline(reads) == [*keys, b":2500"]
+
+
+@pytest.mark.torture
+def test_neither_a_backup_nor_an_old_disk_undoes_a_forgotten_delete(tmp_path: Path) -> None:
+    backup = tmp_path / "backup"
+    with Cluster.form(tmp_path / "nodes", 3) as nodes:
+        first, last = nodes[0], nodes[2]
+        first.command(b"MSET", b"gone", b"1", b"stays", b"1")
+        sadik(first, "backup", backup)
+        first.command(b"DEL", b"gone")
+        for node in nodes.running():
+            wait_until(lambda node=node: node.metric("sadik_storage_keys") == 1, 400, "the tombstone goes")
+        for source in (backup, backup / "n1"):
+            assert sadik(first, "restore", source)["outdated"] == 2
+        last.stop()
+        shutil.rmtree(last.directory)
+        shutil.copytree(backup / "n3", last.directory)
+        last.start(wait=False)
+        wait_until(lambda: not last.running, 60, "the node stops")
+        assert "is an old copy" in last.log_tail()
+        last.wipe()
+        last.start()
+        wait_until(lambda: last.metric("sadik_storage_keys") == 1, 60, "the node is filled")
+        assert first.command(b"EXISTS", b"gone") == b":0"
+        assert sadik(first, "restore", "--all", backup)["outdated"] == 0
+        assert first.command(b"EXISTS", b"gone") == b":1"

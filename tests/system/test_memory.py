@@ -94,3 +94,18 @@ def test_a_node_stays_within_its_ulimit(tmp_path: Path) -> None:
             assert read_reply(replies).startswith(b"-LIMIT the node has no memory")
             assert read_reply(replies) == b"+PONG"
         check_calm(node)
+
+
+@pytest.mark.torture
+def test_deletes_make_room_once_they_are_forgotten(tmp_path: Path) -> None:
+    with running(tmp_path, ["--memory-max", "72mb"]) as node:
+        fill(node)
+        for number in range(int(node.command(b"DBSIZE")[1:]) // 1000):
+            node.command(b"DEL", *(b"%06d:%d" % (number, at) for at in range(500)))
+        until = time.monotonic() + 300
+        while float(get(node, "/metrics").split("\nsadik_memory_bytes ")[1].split()[0]) > 65 << 20:
+            assert time.monotonic() < until
+            time.sleep(1)
+        for number in range(100):
+            words = [word for at in range(500) for word in (b"new %d:%d" % (number, at), b"v")]
+            assert node.command(b"MSET", *words) == b"+OK"
