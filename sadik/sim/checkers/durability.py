@@ -33,7 +33,7 @@ def acknowledged_is_durable(oracle: Oracle) -> list[Violation]:
                 kept_ms = min([kept_ms, *(oracle.synced_before(one.start_ms) for one in mine)])
         held = {stored.key: stored for stored in recovery.sets}
         for story, write in _promised(oracle, recovery, kept_ms):
-            if not _has(story, held.get(story.key), write, recovery):
+            if not _has(story, held.get(story.key), write, recovery, oracle.setup.forgets):
                 text = f"{recovered(recovery)} has not {name(write)}, which it acknowledged before"
                 found.append(Violation("S1", text, (write.number,), story.key))
     return found
@@ -68,9 +68,13 @@ def _promised(oracle: Oracle, recovery: Recovery, kept_ms: float) -> Iterator[tu
                 yield story, write
 
 
-def _has(story: KeyStory, stored: StoredSet | None, write: Operation, recovery: Recovery) -> bool:
+def _has(
+    story: KeyStory, stored: StoredSet | None, write: Operation, recovery: Recovery, forgets: bool
+) -> bool:
     if stored is None:
-        return bool(story.gone(recovery.at_ms) >> story.bit[write.number] & 1)
+        # A forgotten delete leaves no record.
+        gone = story.explained(0, recovery.at_ms) if forgets else story.gone(recovery.at_ms)
+        return bool(gone >> story.bit[write.number] & 1)
     if not stored.readable:
         return False
     entries = dict(stored.entries)
