@@ -40,6 +40,8 @@ CALLS_MAX: Final = 1024
 
 _FIRST_REQUEST_MAX: Final = 2**63
 """Half of the uint64 numbers are left for those that follow."""
+_COPYING: Final = frozenset((Kind.REPAIRS, Kind.EXCHANGE, Kind.COPY))
+"""The calls that copy stored records between nodes."""
 _BUG: Final = "the node failed to answer; its log says why"
 
 
@@ -82,6 +84,8 @@ class Peers:
         calls_max: Calls served at once; as many may be waited for.
     Attributes:
         admission: Gives the reason why a node that shakes hands is not let in, or ``""``.
+        is_checked: Tells whether records may be copied to or from a linked node. Only gossip shows that
+            neither of the two runs on an old copy of its disk.
         inbox: Messages that links have brought since the last turn.
         next_request: Gives an id that no other request of this run has: a positive uint64.
         send, hold, flush, postpone: Of ``Outbox``. They queue messages, and let them leave together.
@@ -89,6 +93,7 @@ class Peers:
 
     def __init__(self, links: Links, *, calls_max: int = CALLS_MAX) -> None:
         self.admission: Callable[[Identity], str] = _admit_all
+        self.is_checked: Callable[[NodeId], bool] = lambda node: True
         # Each request for the running loop costs a system call.
         self._loop = asyncio.get_running_loop()
         self._delivery = Delivery(links.outbox, self._loop.call_soon, self._take)
@@ -216,6 +221,8 @@ class Peers:
             raise Overloaded(f"{self._calls_max} calls to other nodes wait for their replies")
         if self._stopped:
             raise Unavailable("this node stops")
+        if kind in _COPYING and not self.is_checked(node):
+            raise Unavailable(f"node {node} cannot be reached")
         request = self.next_request()
         if self.send(node, kind, request, (payload,), lane):
             return request

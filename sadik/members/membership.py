@@ -172,6 +172,7 @@ class Members:
         self._ordering = Ordering(self.state.layout, compute, self._update_view)
         self.view = View(1, self.state.layout, self.me, ())
         peers.admission = self.admit
+        peers.is_checked = self._heard.__contains__
         transport.on_barred = self._on_barred
         peers.watch(self._on_up, self._on_down)
         peers.serve(Kind.GOSSIP, self._on_gossip)
@@ -562,7 +563,7 @@ class Members:
     def _refuse_old_copy(self, node: NodeId, told: ToldProofs) -> None:
         """Raise InvalidRequest if this node or the other one runs on an old copy of its directory.
 
-        Their gossip then fails, so neither counts the other as up.
+        Their gossip then fails, so neither counts the other as up, or copies records.
         """
         was_new = self.proofs.recorded is None
         if not self.proofs.hear(told):

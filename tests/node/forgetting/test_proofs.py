@@ -173,6 +173,25 @@ def test_an_old_copy_of_a_disk_stays_out_unless_it_is_accepted(is_accepted):
     run(story())
 
 
+def test_an_old_copy_gives_no_keys_back_after_a_move():
+    async def story():
+        async with proving(4, spares=1) as one:
+            keys = [b"key-%d" % number for number in range(20)]
+            for key in keys:
+                assert (await one.set("n1", key, b"v", w=3)).ok
+            old = disk_of(one, "n3")
+            await one.connect("n1").call(b"DEL", *keys)
+            await Story(one, random.Random(1)).move()
+            await forget(one)
+            assert any("n3" not in one.preference(key)[:3] for key in keys)
+            one.crash("n3")
+            await one.restart("n3", files=old, agreed=False)
+            await one.pass_s(5)
+            assert [holders(one, key) for key in keys] == [["n3"]] * len(keys)
+
+    run(story())
+
+
 def test_an_empty_disk_and_copies_of_all_disks_are_no_old_copies():
     async def story():
         async with proving() as one:
