@@ -49,8 +49,15 @@ def _display_name(name: str) -> str:
     return name.upper().replace("|", " ")
 
 
+def _refusal_text(name: str, reason: str) -> str:
+    if name == "waitaof":
+        # Redisson probes for this command before its first lock, and goes on only after these words.
+        return f"ERR unknown command '{_display_name(name)}': {reason}"
+    return f"ERR {_display_name(name)} is not supported: {reason}"
+
+
 _REFUSALS: Final = {
-    name.encode(): f"ERR {_display_name(name)} is not supported: {reason}"
+    name.encode(): _refusal_text(name, reason)
     for reason, names in _NAMES_BY_REASON.items()
     for name in names.split()
 }

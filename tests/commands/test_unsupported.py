@@ -18,6 +18,11 @@ from tests.api.resp_harness import Harness, Redis, decode
     [
         (("FCALL", "f", "0"), "FCALL is not supported: no functions; send a script with EVAL"),
         (("SCRIPT", "debug", "yes"), "SCRIPT DEBUG is not supported: no debugging of a running node"),
+        (
+            ("WAITAOF", 0, 0, 0),
+            "unknown command 'WAITAOF': with `--sync always` each write waits for the disks, "
+            "and SAVE syncs them once",
+        ),
         (("CLIENT", "Pause", "1"), "CLIENT PAUSE is not supported: no pausing of others"),
         (
             ("CLIENT", "MAINT_NOTIFICATIONS", "ON"),
