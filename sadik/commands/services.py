@@ -58,6 +58,12 @@ class ExecutorInterface(Protocol):
     async def run_jobs(self, session: Session, jobs: Sequence[Job]) -> list[Reply]: ...
 
 
+class PubSubInterface(Protocol):
+    """The method of ``PubSub`` for a script, whose messages wait for its commit."""
+
+    def count_receivers(self, channel: bytes, bucket: bytes, *, is_sharded: bool) -> int: ...
+
+
 class Services(Protocol):
     """The part of a server that commands see; ``RespServer`` explains the members."""
 
@@ -71,5 +77,8 @@ class Services(Protocol):
 
     @property
     def executor(self) -> ExecutorInterface: ...
+
+    @property
+    def pubsub(self) -> PubSubInterface: ...
 
     def take_together(self, session: Session, commands: Sequence[list[bytes]]) -> None: ...

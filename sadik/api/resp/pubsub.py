@@ -214,6 +214,11 @@ class PubSub:
             return self._deliver(published)
         self.publishers[session_id] = self.publishers.get(session_id, 0) + 1
         self.after_input(partial(self._deliver_own, published, session_id))
+        return self.count_receivers(channel, bucket, is_sharded=is_sharded)
+
+    def count_receivers(self, channel: bytes, bucket: bytes, *, is_sharded: bool) -> int:
+        """The number of subscriptions at this node that would get a message."""
+        published = PublishedMessage(channel, b"", bucket, is_sharded)
         return sum(
             self._may_receive(session, bucket)
             for _, sessions in self._audiences(published)

@@ -278,7 +278,8 @@ class ScriptRun:
         if name in PUBLISHES:
             self._check_kept(own.arguments)
             self._later.append(own.arguments)
-            return 0
+            channel, bucket = own.arguments[1], self._session.bucket
+            return call.server.pubsub.count_receivers(channel, bucket, is_sharded=name == "spublish")
         if name == "time":
             seconds, rest_ms = divmod(call.job.begun_ms, 1000)
             return [b"%d" % seconds, b"%d" % (rest_ms * 1000)]

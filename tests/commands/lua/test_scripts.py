@@ -406,6 +406,19 @@ def test_script_in_a_transaction() -> None:
     on_node(story)
 
 
+def test_a_script_counts_the_subscribers_of_its_messages() -> None:
+    """Redisson stops announcing the expired entries of a map once PUBLISH answers 0."""
+
+    async def story(send: Send, world: World) -> None:
+        for name in (b"SUBSCRIBE", b"PSUBSCRIBE", b"SSUBSCRIBE"):
+            await world.connect().call(name, b"c")
+        script = "return {redis.call('publish', ARGV[1], 1), redis.call('spublish', ARGV[1], 1)}"
+        assert await send("EVAL", script, 0, "c") == [2, 1]
+        assert await send("EVAL", script, 0, "other") == [0, 0]
+
+    on_node(story)
+
+
 def test_messages_of_a_script_are_sent_after_its_commit() -> None:
     async def story(send: Send, world: World) -> None:
         listener = world.connect()
