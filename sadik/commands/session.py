@@ -24,6 +24,9 @@ class CommandError(SadikError):
 class ClusterSide(Protocol):
     """A connection on the port for clients of Redis Cluster."""
 
+    def serves(self, slot: int) -> bool:
+        """Whether the client's map gives a slot to this node."""
+
     def redirect(self, arguments: list[bytes], positions: Sequence[int]) -> None:
         """Raise MOVED if the client should send a command to another node. Its keys are at ``positions``."""
 

@@ -14,7 +14,8 @@ from sadik.api.resp.commands.table import COMMANDS
 from sadik.commands.event_rules import COMPOSED, RULES
 from sadik.node.access.users import Account
 from sadik.node.quorums.options import DEFAULT
-from tests.api.resp_harness import SERVERS, Redis, encode_words, running_redis
+from tests.api.cluster_port import keys_at, slot_cluster
+from tests.api.resp_harness import SERVERS, Redis, decode, encode_words, running_redis
 from tests.commands.nodes import BUCKETS, OK, WAYS, Caller, Error, Nodes, parse, serving
 from tests.commands.walk import FORMS, Command, Walk, forms_in
 from tests.node.cluster import run
@@ -270,5 +271,27 @@ def test_nothing_is_switched_on_beside_an_earlier_version(monkeypatch: pytest.Mo
             await nodes.pass_s(1)
             assert await call("CONFIG", "SET", SETTING, "Ex") == OK
             assert not nodes.node("n1").coordinator.events.classes
+
+    run(story())
+
+
+@pytest.mark.parametrize("portless", [(), ("n3",)])
+def test_a_cluster_client_that_subscribes_at_each_master_hears_an_event_once(portless: tuple[str]) -> None:
+    async def story() -> None:
+        async with slot_cluster(3, portless=portless) as one:
+            writer, ordinary = one.connect("n1"), one.connect("n2")
+            masters = {name: one.client(name) for name in one.names if name not in portless}
+            owners = await one.client("n1").owners()
+            keys = {name: next(keys_at(owners, name)) for name in masters}
+            await writer.call(b"CONFIG", b"SET", SETTING.encode(), b"E$")
+            for client in (ordinary, *masters.values()):
+                await client.call(b"SUBSCRIBE", b"__keyevent@0__:set")
+            for key in keys.values():
+                await writer.call(b"SET", key, b"1")
+            await writer.call(b"PUBLISH", b"__keyevent@0__:set", b"no event")
+            await one.pass_s(0.1)
+            for name, client in masters.items():
+                assert [decode(reply)[2] for reply in client.replies()[1:]] == [keys[name], b"no event"]
+            assert [decode(reply)[2] for reply in ordinary.replies()[1:]] == [*keys.values(), b"no event"]
 
     run(story())

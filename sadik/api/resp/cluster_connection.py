@@ -105,6 +105,10 @@ class ClusterConnection(RespConnection):
         """The present map of the session's bucket."""
         return self.port.map_of(self.session.bucket, self._host)
 
+    def serves(self, slot: int) -> bool:
+        """Whether the client's map gives a slot to this node."""
+        return bool(self.slot_map().own_slots[slot])
+
     def redirect(self, arguments: list[bytes], positions: Sequence[int]) -> None:
         """Raise MOVED for a command on a marked slot. A mark ends when its slot gets another master."""
         if not (self._marks and positions):

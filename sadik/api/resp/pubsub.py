@@ -17,6 +17,9 @@ Only the confirmation waits for the other nodes (``pipelines.py``).
 
 Sharded channels go the same way, so a subscriber may be at any node. They have names of their own, which no
 pattern matches.
+
+A client of Redis Cluster subscribes to keyspace events at each master, so it gets only those of the master's
+slots.
 """
 
 from __future__ import annotations
@@ -26,7 +29,9 @@ import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from operator import call
-from typing import Final
+from typing import Annotated, Final
+
+import msgspec
 
 from sadik.commands.glob import matcher
 from sadik.commands.replies import push
@@ -36,6 +41,7 @@ from sadik.comms.peers import Peers
 from sadik.comms.transport import Frame, Identity
 from sadik.errors import InvalidRequest, ProtocolError, SadikError
 from sadik.ids import NodeId, node_of
+from sadik.kernels import digest
 from sadik.node.access.rights import Right
 
 log = logging.getLogger("sadik.resp")
@@ -45,12 +51,17 @@ _LISTEN_MS: Final = 1000
 
 
 class PublishedMessage(Packed, frozen=True):
-    """PUBLISH: a message for the subscribers of the receiving node, and the bucket that it was sent from."""
+    """PUBLISH: a message for the subscribers of the receiving node, and the bucket that it was sent from.
+
+    Attributes:
+        slot: The slot of the key, if the message is a keyspace event.
+    """
 
     channel: bytes
     message: bytes
     bucket: bytes = b""
     is_sharded: bool = False
+    slot: Annotated[int, msgspec.Meta(ge=0, lt=digest.SLOTS)] | None = None
 
 
 class ListenRequest(Packed, frozen=True):
@@ -204,23 +215,31 @@ class PubSub:
         self, channel: bytes, message: bytes, bucket: bytes, session_id: int = 0, *, is_sharded: bool = False
     ) -> int:
         """Deliver a message here, and send it to other nodes. Returns the number of local receivers."""
-        published = PublishedMessage(channel, message, bucket, is_sharded)
+        return self._publish(PublishedMessage(channel, message, bucket, is_sharded), session_id)
+
+    def publish_event(self, channel: bytes, message: bytes, bucket: bytes, key: bytes) -> None:
+        """Publish a keyspace event of a key."""
+        self._publish(PublishedMessage(channel, message, bucket, slot=digest.key_slot(key)), 0)
+
+    def _publish(self, published: PublishedMessage, session_id: int) -> int:
         if self.listening and self._peers is not None:
             payload = encode(published)
-            for node in self.listening & self._taking_sharded if is_sharded else self.listening:
+            for node in self.listening & self._taking_sharded if published.is_sharded else self.listening:
                 # A message for a node that cannot take it is lost, as on a broken link.
                 self._peers.send(node, Kind.PUBLISH, self._peers.next_request(), (payload,))
         if not (self._wanted_nodes() or session_id in self.publishers):
             return self._deliver(published)
         self.publishers[session_id] = self.publishers.get(session_id, 0) + 1
         self.after_input(partial(self._deliver_own, published, session_id))
-        return self.count_receivers(channel, bucket, is_sharded=is_sharded)
+        return self._count(published)
 
     def count_receivers(self, channel: bytes, bucket: bytes, *, is_sharded: bool) -> int:
         """The number of subscriptions at this node that would get a message."""
-        published = PublishedMessage(channel, b"", bucket, is_sharded)
+        return self._count(PublishedMessage(channel, b"", bucket, is_sharded))
+
+    def _count(self, published: PublishedMessage) -> int:
         return sum(
-            self._may_receive(session, bucket)
+            self._may_receive(session, published)
             for _, sessions in self._audiences(published)
             for session in sessions
         )
@@ -235,7 +254,7 @@ class PubSub:
             before_message()
         receivers = 0
         for head, sessions in self._audiences(published):
-            receivers += self._push(sessions, (*head, published.channel, published.message), published.bucket)
+            receivers += self._push(sessions, (*head, published.channel, published.message), published)
         return receivers
 
     def _audiences(
@@ -252,14 +271,17 @@ class PubSub:
             if self._matchers[pattern](channel):
                 yield (b"pmessage", pattern), sessions.values()
 
-    def _may_receive(self, session: Session, bucket: bytes) -> bool:
+    def _may_receive(self, session: Session, published: PublishedMessage) -> bool:
+        bucket, slot = published.bucket, published.slot
+        if slot is not None and session.cluster is not None and not session.cluster.serves(slot):
+            return False
         return not self._connections[session.id].closing and session.user.may(Right.READ, bucket)
 
-    def _push(self, sessions: Iterable[Session], words: Sequence[bytes], bucket: bytes) -> int:
+    def _push(self, sessions: Iterable[Session], words: Sequence[bytes], published: PublishedMessage) -> int:
         encoded: dict[int, bytes] = {}
         receivers = 0
         for session in sessions:
-            if not self._may_receive(session, bucket):
+            if not self._may_receive(session, published):
                 continue
             protocol = session.protocol
             if protocol not in encoded:

@@ -61,13 +61,13 @@ class KeyEvents:
         classes: The letters of the events that are switched on.
         of_commands: Some of these events come from commands.
         of_plain_writes: Some come from fast-path writes. Kernels make no events, so handlers must run these.
-        publish: Takes a channel, a message, and the bucket that a subscriber must have the right to read.
+        publish: Takes a channel, a message, and the bucket and key of the event.
     """
 
     def __init__(
         self, settings: ClusterSettings, vnodes: Vnodes, routing: Routing, view: Callable[[], View]
     ) -> None:
-        self.publish: Callable[[bytes, bytes, bytes], object] = lambda channel, message, bucket: None
+        self.publish: Callable[[bytes, bytes, bytes, bytes], None] = lambda *event: None
         self._settings, self._vnodes, self._routing, self._view = settings, vnodes, routing, view
         self._started_ms = vnodes.clock.wall_ms()
         # Repair may bring an expired record back from a replica that has not removed it yet.
@@ -88,9 +88,9 @@ class KeyEvents:
         if _CLASS_OF.get(event) not in self.classes or bucket.startswith(SPARE_PREFIX):
             return
         if "K" in self.classes:
-            self.publish(b"__keyspace@%b__:%b" % (bucket, key), event.encode(), bucket)
+            self.publish(b"__keyspace@%b__:%b" % (bucket, key), event.encode(), bucket, key)
         if "E" in self.classes:
-            self.publish(b"__keyevent@%b__:%b" % (bucket, event.encode()), key, bucket)
+            self.publish(b"__keyevent@%b__:%b" % (bucket, event.encode()), key, bucket, key)
 
     def _before_end(self, entry: Entry, following: bytes) -> Callable[[], None] | None:
         """The announcement for a record that a write replaces or removes (``feed.EndListener``)."""
