@@ -295,3 +295,21 @@ def test_a_cluster_client_that_subscribes_at_each_master_hears_an_event_once(por
             assert [decode(reply)[2] for reply in ordinary.replies()[1:]] == [*keys.values(), b"no event"]
 
     run(story())
+
+
+def test_a_value_that_hides_a_sibling_expires_and_invalidates() -> None:
+    async def story() -> None:
+        async with serving(3, "plain") as nodes:
+            listener, cache = await subscriber(nodes, "Ex"), nodes.caller("n1")
+            await nodes.caller("n2")("SADIK.PUT", "k", "", "older")
+            await cache("SADIK.PUT", "k", "", "newer", "TTL_MS", 200)
+            await cache.run("alone", [["HELLO", 3], ["CLIENT", "TRACKING", "ON"]])
+            assert await cache("GET", "k") == "newer"
+            assert await cache.drain() == []
+            assert await cache.drain(2.5) == [["invalidate", ["k"]]]
+            assert await heard(listener) == ["expired k"]
+            assert await cache("GET", "k") is None
+            await nodes.caller("n2")("SET", "k", "again")
+            assert await heard(listener) == []
+
+    run(story())

@@ -139,6 +139,11 @@ class ChangeFeed:
         for end in self._ends:
             end()
 
+    def tell_expired(self, digest: bytes) -> None:
+        """Report a record that has expired, but stays in the store as it is."""
+        self.prepare(None, [digest])
+        self.tell(None)
+
     def _tell_key(self, digest: bytes, name: bytes, stored: bytes) -> None:
         for listener in self._of_keys.get(token_of(digest), ()):
             listener(digest, name, stored)

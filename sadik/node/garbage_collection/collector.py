@@ -114,6 +114,11 @@ def _has_expired(stored: bytes, now_ms: int) -> bool:
     return 0 <= versions.next_expiry(stored, -1) <= now_ms and not versions.is_dead(stored)
 
 
+def _expiry_of(entry: Entry, bucket: Bucket) -> int:
+    """The time from which reads no longer see a key or field; -1 for never."""
+    return typed.look(entry.value or b"", bucket.floor, 0, bool(entry.space & ELEMENTS)).expires_at_ms
+
+
 class _ParentKey(NamedTuple):
     """The key of the elements that the collector is examining.
 
@@ -271,6 +276,8 @@ class Collector:
                     left = self._prune_set(bucket, entry.name, entry.value, *decoded, now_ms)
                     if left != entry.value:
                         changed.append((entry, left))
+                    elif self._vnodes.changes.has_listeners and 0 <= _expiry_of(entry, bucket) <= now_ms:
+                        self._vnodes.changes.tell_expired(entry.digest)
                 waiting.append(entry)
             self._to_owners(exact, now_ms)
             self._write(changed, now_ms)
