@@ -313,3 +313,15 @@ def test_a_value_that_hides_a_sibling_expires_and_invalidates() -> None:
             assert await heard(listener) == []
 
     run(story())
+
+
+def test_the_next_owner_announces_keys_that_expire_while_their_owner_is_silent() -> None:
+    async def story() -> None:
+        async with serving(3, "exact") as nodes:
+            listener = await subscriber(nodes, "Ex")
+            await nodes.caller("n1").pipeline([["SET", key, 1, "PX", 100] for key in range(20)])
+            await nodes.pass_s(0.6)
+            await nodes.cut_off("n2")
+            assert Counter(await heard(listener, 6)) == {f"expired {key}": 1 for key in range(20)}
+
+    run(story())

@@ -264,6 +264,7 @@ class Collector:
                     self._hidden.add(entry, bucket, first_ms)
                 if bucket.is_exact:
                     exact.append(entry)
+                    self._check_again(entry, bucket, now_ms)
                 elif 0 < gone_at_ms <= now_ms and not bucket.properties.lww:
                     changed.append((entry, b""))
                     continue
@@ -286,6 +287,15 @@ class Collector:
             raise
         self._schedule_expiry(waiting, now_ms)
         return True
+
+    def _check_again(self, entry: Entry, bucket: Bucket, now_ms: int) -> None:
+        """Give an expired record of an exact bucket another deadline, because its owner may be lost.
+
+        The pauses double, so a node that is cut off does not read all of its expired records each second.
+        """
+        if 0 <= (expiry_ms := _expiry_of(entry, bucket)) <= now_ms:
+            due_ms = now_ms + max(GRACE_MS, now_ms - expiry_ms)
+            self._vnodes.deadlines.add(1, entry.digest, array("q", [due_ms]))
 
     def _split_off_exact(self, entries: Iterable[Entry], now_ms: int) -> list[Entry]:
         """Pass the entries of exact buckets to their owners, and return those of plain buckets."""
