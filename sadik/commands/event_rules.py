@@ -127,8 +127,13 @@ def _deleted(effect: CommandEffect) -> list[KeyEvent]:
 def _set(effect: CommandEffect) -> Iterator[KeyEvent]:
     for key in effect.changed:
         yield key, "set"
-        if not _EXPIRIES.isdisjoint(map(option_word, effect.words[3:])):
-            yield key, "expire"
+        options = map(option_word, effect.words[3:])
+        for word in options:
+            if word in _EXPIRIES:
+                yield key, "expire"
+                break
+            if word in (b"IFEQ", b"IFNE"):
+                next(options, None)
 
 
 def _expiry(effect: CommandEffect) -> Iterator[KeyEvent]:

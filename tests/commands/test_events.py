@@ -325,3 +325,27 @@ def test_the_next_owner_announces_keys_that_expire_while_their_owner_is_silent()
             assert Counter(await heard(listener, 6)) == {f"expired {key}": 1 for key in range(20)}
 
     run(story())
+
+
+@pytest.mark.parametrize("bucket", BUCKETS)
+def test_a_hash_that_has_ended_with_its_fields_does_not_expire(bucket: str) -> None:
+    async def story() -> None:
+        async with serving(1, bucket) as nodes:
+            listener, caller = await subscriber(nodes, "Egx"), nodes.caller("n1")
+            for key, field_ms in (("ended", 100), ("lasting", 90_000)):
+                await caller("HSETEX", key, "PX", field_ms, "FIELDS", 1, "a", 1)
+                await caller("PEXPIRE", key, 3000)
+            await heard(listener)
+            assert await heard(listener, 6) == ["del ended", "expired lasting"]
+
+    run(story())
+
+
+def test_the_operand_of_a_condition_is_no_expiry() -> None:
+    async def story() -> None:
+        async with serving(1, "plain") as nodes:
+            listener, caller = await subscriber(nodes, "Eg"), nodes.caller("n1")
+            await caller.pipeline([["SET", "a", 1, "IFNE", "ex"], ["SET", "b", 1, "IFNE", "ifeq", "EX", 9]])
+            assert await heard(listener) == ["expire b"]
+
+    run(story())

@@ -110,6 +110,10 @@ class KeyEvents:
         before = typed.look(stored, bucket.floor, 0)
         if not _has_value(before) or not self._is_news(bucket, stored, following, before.expires_at_ms):
             return None
+        may_have_ended = before.kind == typed.HASH and typed.may_lapse(stored)
+        if may_have_ended and not self._stores_fields(bucket, entry.digest, before.bottom):
+            # The expiry of its last field has given ``del``.
+            return None
         return partial(self._announce_once, bucket.name, key, "expired", before.expires_at_ms)
 
     def _before_end_of_field(
