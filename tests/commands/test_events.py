@@ -19,6 +19,7 @@ from tests.api.resp_harness import SERVERS, Redis, decode, encode_words, running
 from tests.commands.nodes import BUCKETS, OK, WAYS, Caller, Error, Nodes, parse, serving
 from tests.commands.walk import FORMS, Command, Walk, forms_in
 from tests.node.cluster import run
+from tests.node.processes.stories import arrange
 
 SETTING = "notify-keyspace-events"
 EDGES = """
@@ -275,8 +276,8 @@ def test_nothing_is_switched_on_beside_an_earlier_version(monkeypatch: pytest.Mo
     run(story())
 
 
-@pytest.mark.parametrize("portless", [(), ("n3",)])
-def test_a_cluster_client_that_subscribes_at_each_master_hears_an_event_once(portless: tuple[str]) -> None:
+@pytest.mark.parametrize("portless", [[], ["n3"]])
+def test_a_cluster_client_that_subscribes_at_each_master_hears_an_event_once(portless: list[str]) -> None:
     async def story() -> None:
         async with slot_cluster(3, portless=portless) as one:
             writer, ordinary = one.connect("n1"), one.connect("n2")
@@ -347,5 +348,19 @@ def test_the_operand_of_a_condition_is_no_expiry() -> None:
             listener, caller = await subscriber(nodes, "Eg"), nodes.caller("n1")
             await caller.pipeline([["SET", "a", 1, "IFNE", "ex"], ["SET", "b", 1, "IFNE", "ifeq", "EX", 9]])
             assert await heard(listener) == ["expire b"]
+
+    run(story())
+
+
+def test_the_processes_of_a_node_that_is_cut_off_announce_no_old_expiry() -> None:
+    async def story() -> None:
+        async with serving(3, "plain") as nodes:
+            await arrange(nodes, n3=2)
+            listener, caller = await subscriber(nodes, "Ex"), nodes.caller("n1")
+            await caller.pipeline([["SET", key, 1, "EX", 4] for key in range(20)])
+            await nodes.pass_s(0.01)
+            await asyncio.gather(*(nodes.isolate(name, "n1", "n2") for name in nodes.names[2:]))
+            assert await caller.pipeline([["PERSIST", key] for key in range(20)]) == [1] * 20
+            assert await heard(listener, 5) == []
 
     run(story())

@@ -9,9 +9,10 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Callable
 from functools import partial
+from itertools import compress
 from typing import Final
 
-from sadik.ids import stamp_at
+from sadik.ids import node_of, stamp_at
 from sadik.kernels import digest, typed, versions
 from sadik.members.view import View
 from sadik.node.buckets.registry import SPARE_PREFIX, Bucket
@@ -163,7 +164,8 @@ class KeyEvents:
     def _coordinates(self, bucket: Bucket, key: bytes) -> bool:
         """Whether this node announces the end of a key. A node that is cut off may have an old expiry."""
         view = self._view()
-        has_majority = 2 * sum(view.up) >= view.targets(bucket.properties.n, bucket.name).n
+        live_nodes = set(map(node_of, compress(view.nodes, view.up)))
+        has_majority = 2 * len(live_nodes) >= view.targets(bucket.properties.n, bucket.name).n
         return has_majority and self._routing.route(bucket.name, key, single=True) is None
 
     def _announce_once(self, bucket: bytes, key: bytes, event: str, expiry_ms: int) -> None:
