@@ -266,7 +266,11 @@ _VALKEY_READERS: Final[dict[int, ValueReader]] = {
 
 def reader_of(source: RdbSource, kind: int, version: int) -> ValueReader:
     """The reader for the type that has just been read. A type keeps its meaning in later versions."""
-    reader = (_VALKEY_READERS if version >= format.VALKEY_9 else _REDIS_READERS).get(kind)
+    # RedisShake gives each payload version 6. Redis has used the number of Valkey's type only in version 12.
+    is_valkey = version >= format.VALKEY_9 or (
+        kind == format.VALKEY_EXPIRING_HASH and version < format.REDIS_7_4
+    )
+    reader = (_VALKEY_READERS if is_valkey else _REDIS_READERS).get(kind)
     if reader is not None:
         return reader
     reason = f"the type {kind} is unknown"
