@@ -19,7 +19,9 @@ class RdbError(SadikError):
 
 
 class UnreadableRdbError(RdbError):
-    """The input cannot be read beyond ``offset``."""
+    """The input cannot be read beyond ``offset``. ``place`` is the database and the key there, if any."""
+
+    place: tuple[int, bytes] | None = None
 
     def __init__(self, reason: str, offset: int) -> None:
         super().__init__(f"at offset {offset}: {reason}")

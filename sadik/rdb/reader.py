@@ -66,7 +66,11 @@ class RdbReader:
             source.room = source.bytes_max
             if kind < format.KEY_METADATA:
                 read, key = reader_of(source, kind, self.version), source.string()
-                value = source.string() if kind == format.STRING else finished(read(source))
+                try:
+                    value = source.string() if kind == format.STRING else finished(read(source))
+                except UnreadableRdbError as error:
+                    error.place = db, key
+                    raise
                 # Redis drops an empty collection, too.
                 if value is not None and (kind == format.STRING or not is_empty(value)):
                     yield RdbKey(db, key, value, expires_at_ms)

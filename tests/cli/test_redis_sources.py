@@ -54,6 +54,7 @@ def test_progress_is_shown_without_a_terminal(imported, monkeypatch):
     ("data", "reason"),
     [
         (FILE[:-12], "at offset"),
+        (FILE[:-12], "in key b of database 3"),
         (FILE.replace(b"second", b"sec0nd"), "checksum"),
         (gzip.compress(FILE, mtime=0)[:-3], "gzip, and damaged"),
         (b"*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n", "append-only file"),

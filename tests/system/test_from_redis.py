@@ -23,7 +23,7 @@ pytestmark = pytest.mark.deep
 
 @pytest.fixture(scope="module")
 def nodes():
-    with Cluster(3, options=["--value-bytes-max", "1MiB"]) as cluster:
+    with Cluster(3, options=["--value-bytes-max", "1MiB", "--collections-bytes-max", "4MiB"]) as cluster:
         yield cluster
 
 
@@ -126,6 +126,13 @@ def test_all_that_is_left_out_is_named(sadik, inside, tmp_path, by_scan):
     for words in ("library tools", "a key has 70000", r"long\x1b", "halfway", "wide", "--database 20"):
         assert words in ran.err
     assert sorted(map(int, inside("KEYS", "*"))) == [*range(0, 100, 2)]
+
+
+def test_an_export_names_the_collection_that_is_too_large(sadik, inside, tmp_path):
+    for field in range(6):
+        inside("HSET", "huge\x1b", field, bytes(1_000_000))
+    ran = sadik("export", 0, "-o", tmp_path / "dump.rdb")
+    assert (ran.code, "key huge%1B: " in ran.err, "--collections-bytes-max" in ran.err) == (1, True, True)
 
 
 def test_a_redis_cluster_is_read_whole(sadik, inside, tmp_path):

@@ -25,6 +25,7 @@ from sadik.api.http.line_format import (
     score_of,
     strings_in,
 )
+from sadik.api.http.paths import escape
 from sadik.api.http.problems import ProblemError, from_error
 from sadik.api.http.typed_routes import CommandRunner, run_or_raise
 from sadik.client.answers import failure_of
@@ -134,7 +135,7 @@ class Lines:
                 if size >= PAGE_BYTES and (place := self._cursor_of(record)) > cursor:
                     return b"".join(lines), place
                 if record.kind:
-                    found = [line async for line in self._elements(record, scanned.get(record.key))]
+                    found = await self._collection_lines(record, scanned.get(record.key))
                 else:
                     values = record.siblings()
                     found = [_line(record, partial(_values, values))] if values else []
@@ -179,6 +180,12 @@ class Lines:
         except SadikError:
             return False
         return True
+
+    async def _collection_lines(self, record: Record, page: _ScannedPage | None) -> list[bytes]:
+        try:
+            return [line async for line in self._elements(record, page)]
+        except LimitReached as error:
+            raise LimitReached(f"key {escape(record.key[:200])}: {error}") from error
 
     async def _elements(self, record: Record, page: _ScannedPage | None) -> AsyncIterator[bytes]:
         """Lines of a collection, whose first page may have been read."""

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from tempfile import TemporaryFile, gettempdir
 from typing import IO, Final
 
+from sadik.cli.tables import preview
 from sadik.errors import InvalidRequest
 from sadik.kernels import rdb as kernel
 from sadik.rdb import RdbKey, RdbReader, RdbSkipped, UnreadableRdbError
@@ -59,7 +60,8 @@ class RdbSnapshot:
                 if isinstance(found, RdbKey) or reader.offset != self._size:
                     yield found
         except UnreadableRdbError as error:
-            raise InvalidRequest(f"the RDB file cannot be read {error}") from None
+            place = f", in key {preview(error.place[1])} of database {error.place[0]}" if error.place else ""
+            raise InvalidRequest(f"the RDB file cannot be read {error}{place}") from None
 
     def _has_right_checksum(self, file: IO[bytes]) -> bool:
         """Whether the file's CRC is right. Data that is followed by its own CRC has the CRC 0."""
