@@ -20,7 +20,7 @@ from sadik.errors import InvalidRequest
 _START_BYTES: Final = 512
 _GZIP: Final = b"\x1f\x8b"
 _GZIP_LAYERS_MAX: Final = 4
-_SNAPSHOT_ADVICE: Final = "import the running Redis, or the file that `redis-cli --rdb dump.rdb` writes"
+_AOF_ADVICE: Final = "start a Redis on all files of the AOF, and import that Redis"
 _ARCHIVE_FORMATS: Final = {
     rb"PK\x03\x04": "zip",
     rb"BZh": "bzip2",
@@ -35,10 +35,10 @@ _REFUSED: Final = {
         for mark, program in _ARCHIVE_FORMATS.items()
     },
     rb"(#TS:\d+\r\n)?\*\d+\r?\n\$": "this is an append-only file (AOF), or other commands in the Redis "
-    f"protocol: send it with `redis-cli --pipe`, or {_SNAPSHOT_ADVICE}",
-    rb"file .* seq \d+ type [bhi]": f"this is the manifest of an append-only file (AOF): {_SNAPSHOT_ADVICE}",
+    f"protocol: {_AOF_ADVICE}; send other commands with `redis-cli --pipe`",
+    rb"file .* seq \d+ type [bhi]": f"this is the manifest of an append-only file (AOF): {_AOF_ADVICE}",
     rb"(REDIS|VALKEY)\d.*\xfa(\x08aof-base|\x0caof-preamble)\xc0\x01": "this begins an append-only file "
-    f"(AOF), whose later writes an import would miss: {_SNAPSHOT_ADVICE}",
+    f"(AOF), whose later writes an import would miss: {_AOF_ADVICE}",
 }
 """The file formats that an import refuses, by their first bytes, with the reason."""
 

@@ -70,6 +70,7 @@ def test_all_parts_of_an_append_only_file_are_refused(imported, tmp_path):
         call("SET", "a", 1)
     parts = [imported(path.read_bytes()) for path in (tmp_path / "appendonlydir").iterdir()]
     assert [(ran.code, "(AOF)" in ran.err) for ran in parts] == [(1, True)] * 3
+    assert all("start a Redis" in ran.err for ran in parts)
 
 
 def test_a_busy_node_is_asked_again_and_a_full_one_is_not(scripted, imported):
