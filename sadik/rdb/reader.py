@@ -98,8 +98,7 @@ class RdbReader:
         source = self._source
         match opcode:
             case format.AUXILIARY:
-                name, _value = source.string(), source.string()
-                return "a script of the script cache" if name == b"lua" else None
+                _name, _value = source.string(), source.string()
             case format.FUNCTIONS:
                 library = _LIBRARY.match(source.string())
                 return f"the function library {library[1].decode()}" if library else "a function library"

@@ -157,3 +157,14 @@ def test_an_export_unites_the_siblings_of_a_hyperloglog(scripted, sadik, tmp_pat
     assert "left out" not in sadik("export", "0", "-o", str(tmp_path / "dump.rdb")).err
     with server("redis-7.0", tmp_path) as call:
         assert call("PFCOUNT", "seen") == 3
+
+
+def test_a_scan_sends_no_command_that_the_doctor_reports_as_missing(sadik, imported, tmp_path):
+    with server("redis-7.0", tmp_path) as call:
+        url = f"redis://127.0.0.1:{call('CONFIG', 'GET', 'port')[1].decode()}"
+        call("SET", "a", 1)
+        assert [sadik("import", url).code, sadik("doctor", "--redis", url).code] == [0, 0]
+
+
+def test_cached_scripts_of_redis_6_are_no_loss(imported):
+    assert imported(FILE[:9] + b"\xfa\x03lua\x08return 1" + FILE[9:-8] + bytes(8)).code == 0

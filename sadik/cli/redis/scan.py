@@ -100,8 +100,11 @@ def _read(
 
 
 def _functions(redis: RedisSource) -> Iterator[RdbSkipped]:
+    # The doctor would count FUNCTION LIST as a command of an application.
+    if (count := redis.facts().get("number_of_libraries")) == "0":
+        return
     libraries: Any = redis.reply_to(b"FUNCTION", b"LIST")
     if isinstance(libraries, list):
         yield from (RdbSkipped(f"the function library {preview(library[1])}") for library in libraries)
-    elif redis.facts().get("number_of_libraries", "0") != "0":
+    elif count is not None:
         yield RdbSkipped("the function libraries")
