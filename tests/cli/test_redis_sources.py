@@ -54,6 +54,7 @@ def test_progress_is_shown_without_a_terminal(imported, monkeypatch):
     ("data", "reason"),
     [
         (FILE[:-12], "at offset"),
+        (FILE[:-12], "in key b of database 3"),
         (FILE.replace(b"second", b"sec0nd"), "checksum"),
         (gzip.compress(FILE, mtime=0)[:-3], "gzip, and damaged"),
         (b"*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n", "append-only file"),
@@ -69,6 +70,7 @@ def test_all_parts_of_an_append_only_file_are_refused(imported, tmp_path):
         call("SET", "a", 1)
     parts = [imported(path.read_bytes()) for path in (tmp_path / "appendonlydir").iterdir()]
     assert [(ran.code, "(AOF)" in ran.err) for ran in parts] == [(1, True)] * 3
+    assert all("start a Redis" in ran.err for ran in parts)
 
 
 def test_a_busy_node_is_asked_again_and_a_full_one_is_not(scripted, imported):
@@ -155,3 +157,14 @@ def test_an_export_unites_the_siblings_of_a_hyperloglog(scripted, sadik, tmp_pat
     assert "left out" not in sadik("export", "0", "-o", str(tmp_path / "dump.rdb")).err
     with server("redis-7.0", tmp_path) as call:
         assert call("PFCOUNT", "seen") == 3
+
+
+def test_a_scan_sends_no_command_that_the_doctor_reports_as_missing(sadik, imported, tmp_path):
+    with server("redis-7.0", tmp_path) as call:
+        url = f"redis://127.0.0.1:{call('CONFIG', 'GET', 'port')[1].decode()}"
+        call("SET", "a", 1)
+        assert [sadik("import", url).code, sadik("doctor", "--redis", url).code] == [0, 0]
+
+
+def test_cached_scripts_of_redis_6_are_no_loss(imported):
+    assert imported(FILE[:9] + b"\xfa\x03lua\x08return 1" + FILE[9:-8] + bytes(8)).code == 0
