@@ -364,3 +364,26 @@ def test_the_processes_of_a_node_that_is_cut_off_announce_no_old_expiry() -> Non
             assert await heard(listener, 5) == []
 
     run(story())
+
+
+@pytest.mark.parametrize(
+    ("write", "prolong", "event"),
+    [
+        (["SET {} 1 EX 20"], "EXPIRE {} 900", "expired"),
+        (["HSET {} a 1", "EXPIRE {} 20"], "PERSIST {}", "expired"),
+        (["HSET {} a 1 b 2", "HEXPIRE {} 20 FIELDS 1 a"], "HEXPIRE {} 900 FIELDS 1 a", "hexpired"),
+    ],
+)
+def test_a_node_that_has_missed_a_later_expiry_does_not_announce_the_old_one(write, prolong, event) -> None:
+    async def story() -> None:
+        async with serving(3, "plain") as nodes:
+            listener, caller = await subscriber(nodes, "Exh"), nodes.caller("n1")
+            await caller.pipeline([words.format(key).split() for key in range(40) for words in write])
+            await nodes.pass_s(0.01)
+            await nodes.cut_off("n2")
+            await caller.pipeline([prolong.format(key).split() for key in range(20)])
+            await nodes.heal_behind("n2")
+            await heard(listener)
+            assert Counter(await heard(listener, 23)) == {f"{event} {key}": 1 for key in range(20, 40)}
+
+    run(story())

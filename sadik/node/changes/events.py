@@ -16,6 +16,7 @@ from sadik.ids import node_of, stamp_at
 from sadik.kernels import digest, typed, versions
 from sadik.members.view import View
 from sadik.node.buckets.registry import SPARE_PREFIX, Bucket
+from sadik.node.changes.expiry_checks import ExpiredRecord, ExpiryChecks, has_value
 from sadik.node.cluster_settings import ClusterSettings
 from sadik.node.coordinator.routing import Routing
 from sadik.node.data.items import digest_in_bucket, key_bytes
@@ -66,10 +67,16 @@ class KeyEvents:
     """
 
     def __init__(
-        self, settings: ClusterSettings, vnodes: Vnodes, routing: Routing, view: Callable[[], View]
+        self,
+        settings: ClusterSettings,
+        vnodes: Vnodes,
+        routing: Routing,
+        view: Callable[[], View],
+        checks: ExpiryChecks,
     ) -> None:
         self.publish: Callable[[bytes, bytes, bytes, bytes], None] = lambda *event: None
         self._settings, self._vnodes, self._routing, self._view = settings, vnodes, routing, view
+        self._checks = checks
         self._started_ms = vnodes.clock.wall_ms()
         # Repair may bring an expired record back from a replica that has not removed it yet.
         self._announced: OrderedDict[tuple[bytes, str, int], None] = OrderedDict()
@@ -105,17 +112,18 @@ class KeyEvents:
             return None
         if own < len(entry.name):
             return self._before_end_of_field(bucket, key, entry, following)
-        if _has_value(typed.look(stored, bucket.floor, now_ms)):
-            is_gone = is_evicting and not _has_value(typed.look(following, bucket.floor, now_ms))
+        if has_value(typed.look(stored, bucket.floor, now_ms)):
+            is_gone = is_evicting and not has_value(typed.look(following, bucket.floor, now_ms))
             return partial(self.announce, bucket.name, key, "evicted") if is_gone else None
         before = typed.look(stored, bucket.floor, 0)
-        if not _has_value(before) or not self._is_news(bucket, stored, following, before.expires_at_ms):
+        if not has_value(before) or not self._is_news(bucket, stored, following, before.expires_at_ms):
             return None
         may_have_ended = before.kind == typed.HASH and typed.may_lapse(stored)
         if may_have_ended and not self._stores_fields(bucket, entry.digest, before.bottom):
             # The expiry of its last field has given ``del``.
             return None
-        return partial(self._announce_once, bucket.name, key, "expired", before.expires_at_ms)
+        announce = partial(self._announce_once, bucket.name, key, "expired", before.expires_at_ms)
+        return partial(self._on_expiry, bucket, ExpiredRecord(key, None, announce), stored, following)
 
     def _before_end_of_field(
         self, bucket: Bucket, key: bytes, entry: Entry, following: bytes
@@ -127,21 +135,35 @@ class KeyEvents:
         )
         owner = typed.look(self._vnodes.sets([place])[0] or b"", bucket.floor, now_ms)
         before, now = (typed.look(stored, owner.bottom, at_ms, True) for at_ms in (0, now_ms))
-        if owner.kind != typed.HASH or _has_value(now) or not _has_value(before):
+        if owner.kind != typed.HASH or has_value(now) or not has_value(before):
             return None
 
-        def announce() -> None:
+        def announce(is_empty: bool) -> None:
+            self._announce_once(bucket.name, key, "hexpired", before.expires_at_ms)
+            if is_empty and not self._stores_fields(bucket, place, owner.bottom):
+                self._announce_once(bucket.name, key, "del", before.expires_at_ms)
+
+        def after_write() -> None:
             # One write may end several fields. Only the last one is announced, so that ``del`` comes once.
             if self._last_fields.get(place) == entry.digest:
                 del self._last_fields[place]
-                self._announce_once(bucket.name, key, "hexpired", before.expires_at_ms)
-                if not self._stores_fields(bucket, place, owner.bottom):
-                    self._announce_once(bucket.name, key, "del", before.expires_at_ms)
+                field = entry.name[key_bytes(entry.name) + 1 :]
+                # Later writes may end the other fields before this one is announced.
+                then = partial(announce, not self._stores_fields(bucket, place, owner.bottom))
+                self._on_expiry(bucket, ExpiredRecord(key, field, then), stored, following)
 
         if not self._is_news(bucket, stored, following, before.expires_at_ms):
             return None
         self._last_fields[place] = entry.digest
-        return announce
+        return after_write
+
+    def _on_expiry(self, bucket: Bucket, record: ExpiredRecord, stored: bytes, following: bytes) -> None:
+        """Announce an expiry. If a new write has replaced the record, the event must come before its own."""
+        is_replaced = versions.stamp_max(following) > versions.stamp_max(stored)
+        if is_replaced or bucket.is_exact or self._view().alone:
+            record.announce()
+        else:
+            self._checks.add(bucket, record)
 
     def _stores_fields(self, bucket: Bucket, place: bytes, bottom: int) -> bool:
         """Whether a hash has a field that is live, or whose expiry is still to be announced."""
@@ -149,7 +171,7 @@ class KeyEvents:
         while after < last:
             page = engine.scan_packed(after, last, _PAGE_FIELDS, _PAGE_BYTES, (bucket.space,), dead=False)
             for one in engine.entries(bytes(page.digests)):
-                if _has_value(typed.look(one.value or b"", bottom, 0, True)):
+                if has_value(typed.look(one.value or b"", bottom, 0, True)):
                     return True
             after = page.last
         return False
@@ -176,7 +198,3 @@ class KeyEvents:
             if len(self._announced) > _ANNOUNCED_MAX:
                 self._announced.popitem(last=False)
             self.announce(bucket, key, event)
-
-
-def _has_value(view: typed.View) -> bool:
-    return bool(view.kind) or view.value is not None or view.total is not None

@@ -25,6 +25,7 @@ from sadik.members.membership import Membership
 from sadik.members.view import NOBODY, View
 from sadik.node.buckets.registry import BucketProperties
 from sadik.node.changes.events import KeyEvents
+from sadik.node.changes.expiry_checks import ExpiryChecks
 from sadik.node.changes.notices import ChangeNotices
 from sadik.node.cluster_settings import ClusterSettings
 from sadik.node.coordinator.batches import Batches
@@ -173,7 +174,6 @@ class Coordinator(CommandForwarder):
         self.peers, self.settings = peers, settings
         self.notices = ChangeNotices(node, vnodes, peers)
         self.loans.on_overdue = self.notices.report_gaps
-        self.events = KeyEvents(settings, vnodes, routing, lambda: batches.view)
         peers.serve(Kind.SETTINGS, lambda peer, payload: bytes((settings.merge(payload),)))
         self._quorum_replication = QuorumReplication(
             batches,
@@ -186,6 +186,8 @@ class Coordinator(CommandForwarder):
             self.loans,
             config.limits,
         )
+        self._expiry_checks = ExpiryChecks(self._quorum_replication, batches.deadline_ns)
+        self.events = KeyEvents(settings, vnodes, routing, lambda: batches.view, self._expiry_checks)
         self._exact_replication = ExactReplication(
             self.exact, self.exact_records, vnodes, self.loans, config.limits, instruments
         )
@@ -244,6 +246,7 @@ class Coordinator(CommandForwarder):
     def stop(self) -> None:
         self._open = False
         self._collections.stop()
+        self._expiry_checks.stop()
         self.pauses.stop()
         self.one_coordinator.stop()
         self.conversions.stop()
