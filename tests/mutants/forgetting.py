@@ -169,12 +169,7 @@ def a_proof_waits_for_no_sync() -> Iterator[None]:
         yield
 
 
-@mutant(
-    "T1",
-    caught_by=("T1", "D3"),
-    profiles=("proofs",),
-    claims=("test_an_old_copy_of_a_disk_stays_out_unless_it_is_accepted",),
-)
+@mutant("T1", claims=("test_an_old_copy_of_a_disk_stays_out_unless_it_is_accepted",))
 def an_old_copy_of_a_disk_is_let_in() -> Iterator[None]:
     """A node starts on a copy from before a forgotten delete, and exchange spreads the value."""
     with replaced(Membership, "_refuse_old_copy", lambda *arguments: None):
