@@ -13,7 +13,6 @@ from typing import Any
 import msgspec
 
 from sadik.commands.datatypes.strings import always_blind
-from sadik.commands.keyspace import expiry
 from sadik.comms.messages import Kind
 from sadik.errors import CorruptRecord, Overloaded
 from sadik.ids import stamp_at
@@ -37,7 +36,7 @@ from sadik.node.whole_buckets.listing import BucketLister
 from sadik.node.whole_buckets.requests import BucketRequests
 from sadik.storage.recovery import LogRecovery
 from sadik.storage.service import SyncService
-from tests.mutants.mutant import Shim, changed_rows, mutant, overridden, replaced
+from tests.mutants.mutant import Shim, changed_rows, mutant, overridden, replaced, wrapped_handlers
 
 
 @mutant("S1", "Q4", caught_by=("S1", "Q4", "H1"), profiles=("powercuts",), fast=True)
@@ -140,7 +139,7 @@ def del_looks_at_its_own_disk_alone() -> Iterator[None]:
 @mutant("T4", caught_by=("T4",), profiles=("clocks",))
 def pexpire_answers_and_does_nothing() -> Iterator[None]:
     """PEXPIRE answers 1, and the value stays for ever."""
-    with replaced(expiry, "change_expiry", lambda *arguments: None):
+    with wrapped_handlers("pexpire", lambda handler, call: int(call.record.exists)):
         yield
 
 

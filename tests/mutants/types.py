@@ -13,9 +13,9 @@ from sadik.kernels import typed, versions
 from sadik.node.coordinator import merged_reads, read_repair, routing
 from sadik.node.data.items import Item, key_bytes
 from sadik.node.data.vnode import Vnodes
-from sadik.node.garbage_collection import collector, pruning
+from sadik.node.garbage_collection import collector
 from sadik.node.repair.hint_replay import HintReplay
-from tests.mutants.mutant import Shim, mutant, replaced
+from tests.mutants.mutant import mutant, replaced
 
 
 @mutant("E1", caught_by=("E1",), profiles=("types",))
@@ -94,16 +94,17 @@ def an_index_in_memory_misses_the_writes_of_others() -> Iterator[None]:
         yield
 
 
-@mutant("E2", caught_by=("E1", "E2", "C1"), profiles=("types",))
+@mutant("E2", caught_by=("E1", "E2", "C1"), profiles=("ages",))
 def a_delete_keeps_no_floor() -> Iterator[None]:
     """The tombstone of a collection is removed as soon as this node has none of its elements. A node that has
     missed the delete still has the elements, and brings them back."""
+    collect = collector.collect
 
     def eager(*arguments: Any, **named: Any) -> bytes:
         named["tombstone_horizon"] = named["entry_horizon"] = (1 << 63) - 1
-        return pruning.prune_key(*arguments, **named)
+        return collect(*arguments, **named)
 
-    with replaced(collector, "pruning", Shim(pruning, prune_key=eager)):
+    with replaced(collector, "collect", eager):
         yield
 
 
