@@ -14,6 +14,7 @@ from sadik.backup.merging import Merged, hinted_packets
 from sadik.backup.verification import verify
 from sadik.env.clock import SystemClock
 from sadik.env.files import SystemFiles
+from sadik.errors import CorruptRecord
 from sadik.ids import NodeId
 from sadik.kernels import digest, packets, versions
 from sadik.node.buckets.registry import BucketProperties, BucketRegistry
@@ -64,9 +65,9 @@ def disks_with(**conditions: int) -> tuple[list[SimFiles], int]:
     return run(story())
 
 
-def spoil(disk: SimFiles, text: bytes, before: int = 0) -> None:
-    """Overwrite the last place of a text in the log, and some bytes before it."""
-    name = min(name for name in disk.names(f"{DIRECTORY}/log") if name.endswith(".segment"))
+def spoil(disk: SimFiles, text: bytes, before: int = 0, segment: int = 0) -> None:
+    """Overwrite the last place of a text in a segment of the log, and some bytes before it."""
+    name = sorted(name for name in disk.names(f"{DIRECTORY}/log") if name.endswith(".segment"))[segment]
     file = disk.open(f"{DIRECTORY}/log/{name}", write=True)
     file.write_at(b"?" * (before + len(text)), file.read_at(file.size(), 0).rindex(text) - before)
     file.close()
@@ -166,3 +167,15 @@ def test_verification_names_a_partition_without_a_sound_copy(tmp_path: Path) -> 
     ]
     # The other nodes of its cluster may have the partition.
     assert verify(SystemFiles(), str(place), print).gaps == []
+
+
+def test_an_unreadable_record_of_no_known_bucket_makes_its_partition_unsound() -> None:
+    (disk, *_), partition = disks_with()
+    engine = LogEngine.open(f"{DIRECTORY}/log", files=disk, reserve_bytes=0)
+    record = next(one for one in engine.scan(b"", b"\xff" * 16, 100) if one.name.endswith(b"{t}from"))
+    engine.put(record.digest, record.name, b"in no space", 0)
+    engine.sync()
+    spoil(disk, b"in no space", segment=-1)
+    with pytest.raises(CorruptRecord):
+        engine.get(record.digest)
+    assert Merged([engine]).exact.gaps == [MissingPartitions(BUCKET, [partition], SALVAGED)]

@@ -386,3 +386,20 @@ def test_words_of_all_kinds_reach_a_command_whatever_their_number(count: int) ->
             assert popped == [texts[at % 5] for at in range(1, count + 1)]
 
     run(story())
+
+
+def test_declared_keys_of_several_partitions_are_refused_even_if_unused() -> None:
+    async def story() -> None:
+        async with cluster(5) as one:
+            keys = *one.keys_of(["n1"]), *one.keys_of(["n2"])
+            assert (await one.connect("n1").call(b"EVAL", b"return 1", b"2", *keys)).startswith(b"-CROSSSLOT")
+
+    run(story())
+
+
+def test_a_script_gets_no_random_key_of_an_empty_bucket() -> None:
+    async def story() -> None:
+        async with cluster(1) as one:
+            assert await sender(one, "n1")("EVAL", "return {redis.call('randomkey'), 1}", 0) == [None, 1]
+
+    run(story())

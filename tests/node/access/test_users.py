@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import msgspec
 import pytest
 
-from sadik.errors import InvalidRequest, LimitReached, ProtocolError
+from sadik.errors import CorruptRecord, InvalidRequest, LimitReached, ProtocolError
 from sadik.node.access import users
 from sadik.node.access.rights import Level
 from sadik.node.access.users import Account, UserRegistry
@@ -122,3 +123,10 @@ def test_account_at_the_limits_is_kept() -> None:
     account = Account("a" * 64, 0, bytes(256), bytes(256), read=(b"b" * 255,) * 256)
     table.put(account)
     assert table.accounts() == [account]
+
+
+def test_a_stored_account_that_is_out_of_range_is_corrupt() -> None:
+    engine = MemoryEngine()
+    engine.system_put(b"user:default", msgspec.msgpack.encode(Account("default", 1)))
+    with pytest.raises(CorruptRecord, match="'default'"):
+        UserRegistry(engine)

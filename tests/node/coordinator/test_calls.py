@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import asyncio
 
+import msgspec
 import pytest
 
 from sadik.commands.values import Encoded, pack
+from sadik.comms.messages import Kind
 from sadik.errors import Misrouted, Unavailable
+from sadik.node.coordinator.calls import CallRequest
 from tests.api.resp_node import bulk
 from tests.node.cluster import cluster, run
 
@@ -107,3 +110,16 @@ def test_commands_for_earlier_versions_have_the_same_replies(protocol: bytes) ->
             return [await client.call(*words.encode().split()) for words in lines]
 
     assert run(story(2)) == run(story(3)) == run(story(4))
+
+
+def test_a_command_that_was_routed_by_a_newer_layout_is_refused() -> None:
+    async def story() -> None:
+        async with cluster(2) as one:
+            one.server("n2")
+            node, (key,) = one.node("n1"), one.keys_of(["n2"])
+            request = CallRequest(b"0", 2, [b"SET", key, b"v"], 1000, node.coordinator.view.layout.mark + 1)
+            with pytest.raises(Misrouted, match="does not know the newest layout"):
+                await node.peers.call("n2", Kind.CALL, msgspec.msgpack.encode(request), timeout_ms=1000)
+            assert not one.holds("n2", key)
+
+    run(story())

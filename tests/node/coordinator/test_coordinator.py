@@ -17,6 +17,8 @@ from sadik.node.data.hinted_reads import compare_with_hints
 from sadik.node.data.items import Item
 from sadik.node.quorums.options import RequestOptions
 from sadik.node.repair.pushes import push
+from sadik.sim.latency import Exponential
+from sadik.sim.testbed import Testbed, measure, steady
 from tests.node.cluster import BUCKET, GET, SET, Cluster, cluster, payloads, run
 
 
@@ -434,3 +436,15 @@ def test_a_founder_does_not_forget_its_cluster_in_a_power_cut() -> None:
             await one.wait_until(one.is_agreed)
 
     run(story())
+
+
+def test_writes_for_another_site_are_compressed() -> None:
+    async def story(bed: Testbed) -> int:
+        # The nodes measure that their link is slow.
+        await bed.sleep(5)
+        client, before = bed.client(site=0), bed.traffic_bytes()[0, 1]
+        for key in (b"%d" % number for number in range(25)):
+            assert await client.ask(key, b"APPEND", key, b"v" * 4000) == 4000
+        return int(bed.traffic_bytes()[0, 1] - before)
+
+    assert 0 < measure(story, steady(nodes=2, zones=2), link=[[Exponential(20)] * 2] * 2) < 50_000

@@ -7,6 +7,7 @@ from itertools import combinations
 
 import pytest
 
+from sadik.errors import LimitReached, StorageError, StorageFull
 from sadik.ids import NodeId
 from sadik.kernels import digest, versions
 from sadik.metrics.instruments import CounterChild
@@ -177,3 +178,22 @@ def test_full_store_does_not_fail_the_batch(stands_in: bool, caplog: pytest.LogC
     MissedWrites(store, lost).keep(flight, OWNER, INDEX)
     assert lost.value == 2
     assert "2 hints for n3 are not kept" in caplog.text
+
+
+@pytest.mark.parametrize(("raised", "told"), [(LimitReached, StorageError), (StorageFull, StorageFull)])
+def test_an_update_whose_hint_is_not_kept_is_refused(
+    raised: type[Exception], told: type[Exception], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(*arguments: object) -> int:
+        raise raised("no room")
+
+    async def story() -> None:
+        async with cluster(4, partitions=64) as one:
+            aside, _, _ = await one_copy(one)
+            assert (await one.set("n1", aside, b"v")).ok
+            monkeypatch.setattr(HintStore, "add_sets", refuse)
+            error = await one.update("n1", aside, lambda record: record.delete())
+            assert isinstance(error, told)
+            assert not error.maybe_applied
+
+    run(story())

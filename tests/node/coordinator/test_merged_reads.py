@@ -242,3 +242,15 @@ def told(seed: int, *, is_behind: bool) -> list[tuple[list[list[bytes]], list[by
 @pytest.mark.parametrize("seed", range(4))
 def test_pipelines_on_one_key_are_answered_as_by_a_node_that_knows_all(seed: int) -> None:
     assert told(seed, is_behind=True) == told(seed, is_behind=False)
+
+
+def test_an_increment_that_a_missed_delete_hides_is_repeated() -> None:
+    async def story() -> None:
+        async with cluster(3) as one:
+            await one.node("n1").coordinator.set_properties(BUCKET, BucketProperties(updates="anywhere"))
+            ahead = recent_stamp(one) + (300 << 16)
+            put_behind(one, b"k", versions.event(b"", (), 7, ahead, versions.TOMBSTONE))
+            assert await one.connect("n1").call(b"INCR", b"k") == b":1\r\n"
+            assert (await one.get("n2", b"k", r=3)).value == b"1"
+
+    run(story())

@@ -9,9 +9,10 @@ import pytest
 from sadik.comms.hedge import FIRST_NS, LEAST_NS
 from sadik.ids import NodeId
 from sadik.kernels import packets, quorum, versions
+from sadik.node.buckets.registry import BucketProperties
 from sadik.node.coordinator.quorum_tracker import encode_share
 from sadik.node.data.items import HINT, WRITE
-from tests.node.cluster import cluster, run
+from tests.node.cluster import BUCKET, cluster, run
 from tests.node.vnodes import GET, SET, flight_of
 
 INDEX = array("i", [1, 2]).tobytes()
@@ -65,5 +66,29 @@ def test_far_replicas_are_spared_as_long_as_the_slowest_near_reader_takes() -> N
             # No read of this batch waits, so nobody is asked, now or later.
             assert not quorums._send_deferred_reads(flight)
             assert flight.deferred is None
+
+    run(story())
+
+
+def test_far_replicas_are_asked_at_once_if_a_near_one_cannot_read() -> None:
+    async def story() -> None:
+        async with cluster(4, zones=("a", "a", "a", "b")) as one:
+            await one.node("n1").coordinator.set_properties(BUCKET, BucketProperties(n="a=3,b=1", r=2))
+            assert (await one.set("n1", b"k", b"v", w=4)).ok
+            one.engines["n2"].spoil(one.digest(b"k"))
+            one.cut("n3", "n1")
+            began_s = one.loop.time()
+            assert (await one.get("n1", b"k")).value == b"v"
+            assert one.loop.time() - began_s < LEAST_NS / 1e9
+
+    run(story())
+
+
+def test_far_replicas_are_asked_if_the_coordinator_cannot_read() -> None:
+    async def story() -> None:
+        async with cluster(3, zones=("a", "a", "b")) as one:
+            assert (await one.set("n1", b"k", b"v", w=3)).ok
+            one.engines["n1"].spoil(one.digest(b"k"))
+            assert await one.connect("n1").call(b"GET", b"k") == b"$1\r\nv\r\n"
 
     run(story())

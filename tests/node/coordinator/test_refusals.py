@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from sadik.errors import StorageFull
+from sadik.errors import Misrouted, StorageFull
+from sadik.kernels import batch as columns
+from sadik.node.coordinator.refusals import set_refusal_errors
 from sadik.node.repair.hints import HintStore
 from tests.node.cluster import GET, SET, Cluster, cluster, run
+from tests.node.vnodes import flight_of
 
 
 async def prepare(one: Cluster) -> None:
@@ -91,5 +94,21 @@ def test_the_quorum_of_one_request_is_not_that_of_the_next() -> None:
             assert (await one.set("n1", b"k", b"v", w=1)).ok
             assert (await one.set("n1", b"k", b"v", w=1)).ok
             assert (await one.set("n1", b"k", b"w")).refused
+
+    run(story())
+
+
+@pytest.mark.parametrize(("place", "error"), [(0, StorageFull), (3, Misrouted)])
+def test_only_a_primary_gives_its_full_disk_as_the_reason(place: int, error: type[Exception]) -> None:
+    """Any other node was the wrong one to ask, so the sender must route the write again."""
+
+    async def story() -> None:
+        async with cluster(4) as one:
+            coordinator = one.node(one.preference(b"k")[place]).coordinator
+            coordinator.health.trouble = StorageFull("no room")
+            batch = flight_of((SET, b"k")).batch
+            batch.status[0] = columns.FAILED
+            set_refusal_errors(batch, coordinator.view, None, coordinator.health, hints_full=False)
+            assert isinstance(batch.errors[0], error)
 
     run(story())

@@ -92,3 +92,13 @@ def test_a_node_in_between_that_dies_takes_no_write_with_it() -> None:
             )
 
     run(story())
+
+
+def test_replicas_behind_a_relay_count_for_the_quorum() -> None:
+    async def story() -> None:
+        async with cluster(3, zones=("a", "b", "b")) as one:
+            one.delay = lambda: 0.01
+            assert (await one.set("n1", b"k", b"v" * 5000, w=3)).ok
+            assert one.no_hints()
+
+    run(story())

@@ -9,7 +9,7 @@ import pytest
 from sadik.ids import NodeId
 from sadik.members.view import NOBODY, View
 from sadik.node.buckets.registry import BucketProperties
-from sadik.node.coordinator.routing import updaters
+from sadik.node.coordinator.routing import leader, updaters
 from tests.node.cluster import cluster, run
 
 
@@ -66,5 +66,18 @@ def test_batches_send_updates_to_the_same_node(nodes: int) -> None:
                     found = int(chosen[view.partition_of(one.digest(key))])
                     node = None if found in (view.me, NOBODY) else view.nodes[found]
                     assert coordinator.route(b"0", key) == node
+
+    run(story())
+
+
+def test_the_one_coordinator_of_a_bucket_is_degraded_only_if_all_nodes_are() -> None:
+    async def story() -> None:
+        async with cluster(3) as one:
+            node = one.node("n1")
+            node.buckets.set_properties(b"0", BucketProperties(updates="one"))
+            view, bucket = node.coordinator.view, node.buckets.get(b"0")
+            for number, healthy in enumerate(view.nodes):
+                assert leader(view, bucket, set(view.nodes) - {healthy}) == number
+            assert leader(view, bucket, view.nodes) == leader(view, bucket, ())
 
     run(story())

@@ -399,3 +399,21 @@ def test_a_change_is_made_on_what_r_replicas_know_and_whole_or_not_at_all() -> N
             assert await one.connect("n3").call(b"GET", KEY) == bulk(b"x" * 20)
 
     run(story())
+
+
+def test_a_read_keeps_a_value_that_leaves_the_node_while_it_asks() -> None:
+    """The other replicas only answer that they have the same."""
+
+    async def story() -> None:
+        async with cluster(3) as one:
+            first = one.preference(KEY)[0]
+            assert (await one.set(first, KEY, b"v", w=3)).ok
+            batches = one.node(first).coordinator.batches
+            one.delay = lambda: 0.01
+            reading = asyncio.ensure_future(one.read(first, KEY))
+            await one.wait_until(lambda: len(batches))
+            batches.on_view(View(batches.view.number, batches.view.layout, first, one.names))
+            one.put(first, KEY, b"")
+            assert (await reading).exists
+
+    run(story())

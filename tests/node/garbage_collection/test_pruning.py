@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from sadik.errors import WrongType
 from sadik.kernels import typed, versions
 from sadik.node.data.records import DotSource, Record, RecordOwner
-from sadik.node.garbage_collection.pruning import prune_element, prune_key, reopen
+from sadik.node.garbage_collection.pruning import expired_head, prune_element, prune_key, reopen
 from tests.kernels.typed_cases import NOW, stamp, typed_sets
 
 DAY = 86_400_000
@@ -239,3 +239,19 @@ def test_a_cluster_that_collects_shows_what_one_without_collection_shows(seed: i
             node = chosen.randrange(3)
             if typed.is_typed(collected[node]):
                 collected[node] = reduced(collected[node], now_ms)
+
+
+def test_the_shortcut_for_an_expired_counter_spares_the_totals_of_other_replicas() -> None:
+    """Another replica may know a later expiry."""
+    first = (NOW - 1000) << 16
+
+    def head(at: int, expiry: int) -> bytes:
+        value = versions.Value(10, at, 0, typed.HEAD, expiry, b"", typed.head_payload(0, 0, 0))
+        return versions.encode([value[:2]], [value])
+
+    counter = typed.increment(b"", 0, 7, first, 5 * 10**17)
+    data = versions.merge(counter, head(first + 1, NOW - 10))
+    left = expired_head(data, *versions.decode(data), 0, NOW)
+    assert left == reduced(data)
+    prolonged = versions.merge(data, head(first + 2, NOW + DAY))
+    assert shown(versions.merge(left, prolonged)) == shown(prolonged) != shown(data)

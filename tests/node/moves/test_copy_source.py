@@ -115,3 +115,16 @@ def test_requests_out_of_bounds_are_refused() -> None:
                     decode_request(payload)
 
     run(story())
+
+
+@pytest.mark.parametrize("engine", ["memory", "log"])
+def test_empty_partitions_fill_a_page_too(engine: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(copy_source, "PAGE_KEYS", 2)
+
+    async def story() -> None:
+        async with cluster(1, engine=engine) as made:
+            page = made.node("n1").copies.page(CopyRequest(3, pack(range(0, 16, 2), 2), b""))
+            # The next page begins with partition 4.
+            assert page.last == b"\x3f" + b"\xff" * 15
+
+    run(story())

@@ -246,3 +246,21 @@ def test_a_node_that_has_all_asks_nobody() -> None:
             assert made.loop.time() - began_s < 0.01
 
     run(story())
+
+
+def test_values_that_go_to_an_old_replica_keep_to_the_rate_limit() -> None:
+    async def story() -> None:
+        async with cluster(3) as made:
+            await fill(made, range(10), size=100_000)
+            takers = Takers(made)
+            key = next(key for key in (b"%d" % n for n in range(10)) if not made.holds("n3", key, TWO))
+            made.put("n3", key, made.holds("n1", key, TWO), TWO)
+            made.put("n2", key, b"", TWO)
+            await made.pass_s(3)
+            made.node("n3").moves_pace.limit(50_000)
+            began_s = made.loop.time()
+            await takers.copies["n3"].bring(VERSION, 2, {partition_of(made, key): ["n2", "n3"]})
+            assert made.holds("n2", key, TWO)
+            assert made.loop.time() - began_s > 1.5
+
+    run(story())

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
 from sadik.errors import InvalidRequest, StorageFull
@@ -160,3 +162,18 @@ def test_a_step_that_fails_is_logged_and_only_a_bug_has_a_traceback(
     monkeypatch.setattr(PartitionCleanup, "clean_up", fail)
     run(story())
     assert {bool(one.exc_info) for one in caplog.records if "no room" in one.getMessage()} == {is_bug}
+
+
+def test_partitions_count_as_done_only_when_they_are_copied() -> None:
+    async def story() -> None:
+        async with cluster(4, spares=1) as one:
+            assert (await one.set("n1", b"key", b"v")).ok
+            one.delay = lambda: 0.01
+            statistics = one.node("n4").moves.statistics
+            joining = asyncio.ensure_future(change_layout(one, {"action": "join", "node": "n4"}))
+            await one.wait_until(lambda: statistics().partitions_total > 0)
+            assert statistics().partitions_done == 0
+            await one.wait_until(lambda: statistics().partitions_done == statistics().partitions_total > 0)
+            await joining
+
+    run(story())
