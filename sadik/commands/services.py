@@ -59,7 +59,7 @@ class ExecutorInterface(Protocol):
 
 
 class PubSubInterface(Protocol):
-    """The method of ``PubSub`` for a script, whose messages wait for its commit."""
+    """Counts the subscribers for PUBLISH in a script. The message itself waits for the commit."""
 
     def count_receivers(self, channel: bytes, bucket: bytes, *, is_sharded: bool) -> int: ...
 

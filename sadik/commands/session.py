@@ -25,7 +25,7 @@ class ClusterSide(Protocol):
     """A connection on the port for clients of Redis Cluster."""
 
     def serves(self, slot: int) -> bool:
-        """Whether the client's map gives a slot to this node."""
+        """Return True if CLUSTER SLOTS names this node as the master of the slot."""
 
     def redirect(self, arguments: list[bytes], positions: Sequence[int]) -> None:
         """Raise MOVED if the client should send a command to another node. Its keys are at ``positions``."""

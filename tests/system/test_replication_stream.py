@@ -1,7 +1,8 @@
 """Three nodes get what RedisShake would send for a real server, and end with the server's contents.
 
-The tool sends each key by RESTORE, or by commands like those of a rewritten append-only file. Then it sends
-the replication stream, which an append-only file has, too. It uses one pipeline, and stops at any error.
+RedisShake first copies each key, with RESTORE or with commands such as HSET. Then it forwards each new write.
+It uses one pipeline, and stops at any error. These tests read such commands from the server's append-only
+file, so they do not need RedisShake.
 """
 
 from __future__ import annotations

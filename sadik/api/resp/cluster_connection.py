@@ -106,7 +106,7 @@ class ClusterConnection(RespConnection):
         return self.port.map_of(self.session.bucket, self._host)
 
     def serves(self, slot: int) -> bool:
-        """Whether the client's map gives a slot to this node."""
+        """Return True if CLUSTER SLOTS names this node as the master of the slot."""
         return bool(self.slot_map().own_slots[slot])
 
     def redirect(self, arguments: list[bytes], positions: Sequence[int]) -> None:
