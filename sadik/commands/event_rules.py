@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from sadik.commands.arguments import option_word
 from sadik.commands.command import Partial
 from sadik.commands.datatypes.scores import score_of
+from sadik.commands.datatypes.strings import parse_set_options
 from sadik.commands.keyspace.keys import selected_bucket
 from sadik.commands.values import Reply
 from sadik.comms.messages import decoded
@@ -127,13 +128,8 @@ def _deleted(effect: CommandEffect) -> list[KeyEvent]:
 def _set(effect: CommandEffect) -> Iterator[KeyEvent]:
     for key in effect.changed:
         yield key, "set"
-        options = map(option_word, effect.words[3:])
-        for word in options:
-            if word in _EXPIRIES:
-                yield key, "expire"
-                break
-            if word in (b"IFEQ", b"IFNE"):
-                next(options, None)
+        if not _EXPIRIES.isdisjoint(parse_set_options(effect.words[3:])):
+            yield key, "expire"
 
 
 def _expiry(effect: CommandEffect) -> Iterator[KeyEvent]:

@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 from functools import lru_cache
+from itertools import compress
 from typing import Final
 
 import numpy as np
@@ -63,6 +64,7 @@ class View:
         up: Whether each node can be reached, by number. This node itself always can.
         alone: Whether the layout has this node and no other.
         has_one_node: Whether all holders are processes of one node, so that no key has a second replica.
+        live_node_count: The number of nodes that are up. The processes of one node count once.
         holds_alone: Whether this process is the only replica of its keys, and no data moves.
         holders: Numbers of the nodes that reads may ask.
         partition_bits: log2 of the number of partitions.
@@ -82,6 +84,7 @@ class View:
         "holders",
         "holds_alone",
         "layout",
+        "live_node_count",
         "me",
         "nodes",
         "number",
@@ -115,6 +118,7 @@ class View:
         self.up = tuple([name == me or name in up for name in self.nodes])
         self.alone = self.nodes == (me,)
         self.has_one_node = len({*map(node_of, self.nodes)}) == 1
+        self.live_node_count = len({*map(node_of, compress(self.nodes, self.up))})
         self.holds_alone = self.alone or (self.has_one_node and self.me >= 0 and layout.is_settled)
         self.holders = [at for at, name in enumerate(self.nodes) if layout.reading.number_of(name) >= 0]
         self.partition_bits = layout.partition_bits

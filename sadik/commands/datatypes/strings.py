@@ -52,7 +52,7 @@ def set_(call: Call) -> Reply:
         check_value_bytes(call.server, len(payload))
         call.record.put(payload, default_expiry_ms(call))
         return OK
-    options = _set_options(call.arguments[3:])
+    options = parse_set_options(call.arguments[3:])
     timer = next((word for word in options if word in UNITS), None)
     when = parse_expiry(call, timer, options[timer], "set") if timer else default_expiry_ms(call)
     check_value_bytes(call.server, len(payload))
@@ -75,7 +75,7 @@ def _meets_condition(options: dict[bytes, bytes], record: Record) -> bool:
     return not record.exists if b"NX" in options else b"XX" not in options or record.exists
 
 
-def _set_options(arguments: list[bytes]) -> dict[bytes, bytes]:
+def parse_set_options(arguments: list[bytes]) -> dict[bytes, bytes]:
     """SET's options, each with its argument if it has one.
 
     There is at most one condition and one option for the time to live. An option may be repeated, and the

@@ -9,17 +9,16 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Callable
 from functools import partial
-from itertools import compress
 from typing import Final
 
-from sadik.ids import node_of, stamp_at
+from sadik.ids import stamp_at
 from sadik.kernels import digest, typed, versions
 from sadik.members.view import View
 from sadik.node.buckets.registry import SPARE_PREFIX, Bucket
-from sadik.node.changes.expiry_checks import ExpiredRecord, ExpiryChecks, has_value
+from sadik.node.changes.expiry_checks import ExpiredRecord, ExpiryChecks
 from sadik.node.cluster_settings import ClusterSettings
 from sadik.node.coordinator.routing import Routing
-from sadik.node.data.items import digest_in_bucket, key_bytes
+from sadik.node.data.items import digest_in_bucket, has_value, key_bytes
 from sadik.node.data.vnode import Vnodes
 from sadik.node.elements.collection_cache import range_of
 from sadik.storage.engine import Entry
@@ -158,7 +157,7 @@ class KeyEvents:
         return after_write
 
     def _on_expiry(self, bucket: Bucket, record: ExpiredRecord, stored: bytes, following: bytes) -> None:
-        """Announce an expiry. If a new write has replaced the record, the event must come before its own."""
+        """Announce an expiry. A replaced record cannot wait, because the event of the new write follows."""
         is_replaced = versions.stamp_max(following) > versions.stamp_max(stored)
         if is_replaced or bucket.is_exact or self._view().alone:
             record.announce()
@@ -186,8 +185,7 @@ class KeyEvents:
     def _coordinates(self, bucket: Bucket, key: bytes) -> bool:
         """Whether this node announces the end of a key. A node that is cut off may have an old expiry."""
         view = self._view()
-        live_nodes = set(map(node_of, compress(view.nodes, view.up)))
-        has_majority = 2 * len(live_nodes) >= view.targets(bucket.properties.n, bucket.name).n
+        has_majority = 2 * view.live_node_count >= view.targets(bucket.properties.n, bucket.name).n
         return has_majority and self._routing.route(bucket.name, key, single=True) is None
 
     def _announce_once(self, bucket: bytes, key: bytes, event: str, expiry_ms: int) -> None:

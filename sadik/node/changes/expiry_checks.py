@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 from sadik.errors import SadikError
 from sadik.kernels import typed
 from sadik.node.buckets.registry import Bucket
+from sadik.node.data.items import has_value
 from sadik.node.data.remote_copies import RemoteCopies, Unread
 from sadik.node.data.transaction import Transaction
 from sadik.node.quorums.options import DEFAULT
@@ -82,7 +83,3 @@ def _is_gone(transaction: Transaction, expired: ExpiredRecord) -> bool:
         return not has_value(record.view)
     except (Unread, SadikError):
         return False
-
-
-def has_value(view: typed.View) -> bool:
-    return bool(view.kind) or view.value is not None or view.total is not None

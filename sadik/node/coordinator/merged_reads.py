@@ -24,7 +24,7 @@ from sadik.kernels import batch as columns
 from sadik.kernels import typed, versions
 from sadik.node.coordinator.flight import Flight
 from sadik.node.data import amounts
-from sadik.node.data.items import KEY_DIGEST_BYTES, key_bytes
+from sadik.node.data.items import KEY_DIGEST_BYTES, has_value, key_bytes
 
 _LOOK: Final = struct.Struct("=qq")
 """The value of a LOOK: the expiry, and the length."""
@@ -43,7 +43,7 @@ def find_deleted_collections(flight: Flight, runs: Iterable[int], now_ms: int) -
         if batch.kinds[i : min(i + 2, batch.count)] == bytes((columns.KEY, columns.MAKE))
         and batch.status[i : i + 2] == bytes((columns.OK, columns.NOTHING))
         and any(i in run for run in decided)
-        and _is_empty(typed.look(flight.merged[i], flight.bucket(i).floor, now_ms))
+        and not has_value(typed.look(flight.merged[i], flight.bucket(i).floor, now_ms))
     ]
 
 
@@ -102,7 +102,7 @@ class _Read:
         """Give the read its value; False if a handler must answer, or the write has had no effect."""
         batch, view = self._batch, self._view
         if self.kind not in (0, self._key.kind):
-            if not _is_empty(self._key) or self._change in (columns.SET, columns.ADD):
+            if has_value(self._key) or self._change in (columns.SET, columns.ADD):
                 return False
             view = _NOTHING
         elif not self._has_effect():
@@ -153,17 +153,13 @@ class _Read:
             left = versions.keep_newest(left)
         if not typed.is_typed(left):
             return not versions.siblings(left, self._floor, self._now_ms)
-        return _is_empty(typed.look(left, self._floor, self._now_ms, bool(self.kind)))
+        return not has_value(typed.look(left, self._floor, self._now_ms, bool(self.kind)))
 
 
 def _is_answered_read(batch: columns.Batch, i: int) -> bool:
     """True for a read that the local replica has answered."""
     is_read = not batch.kinds[i] & columns.WRITES
     return is_read and batch.places[i] == columns.HERE and batch.status[i] <= columns.NOTHING
-
-
-def _is_empty(view: typed.View) -> bool:
-    return not view.kind and view.value is None and view.total is None
 
 
 def _series_begins(stored: bytes) -> int:

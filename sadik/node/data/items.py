@@ -74,3 +74,8 @@ def key_bytes(name: bytes) -> int:
 def encode_items(items: Sequence[Item], reason: int, owner: bytes = b"") -> bytes:
     """Encode items as a packet. There must be at least one, and no version set may be empty."""
     return packets.encode_sets(columns.Batch.of_sets(items), array("i", range(len(items))), reason, owner)
+
+
+def has_value(view: typed.View) -> bool:
+    """Return True if a record holds a string, a counter, or the head of a collection."""
+    return bool(view.kind) or view.value is not None or view.total is not None

@@ -32,7 +32,7 @@ from sadik.ids import stamp_at
 from sadik.kernels import deadlines, typed, versions
 from sadik.node.buckets.registry import ELEMENTS, Bucket
 from sadik.node.data import field_heads
-from sadik.node.data.items import digest_in, key_bytes
+from sadik.node.data.items import digest_in, has_value, key_bytes
 from sadik.node.data.ranges import LAST_DIGEST
 from sadik.node.data.records import Record
 from sadik.node.data.vnode import Vnodes
@@ -491,7 +491,7 @@ class Collector:
         if self._owner[:2] != (key, now_ms):
             (stored,) = self._vnodes.sets([digest_in(bucket, key)])
             view = typed.look(stored or b"", bucket.floor, now_ms)
-            is_ended = bool(stored) and not view.kind and view.value is None and view.total is None
+            is_ended = bool(stored) and not has_value(view)
             self._owner = _ParentKey(key, now_ms, view.bottom, is_ended)
         return self._owner
 
