@@ -44,6 +44,7 @@ class FakeAdministration:
         errors = [{"code": "UNAVAILABLE", "cause": "cluster", "count": 1}]
         report = {
             "version": "1",
+            "build": "0123abcd",
             "started_ms": 1_700_000_000_000,
             "clock_offset_ms": -3,
             "clock_ahead_ms": 0,

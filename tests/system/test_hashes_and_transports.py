@@ -12,7 +12,7 @@ from sadik.client import SyncClient
 from tests.example_parts import example_parts
 from tests.system import processes
 from tests.system.cluster_harness import Cluster, wait_until
-from tests.system.versions import RELEASED, built
+from tests.system.versions import WITH_EXACT_BUCKETS, built
 
 pytestmark = pytest.mark.deep
 
@@ -77,7 +77,7 @@ def test_node_of_several_processes_joins_and_takes_the_hash(sockets, tmp_path):
 
 @pytest.mark.timeout(600)
 def test_released_version_is_refused_by_name(sockets, tmp_path):
-    released = built(RELEASED)
+    released = built(WITH_EXACT_BUCKETS)
     with Cluster(tmp_path / "hash", 2) as cluster:
         founder, old = cluster.nodes
         founder.options, old.tree = ["--hash", "sha256"], released

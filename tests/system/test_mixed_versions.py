@@ -8,9 +8,11 @@ from pathlib import Path
 import pytest
 import redis
 
+import sadik
+from sadik.api.overview.troubles import MIXED_VERSIONS_MS, TroubleLimits, troubles
 from sadik.client import SyncClient
 from tests.system.cluster_harness import Cluster, ClusterNode, HttpProblem, wait_until
-from tests.system.versions import RELEASED, built, replace_version
+from tests.system.versions import WITH_EXACT_BUCKETS, WITH_GROUPS, built, replace_version
 
 pytestmark = pytest.mark.deep
 
@@ -84,8 +86,8 @@ def use_new_commands_on_old_data(node: ClusterNode, done: int) -> None:
 
 
 @pytest.mark.timeout(1200)
-def test_nodes_of_the_last_release_are_upgraded_one_after_another(tmp_path: Path) -> None:
-    tree = built(RELEASED)
+def test_nodes_of_f6163924_are_upgraded_one_after_another(tmp_path: Path) -> None:
+    tree = built(WITH_EXACT_BUCKETS)
     cluster = Cluster(tmp_path / "cluster", 3)
     for node in cluster.nodes:
         node.tree = tree
@@ -112,6 +114,58 @@ def test_nodes_of_the_last_release_are_upgraded_one_after_another(tmp_path: Path
         late.tree = tree
         late.start(wait=False)
         wait_until(lambda: "a layout with the placement tokens" in late.log_tail(), 60, "n4 is refused")
+
+
+def work_off_a_job(cluster: Cluster, done: int) -> int:
+    """Use groups and fields that expire at each node; returns the number of jobs so far."""
+    for node in cluster.nodes:
+        done += 1
+        for database in (0, 1):
+            with connected(node, database) as client:
+                for tag in (f"{{{key}}}" for key in range(KEYS)):
+                    if done == 1:
+                        assert client.xgroup_create(f"{tag}tasks", "workers", 0, mkstream=True)
+                    added = client.xadd(f"{tag}tasks", {"job": done})
+                    ((_, entries),) = client.xreadgroup("workers", node.name, {f"{tag}tasks": ">"})
+                    assert [one for one, _ in entries] == [added]
+                    assert client.xpending(f"{tag}tasks", "workers")["pending"] == done
+                    assert client.hset(f"{tag}session", str(done), "v") == 1
+                    assert client.hexpire(f"{tag}session", 1000, str(done)) == [1]
+                    assert client.expire(f"{tag}session", 2000)
+                    assert client.hlen(f"{tag}session") == done
+    return done
+
+
+def versions_told_later(node: ClusterNode) -> list[str]:
+    """The doctor's findings on versions, if the nodes stay as they are for longer than an upgrade takes."""
+
+    def complete() -> dict | None:
+        overview = node.document("GET", "/v1/overview")
+        return overview if all(one["report"] for one in overview["nodes"]) else None
+
+    overview = wait_until(complete, 20, "all nodes report")
+    later_ms = overview["time_ms"] + MIXED_VERSIONS_MS + 1000
+    found = troubles(overview["nodes"], overview["moves"], TroubleLimits(500, 1 << 40, 1 << 40), later_ms)
+    return [one["text"] for one in found if "versions" in one["text"]]
+
+
+@pytest.mark.timeout(1200)
+def test_nodes_of_9273f46f_are_upgraded_one_after_another(tmp_path: Path) -> None:
+    """The doctor sees that the upgrade is half done."""
+    cluster = Cluster(tmp_path / "cluster", 3, options=["--partitions", "16"])
+    for node in cluster.nodes:
+        node.tree = built(WITH_GROUPS)
+    with cluster:
+        cluster.start()
+        cluster.join(cluster.nodes[1:])
+        assert cluster[0].document("PATCH", "/v1/buckets/1", {"consistent": True})["consistent"]
+        done, jobs = use_all_nodes(cluster, [0, 1], 0), work_off_a_job(cluster, 0)
+        for node in cluster.nodes:
+            replace_version(cluster, node, None)
+            done, jobs = use_all_nodes(cluster, [0, 1], done), work_off_a_job(cluster, jobs)
+            mixed = [f"Nodes run different versions: 0.3.0 and {sadik.__version__}"]
+            assert versions_told_later(node) == ([] if node is cluster.nodes[-1] else mixed)
+        use_new_commands_on_old_data(cluster[0], done)
 
 
 @pytest.mark.timeout(600)

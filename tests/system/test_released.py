@@ -1,17 +1,21 @@
 """Data that an earlier version stored opens whole, and moves on like any other.
 
 ``released/470053b`` has the directories of three nodes, stopped in order, as that commit wrote them: sixty
-keys and some deletes in database 0, two keys in database 1, sixteen partitions.
+keys and some deletes in database 0, two keys in database 1, sixteen partitions. Later releases are built,
+and write their directories during the test.
 """
 
 from __future__ import annotations
 
 import shutil
+from functools import partial
 from pathlib import Path
 
 import pytest
 
-from tests.system.cluster_harness import Cluster
+from tests.rdb.samples import connect, contents, fill
+from tests.system.cluster_harness import Cluster, ClusterNode, wait_until
+from tests.system.versions import WITH_GROUPS, built
 
 pytestmark = pytest.mark.deep
 
@@ -42,3 +46,59 @@ def test_directories_of_470053b_open_whole_and_take_a_fourth_node(tmp_path: Path
                 assert node.pipeline([(b"SELECT", b"1"), (b"GET", b"other")])[1] == b"bucket"
                 seconds = node.pipeline([(b"SELECT", b"1"), (b"TTL", b"fading")])[1]
                 assert int(seconds.removeprefix(b":")) > 900_000_000
+
+
+BUCKETS = {
+    0: {},
+    1: {"consistent": True},
+    2: {"together": True},
+    3: {"evict": True, "bytes_max": 1 << 24},
+}
+
+
+def stored_at(node: ClusterNode) -> dict[object, object]:
+    """The placement, and the properties and keys of each bucket."""
+    layout = node.layout()
+    found: dict[object, object] = {name: layout[name] for name in ("placement", "assignment")}
+    with connect(node.resp_port) as client:
+        for database in BUCKETS:
+            client.execute_command("SELECT", database)
+            properties = node.document("GET", f"/v1/buckets/{database}")
+            properties.pop("use", None)
+            found[database] = properties, contents(client.execute_command, "redis-7.4")
+    return found
+
+
+@pytest.mark.timeout(900)
+def test_directories_of_9273f46f_open_whole_and_take_a_fourth_node(tmp_path: Path) -> None:
+    """They have all types, groups, fields that expire, a bucket that is together, a cache and a placement."""
+    cluster = Cluster(tmp_path / "cluster", 3, options=["--partitions", "16", "--placement", "tokens"])
+    for node in cluster.nodes:
+        node.tree = built(WITH_GROUPS)
+    first, _, last = cluster.nodes
+    with cluster:
+        cluster.start()
+        cluster.join(cluster.nodes[1:])
+        with connect(first.resp_port) as client:
+            for database, properties in BUCKETS.items():
+                path = f"/v1/buckets/{database}"
+                changed = wait_until(partial(first.document, "PATCH", path, properties), 30, f"{path} is set")
+                assert properties.items() <= changed.items()
+                client.execute_command("SELECT", database)
+                fill(client.execute_command, "redis-7.4")
+                client.execute_command("DEL", "text", "set16")
+        before = stored_at(first)
+        assert before["placement"] == "tokens"
+        assert all(len(before[database][1]) > 20 for database in BUCKETS)
+        # One directory is left as a crash leaves it.
+        last.kill()
+        assert [node.stop() for node in cluster.running()] == [0, 0]
+        for node in cluster.nodes:
+            node.tree = None
+        cluster.start()
+        cluster.wait_ready()
+        for node in cluster.nodes:
+            assert stored_at(node) == before
+        fourth = cluster.add().start()
+        cluster.join([fourth])
+        assert stored_at(fourth) | {"assignment": before["assignment"]} == before

@@ -16,7 +16,7 @@ from sadik.errors import Unavailable
 from tests.system.cluster_harness import Cluster, ClusterNode, HttpProblem, free_ports, wait_until
 from tests.system.cluster_load import LOST, Load, missing, sample
 from tests.system.slot_harness import masters_at, port_of
-from tests.system.versions import RELEASED, built, replace_version
+from tests.system.versions import UPGRADED_IN_TURN, WITH_EXACT_BUCKETS, built, replace_version
 
 pytestmark = pytest.mark.deep
 
@@ -31,7 +31,7 @@ def earlier() -> Path:
 
 @pytest.fixture(scope="module")
 def released() -> Path:
-    return built(RELEASED)
+    return built(WITH_EXACT_BUCKETS)
 
 
 def has_all_reports(node: ClusterNode) -> bool:
@@ -67,7 +67,9 @@ def test_a_limit_waits_for_the_upgrade_of_all_nodes(earlier: Path, tmp_path: Pat
 
 
 @pytest.mark.timeout(600)
-def test_upgrade_and_way_back_under_load(released: Path, tmp_path: Path) -> None:
+@pytest.mark.parametrize("commit", UPGRADED_IN_TURN)
+def test_upgrade_and_way_back_under_load(commit: str, tmp_path: Path) -> None:
+    released = built(commit)
     cluster = Cluster(tmp_path / "cluster", 3)
     for node in cluster.nodes:
         node.tree = released

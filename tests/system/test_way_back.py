@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from tests.system.versions import RELEASED, ROOT, unpack
+from tests.system.versions import ROOT, UPGRADED_IN_TURN, unpack
 
 ROW = re.compile(r"^\| [^|]*\(commit (\w+)\) \| (.*) \|$", re.MULTILINE)
 PRINT_OPTIONS = """
@@ -41,7 +41,7 @@ def refused_by(commit: str, tree: Path) -> set[str]:
     return refused
 
 
-@pytest.mark.parametrize("commit", [RELEASED, "f0c3d16"])
+@pytest.mark.parametrize("commit", [*UPGRADED_IN_TURN, "f0c3d16"])
 def test_the_manual_names_the_options_that_a_version_refuses(commit: str, tmp_path: Path) -> None:
     """Each row also holds for the versions of the rows below it."""
     named: set[str] = set()

@@ -17,8 +17,12 @@ from tests import quick_compiler
 from tests.system.cluster_harness import Cluster, ClusterNode, HttpProblem, wait_until
 
 ROOT = Path(__file__).parents[2]
-RELEASED = "f6163924"
-"""The last released commit."""
+WITH_GROUPS = "9273f46f"
+"""The first release with consumer groups, caches, conversions and placements."""
+WITH_EXACT_BUCKETS = "f6163924"
+"""The release before it."""
+UPGRADED_IN_TURN = (WITH_GROUPS, WITH_EXACT_BUCKETS)
+"""The releases whose nodes are upgraded one after another, the latest first."""
 
 
 def git(*arguments: str) -> subprocess.CompletedProcess[bytes]:

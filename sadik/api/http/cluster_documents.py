@@ -275,6 +275,7 @@ class Report(TypedDict):
     """
 
     version: str
+    build: str
     started_ms: int
     clock_offset_ms: int
     clock_ahead_ms: int

@@ -10,6 +10,7 @@ import msgspec
 import sadik
 from sadik.api.disk import Disk
 from sadik.api.logs import LogEvent
+from sadik.api.overview.build import BUILD
 from sadik.api.overview.health import DataHealth, health_of, live_replicas_of
 from sadik.api.overview.recent import CounterSampler, RecentLoad
 from sadik.api.resp.cluster_port import ClusterPort
@@ -65,6 +66,7 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
     """A node's report. New fields need defaults, because nodes of earlier versions do not send them.
 
     Attributes:
+        build: The digest of its sources; empty from earlier versions.
         started_ms: When its process began to serve.
         disk_free_bytes, disk_size_bytes: None without a disk.
         clock_ahead_ms: How far the clock that stamps writes is ahead of the wall clock.
@@ -121,6 +123,7 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
     exact: list[RoleSummary] = []
     together: list[BucketShare] = []
     live_replicas: tuple[int, int] | None = None
+    build: str = ""
 
     def __post_init__(self) -> None:
         """Raise ValidationError if a nested document lacks a field that the overview needs."""
@@ -144,6 +147,7 @@ def report(
     open_files, open_files_max = count_open_files()
     return NodeReport(
         version=sadik.__version__,
+        build=BUILD,
         started_ms=started_ms,
         memory_bytes=resident_bytes(),
         disk_free_bytes=disk.free_bytes if disk else None,

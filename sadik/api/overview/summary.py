@@ -37,6 +37,7 @@ def report_document(ahead_ms: int, one: NodeReport) -> dict[str, Any]:
     """
     return {
         "version": one.version,
+        "build": one.build,
         "started_ms": one.started_ms,
         "clock_offset_ms": ahead_ms,
         "clock_ahead_ms": one.clock_ahead_ms,

@@ -362,7 +362,9 @@ def _hints(reports: Mapping[str, Any], age_max_ms: int, now_ms: int) -> Findings
 
 
 def _versions(reports: Mapping[str, Any], now_ms: int) -> Findings:
-    versions = sorted({one["version"] for one in reports.values()})
+    builds = sorted({(one["version"], one["build"]) for one in reports.values()})
+    counts = Counter(version for version, _ in builds)
+    versions = [f"{version} (build {build})" if counts[version] > 1 else version for version, build in builds]
     if len(versions) > 1 and now_ms - max(one["started_ms"] for one in reports.values()) > MIXED_VERSIONS_MS:
         yield (
             "warning",

@@ -29,6 +29,7 @@ def well() -> Nodes:
             "missing": "",
             "report": {
                 "version": "1.0",
+                "build": "aaaa",
                 "started_ms": NOW_MS - 2 * HOUR_MS,
                 "open_files": 100,
                 "open_files_max": 10_000,
@@ -137,6 +138,7 @@ def test_nothing_is_said_where_all_is_well() -> None:
             "error: The certificate of n2 has ended: clients and nodes refuse it",
         ),
         (("version",), "1.1", "warning: Nodes run different versions: 1.0 and 1.1"),
+        (("build",), "bbbb", "warning: Nodes run different versions: 1.0 (build aaaa) and 1.0 (build bbbb)"),
         (
             ("status", "trouble"),
             "the disk is full: /data has 5 bytes; nothing was done",
