@@ -259,6 +259,7 @@ class Report(TypedDict):
         clock_offset_ms: Lead of the node's wall clock over that of the node that answers.
         clock_ahead_ms: Lead of the clock that stamps the node's writes over its wall clock.
         cpu: Share of one core. The node may use several.
+        build: A digest of the node's sources, which tells builds of one version apart. Empty before 0.4.0.
         open_files: Number of open files and connections.
         open_files_max: Limit of this number; 0 for none.
         is_open: Whether other machines reach the node, and it wants no secret.
