@@ -27,6 +27,7 @@ from tests.api.resp_node import (
     configuration,
     cut,
 )
+from tests.frames import module_of
 
 MIB = 1 << 20
 LOADING = b"-LOADING the node cannot serve data yet\r\n"
@@ -458,7 +459,7 @@ def test_no_task_future_timer_or_exception_is_made_per_operation(later: bool) ->
     raised: list[str] = []
 
     def trace(frame: Any, event: str, argument: Any) -> Any:
-        if event == "exception" and "/sadik/" in frame.f_code.co_filename:
+        if event == "exception" and module_of(frame):
             raised.append(f"{frame.f_code.co_filename}:{frame.f_lineno} {argument[0]}")
         return trace
 

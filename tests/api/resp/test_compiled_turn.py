@@ -9,6 +9,7 @@ from collections import Counter
 import pytest
 
 from tests.api.resp_node import OK, bulk
+from tests.frames import module_of
 from tests.node.cluster import cluster, run
 
 COMPILED_WAY = (
@@ -26,7 +27,7 @@ def test_ordinary_commands_call_no_step_for_other_batches(nodes: int) -> None:
     calls = Counter()
 
     def note(frame, event, argument):
-        file = frame.f_code.co_filename.rpartition("/sadik/")[2]
+        file = module_of(frame)
         if event == "call" and file.startswith(COMPILED_WAY):
             calls[file, frame.f_code.co_name] += 1
 
