@@ -31,7 +31,7 @@ from sadik.decoding import UTF16_MARKS, from_json
 from sadik.errors import InvalidRequest, ProtocolError
 from sadik.node.buckets.key_placement import DATABASES
 from sadik.plurals import counted
-from sadik.rdb import RdbError
+from sadik.rdb import RdbError, ServerVersion
 
 _BODY_BYTES: Final = 1 << 20
 """The most bytes of lines in one request. A longer line is sent alone."""
@@ -53,6 +53,16 @@ class _LineBucket(msgspec.Struct):
     encoding: str = "text"
 
 
+def _server_version(
+    context: click.Context, option: click.Parameter, text: str | None
+) -> ServerVersion | None:
+    if text is None:
+        return None
+    if (found := re.fullmatch(r"(\d{1,4})\.(\d{1,4})(\.\d+)?", text)) is None:
+        raise click.BadParameter(f"{text!r} is no version such as 7.2")
+    return int(found[1]), int(found[2])
+
+
 @click.command(cls=RemoteCommand, short_help="Print the keys of BUCKET as lines of JSON, or for Redis.")
 @click.argument("buckets", metavar="BUCKET...", nargs=-1, required=True)
 @click.option(
@@ -71,9 +81,20 @@ class _LineBucket(msgspec.Struct):
     help="Write this file instead of standard output. It gets its name only when it is complete.",
 )
 @click.option("--valkey", is_flag=True, help="Write the expiries of fields into an RDB file as Valkey does.")
+@click.option(
+    "--server-version",
+    metavar="X.Y",
+    callback=_server_version,
+    help="The version of the Redis or Valkey that will load the RDB file. The export says when it matters.",
+)
 @click.pass_obj
 def export(
-    session: CliSession, buckets: tuple[str, ...], form: str | None, output: str, valkey: bool
+    session: CliSession,
+    buckets: tuple[str, ...],
+    form: str | None,
+    output: str,
+    valkey: bool,
+    server_version: ServerVersion | None,
 ) -> None:
     """Print all keys of each BUCKET, each as a line of JSON.
 
@@ -100,7 +121,7 @@ def export(
     try:
         with opened_output(output, seeks=form == "rdb") as file:
             if form == "rdb":
-                run.write_rdb(file, valkey=valkey)
+                run.write_rdb(file, valkey=valkey, server_version=server_version)
             else:
                 run.write_commands(file)
             _explain_empty(session, [name for name in names if not run.counts[name]])

@@ -30,7 +30,7 @@ from sadik.rdb.model import (
     UnreadableRdbError,
 )
 from sadik.rdb.reader import RdbReader, decode_payload, is_rdb
-from sadik.rdb.writer import RdbWriter, encode_payload
+from sadik.rdb.writer import RdbWriter, ServerVersion, encode_payload
 
 __all__ = [
     "EntryId",
@@ -49,6 +49,7 @@ __all__ = [
     "RdbStream",
     "RdbValue",
     "RdbWriter",
+    "ServerVersion",
     "UnreadableRdbError",
     "commands_of",
     "decode_payload",

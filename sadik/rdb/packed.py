@@ -16,6 +16,12 @@ _UNCOUNTED: Final = 0xFFFF
 _ZIPLIST_INTEGER_BYTES: Final = {0xFE: 1, 0xC0: 2, 0xF0: 3, 0xD0: 4, 0xE0: 8}
 _INTSET_CODES: Final = {2: "h", 4: "i", 8: "q"}
 _BAD_ZIPLIST: Final = "a ziplist is damaged"
+DISPUTED_LENGTHS: Final = frozenset((1 << bits) - 1 - 5 for bits in (14, 21, 28))
+"""The lengths of strings that no form of a listpack brings to all servers. The first is 16,378.
+
+With its head of five bytes, such a string has a size of all ones. Servers before Redis 8.8 and Valkey 9.1
+expect a zero before that size, and later ones expect none. Both crash on the other form.
+"""
 
 
 def _number(packed: bytes, at: int, size: int, signed: bool = False) -> int:
@@ -75,9 +81,13 @@ def intset_items(packed: bytes, count_max: int) -> list[bytes]:
     return [b"%d" % number for number in numbers]
 
 
-def encode_listpack(items: Sequence[bytes | int]) -> bytes:
-    """A listpack of strings and of unsigned 64-bit integers."""
-    body = b"".join([_with_size(_listpack_item(item)) for item in items])
+def encode_listpack(items: Sequence[bytes | int], short_sizes: bool = False) -> bytes:
+    """A listpack of strings and of unsigned 64-bit integers.
+
+    Args:
+        short_sizes: Writes strings of ``DISPUTED_LENGTHS`` in the later form.
+    """
+    body = b"".join([_with_size(_listpack_item(item), short_sizes) for item in items])
     return struct.pack("<IH", len(body) + 7, min(len(items), _UNCOUNTED)) + body + b"\xff"
 
 
@@ -94,11 +104,11 @@ def _listpack_item(item: bytes | int) -> bytes:
     return b"\xf0" + len(item).to_bytes(4, "little") + item
 
 
-def _with_size(item: bytes) -> bytes:
+def _with_size(item: bytes, short_sizes: bool) -> bytes:
     """An item with its size behind it, in groups of seven bits. Only the first group lacks the top bit."""
     size = len(item)
     if size < 1 << 7:
         return item + size.to_bytes()
-    # Redis up to 7.4 expects one more group for a size of all ones, and current servers refuse that form.
-    first, *others = [size >> shift & 0x7F for shift in reversed(range(0, size.bit_length(), 7))]
+    bits = (size if short_sizes else size + 1).bit_length()
+    first, *others = [size >> shift & 0x7F for shift in reversed(range(0, bits, 7))]
     return item + bytes([first, *(group | 0x80 for group in others)])

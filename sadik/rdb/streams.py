@@ -19,7 +19,7 @@ from sadik.kernels import rdb as kernel
 from sadik.rdb import format
 from sadik.rdb.format import INT64, UINT64_MAX, encode_length, encode_string
 from sadik.rdb.model import NO_CONSUMER, EntryId, RdbConsumer, RdbGroup, RdbPending, RdbStream
-from sadik.rdb.packed import encode_listpack
+from sadik.rdb.packed import DISPUTED_LENGTHS, encode_listpack
 from sadik.rdb.source import ITEM_BYTES, STEP, RdbSource, Reading
 
 _RAW_ID: Final = struct.Struct(">QQ")
@@ -178,11 +178,16 @@ def stream_type(stream: RdbStream) -> int:
     return format.STREAM_WITH_COUNTS
 
 
+def has_disputed_length(stream: RdbStream) -> bool:
+    """Whether the bytes of a stream depend on ``short_sizes``."""
+    return any(not DISPUTED_LENGTHS.isdisjoint(map(len, words)) for _, words in stream.entries)
+
+
 def _lengths(*numbers: int) -> bytes:
     return b"".join(map(encode_length, numbers))
 
 
-def stream_parts(kind: int, stream: RdbStream) -> Iterator[bytes]:
+def stream_parts(kind: int, stream: RdbStream, short_sizes: bool) -> Iterator[bytes]:
     """The bytes of a stream. Each part takes a few milliseconds at most, and may be empty."""
     entries, size = stream.entries, 0
     starts: list[int] = []
@@ -195,7 +200,7 @@ def stream_parts(kind: int, stream: RdbStream) -> Iterator[bytes]:
             yield b""
     yield encode_length(len(starts))
     for first, stop in pairwise([*starts, len(entries)]):
-        yield _block(entries[first:stop])
+        yield _block(entries[first:stop], short_sizes)
     yield _lengths(len(entries), *stream.last_id)
     if kind >= format.STREAM_WITH_COUNTS:
         yield _lengths(*(entries[0][0] if entries else (0, 0)), *stream.max_deleted_id, stream.entries_added)
@@ -204,7 +209,7 @@ def stream_parts(kind: int, stream: RdbStream) -> Iterator[bytes]:
         yield from _group_parts(kind, group)
 
 
-def _block(entries: Sequence[_Entry]) -> bytes:
+def _block(entries: Sequence[_Entry], short_sizes: bool) -> bytes:
     base, names = entries[0][0], entries[0][1][::2]
     items: list[bytes | int] = [len(entries), 0, len(names), *names, 0]
     for (time_ms, sequence), words in entries:
@@ -213,7 +218,7 @@ def _block(entries: Sequence[_Entry]) -> bytes:
             items += (_SAME_FIELDS, *differences, *words[1::2], 3 + len(names))
         else:
             items += (0, *differences, len(words) // 2, *words, 4 + len(words))
-    return encode_string(_RAW_ID.pack(*base)) + encode_string(encode_listpack(items))
+    return encode_string(_RAW_ID.pack(*base)) + encode_string(encode_listpack(items, short_sizes))
 
 
 def _group_parts(kind: int, group: RdbGroup) -> Iterator[bytes]:

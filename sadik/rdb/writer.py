@@ -24,7 +24,7 @@ from sadik.rdb.model import (
     is_empty,
 )
 from sadik.rdb.source import STEP
-from sadik.rdb.streams import stream_parts, stream_type
+from sadik.rdb.streams import has_disputed_length, stream_parts, stream_type
 
 _BLOCK_BYTES: Final = 1 << 18
 _FIELD_EXPIRY_MAX: Final = (1 << 48) - 1
@@ -42,13 +42,21 @@ _LATER_VERSIONS: Final = {
     format.EXPIRING_HASH: format.REDIS_7_4,
     format.VALKEY_EXPIRING_HASH: format.VALKEY_9,
 }
-_LOADED_BY: Final = {
-    format.REDIS_5: "Redis 5 or later, and Valkey",
-    format.REDIS_7_0: "Redis 7.0 or later, and Valkey",
-    format.REDIS_7_2: "Redis 7.2 or later, and Valkey",
-    format.REDIS_7_4: "Redis 7.4 or later",
-    format.VALKEY_9: "Valkey 9 or later",
+_OLDEST_REDIS: Final = {
+    format.REDIS_5: "5",
+    format.REDIS_7_0: "7.0",
+    format.REDIS_7_2: "7.2",
+    format.REDIS_7_4: "7.4",
+    format.REDIS_8_8: "8.8",
 }
+
+ServerVersion = tuple[int, int]
+"""The major and the minor number of a Redis or Valkey."""
+
+
+def _takes_short_sizes(valkey: bool, version: ServerVersion | None) -> bool:
+    """Whether a server wants the later form of ``packed.DISPUTED_LENGTHS``."""
+    return valkey if version is None else version >= ((9, 1) if valkey else (8, 8))
 
 
 def _type_of(value: RdbValue, valkey: bool) -> int:
@@ -65,11 +73,11 @@ def _counted(count: int, elements: Iterator[bytes]) -> Iterator[bytes]:
         yield b"".join(islice(elements, STEP))
 
 
-def _value_parts(kind: int, value: RdbValue) -> Iterator[bytes]:
+def _value_parts(kind: int, value: RdbValue, short_sizes: bool) -> Iterator[bytes]:
     if isinstance(value, bytes):
         return iter((encode_string(value),))
     if isinstance(value, RdbStream):
-        return stream_parts(kind, value)
+        return stream_parts(kind, value, short_sizes)
     if isinstance(value, RdbHash):
         return _hash_parts(kind, value)
     if isinstance(value, RdbSortedSet):
@@ -96,21 +104,25 @@ def _hash_parts(kind: int, value: RdbHash) -> Iterator[bytes]:
     yield from _counted(len(value.fields), map(encode, value.fields, value.fields.values()))
 
 
-def payload_parts(value: RdbValue, valkey: bool = False) -> Iterator[bytes]:
+def payload_parts(
+    value: RdbValue, valkey: bool = False, server_version: ServerVersion | None = None
+) -> Iterator[bytes]:
     """``encode_payload`` in parts, each of which takes a few milliseconds at most."""
     kind = _type_of(value, valkey)
     yield kind.to_bytes()
     crc = kernel.crc64(kind.to_bytes())
-    for part in _value_parts(kind, value):
+    for part in _value_parts(kind, value, _takes_short_sizes(valkey, server_version)):
         crc = kernel.crc64(part, crc)
         yield part
     version = _LATER_VERSIONS.get(kind, format.REDIS_5).to_bytes(2, "little")
     yield version + kernel.crc64(version, crc).to_bytes(8, "little")
 
 
-def encode_payload(value: RdbValue, valkey: bool = False) -> bytes:
-    """A value as RESTORE takes it. ``RdbWriter`` explains ``valkey``."""
-    return b"".join(payload_parts(value, valkey))
+def encode_payload(
+    value: RdbValue, valkey: bool = False, server_version: ServerVersion | None = None
+) -> bytes:
+    """A value as RESTORE takes it. ``RdbWriter`` explains the other arguments."""
+    return b"".join(payload_parts(value, valkey, server_version))
 
 
 def _header(version: int) -> bytes:
@@ -123,14 +135,22 @@ class RdbWriter:
     Args:
         file: It must be able to seek, because ``finish`` puts the version into the header.
         valkey: Writes fields that expire in Valkey's form. Neither server loads the other's form.
+        server_version: The version of the server that will load the file. It matters only for a stream with
+            a string of ``packed.DISPUTED_LENGTHS``. The default is Redis 7.4, or Valkey 9.1.
+    Attributes:
+        disputed_key: The first key whose bytes depend on ``server_version``, or None.
     """
 
-    def __init__(self, file: IO[bytes], valkey: bool = False) -> None:
+    def __init__(
+        self, file: IO[bytes], valkey: bool = False, server_version: ServerVersion | None = None
+    ) -> None:
         if not file.seekable():
             raise RdbError("an RDB file cannot be written to a pipe, because its header is written last")
         self.version: int = format.REDIS_5
+        self.disputed_key: bytes | None = None
         self._file = file
         self._valkey = valkey
+        self._short_sizes = _takes_short_sizes(valkey, server_version)
         self._start = file.tell()
         self._db = -1
         self._crc = 0
@@ -140,7 +160,14 @@ class RdbWriter:
     @property
     def loaded_by(self) -> str:
         """The servers that load the keys written so far."""
-        return _LOADED_BY[self.version]
+        is_disputed = self.disputed_key is not None
+        has_end = is_disputed and not self._short_sizes
+        if self.version == format.VALKEY_9:
+            return "Valkey 9.0" if has_end else f"Valkey {'9.1' if is_disputed else '9'} or later"
+        redis = f"Redis {_OLDEST_REDIS[self.version]} {'to 8.6' if has_end else 'or later'}"
+        if self.version >= format.REDIS_7_4:
+            return redis
+        return f"{redis}, and Valkey{' up to 9.0' if has_end else ''}"
 
     def write(self, found: RdbKey) -> None:
         """Add a key. An empty collection is no key, unless it is a stream."""
@@ -149,6 +176,8 @@ class RdbWriter:
         kind, block = _type_of(found.value, self._valkey), self._block
         if kind in _LATER_VERSIONS:
             self.version = max(self.version, _LATER_VERSIONS[kind])
+        if isinstance(found.value, RdbStream) and has_disputed_length(found.value):
+            self._note_dispute(found.key)
         if found.db != self._db:
             self._db = found.db
             block += format.DATABASE.to_bytes() + encode_length(found.db)
@@ -156,10 +185,17 @@ class RdbWriter:
             block += format.EXPIRY_MS.to_bytes() + INT64.pack(found.expires_at_ms)
         block.append(kind)
         block += encode_string(found.key)
-        for part in _value_parts(kind, found.value):
+        for part in _value_parts(kind, found.value, self._short_sizes):
             block += part
             if len(block) >= _BLOCK_BYTES:
                 self._flush()
+
+    def _note_dispute(self, key: bytes) -> None:
+        if self.disputed_key is None:
+            self.disputed_key = key
+        if self._short_sizes:
+            # Earlier servers refuse a file of a later version, instead of crashing on it.
+            self.version = max(self.version, format.VALKEY_9 if self._valkey else format.REDIS_8_8)
 
     def _flush(self) -> None:
         block = bytes(self._block)

@@ -14,10 +14,19 @@ import pytest
 import redis
 
 from sadik.kernels import rdb as kernel
-from sadik.rdb import RdbKey, RdbWriter
+from sadik.rdb import RdbKey, RdbWriter, ServerVersion
 from tests.api.resp_harness import REDIS_SERVER, SERVERS, running_redis
 
-VERSIONS = ("redis-6", "redis-7.0", "redis-7.2", "redis-7.4", "redis-8", "valkey-9")
+TARGETS = {
+    "redis-6": (False, (6, 2)),
+    "redis-7.0": (False, (7, 0)),
+    "redis-7.2": (False, (7, 2)),
+    "redis-7.4": (False, (7, 4)),
+    "redis-8": (False, (8, 8)),
+    "valkey-9": (True, (9, 1)),
+}
+"""The arguments ``valkey`` and ``server_version`` of the writer for each server."""
+VERSIONS = tuple(TARGETS)
 WITH_FIELD_EXPIRY = VERSIONS[3:]
 LATER_MS = 4_000_000_000_123
 
@@ -78,17 +87,15 @@ def fill(call, version: str, count: int = 0) -> None:
     names = [b"element-%d" % number for number in range(count)]
     pairs = [word for pair in enumerate(names) for word in pair]
     # The sizes of these items lie around the steps of a listpack's lengths.
-    edges = [rng.randbytes(size) for size in (63, 64, 125, 126, 4095, 4096, 16377, 16379)]
+    edges = [rng.randbytes(size) for size in (63, 64, 125, 126, 4095, 4096, 16377, 16378, 16379)]
     call("SET", "large-string", rng.randbytes(300_000))
     call("PFADD", "large-sketch", *names)
-    call("RPUSH", "large-list", *names, *edges, rng.randbytes(16378))
+    call("RPUSH", "large-list", *names, *edges)
     call("SADD", "large-set", *names)
     call("ZADD", "large-zset", *pairs)
     call("HSET", "large-hash", *pairs)
     if version in WITH_FIELD_EXPIRY:
         call("HPEXPIREAT", "large-hash", LATER_MS, "FIELDS", count // 2, *range(count // 2))
-    # Older and newer servers cannot read each other's listpacks with an item of this size.
-    edges += [rng.randbytes(16378)] * (version in VERSIONS[4:])
     for number, value in enumerate([*names[:250], *edges]):
         call("XADD", "large-stream", f"{number * 50 + 1}-{number % 3}", "field", value)
 
@@ -131,9 +138,9 @@ def contents(call, version: str, with_times: bool = True) -> dict[bytes, Any]:
     return found
 
 
-def file_of(keys: Iterable[RdbKey], valkey: bool = False) -> bytes:
+def file_of(keys: Iterable[RdbKey], valkey: bool = False, version: ServerVersion | None = None) -> bytes:
     file = io.BytesIO()
-    writer = RdbWriter(file, valkey)
+    writer = RdbWriter(file, valkey, version)
     for key in keys:
         writer.write(key)
     writer.finish()

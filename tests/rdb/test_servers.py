@@ -8,7 +8,7 @@ import random
 import pytest
 
 from sadik.rdb import RdbError, RdbKey, RdbReader, RdbSkipped, commands_of, decode_payload, encode_payload
-from tests.rdb.samples import VERSIONS, contents, file_of, fill, mutated, server, signed
+from tests.rdb.samples import TARGETS, VERSIONS, contents, file_of, fill, mutated, server, signed
 
 pytestmark = pytest.mark.deep
 EACH_VERSION = pytest.mark.parametrize("version", VERSIONS)
@@ -22,7 +22,6 @@ def saved(call, directory) -> list:
 
 @EACH_VERSION
 def test_all_keys_come_back_by_file_by_payload_and_by_commands(version, tmp_path):
-    valkey = version.startswith("valkey")
     policy = "allkeys-lru" if VERSIONS.index(version) % 2 else "allkeys-lfu"
     with server(version, tmp_path, "--maxmemory-policy", policy, "--list-compress-depth", "1") as call:
         call("SET", "first", "database")
@@ -32,7 +31,7 @@ def test_all_keys_come_back_by_file_by_payload_and_by_commands(version, tmp_path
         first, *keys = saved(call, tmp_path)
         assert first == RdbKey(0, b"first", b"database")
         for one in keys:
-            payload = encode_payload(decode_payload(call("DUMP", one.key)), valkey)
+            payload = encode_payload(decode_payload(call("DUMP", one.key)), *TARGETS[version])
             call("RESTORE", one.key, one.expires_at_ms or 0, payload, "ABSTTL", "REPLACE")
         assert contents(call, version) == before
         for one in keys:
@@ -42,7 +41,7 @@ def test_all_keys_come_back_by_file_by_payload_and_by_commands(version, tmp_path
                 assert len(words) < 1100
                 call(*words)
         assert contents(call, version, with_times=False) == without_times
-    (tmp_path / "dump.rdb").write_bytes(file_of([*keys, first], valkey))
+    (tmp_path / "dump.rdb").write_bytes(file_of([*keys, first], *TARGETS[version]))
     with server(version, tmp_path) as call:
         assert call("KEYS", "*") == [b"first"]
         call("SELECT", 9)

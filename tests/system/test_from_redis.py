@@ -66,7 +66,8 @@ def filled(call, version, count):
 
 def exported(sadik, directory, version, *buckets):
     """The contents of a server that has loaded an export."""
-    ran = sadik("export", *buckets, "-o", directory / "dump.rdb", *["--valkey"] * ("valkey" in version))
+    options = {"redis-8": ["--server-version", "8.8.0"], "valkey-9": ["--valkey"]}.get(version, [])
+    ran = sadik("export", *buckets, "-o", directory / "dump.rdb", *options)
     assert ran.code == 0, ran
     with server(version, directory) as call:
         return everything(call, version)
@@ -100,6 +101,20 @@ def test_a_scan_goes_in_and_commands_come_out_equal(sadik, inside, tmp_path, ver
             commands = (tmp_path / "commands").read_bytes()
             subprocess.run(["redis-cli", "-p", port_of(call), "--pipe"], input=commands, check=True)
             assert everything(call, version, with_times=False) == before
+
+
+@pytest.mark.parametrize("version", ["redis-7.0", "redis-7.2"])
+def test_redis_7_loads_a_stream_with_a_value_of_16378_bytes(sadik, inside, tmp_path, version):
+    inside("XADD", "stream", "1-1", "field", "x" * 16_378)
+    ran = sadik("export", 0, "--format", "rdb", "-o", tmp_path / "dump.rdb")
+    assert ran.code == 0
+    assert "only Redis 5 to 8.6, and Valkey up to 9.0 can load the stream stream" in ran.err
+    with server(version, tmp_path) as call:
+        call("RESTORE", "copy", 0, inside("DUMP", "stream"))
+        for key in ("stream", "copy"):
+            assert call("XRANGE", key, "-", "+") == [[b"1-1", [b"field", b"x" * 16_378]]]
+    ran = sadik("export", 0, "-o", tmp_path / "dump.rdb", "--server-version", "latest")
+    assert (ran.code, "'latest' is no version such as 7.2" in ran.err) == (2, True)
 
 
 def test_a_packed_pipe_goes_into_an_exact_bucket(sadik, tmp_path, monkeypatch):

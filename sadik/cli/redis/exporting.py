@@ -21,7 +21,7 @@ from sadik.errors import ProtocolError
 from sadik.kernels import resp
 from sadik.node.buckets.key_placement import DATABASES
 from sadik.plurals import counted
-from sadik.rdb import RdbKey, RdbWriter, commands_of
+from sadik.rdb import RdbKey, RdbWriter, ServerVersion, commands_of
 
 _DECODER: Final = msgspec.json.Decoder(ExportLine)
 
@@ -40,16 +40,21 @@ class RedisExport:
             raise click.UsageError("a bucket with a name becomes database 0, so it needs a file of its own")
         self.counts = Counter[bytes]()
         self._losses: dict[str, tuple[int, bytes]] = {}
-        self._loaded_by = ""
+        self._loaded_by = self._warning = ""
 
-    def write_rdb(self, file: IO[bytes], *, valkey: bool) -> None:
-        writer = RdbWriter(file, valkey=valkey)
+    def write_rdb(self, file: IO[bytes], *, valkey: bool, server_version: ServerVersion | None) -> None:
+        writer = RdbWriter(file, valkey, server_version)
         with KeyProgress(self._session, "exporting") as progress:
             for bucket in self._databases:
                 for found in self._keys(bucket, progress):
                     writer.write(found)
         writer.finish()
         self._loaded_by = f" for {writer.loaded_by}"
+        if writer.disputed_key is not None and server_version is None:
+            self._warning = (
+                f"only {writer.loaded_by} can load the stream {tables.preview(writer.disputed_key)}, "
+                "because of the length of a value. For another server, give --server-version"
+            )
 
     def write_commands(self, file: IO[bytes]) -> None:
         with KeyProgress(self._session, "exporting") as progress:
@@ -61,6 +66,8 @@ class RedisExport:
     def report(self) -> None:
         """Tell what was written, and what Redis cannot hold."""
         self._session.note(f"{counted(self.counts.total(), 'key')} exported{self._loaded_by}")
+        if self._warning:
+            click.echo(self._warning, err=True)
         for loss, (count, key) in self._losses.items():
             text = f"{loss}: {counted(count, 'key')}, such as {tables.preview(key)}"
             click.echo(text, err=True)
