@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from http import HTTPStatus
 from typing import Any, Final
 
-from sadik.api.http.backup_routes import CURSOR_HEADER
+from sadik.api.http.backup_routes import CURSOR_HEADER, ORDER_HEADER
 from sadik.api.http.paths import escape
 from sadik.cli.remote import Document, HttpReply, Remote, RemoteError
 
@@ -18,9 +18,13 @@ _TIMEOUT_S: Final = 120
 
 def pages_of(remote: Remote, bucket: bytes) -> Iterator[bytes]:
     """The lines of a bucket. All lines of one key are in one page. Raises RemoteError."""
-    cursor = "0"
+    cursor, order = "0", ""
     while cursor:
         answer = _ask(remote, "GET", bucket, query={"cursor": cursor})
+        before, order = order, answer.headers.get(ORDER_HEADER.lower(), order)
+        if before not in ("", order):
+            detail = f"bucket {escape(bucket)} was converted during its export: export it again"
+            raise RemoteError({"code": "UNAVAILABLE", "detail": detail, "outcome": "refused"})
         if answer.body:
             yield answer.body
         cursor = answer.headers.get(CURSOR_HEADER.lower(), "")

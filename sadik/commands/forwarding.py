@@ -320,7 +320,7 @@ class Forwarding:
             )
         except SadikError as failure:
             return refusal(failure)
-        return from_resp(data) if is_reply(data) else checked_reply(Encoded(data))
+        return _value_of(data) if is_reply(data) else checked_reply(Encoded(data))
 
     async def ask(self, node: NodeId, words: list[bytes], timeout_ms: int, bucket: bytes = b"0") -> Reply:
         """The reply of a given node to a command. Raises the errors of ``ReplyCallback``."""
@@ -390,6 +390,18 @@ def _is_lengthy(jobs: list[Job]) -> bool:
     for job in jobs:
         is_lengthy |= job.command.is_lengthy
     return is_lengthy
+
+
+def _value_of(data: bytes) -> Reply:
+    """A reply in RESP as the value that CALLS would bring, if it is a string, an integer or a null.
+
+    Commands that consist of other commands look at such replies of their parts.
+    """
+    if data.startswith(b":"):
+        return int(data[1:])
+    if data in (b"_\r\n", b"$-1\r\n"):
+        return None
+    return data[data.index(b"\n") + 1 : -2] if data.startswith(b"$") else from_resp(data)
 
 
 def _is_write(client: CallsOfClient) -> bool:

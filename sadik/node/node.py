@@ -324,6 +324,7 @@ class Node:
             store=self._store,
         )
         self.moves.lacks_exact = self.coordinator.exact.lacks
+        self.coordinator.listing.is_complete = lambda: self.exchange.is_complete
         self._connect_proofs()
         self.evictor = Evictor(self.coordinator, self.peers, self.moves.is_over)
         self.administration = Administration(

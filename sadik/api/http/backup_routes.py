@@ -26,6 +26,8 @@ if TYPE_CHECKING:
 ROUTES: Final = (Route.CHECKPOINTS, Route.RESTORE, Route.LINES)
 CURSOR_HEADER: Final = "X-Sadik-Cursor"
 """The header with the cursor of the next page, if there is one."""
+ORDER_HEADER: Final = "X-Sadik-Order"
+"""The header with ``Lines.key_order``."""
 _JSON: Final = "application/json"
 _BYTES: Final = "application/octet-stream"
 _LINES: Final = "application/x-ndjson"
@@ -112,7 +114,9 @@ async def _lines(lines: Lines, target: Target, method: str, body: bytes) -> web.
         return _document(await lines.write(target.bucket, body))
     cursor = _query(target, "cursor")["cursor"] if target.query else "0"
     found, following = await lines.page(target.bucket, _number(cursor, "cursor"))
-    headers = {"Content-Type": _LINES} | ({CURSOR_HEADER: str(following)} if following else {})
+    headers = {"Content-Type": _LINES, ORDER_HEADER: lines.key_order(target.bucket)}
+    if following:
+        headers[CURSOR_HEADER] = str(following)
     return web.Response(body=found, headers=headers)
 
 

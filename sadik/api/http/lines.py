@@ -37,6 +37,7 @@ from sadik.kernels import typed
 from sadik.node.data.items import HashedKey
 from sadik.node.quorums.options import RequestOptions
 from sadik.node.whole_buckets.listing import CURSOR_BITS
+from sadik.node.whole_buckets.pauses import being_converted
 
 if TYPE_CHECKING:
     from sadik.commands.call import Call
@@ -115,9 +116,23 @@ class Lines:
         """Lines of some keys from a cursor on, and the next cursor; 0 at the end.
 
         Raises:
-            SadikError: A key could not be read. No key is skipped in silence.
+            SadikError: A key could not be read, or a conversion has taken the keys away. No key is skipped in
+                silence.
         """
-        keys, following = await self._coordinator.scan(bucket, cursor, PAGE_KEYS)
+        buckets = self._coordinator.vnodes.buckets
+        conversion = buckets.get(bucket).conversion
+        if buckets.readable(bucket) == bucket:
+            page = await self._page(bucket, cursor)
+            if buckets.get(bucket).conversion == conversion:
+                return page
+        raise being_converted(bucket)
+
+    def key_order(self, bucket: bytes) -> str:
+        """A tag that is the same for all pages of an export, unless a conversion has made its cursor void."""
+        return self._coordinator.vnodes.buckets.key_order(bucket)[:8].hex()
+
+    async def _page(self, bucket: bytes, cursor: int) -> tuple[bytes, int]:
+        keys, following = await self._coordinator.scan(bucket, cursor, PAGE_KEYS, asks_all=True)
         lines: list[bytes] = []
         size, count = 0, PART_KEYS
         while keys:

@@ -1,19 +1,22 @@
 """Commands by which nodes carry a key to another name or bucket. A large collection travels page by page.
 
 A key keeps its siblings, their metadata and its expiry, as with COPY. An exact bucket has no siblings, and
-takes the value that GET shows.
+takes the value that GET shows, or else the newest value that a concurrent delete has spared.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Final
 
 from msgspec import field
+from msgspec.structs import replace
 
 from sadik.commands.admission import job_of
 from sadik.commands.call import Call
 from sadik.commands.command import Command
+from sadik.commands.datatypes.hyperloglog import merged_payload
 from sadik.commands.datatypes.whole_collections import (
     PART_BYTES,
     PART_ELEMENTS,
@@ -24,28 +27,39 @@ from sadik.commands.datatypes.whole_collections import (
     stored_payload,
     take,
 )
+from sadik.commands.error_replies import raise_if_error
 from sadik.commands.services import Services
 from sadik.commands.session import Session
 from sadik.commands.values import Reply
 from sadik.comms.messages import Packed, decoded, encode
-from sadik.kernels import typed
+from sadik.errors import InvalidRequest, ProtocolError
+from sadik.kernels import typed, versions
 from sadik.node.data.records import Record
 from sadik.node.replication.interface import LENDER, ONE_NODE
+
+_LONG_AGO_MS: Final = 1
+"""The expiry of a value that stands for an expired one, and hides the older siblings."""
+
+Sibling = tuple[bytes, int, bytes]
+"""The payload, the expiry and the metadata of a value."""
 
 
 class Dump(Packed, array_like=True, frozen=True):
     """The values of a key, or a page of its elements.
 
     Attributes:
-        values: Payload, expiry and metadata of each sibling, the newest last.
+        values: The siblings, the newest last.
         cursor: The cursor of this page; 0 for the first one.
         following: The cursor of the next page, or 0.
         fingerprint: The fingerprint of the whole collection.
         ends: The first and the last position of a list or a stream.
         expiries: By name, the expiries of the fields that expire.
+        is_hidden: A concurrent write is newer than the values, and is a delete or has expired. So only
+            readers of siblings see the values.
+        single: The value for a bucket without siblings, or no value. None stands for the newest sibling.
     """
 
-    values: Sequence[tuple[bytes, int, bytes]] = ()
+    values: Sequence[Sibling] = ()
     kind: int = 0
     expires_at_ms: int = 0
     items: Sequence[tuple[bytes, bytes]] = ()
@@ -54,6 +68,13 @@ class Dump(Packed, array_like=True, frozen=True):
     fingerprint: int = 0
     ends: tuple[bytes, bytes] | None = None
     expiries: dict[bytes, int] = field(default_factory=dict)
+    is_hidden: bool = False
+    single: Sequence[Sibling] | None = None
+
+    def without_siblings(self) -> Dump:
+        """The key as an exact bucket stores it."""
+        values = self.values[-1:] if self.single is None else self.single
+        return replace(self, values=values, is_hidden=False, single=None)
 
 
 class PageChanges(Packed, array_like=True, frozen=True):
@@ -65,16 +86,31 @@ class PageChanges(Packed, array_like=True, frozen=True):
     expiries: dict[bytes, int] = field(default_factory=dict)
 
 
-def _values_of(record: Record) -> list[tuple[bytes, int, bytes]]:
+def _values_of(record: Record) -> list[Sibling]:
     return [(one.payload, one.expires_at_ms, one.metadata) for one in reversed(record.siblings())]
+
+
+def _single_value(record: Record, values: list[Sibling]) -> list[Sibling] | None:
+    """The field ``Dump.single`` of a string."""
+    if not record.exists:
+        newest = max(versions.decode(record.stored)[1], key=lambda one: one.stamp)
+        # A key that has expired must not come back with an older value.
+        return None if newest.flags == versions.TOMBSTONE and newest.kind != typed.EXPIRED else []
+    if len(values) > 1:
+        # Without its resolver a key has the newest value.
+        with suppress(InvalidRequest):
+            if (shown := merged_payload(record)) != values[-1][0]:
+                return [(shown, *values[-1][1:])]
+    return None
 
 
 def dump(call: Call) -> Reply:
     """SADIK.DUMP key cursor: a ``Dump``, or null if the key does not exist."""
     record, cursor = call.record, int(call.arguments[2])
     if not record.kind:
-        values = _values_of(record)
-        return encode(Dump(values)) if values else None
+        if not (values := _values_of(record)):
+            return None
+        return encode(Dump(values, is_hidden=not record.exists, single=_single_value(record, values)))
     if (collection := call.members(record.kind)) is None:
         return None
     count = min(PART_ELEMENTS, max(1, PART_BYTES * len(collection) // collection.bytes_used()))
@@ -91,13 +127,23 @@ def fill(call: Call) -> Reply:
     found, record = decoded(call.arguments[2], Dump), call.record
     if len(call.arguments) > 3 and record.exists:
         return None
+    if found.kind and 0 <= found.expires_at_ms <= call.now_ms:
+        # The key has expired on its way. Its earlier pages have the same expiry.
+        if not found.cursor and record.exists:
+            record.delete()
+        return 0
     if found.kind:
         page = found.kind, found.items, found.expires_at_ms
         return Replacement(record.key, *page, done=found.cursor > 0, expiries=found.expiries)(call)
-    values = found.values[-1:] if call.replication.is_linearizable else found.values
-    for number, (payload, expires_at_ms, metadata) in enumerate(values):
+    if call.replication.is_linearizable:
+        found = found.without_siblings()
+    for number, (payload, expires_at_ms, metadata) in enumerate(found.values):
         record.put(payload, expires_at_ms, metadata=metadata, covers=() if number else None)
-    return len(values)
+    if found.is_hidden and found.single is None:
+        record.delete(covers=())
+    elif found.is_hidden:
+        record.put(b"", _LONG_AGO_MS, covers=())
+    return len(found.values)
 
 
 def drop(call: Call) -> Reply:
@@ -141,6 +187,20 @@ ADD: Final = Command("sadik.add", -3, (*_WRITE, "denyoom"), *_ROW, "Adds a page.
 DROP: Final = Command("sadik.drop", 3, _WRITE, *_ROW, "Removes a page.", drop, need=ONE_NODE)
 ROWS: Final = (DUMP, FILL, ADD, DROP)
 """Only nodes send these commands."""
+
+
+def dump_in(reply: Reply) -> Dump | None:
+    """The page in a reply of SADIK.DUMP. Only a null says that the key does not exist.
+
+    Raises:
+        CommandError: The reply is an error.
+        ProtocolError: The reply is no page.
+    """
+    if raise_if_error(reply) is None:
+        return None
+    if not isinstance(reply, bytes):
+        raise ProtocolError("a node has answered with what is no page of a key")
+    return decoded(reply, Dump)
 
 
 async def run_each(

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from sadik.commands.call import Call
 from sadik.commands.command import Command
 from sadik.commands.error_replies import UNKNOWN, raise_if_error
-from sadik.commands.keyspace.dumps import DROP, DUMP, FILL, Dump, PageChanges, run_each
+from sadik.commands.keyspace.dumps import DROP, DUMP, FILL, Dump, PageChanges, dump_in, run_each
 from sadik.commands.session import CommandError
 from sadik.comms.messages import decoded, encode
 from sadik.kernels import typed
@@ -52,10 +52,9 @@ class TransferEnd:
         """The pages of the key; none if it is missing or ends meanwhile. Later pushes are left out."""
         pages: list[Dump] = []
         while not pages or pages[-1].following:
-            found = await self._run(DUMP, b"%d" % (pages[-1].following if pages else 0))
-            if found is None:
+            page = dump_in(await self._run(DUMP, b"%d" % (pages[-1].following if pages else 0)))
+            if page is None or page.is_hidden:
                 return []
-            page = decoded(found, Dump)
             if not page.kind:
                 return [page]
             first = pages[0] if pages else page

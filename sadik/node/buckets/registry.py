@@ -213,6 +213,11 @@ class BucketRegistry:
             spare_of(name) if conversion is not None and conversion.phase == ConversionPhase.FILLING else name
         )
 
+    def key_order(self, name: bytes) -> bytes:
+        """A tag of the order in which a bucket's keys are listed now. A cursor holds for one such order."""
+        bucket = self.get(self.readable(name))
+        return digest.digest(bucket.prefix + bucket.rule)
+
     def _resolver_of(self, bucket: Bucket) -> str:
         """The name of a bucket's resolver, or empty. A spare bucket is read in the place of a paused one."""
         if self.paused and bucket.name.startswith(SPARE_PREFIX):

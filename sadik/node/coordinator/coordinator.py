@@ -194,7 +194,8 @@ class Coordinator(CommandForwarder):
         self._whole = BucketRequests(
             self.batches, vnodes, sync, peers, hints, self.exact, entropy, config.limits.request_timeout_ms
         )
-        self.scan = self._whole.scan
+        self.listing = self._whole.listing
+        self.scan = self.listing.page
         self.count = self._whole.count
         self.random_key = self._whole.random_key
         self.explain = self._whole.explain

@@ -2,7 +2,7 @@
 
 One node, the *driver*, takes the bucket through the phases of ``ConversionPhase``. Each phase is on the disks
 of all members before the next one begins. So the keys are always whole in the bucket or in its spare bucket,
-and a driver that restarts repeats the phase.
+and a driver that restarts repeats the phase. Each copy is compared with its source before the source goes.
 
 The keys are written anew, because a flush is the one sure end of their old records. A hint or a repair that
 comes late would bring back a record that was only removed. A bucket without records needs no copy.
@@ -12,10 +12,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
-from contextlib import aclosing
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine
 from functools import partial
-from typing import Any, Final, NoReturn, TypeAlias
+from typing import Any, Final, NamedTuple, NoReturn, TypeAlias
 
 import msgspec
 from msgspec.structs import replace
@@ -25,6 +24,7 @@ from sadik.errors import InvalidRequest, SadikError, StorageError, Unavailable
 from sadik.ids import NodeId
 from sadik.members.view import View
 from sadik.node.buckets.facts import Conversion, ConversionPhase
+from sadik.node.buckets.properties import SIBLINGS_CEILING
 from sadik.node.buckets.registry import BucketProperties, spare_of
 from sadik.node.data.vnode import Vnodes
 from sadik.node.exact.records import ExactRecords
@@ -35,8 +35,23 @@ from sadik.node.whole_buckets.requests import NOTHING_DONE, BucketRequests
 
 log = logging.getLogger("sadik.buckets")
 
-CopyKeys: TypeAlias = Callable[[bytes, bytes, AsyncIterator[list[bytes]]], Awaitable[None]]
-"""Copies pages of keys from one bucket into another, with all replicas of both."""
+
+class BucketCopy(NamedTuple):
+    """A copy of all keys of a bucket into an empty one.
+
+    Attributes:
+        pages: Lists the keys of the source.
+        keeps_siblings: False if the keys are on their way into an exact bucket.
+    """
+
+    source: bytes
+    destination: bytes
+    pages: Callable[[], AsyncGenerator[list[bytes], None]]
+    keeps_siblings: bool
+
+
+CopyKeys: TypeAlias = Callable[[BucketCopy], Awaitable[None]]
+"""Makes a copy with all replicas of both buckets, and compares it with its source."""
 
 _RETRY_NS: Final = 1_000_000_000
 _HINTS_ROUNDS: Final = 40
@@ -238,20 +253,24 @@ class Conversions:
         if target is None:
             buckets.remove(name, stamp())
         else:
-            buckets.set_properties(name, target, stamp())
+            # A limit on siblings must not refuse or drop values that the bucket has had.
+            lenient = replace(target, siblings_max=SIBLINGS_CEILING, lww=False)
+            buckets.set_properties(name, lenient if own.has_records else target, stamp())
         await self._tell(name, own)
         if target is not None and target.consistent:
             await self._exact.wait_until_open(name, RequestOptions(timeout_ms=_OPEN_MS))
         if target is not None and own.has_records:
             await self._copy(name, own, spare_of(name), name)
+            if lenient != target:
+                buckets.set_properties(name, target, stamp())
 
     async def _copy(self, name: bytes, own: Conversion, source: bytes, destination: bytes) -> None:
         """Copy all keys, and have them on the disks."""
         if not await until(lambda: self._view().layout.is_settled, 1000):
             raise InvalidRequest("the data of the last layout is still moving, as `sadik moves` shows")
         layout, before = self._view().layout.mark, await self._tell(name, own)
-        async with aclosing(self._whole.all_keys(source)) as pages:
-            await self.copy_keys(source, destination, pages)
+        pages, target = partial(self._whole.listing.all_keys, source), own.properties
+        await self.copy_keys(BucketCopy(source, destination, pages, not (target and target.consistent)))
         after = await self._tell(name, own)
         if layout != self._view().layout.mark:
             raise Unavailable("the layout has changed during the copy")

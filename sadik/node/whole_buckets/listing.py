@@ -2,7 +2,8 @@
 
 One live replica lists each partition, and this node does so if it is a replica. A page is read in rounds over
 1, 2, 4, ... partitions of other nodes, which are asked at once. So a full bucket costs little more than its
-page, and an empty bucket takes a few rounds.
+page, and an empty bucket takes a few rounds. If a replica says that it may lack keys, all live replicas list
+the page.
 
 The owner lists a partition of an exact bucket, and a majority confirms the list.
 """
@@ -10,9 +11,9 @@ The owner lists a partition of an exact bucket, and a majority confirms the list
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Iterator, Sequence
+from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 import numpy as np
@@ -23,7 +24,7 @@ from sadik.comms.peers import Peers
 from sadik.env.awaiting import result_of
 from sadik.errors import InvalidRequest, ProtocolError, Unavailable
 from sadik.ids import NodeId
-from sadik.kernels import typed
+from sadik.kernels import typed, versions
 from sadik.members.view import NOBODY, View
 from sadik.node.buckets.registry import Bucket
 from sadik.node.coordinator.batches import Batches
@@ -35,7 +36,7 @@ from sadik.node.exact.service import ExactService
 from sadik.node.exact.term import Term, outcome_of
 from sadik.node.repair.exchange_messages import pack, unpack
 from sadik.node.repair.trees import digest_range
-from sadik.node.whole_buckets.messages import BucketPage, ScanReply, ScanRequest
+from sadik.node.whole_buckets.messages import BucketPage, ListingGaps, ScanReply, ScanRequest
 from sadik.storage.engine import DIGEST_BYTES, Entry
 
 CURSOR_BITS: Final = 52
@@ -63,14 +64,43 @@ Found = dict[bytes, bytes]
 """Keys by their digests, in digest order."""
 Partitions = npt.NDArray[np.bool_]
 """A mask of selected partitions."""
+Shares = dict[int, list[int]]
+"""By the number of a node, the partitions that it lists."""
+
+
+class _NodeList(NamedTuple):
+    """The keys of one node, and the last digest that it has read; ``b""`` at the end."""
+
+    found: Found
+    last: bytes
+    gaps: ListingGaps = ListingGaps.NONE
+
+
+class _Round(NamedTuple):
+    """The keys of some partitions, and the next cursor.
+
+    Attributes:
+        is_whole: No key of these partitions is left for the next round.
+        gaps: Those of each node, by its number.
+    """
+
+    found: Found
+    cursor: int
+    is_whole: bool
+    gaps: dict[int, ListingGaps]
 
 
 class BucketLister:
-    """Lists buckets for clients, and partitions of them for other nodes."""
+    """Lists buckets for clients, and partitions of them for other nodes.
+
+    Attributes:
+        is_complete: Tells whether this node has no known loss of data.
+    """
 
     def __init__(
         self, batches: Batches, vnodes: Vnodes, exact: ExactService, peers: Peers, timeout_ms: int
     ) -> None:
+        self.is_complete: Callable[[], bool] = lambda: True
         self._exact = exact.buckets
         self._batches = batches
         self._vnodes = vnodes
@@ -80,22 +110,40 @@ class BucketLister:
         peers.serve(Kind.SCAN, self._serve)
 
     async def page(
-        self, bucket: bytes, cursor: int, count: int, only: Partitions | None = None
+        self,
+        bucket: bytes,
+        cursor: int,
+        count: int,
+        only: Partitions | None = None,
+        *,
+        asks_all: bool = False,
     ) -> BucketPage:
         """About ``count`` existing keys from a cursor on; fewer at the end, or if the keys are large.
 
         Nothing is kept between calls, so a cursor survives restarts and changes of nodes. A key that exists
         all the time is in exactly one page. With ``only``, the keys of other partitions are left out.
 
+        Args:
+            asks_all: List the keys that any live replica has.
         Raises:
             InvalidRequest: A cursor outside 0 .. 2**52 - 1, or ``count`` < 1.
-            Unavailable: No replica of the next partition can be reached.
+            Unavailable: No replica of the next partition can be reached. With ``asks_all``, a replica that
+                has lost data does not count.
         """
         if not 0 <= cursor < 1 << CURSOR_BITS:
             raise InvalidRequest("invalid cursor")
         if count < 1:
             raise InvalidRequest("count must be at least 1")
-        count, bucket = min(count, COUNT_MAX), self._buckets.readable(bucket)
+        while True:
+            # The next phase of a conversion may empty the bucket that is being read.
+            conversion, readable = self._buckets.get(bucket).conversion, self._buckets.readable(bucket)
+            page = await self._page(readable, cursor, min(count, COUNT_MAX), only, asks_all=asks_all)
+            if self._buckets.get(bucket).conversion == conversion:
+                return page
+
+    async def _page(
+        self, bucket: bytes, cursor: int, count: int, only: Partitions | None, *, asks_all: bool
+    ) -> BucketPage:
         if (found_bucket := self._buckets.get(bucket)).properties.together:
             # The replicas of other partitions need not be up.
             view = self._batches.view
@@ -119,7 +167,13 @@ class BucketLister:
                 if keys:
                     break
                 raise Unavailable(f"no replica of partition {cursor >> shift} can be reached")
-            found, cursor, is_whole = await self._round(view, bucket, cursor, count - len(keys), shares)
+            read = partial(self._round, view, bucket, cursor, count - len(keys))
+            listed = None if asks_all and bucket not in self._exact else await read(shares)
+            if listed is None or any(listed.gaps.values()):
+                listed = await read(shares := self._all_replicas(view, bucket, shares))
+                if asks_all:
+                    _check_gaps(shares, listed.gaps)
+            found, cursor, is_whole, _ = listed
             keys += found.values()
             size += sum(map(len, found.values()))
             if cursor == 1 << CURSOR_BITS:
@@ -130,7 +184,11 @@ class BucketLister:
         return BucketPage(keys, cursor)
 
     async def all_keys(self, bucket: bytes) -> AsyncGenerator[list[bytes], None]:
-        """Pages of the keys that any replica has of a bucket without writes. Raises ``Unavailable``."""
+        """Pages of the keys that may have a value on any replica of a bucket without writes.
+
+        Raises:
+            Unavailable: A node does not answer, or has lost data.
+        """
         if bucket in self._exact:
             page = await self.page(bucket, 0, _STEP_KEYS)
             while page.cursor:
@@ -138,19 +196,20 @@ class BucketLister:
                 page = await self.page(bucket, page.cursor, _STEP_KEYS)
             yield page.keys
             return
-        request = ScanRequest(bucket, b"", LAST_DIGEST, _STEP_KEYS)
+        request = ScanRequest(bucket, b"", LAST_DIGEST, _STEP_KEYS, with_hidden=True)
         while request.after != LAST_DIGEST:
             nodes, me = self._batches.view.nodes, self._batches.node
             pages = await asyncio.gather(
                 *(self._list_local(request) if one == me else self._ask(one, request) for one in nodes)
             )
-            last = min(reached or LAST_DIGEST for _, reached in pages)
-            yield list({key: None for found, _ in pages for place, key in found.items() if place <= last})
+            for node, one in zip(nodes, pages, strict=True):
+                if one.gaps == ListingGaps.LOST:
+                    raise Unavailable(f"node {node} has lost data that is not repaired yet")
+            last = min(one.last or LAST_DIGEST for one in pages)
+            yield list({key: None for one in pages for place, key in one.found.items() if place <= last})
             request = msgspec.structs.replace(request, after=last)
 
-    def _shares(
-        self, view: View, bucket: bytes, wanted: npt.NDArray[np.int64], width: int
-    ) -> dict[int, list[int]]:
+    def _shares(self, view: View, bucket: bytes, wanted: npt.NDArray[np.int64], width: int) -> Shares:
         """Assign the first ``wanted`` partitions to the nodes that list them. Keys are numbers of nodes.
 
         Other nodes get up to ``width`` partitions, and this node gets its own between them. The result is
@@ -176,12 +235,20 @@ class BucketLister:
             for number in np.unique(numbers).tolist()
         }
 
-    async def _round(
-        self, view: View, bucket: bytes, cursor: int, count: int, shares: dict[int, list[int]]
-    ) -> tuple[Found, int, bool]:
-        """Up to ``count`` keys of these partitions, the next cursor, and whether no key is left out."""
+    def _all_replicas(self, view: View, bucket: bytes, shares: Shares) -> Shares:
+        """Assign the partitions of some shares to all of their live primaries."""
+        primaries = view.targets(self._buckets.get(bucket).properties.n, bucket).primaries
+        wider: Shares = {}
+        for partition, first in sorted((one, node) for node, some in shares.items() for one in some):
+            live = [number for number in primaries[partition].tolist() if view.up[number]]
+            for number in live or [first]:
+                wider.setdefault(number, []).append(partition)
+        return wider
+
+    async def _round(self, view: View, bucket: bytes, cursor: int, count: int, shares: Shares) -> _Round:
+        """List up to ``count`` keys of some partitions."""
         after = ((cursor << (128 - CURSOR_BITS)) - 1).to_bytes(DIGEST_BYTES, "big") if cursor else b""
-        total = sum(map(len, shares.values()))
+        total = len({one for partitions in shares.values() for one in partitions})
         stop = max(partitions[-1] for partitions in shares.values()) + 1
         _, last = digest_range(stop - 1, view.partition_bits)
         end = stop << (CURSOR_BITS - view.partition_bits)
@@ -197,35 +264,39 @@ class BucketLister:
             )
         found: Found = {}
         following = end
-        for keys, reached in [await asked[0]] if len(asked) == 1 else await asyncio.gather(*asked):
+        lists = [await asked[0]] if len(asked) == 1 else await asyncio.gather(*asked)
+        gaps = {number: one.gaps for number, one in zip(shares, lists, strict=True)}
+        for keys, reached, _ in lists:
             found |= keys
             if reached:
                 following = min(following, (int.from_bytes(reached, "big") + 1) >> (128 - CURSOR_BITS))
         if len(asked) == 1 and view.me in shares:
-            return found, following, following == end
+            return _Round(found, following, following == end, gaps)
         ordered = sorted(found)
         if len(ordered) > count:
             # Keys of one position stay together.
             following = min(following, position_of(ordered[count - 1]) + 1)
         chosen = {key: found[key] for key in ordered if position_of(key) < following}
-        return chosen, following, following == end
+        return _Round(chosen, following, following == end, gaps)
 
-    async def _ask(self, node: NodeId, request: ScanRequest) -> tuple[Found, bytes]:
+    async def _ask(self, node: NodeId, request: ScanRequest) -> _NodeList:
         payload = await self._peers.call(node, Kind.SCAN, encode(request), timeout_ms=self._timeout_ms)
         reply = decoded(payload, ScanReply)
         if reply.last and not request.after < reply.last <= request.stop:
             raise ProtocolError(f"node {node} lists keys up to {reply.last.hex()}, which was not asked for")
         bucket = self._buckets.get(request.bucket)
-        return {HashedKey.of(bucket, key).digest: key for key in reply.keys}, reply.last
+        return _NodeList(
+            {HashedKey.of(bucket, key).digest: key for key in reply.keys}, reply.last, reply.gaps
+        )
 
-    async def _list_local(self, request: ScanRequest) -> tuple[Found, bytes]:
-        """The existing keys of this node, and the last digest that it has read; ``b""`` at the end."""
+    async def _list_local(self, request: ScanRequest) -> _NodeList:
         return await (self._list_exact if request.bucket in self._exact else self._list_stored)(request)
 
-    async def _list_stored(self, request: ScanRequest) -> tuple[Found, bytes]:
+    async def _list_stored(self, request: ScanRequest) -> _NodeList:
         bucket = self._buckets.get(request.bucket)
         scan = self._vnodes.engine.scan
         found: Found = {}
+        gaps = ListingGaps.NONE if self.is_complete() else ListingGaps.LOST
         looked = read = size = steps = 0
         for after, last in self._ranges(request) if bucket.stored else ():
             is_full = False
@@ -235,7 +306,9 @@ class BucketLister:
                 names = sum([len(entry.name) for entry in page])
                 if size + names > PAGE_BYTES:
                     page = page[: max(1, len(page) * (PAGE_BYTES - size) // max(1, names))]
-                living = self._existing_keys(bucket, page)
+                if None in [entry.value for entry in page]:
+                    gaps = max(gaps, ListingGaps.UNREADABLE)
+                living = (_keys_with_values if request.with_hidden else self._existing_keys)(bucket, page)
                 found |= living
                 looked += len(page)
                 read += sum([len(entry.value or b"") for entry in page])
@@ -258,10 +331,11 @@ class BucketLister:
                     last = min(last, _end_of(position_of(after)))
             if is_full:
                 # If no key follows, this page is the last one. The client gets no empty page.
-                return found, last if scan(last, request.stop, 1, _STEP_BYTES, bucket.space) else b""
-        return found, b""
+                has_more = scan(last, request.stop, 1, _STEP_BYTES, bucket.space)
+                return _NodeList(found, last if has_more else b"", gaps)
+        return _NodeList(found, b"", gaps)
 
-    async def _list_exact(self, request: ScanRequest) -> tuple[Found, bytes]:
+    async def _list_exact(self, request: ScanRequest) -> _NodeList:
         """The confirmed keys of exact partitions. A follower passes the request on to its owner."""
         exact = self._exact[request.bucket]
         hard_state, places = exact.hard_state, exact.places(is_passed=True)
@@ -280,7 +354,7 @@ class BucketLister:
         ends: list[bytes] = []
         for node, partitions in shares.items():
             part = msgspec.structs.replace(request, partitions=pack(partitions, 2))
-            keys, end = await (self._list_stored(part) if node is None else self._ask(node, part))
+            keys, end, _ = await (self._list_stored(part) if node is None else self._ask(node, part))
             found |= keys
             ends += [end] if end else []
         deadline_ns = self._batches.now_ns() + self._timeout_ms * 1_000_000
@@ -289,7 +363,7 @@ class BucketLister:
         except Unavailable as error:
             raise outcome_of(error, wrote=False) from None
         last = min(ends, default=request.stop)
-        return {one: found[one] for one in sorted(found) if one <= last}, last if ends else b""
+        return _NodeList({one: found[one] for one in sorted(found) if one <= last}, last if ends else b"")
 
     def _existing_keys(self, bucket: Bucket, page: Sequence[Entry]) -> Found:
         """The keys of a page that exist. A collection exists if it has a live element."""
@@ -325,8 +399,23 @@ class BucketLister:
             raise ProtocolError("a scan without a range")
         if request.count < 1:
             raise ProtocolError(f"a scan of {request.count} keys")
-        found, last = await self._list_local(request)
-        return encode(ScanReply(list(found.values()), last))
+        found, last, gaps = await self._list_local(request)
+        return encode(ScanReply(list(found.values()), last, gaps))
+
+
+def _keys_with_values(bucket: Bucket, page: Sequence[Entry]) -> Found:
+    """The keys of a page that have more than tombstones."""
+    start = len(bucket.prefix) + 2
+    return {one.digest: one.name[start:] for one in page if one.value and not versions.is_dead(one.value)}
+
+
+def _check_gaps(shares: Shares, gaps: dict[int, ListingGaps]) -> None:
+    """Raise ``Unavailable`` if only nodes that have lost data have listed some partition."""
+    sound = {one for number, some in shares.items() if gaps[number] != ListingGaps.LOST for one in some}
+    if lacking := {one for some in shares.values() for one in some} - sound:
+        raise Unavailable(
+            f"all live replicas of partition {min(lacking)} have lost data that is not repaired yet"
+        )
 
 
 def position_of(digest: bytes) -> int:

@@ -5,6 +5,7 @@ The messages are MessagePack arrays.
 
 from __future__ import annotations
 
+from enum import IntEnum
 from typing import NamedTuple
 
 from sadik.comms.messages import Packed, Unsigned
@@ -16,7 +17,8 @@ class ScanRequest(Packed, array_like=True, frozen=True):
     """Asks for about ``count`` existing keys of a bucket with ``after`` < digest <= ``stop``.
 
     ``partitions`` limits the keys to these partitions, uint16 each and ascending; empty for all. A node that
-    does not know this field gives the keys of other partitions, too.
+    does not know this field gives the keys of other partitions, too. With ``with_hidden`` every key is listed
+    that has more than tombstones, even if this replica does not show it.
     """
 
     bucket: bytes
@@ -24,6 +26,17 @@ class ScanRequest(Packed, array_like=True, frozen=True):
     stop: bytes
     count: int
     partitions: bytes = b""
+    with_hidden: bool = False
+
+
+class ListingGaps(IntEnum):
+    """The reason why a node's list may lack keys. A greater reason includes the smaller ones."""
+
+    NONE = 0
+    UNREADABLE = 1
+    """The node has met records that it cannot read."""
+    LOST = 2
+    """The node has lost data, and other replicas have not filled it again."""
 
 
 class ScanReply(Packed, array_like=True, frozen=True):
@@ -31,6 +44,7 @@ class ScanReply(Packed, array_like=True, frozen=True):
 
     keys: list[bytes]
     last: bytes
+    gaps: ListingGaps = ListingGaps.NONE
 
 
 class CountRequest(Packed, array_like=True, frozen=True):

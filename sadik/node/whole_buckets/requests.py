@@ -66,7 +66,7 @@ class BucketRequests:
     """Counts, flushes and explains buckets across all nodes, and answers such requests of other nodes.
 
     Attributes:
-        scan, all_keys: ``BucketLister.page`` and ``BucketLister.all_keys``.
+        listing: Lists the keys of buckets.
         random_key: ``KeySampler.random_key``.
     """
 
@@ -89,8 +89,7 @@ class BucketRequests:
         self._hints = hints
         self._exact = exact.buckets
         self._timeout_ms = timeout_ms
-        listing = BucketLister(batches, vnodes, exact, peers, timeout_ms)
-        self.scan, self.all_keys = listing.page, listing.all_keys
+        listing = self.listing = BucketLister(batches, vnodes, exact, peers, timeout_ms)
         self.random_key = KeySampler(listing, vnodes.buckets, lambda: batches.view, entropy).random_key
         peers.serve(Kind.COUNT, self._serve_count)
         peers.serve(Kind.EXPLAIN, self._serve_explain)

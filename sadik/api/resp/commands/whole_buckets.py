@@ -17,6 +17,7 @@ from sadik.commands.admission import job_of
 from sadik.commands.arguments import SYNTAX_ERROR, option_word, parse_integer
 from sadik.commands.call import Call
 from sadik.commands.command import BY_FLAGS, AwaitedHandler, Command
+from sadik.commands.error_replies import raise_if_error
 from sadik.commands.glob import matcher
 from sadik.commands.keyspace.keys import SCAN_COUNT_DEFAULT, SCAN_COUNT_MAX, TYPE, parse_cursor
 from sadik.commands.session import CommandError, Session
@@ -36,9 +37,14 @@ async def keys(call: Call) -> Reply:
     matches = matcher(call.arguments[1])
     parts = [b""]
     count = cursor = 0
-    only = _own_partitions(call.session)
+    only, coordinator, bucket = _own_partitions(call.session), call.server.coordinator, call.session.bucket
+    order = coordinator.vnodes.buckets.key_order(bucket)
     while True:
-        page = await call.server.coordinator.scan(call.session.bucket, cursor, KEYS_PAGE, only)
+        page = await coordinator.scan(bucket, cursor, KEYS_PAGE, only)
+        if order != (order := coordinator.vnodes.buckets.key_order(bucket)) and cursor:
+            # A conversion has given the keys another order.
+            parts, count, cursor = [b""], 0, 0
+            continue
         found = [resp.bulk(key) for key in page.keys if matches(key)]
         count += len(found)
         if len(parts[-1]) < _PART_BYTES:
@@ -81,7 +87,8 @@ async def scan(call: Call) -> Reply:
         types = await call.server.executor.run_jobs(
             call.session, [job_of(call.session, TYPE, [b"TYPE", key]) for key in found]
         )
-        found = [key for key, reply in zip(found, types, strict=True) if plain(reply) == kind.lower()]
+        names = [plain(raise_if_error(reply)) for reply in types]
+        found = [key for key, name in zip(found, names, strict=True) if name == kind.lower()]
     return [b"%d" % page.cursor, found]
 
 

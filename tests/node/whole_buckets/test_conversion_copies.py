@@ -1,0 +1,231 @@
+"""The copies of a conversion have every value, whatever the nodes know of each other."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from sadik.commands.keyspace import bucket_copies
+from tests.commands.nodes import Error, Nodes, serving
+from tests.node.cluster import BUCKET, run
+from tests.node.whole_buckets.stories import contents, filled, set_properties
+
+
+async def siblings(caller, key):
+    return [value for value, *_ in (await caller("SADIK.GET", key))[1]]
+
+
+@pytest.mark.parametrize(
+    ("seed", "count", "properties"),
+    [(102, 3, {"together": True}), (119, 4, {"consistent": True}), (124, 4, {"slots": False})],
+)
+def test_a_driver_that_has_just_started_keeps_all_keys(seed, count, properties):
+    """Such a driver does not know the versions of the other nodes, so they answer it in RESP."""
+
+    async def story():
+        async with serving(count, "plain", seed) as nodes:
+            before = await filled(nodes, seed)
+            await nodes.kill("n1")
+            await nodes.restart("n1")
+            assert not nodes.node("n1").coordinator.takes_calls
+            shown = await set_properties(nodes.caller("n1"), **properties)
+            assert {name: shown.get(name, False) for name in properties} == properties
+            assert await contents(nodes.caller("n2")) == before
+
+    run(story())
+
+
+@pytest.mark.parametrize("is_second_copy", [False, True])
+def test_a_node_that_starts_during_a_copy_costs_no_key(is_second_copy):
+    async def story():
+        nodes = Nodes(4, "plain")
+        nodes.names.remove("n4")
+        await nodes.start()
+        await nodes.rest()
+        before, driver = await filled(nodes), nodes.node("n2").coordinator
+        copy_keys = driver.conversions.copy_keys
+
+        async def copy_beside_a_new_node(copy):
+            if (copy.destination == BUCKET) == is_second_copy:
+                nodes.cut("n4", "n2")
+                # A node that misses the driver for a second would call the first copy off.
+                (await nodes.open("n4")).coordinator.conversions.on_tick = lambda now_ns: None
+                await nodes.wait_until(lambda: not driver.takes_calls, "the driver hears of n4 from others")
+            await copy_keys(copy)
+            await nodes.heal()
+
+        driver.conversions.copy_keys = copy_beside_a_new_node
+        shown = await set_properties(nodes.caller("n2"), together=True)
+        assert not isinstance(shown, Error), shown
+        assert await contents(nodes.caller("n4")) == before
+        await nodes.close()
+
+    run(story())
+
+
+@pytest.mark.parametrize("victim", [b"string", b"set", b"list"])
+@pytest.mark.parametrize("is_second_copy", [False, True])
+def test_a_source_stays_until_its_copy_is_equal(monkeypatch, victim, is_second_copy):
+    write, dropped = bucket_copies._BucketSession.write, []
+
+    async def drop_one_page(self, pages):
+        is_due = not dropped and (self._session.bucket == BUCKET) == is_second_copy
+        dropped.extend(one for one in pages if is_due and one[0] == victim and not one[1].following)
+        await write(self, [one for one in pages if not (is_due and one in dropped)])
+
+    async def story():
+        async with serving(3, "plain") as nodes:
+            before = await filled(nodes)
+            monkeypatch.setattr(bucket_copies._BucketSession, "write", drop_one_page)
+            reply = await set_properties(nodes.caller("n1"), together=True)
+            assert f"the copy of key '{victim.decode()}' differs from its source" in reply.text
+            await nodes.wait_until(lambda: not nodes.node("n1").buckets.paused, "the conversion has ended")
+            assert bool(nodes.node("n1").coordinator.properties(BUCKET).together) == is_second_copy
+            assert await contents(nodes.caller("n2")) == before
+
+    run(story())
+
+
+def test_keys_and_fields_that_expire_during_the_copies_do_not_fail_the_comparison():
+    async def story():
+        async with serving(3, "plain") as nodes:
+            caller = nodes.caller("n1")
+            for number in range(100):
+                ttl_ms = 100 + 15 * number
+                await caller.pipeline(
+                    [
+                        ["SET", f"s{number}", 1, "PX", ttl_ms],
+                        ["HSET", f"h{number}", "a", 1],
+                        ["PEXPIRE", f"h{number}", ttl_ms],
+                        ["HSET", "fields", number, 1, "stays", 1],
+                        ["HPEXPIRE", "fields", ttl_ms, "FIELDS", 1, number],
+                    ]
+                )
+            nodes.delay = lambda: 0.005
+            assert (await set_properties(caller, together=True))["together"]
+            await nodes.pass_s(2)
+            assert await caller.pipeline([["KEYS", "*"], ["HKEYS", "fields"]]) == [["fields"], ["stays"]]
+
+    run(story())
+
+
+def test_consumer_groups_and_numbers_equal_their_copies():
+    writes = [
+        *(["XADD", "log", f"{number}-1", "f", number] for number in range(1, 1200)),
+        ["XGROUP", "CREATE", "log", "g", 0],
+        ["XREADGROUP", "GROUP", "g", "c", "COUNT", 5, "STREAMS", "log", ">"],
+        ["XACK", "log", "g", "2-1"],
+        ["XGROUP", "CREATE", "empty", "g", "$", "MKSTREAM"],
+        ["INCRBYFLOAT", "float", "0.1"],
+        ["HINCRBYFLOAT", "hash", "f", "0.25"],
+        ["ZINCRBY", "sorted", "0.1", "m"],
+        ["ZADD", "sorted", "-0", "zero"],
+    ]
+    reads = [["XPENDING", "log", "g"], ["XINFO", "GROUPS", "empty"], ["GET", "float"], ["HGETALL", "hash"]]
+
+    async def story():
+        async with serving(3, "plain") as nodes:
+            caller = nodes.caller("n1")
+            assert not any(isinstance(reply, Error) for reply in await caller.pipeline(writes))
+            before = await caller.pipeline(reads)
+            for name in ("together", "consistent"):
+                assert (await set_properties(caller, **{name: True}))[name]
+                assert await caller.pipeline(reads) == before
+
+    run(story())
+
+
+async def write_survivor(caller, key):
+    """Leave a value beside a newer delete that has not seen it."""
+    context = await caller("SADIK.PUT", key, "", "first")
+    await caller("SADIK.PUT", key, context.encode("latin-1"), "survivor")
+    await caller("SADIK.DEL", key, context.encode("latin-1"))
+    assert (await siblings(caller, key), await caller("GET", key)) == (["survivor"], None)
+
+
+@pytest.mark.parametrize("count", [1, 3])
+def test_a_value_that_has_survived_a_concurrent_delete_is_kept(count):
+    async def story():
+        async with serving(count, "plain") as nodes:
+            caller = nodes.caller("n1")
+            await write_survivor(caller, "cart")
+            await caller("SADIK.PUT", "session", "", "older")
+            await caller("SADIK.PUT", "session", "", "newer", "TTL_MS", 10)
+            await nodes.pass_s(0.1)
+            assert (await set_properties(caller, together=True))["together"]
+            assert [await siblings(caller, key) for key in ("cart", "session")] == [["survivor"], ["older"]]
+            assert await caller("MGET", "cart", "session") == [None, None]
+            assert (await set_properties(caller, consistent=True))["consistent"]
+            assert await caller("MGET", "cart", "session") == ["survivor", None]
+
+    run(story())
+
+
+def test_move_and_copy_do_not_bring_back_a_key_that_redis_clients_see_as_deleted():
+    async def story():
+        async with serving(3, "plain") as nodes:
+            caller = nodes.caller("n1")
+            await write_survivor(caller, "cart")
+            assert await caller.pipeline([["COPY", "cart", "cart", "DB", 1], ["MOVE", "cart", 1]]) == [0, 0]
+            assert await siblings(caller, "cart") == ["survivor"]
+
+    run(story())
+
+
+def test_move_works_at_a_node_that_has_just_started():
+    async def story():
+        async with serving(4, "plain") as nodes:
+            keys = [f"k{number}" for number in range(8)]
+            await nodes.caller("n2").pipeline([["SET", key, key] for key in keys])
+            await nodes.kill("n1")
+            await nodes.restart("n1")
+            caller = nodes.caller("n1")
+            assert not nodes.node("n1").coordinator.takes_calls
+            assert await caller.pipeline([["MOVE", key, 1] for key in (*keys, "none")]) == [1] * 8 + [0]
+            assert (await caller.pipeline([["SELECT", 1], ["MGET", *keys]]))[1] == keys
+
+    run(story())
+
+
+def test_an_exact_bucket_gets_the_value_that_the_resolver_has_shown():
+    async def story():
+        async with serving(3, "plain") as nodes:
+            caller = nodes.caller("n1")
+            await set_properties(caller, resolver="greatest")
+            await caller.pipeline([["SADIK.PUT", "most", "", one] for one in (9, 2)])
+            assert (await set_properties(caller, consistent=True, resolver=None))["consistent"]
+            assert await caller("GET", "most") == "9"
+
+    run(story())
+
+
+@pytest.mark.parametrize("limit", [{"siblings_max": 1}, {"lww": True}])
+def test_a_limit_on_siblings_does_not_stop_the_second_copy(limit):
+    async def story():
+        async with serving(3, "plain") as nodes:
+            caller = nodes.caller("n1")
+            await caller.pipeline([["SADIK.PUT", "two", "", one] for one in "ab"])
+            shown = await set_properties(caller, together=True, **limit)
+            assert shown | limit == shown
+            assert json.loads(await nodes.caller("n3")("SADIK.BUCKET", "GET")) == shown
+            assert await caller("GET", "two") == "b"
+
+    run(story())
+
+
+def test_a_collection_whose_head_and_elements_are_on_different_replicas_is_kept():
+    async def story():
+        async with serving(3, "plain") as nodes:
+            caller = nodes.caller("n1")
+            await caller("SADD", "set", "m")
+            await nodes.pass_s(1)
+            head = nodes.digest(b"set")
+            for name in nodes.names:
+                vnodes = nodes.node(name).vnodes
+                entries = vnodes.engine.scan(b"", b"\xff" * 16, 100)
+                vnodes.remove([one for one in entries if (one.digest == head) == (name == "n3")])
+            assert (await set_properties(caller, together=True))["together"]
+            assert await caller("SMEMBERS", "set") == ["m"]
+
+    run(story())
