@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
 from typing import Final
 
 from sadik.commands.client_errors import ClientErrors
@@ -23,7 +24,10 @@ KINDS: Final = frozenset(
 )
 """The error codes that nodes give."""
 INVENTED_MAX: Final = 128
-"""The most further error codes that are counted by name. Scripts of clients may invent any number."""
+"""The most further error codes that INFO counts by name. Scripts of clients may invent any number.
+
+Such a code may be a stored value, and every user may read the metrics. So these count it as ERR.
+"""
 _KIND: Final = re.compile(r"([A-Za-z][A-Za-z0-9_]{0,30}) ")
 
 
@@ -44,7 +48,7 @@ class RespInstruments:
         self._errors = registry.counter(
             "sadik_resp_errors_total",
             "Error replies, by their first word, also those to commands that were not run. "
-            "Scripts may add 128 words of their own; `ERR` counts all others.",
+            "`ERR` also counts the words that scripts invent.",
             labels=("code",),
         )
         self.client_errors = ClientErrors(registry)
@@ -83,7 +87,7 @@ class RespInstruments:
         self.batch_operations = registry.histogram(
             "sadik_resp_batch_operations", "Operations of plain commands that ran as one batch.", COUNTS
         ).child
-        self._invented: set[str] = set()
+        self._invented = Counter[str]()
         self.figures: dict[str, CommandFigures] = OnDemand(
             lambda name: CommandFigures(self._commands.labels(name))
         )
@@ -112,7 +116,12 @@ class RespInstruments:
         Args:
             is_sent: False for a command of an HTTP request. Its client gets an answer that HTTP counts.
         """
-        kind = self._kind_of(reply)
+        found = _KIND.match(reply.value)
+        kind = "ERR" if found is None else found[1]
+        if kind not in KINDS:
+            if kind in self._invented or len(self._invented) < INVENTED_MAX:
+                self._invented[kind] += count
+            kind = "ERR"
         self.error_replies.value += count
         self._errors.labels(kind).value += count
         if is_sent:
@@ -123,16 +132,6 @@ class RespInstruments:
         self.refused.value += 1
         self.error(reply, is_sent=False)
         self.client_errors.add(Overloaded.code)
-
-    def _kind_of(self, reply: Failure) -> str:
-        """The first word of an error, or ERR where it has none or there are too many others."""
-        found = _KIND.match(reply.value)
-        kind = "ERR" if found is None else found[1]
-        if kind not in KINDS and kind not in self._invented:
-            if len(self._invented) == INVENTED_MAX:
-                return "ERR"
-            self._invented.add(kind)
-        return kind
 
     # For INFO.
 
@@ -153,9 +152,15 @@ class RespInstruments:
         """Commands that ran since the start, or since CONFIG RESETSTAT."""
         return sum(figures.calls for figures in self.figures.values())
 
-    def errors(self) -> dict[str, int]:
-        """The error replies by code, since the start or since CONFIG RESETSTAT."""
+    def errors(self, *, with_invented: bool = True) -> dict[str, int]:
+        """The error replies by code, since the start or since CONFIG RESETSTAT.
+
+        Args:
+            with_invented: Names the codes that scripts have invented. Otherwise they count as ERR.
+        """
         found = {code: self.since_reset(child) for (code,), child in self._errors.children()}
+        if with_invented and self._invented:
+            found |= {"ERR": found["ERR"] - self._invented.total(), **self._invented}
         return {code: count for code, count in found.items() if count}
 
     def since_reset(self, counter: CounterChild) -> int:
@@ -173,6 +178,7 @@ class RespInstruments:
             expired: Expired keys that the node has removed so far.
         """
         self.expired_at_reset = expired
+        self._invented.clear()
         counters = (self.accepted, self.refused, self.bytes_in, self.bytes_out, self.hits, self.misses)
         self._at_reset = {counter: counter.value for counter in counters}
         self._at_reset |= {child: child.value for _, child in self._errors.children()}

@@ -13,7 +13,7 @@ from sadik.commands.arguments import option_word
 
 _COMMAND_BYTES_MAX: Final = 64 << 10
 _CALLS_BYTES_MAX: Final = 256 << 10
-_REDACTED: Final = b"(redacted)"
+REDACTED: Final = b"(redacted)"
 _NEXT_SCRIPT: Final = b"\0"
 _LEFT_OUT: Final = b'"... (further calls are not shown)"\n'
 
@@ -45,7 +45,7 @@ def _redacted(words: Sequence[bytes]) -> Sequence[bytes]:
     name = words[0].upper()
     if name not in (b"AUTH", b"HELLO"):
         return words
-    shown = [words[0]] + [_REDACTED] * (len(words) - 1)
+    shown = [words[0]] + [REDACTED] * (len(words) - 1)
     if name == b"HELLO" and len(words) > 1 and words[1] in (b"2", b"3"):
         shown[1], at = words[1], 2
         while at < len(words) and (option := option_word(words[at])) in (b"AUTH", b"SETNAME"):

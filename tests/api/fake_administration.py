@@ -116,7 +116,7 @@ class FakeAdministration:
             "marks": [{"time_ms": 1_700_000_000_000, "kind": "down", "name": "n2"}],
         }
 
-    async def can_stop(self, node: str) -> dict[str, Any]:
+    async def can_stop(self, node: str, names_buckets: bool = True) -> dict[str, Any]:
         self._fail()
         self.orders.append(("can_stop", node))
         return {"node": node or "n1", "can_stop": True}
@@ -156,7 +156,7 @@ class FakeAdministration:
     async def tokens(self) -> dict[str, Any]:
         return {**tokens.as_document(Layout.empty(2)), "version": self.layout()["version"]}
 
-    async def plan(self) -> dict[str, Any]:
+    async def plan(self, names_buckets: bool = True) -> dict[str, Any]:
         self._fail()
         return {
             "version": self.version + 1,

@@ -271,9 +271,8 @@ class Application:
             case route if route in typed_routes.TYPES:
                 body = await self._json_body(request, self._limits.value_bytes_max, reservation)
                 self._charge_body(target, user, body)
-                document = await typed_routes.answer(
-                    self._run, target, request.method, body, lambda: request.transport is None
-                )
+                is_gone = partial(self._must_stop_waiting, request, target, user)
+                document = await typed_routes.answer(self._run, target, request.method, body, is_gone)
                 return _json(document) if document is not None else web.Response(status=204)
             case route if route in backup_routes.ROUTES:
                 body = await self._backup_body(request, route, reservation)
@@ -320,9 +319,15 @@ class Application:
             case Route.DASHBOARD:
                 return _file(request, target.key.decode(errors="replace"))
             case Route.CAN_STOP:
-                return _json(await operator_routes.can_stop(self._administration, parse_query(target.query)))
+                query = parse_query(target.query)
+                return _json(await operator_routes.can_stop(self._administration, query, user))
             case route:
-                return await self._operator_route(request, route, reservation)
+                return await self._operator_route(request, route, reservation, user)
+
+    def _must_stop_waiting(self, request: web.BaseRequest, target: Target, user: User) -> bool:
+        """Whether the client of a pop has gone, or its user has lost the right to the bucket."""
+        current = user if user is OPERATOR else self._logins.users.user(user.name)
+        return request.transport is None or current is None or not current.may(Right.WRITE, target.bucket)
 
     async def _body(self, request: web.BaseRequest, bytes_max: int, reservation: Reservation) -> bytes:
         body = await read_body(request, bytes_max, reservation, self._limits)
@@ -439,10 +444,10 @@ class Application:
         return _json(document)
 
     async def _operator_route(
-        self, request: web.BaseRequest, route: Route, reservation: Reservation
+        self, request: web.BaseRequest, route: Route, reservation: Reservation, user: User
     ) -> web.Response:
         body = await self._json_body(request, self._limits.document_bytes_max, reservation)
-        document = await operator_routes.answer(self._administration, route, request.method, body)
+        document = await operator_routes.answer(self._administration, route, request.method, body, user)
         return _json(document)
 
 

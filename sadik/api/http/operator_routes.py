@@ -19,6 +19,7 @@ from sadik.api.http.paths import Route
 from sadik.api.http.problems import ProblemError
 from sadik.config import VNODES_MAX
 from sadik.errors import InvalidRequest
+from sadik.node.access.rights import Right, User
 
 if TYPE_CHECKING:
     from sadik.node.operations.administration import Administration
@@ -96,7 +97,7 @@ _BodyT = TypeVar("_BodyT", bound=RequestBody)
 
 
 async def answer(
-    administration: Administration | None, route: Route, method: str, body: bytes
+    administration: Administration | None, route: Route, method: str, body: bytes, user: User
 ) -> Mapping[str, Any]:
     """The document that answers a request for one of the operator routes.
 
@@ -123,7 +124,7 @@ async def answer(
         case Route.TOKENS:
             return await administration.tokens()
         case Route.PLAN:
-            return await steer("plan")
+            return await steer("plan", user.may(Right.READ_ALL))
         case Route.STAGE if method == "DELETE":
             with conflicts():
                 return await steer("revert")
@@ -153,7 +154,7 @@ async def answer(
 
 
 async def can_stop(
-    administration: Administration | None, query: Sequence[tuple[str, str]]
+    administration: Administration | None, query: Sequence[tuple[str, str]], user: User
 ) -> Mapping[str, Any]:
     """Answer whether the node in the query may stop now. The default is this node.
 
@@ -167,7 +168,7 @@ async def can_stop(
     names = [text for name, text in query if name == "node"]
     if len(names) != len(query) or len(names) > 1:
         raise InvalidRequest(f"{Route.CAN_STOP.template} takes node=NAME, and nothing else")
-    return await administration.can_stop("".join(names))
+    return await administration.can_stop("".join(names), user.may(Right.READ_ALL))
 
 
 def _no_cluster() -> ProblemError:

@@ -157,7 +157,7 @@ def sections(
             )
             for name, one in instruments.figures.items()
         },
-        "Errorstats": {f"errorstat_{code}": f"count={n}" for code, n in instruments.errors().items()},
+        "Errorstats": error_counts(instruments, with_invented=False),
         "Latencystats": {
             f"latency_percentiles_usec_{name}": ",".join(
                 f"p{share:g}={one.percentile(share / 100):.3f}" for share in (50, 99, 99.9)
@@ -170,6 +170,12 @@ def sections(
         "Sadik": {f"sadik_{name}": _info_value(value) for name, value in status.items()}
         | {"sadik_settings_without_effect": ",".join(changed)},
     }
+
+
+def error_counts(instruments: RespInstruments, *, with_invented: bool) -> dict[str, str | int]:
+    """The section Errorstats. ``RespInstruments.errors`` explains ``with_invented``."""
+    counts = instruments.errors(with_invented=with_invented)
+    return {f"errorstat_{code}": f"count={count}" for code, count in counts.items()}
 
 
 def memory_of(coordinator: Coordinator, name: bytes) -> dict[str, str | int]:

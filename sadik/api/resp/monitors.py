@@ -17,8 +17,9 @@ from typing import Final, NamedTuple
 from urllib.parse import quote_from_bytes
 
 from sadik.api.resp.connection import RespConnection
+from sadik.commands.arguments import option_word
 from sadik.commands.job import Job, Pipeline
-from sadik.commands.monitor_text import calls_by_script, quoted
+from sadik.commands.monitor_text import REDACTED, calls_by_script, quoted
 from sadik.commands.session import Session
 from sadik.commands.values import NOT_RUN
 from sadik.comms.messages import BULK, Kind, Packed, decoded, encode
@@ -154,8 +155,8 @@ class Monitors:
             database, client = b"0", f"{quote_from_bytes(database, safe='')}@{client}"
         head, script_head = self._head(database, client), self._head(database, "lua")
         for job in jobs[first:stop]:
-            for line in _lines_of(job, head, script_head):
-                for scope in scopes:
+            for scope in scopes:
+                for line in _lines_of(job, head, script_head, scope):
                     self._add_line(scope, line)
 
     def _head(self, database: bytes, client: str) -> bytes:
@@ -266,11 +267,15 @@ class Monitors:
                 told = wanted
 
 
-def _lines_of(job: Job, head: bytes, script_head: bytes) -> Iterator[bytes]:
+def _lines_of(job: Job, head: bytes, script_head: bytes, scope: Scope) -> Iterator[bytes]:
     """The lines of a command. As in Redis, EXEC follows its commands, and a script precedes its calls."""
     scripts = calls_by_script(job.calls)
     for one in (*(one for one in job.inner or () if one.reply is not NOT_RUN), job):
         if one.command is not None and "admin" not in one.command.flags and one.command.name != "monitor":
-            yield head + quoted(one.first_arguments or one.arguments)
+            words = one.first_arguments or one.arguments
+            if scope is not None and one.command.name == "copy" and b"DB" in map(option_word, words[3:]):
+                # The destination is a name in another bucket.
+                words = [*words[:2], REDACTED, *words[3:]]
+            yield head + quoted(words)
             if one.command.is_script:
                 yield from (script_head + call for call in next(scripts, ()))

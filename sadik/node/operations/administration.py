@@ -98,8 +98,12 @@ class Administration:
         await self._members.compute(partial(tokens.ring_of, layout))
         return tokens.as_document(layout)
 
-    async def plan(self) -> dict[str, Any]:
-        """Effects of committing the staged changes now; ``duration_ms`` is a guess."""
+    async def plan(self, names_buckets: bool = True) -> dict[str, Any]:
+        """Effects of committing the staged changes now; ``duration_ms`` is a guess.
+
+        Args:
+            names_buckets: False for a user who may not read all buckets.
+        """
         plan = await self._plan()
         most = plan.partition_bytes * max(plan.receives.values(), default=0)
         buckets = at_risk(self._buckets)
@@ -108,7 +112,11 @@ class Administration:
         ]
         return {
             **plan.as_document(),
-            **({"warnings": [warning(one.name) for one in broken]} if broken else {}),
+            **(
+                {"warnings": [warning(one.name if names_buckets else None) for one in broken]}
+                if broken
+                else {}
+            ),
             "duration_ms": self._overview.takes_ms(most),
             "under_way": await self._under_way(),
         }
@@ -215,11 +223,12 @@ class Administration:
         await self._sync_layout()
         return self.layout()
 
-    async def can_stop(self, node: str) -> dict[str, Any]:
+    async def can_stop(self, node: str, names_buckets: bool = True) -> dict[str, Any]:
         """Check whether a node may be stopped now, by the recent reports of all nodes.
 
         Args:
             node: Empty for this one.
+            names_buckets: False for a user who may not read all buckets.
         Raises:
             InvalidRequest: It is no member.
             Unavailable: Some bucket would lose a quorum.
@@ -237,7 +246,10 @@ class Administration:
         buckets |= {one.bucket: self._buckets.get(one.bucket).properties for one in layout.resized}
         buckets = buckets or {b"0": BucketProperties()}
         found = losses(name, layout, present - down.keys(), behind, buckets.items(), not_voting)
-        lost = [f"{self._named(bucket)} with {what}" for bucket, what in islice(found, _LOSSES_SHOWN)]
+        lost = [
+            f"{self._named(bucket) if names_buckets else 'a bucket'} with {what}"
+            for bucket, what in islice(found, _LOSSES_SHOWN)
+        ]
         if lost:
             reasons = not_voting | down | behind
             causes = [reason for other, reason in reasons.items() if name not in (other, node_of(other))]

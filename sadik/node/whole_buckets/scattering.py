@@ -28,9 +28,10 @@ def is_scattered(bucket: Bucket, layout: Layout) -> bool:
     )
 
 
-def warning(name: bytes) -> str:
-    """A text for people about a bucket that a change of the layout will scatter."""
+def warning(name: bytes | None) -> str:
+    """A text for people about a bucket that a change of the layout will scatter. None leaves its name out."""
+    subject = "a bucket" if name is None else f"bucket {repr(name)[1:]}"
     return (
-        f"bucket {repr(name)[1:]} has scripts or transactions on keys of several partitions, which will be "
-        f"refused with CROSSSLOT or not isolated: run `{together_command(name)}`"
+        f"{subject} has scripts or transactions on keys of several partitions, which will be "
+        f"refused with CROSSSLOT or not isolated: run `{together_command(name or b'NAME')}`"
     )

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from sadik.api.resp.commands.server_side import server_of
-from sadik.api.resp.information import memory_of
+from sadik.api.resp.information import error_counts, memory_of
 from sadik.commands.arguments import SYNTAX_ERROR, option_word, parse_integer
 from sadik.commands.call import Call
 from sadik.commands.command import Command
@@ -26,6 +26,8 @@ def info(call: Call) -> Reply:
     wanted = {option_word(argument) for argument in call.arguments[1:]} or {b"DEFAULT"}
     found = server_of(call).information()
     found["Memory"] |= memory_of(call.server.coordinator, call.session.bucket)
+    if call.session.user.may(Right.READ_ALL):
+        found["Errorstats"] = error_counts(server_of(call).instruments, with_invented=True)
     if call.session.cluster is not None:
         port = call.session.local_address.rpartition(":")[2]
         found["Server"] |= {"redis_mode": "cluster", "tcp_port": port}

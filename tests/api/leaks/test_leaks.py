@@ -1,0 +1,261 @@
+"""No name or value leaves a node for a user who may not read it, by any command, message or route.
+
+An owner fills buckets with marked names and values. A user with drawn rights listens in each bucket, and
+tries each command and route. Then the user loses its rights, and the owner works again with new marks.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import json
+import random
+from collections import defaultdict
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import replace
+
+import pytest
+
+from sadik.sim.cluster import FORMED_S, SimCluster, formed_disks, without_logs
+from sadik.sim.loop import Process, VirtualLoop, run
+from sadik.sim.node import HTTP_PORT, RESP_PORT
+from sadik.sim.shape import Shape
+from sadik.sim.trace import EventLog
+from tests.api.http_harness import Answer, Client
+from tests.api.leaks import ways
+from tests.api.leaks.marks import Bucket, Grants, draw_buckets, draw_grants, has_mark, may_read
+from tests.api.leaks.ways import Words, commands
+from tests.api.resp_node import command
+
+SECRET, PASSWORD = "the secret of the nodes", "a good password"
+OWNER, USER = ("default", SECRET), ("ann", PASSWORD)
+JSON = {"Content-Type": "application/json"}
+
+
+class Line:
+    """A connection that keeps all the bytes that it gets."""
+
+    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self.received = bytearray()
+        self.writer = writer
+        self._reading = asyncio.create_task(self._read(reader))
+        self._turns = 0
+
+    async def _read(self, reader: asyncio.StreamReader) -> None:
+        with suppress(ConnectionError):
+            while data := await reader.read(1 << 16):
+                self.received += data
+
+    async def close(self) -> None:
+        self.writer.transport.abort()
+        await self._reading
+
+    def send(self, requests: Sequence[Words]) -> None:
+        self.writer.write(b"".join(command(*map(str.encode, words)) for words in requests))
+
+    async def ask(self, requests: Sequence[Words]) -> None:
+        """Send requests, and wait for all replies."""
+        self._turns += 1
+        end = f"the end of turn {self._turns}."
+        self.send([*requests, ["ECHO", end]])
+        async with asyncio.timeout(300):
+            while end.encode() not in self.received:
+                assert not self._reading.done(), self.received[-300:]
+                await asyncio.sleep(0.01)
+
+
+async def pass_s(seconds: float) -> None:
+    await asyncio.wait([asyncio.get_running_loop().create_future()], timeout=seconds)
+
+
+class Story:
+    """One owner and one user on a cluster.
+
+    Attributes:
+        seen: The bytes that the user has got, by the way, and by the buckets that its request has named.
+    """
+
+    def __init__(self, cluster: SimCluster, rng: random.Random) -> None:
+        self.rng = rng
+        self.hosts = [node.host for node in cluster.nodes.values()]
+        self.buckets = draw_buckets(rng)
+        self.seen: dict[tuple[str, tuple[str, ...]], list[bytes | bytearray]] = defaultdict(list)
+        self._lines: list[Line] = []
+        self._waits: list[asyncio.Task[None]] = []
+
+    async def connect(self, login: tuple[str, str], bucket: str = "", host: str = "") -> Line:
+        """The login names the bucket, or a command does."""
+        line = Line(*await asyncio.open_connection(host or self.rng.choice(self.hosts), RESP_PORT))
+        self._lines.append(line)
+        name, password = login
+        if bucket and self.rng.random() < 0.5:
+            await line.ask([["AUTH", name, password], ["SADIK.USE", bucket]])
+        else:
+            await line.ask([["AUTH", f"{name}~{bucket}" if bucket else name, password]])
+        assert line.received.startswith(b"+OK"), line.received
+        return line
+
+    async def request(
+        self, login: tuple[str, str], method: str, target: str, document: object = None
+    ) -> Answer:
+        headers = JSON | {"Authorization": f"Basic {base64.b64encode(':'.join(login).encode()).decode()}"}
+        body = None if method in ("GET", "DELETE") else json.dumps(document or {}).encode()
+        client = Client(*await asyncio.open_connection(self.rng.choice(self.hosts), HTTP_PORT))
+        try:
+            return await client.request(method, target, headers, body)
+        finally:
+            client.writer.close()
+
+    async def order(self, method: str, target: str, document: object) -> None:
+        """An operator's change, which all nodes know afterwards."""
+        answer = await self.request(OWNER, method, target, document)
+        assert answer.status < 300, answer.body
+        await pass_s(0.5)
+
+    async def end(self) -> None:
+        await asyncio.gather(*self._waits)
+        await asyncio.gather(*(line.close() for line in self._lines))
+
+    # The owner.
+
+    async def prepare(self, grants: Grants) -> None:
+        await self.order(
+            "POST", "/v1/users", {"action": "add", "name": "ann", "password": PASSWORD, **grants}
+        )
+        for one in self.buckets:
+            await self.order("PATCH", f"/v1/buckets/{one.name}", one.properties)
+        await self.order("POST", "/v1/layout/stage", {"action": "weight", "node": "n1", "capacity": 3})
+        settings = "CONFIG SET notify-keyspace-events KEA | CONFIG SET slowlog-log-slower-than 0"
+        await (await self.connect(OWNER)).ask(commands(settings))
+
+    async def work(self, buckets: Sequence[Bucket], age: int) -> None:
+        for here in buckets:
+            line = await self.connect(OWNER, here.name)
+            await line.ask(commands("CLIENT SETNAME {mark}" + ways.WORK, mark=here.mark(age)))
+            for there in [one for one in self.buckets if one is not here]:
+                text = ways.VISITS + ways.COPIES * (there.name.isdigit() and here.name.isdigit())
+                await line.ask(commands(text, here=here.name, there=there.name, mark=there.mark(age)))
+            line.send([["SUBSCRIBE", here.mark(age)]])
+        await pass_s(0.5)
+
+    # The user.
+
+    async def listen(self, buckets: Sequence[Bucket]) -> None:
+        for one in buckets:
+            for way, text in ways.LISTENERS.items():
+                line = await self.connect(USER, one.name)
+                self.seen[way, (one.name,)].append(line.received)
+                line.send(commands(text))
+            # The operator has begun to listen on this connection, and the user takes it over.
+            line = await self.connect(OWNER, one.name)
+            await line.ask(commands("HELLO 3 | PSUBSCRIBE * | CLIENT TRACKING ON BCAST"))
+            await line.ask([["AUTH", *USER]])
+            self.seen["a second login", (one.name,)].append(line.received)
+            self._waits.append(asyncio.create_task(self._wait_over_http(one.name)))
+        await pass_s(0.5)
+
+    async def _wait_over_http(self, bucket: str) -> None:
+        with suppress(TimeoutError):
+            answer = await self.request(USER, "POST", f"/v1/lists/{bucket}/jobs?wait_ms=9000", {"pop": 1})
+            self.seen["a pop that waits over HTTP", (bucket,)].append(answer.body)
+
+    async def try_commands(self, here: str, host: str = "", *, with_keys: bool) -> None:
+        calls = ways.all_calls(with_keys=with_keys)
+        way = self.rng.choice(["alone", "in MULTI", "in a script"]) if with_keys else "alone"
+        wrap = {
+            "alone": lambda call: [call],
+            "in MULTI": lambda call: [["MULTI"], ["SADIK.USE", here], call, ["EXEC"]],
+            "in a script": lambda call: [[name, ways.SCRIPT, "0", *call] for name in ("EVAL_RO", "EVAL")],
+        }[way]
+        own = self.rng.choice(self.buckets).name if way == "in MULTI" else here
+        line = await self.connect(USER, own, host)
+        self.seen[f"commands {way}", (here, own)].append(line.received)
+        await line.ask([words for call in calls for words in wrap(call)])
+
+    async def try_routes(self, bucket: str) -> None:
+        for method, target in ways.all_requests(bucket):
+            answer = await self.request(USER, method, target)
+            self.seen[f"{method} {target}", (bucket,)] += answer.body, repr(answer.headers).encode()
+
+    def ways_of(self, mark: str) -> dict[str, bytes]:
+        """The ways by which a mark has come, each with the bytes around it. An echo does not count."""
+        found = {}
+        for (way, named), parts in self.seen.items():
+            data = b"\n".join(parts)
+            for name in sorted(named, key=len, reverse=True):
+                data = data.replace(name.encode(), b"") if name.startswith(mark) else data
+            if has_mark(data, mark):
+                at = max(data.find(mark.encode()), 0)
+                found[way] = data[max(at - 70, 0) : at + 30]
+        return found
+
+
+def play(seed: int) -> None:
+    rng, shape = random.Random(seed), Shape(nodes=3)
+    disks, loop = formed_disks(shape), VirtualLoop(random.Random(seed))
+    loop.now_s += FORMED_S
+
+    async def whole() -> None:
+        cluster = SimCluster(
+            shape, loop, EventLog(loop.time), str(seed), disks=disks, with_http=True, watched=False
+        )
+        for node in cluster.nodes.values():
+            node.config = replace(node.config, secret=SECRET.encode(), insecure=False)
+        cluster.start()
+        await cluster.wait_until(cluster.is_ready, "all nodes serve", 60)
+        story = tell(Story(cluster, rng), is_removed=seed % 2 == 1)
+        await loop.spawn(Process("clients", "127.0.9.1"), story, "story")
+        await cluster.stop()
+
+    with without_logs():
+        run(whole(), lambda: loop)
+
+
+def leaks(story: Story, grants: Grants, age: int) -> dict[str, bytes]:
+    closed = [one for one in story.buckets if not may_read(grants, one)]
+    marks = [one.mark(age) for one in closed]
+    # A user who has had the right to a bucket knows its name, and so does one with a right to a longer name.
+    known = [one.name for one in story.buckets if may_read(grants, one)]
+    marks += [
+        one.name
+        for one in closed
+        if not (age or one.name.isdigit() or any(name.startswith(one.name) for name in known))
+    ]
+    return {f"{mark} by {way}": around for mark in marks for way, around in story.ways_of(mark).items()}
+
+
+async def tell(story: Story, *, is_removed: bool) -> None:
+    grants = draw_grants(story.rng, story.buckets)
+    own = [one for one in story.buckets if may_read(grants, one)]
+    closed = [one for one in story.buckets if one not in own]
+    await story.prepare(grants)
+    tried = story.rng.choice(closed)
+    await story.listen([*own, tried])
+    await story.work(story.buckets, age=0)
+    await story.try_routes("")
+    await story.try_commands(tried.name, with_keys=True)
+    await story.try_routes(tried.name)
+    (administered,) = [one for one in own if one.name in grants["admin"]]
+    for host in story.hosts:
+        await story.try_commands(administered.name, host, with_keys=False)
+    found = leaks(story, grants, 0)
+    # The user sees its own bucket by these ways, so they are in working order.
+    assert {*ways.LISTENERS, "a second login", "commands alone"} <= {*story.ways_of(administered.mark(0))}
+
+    for one in own:
+        await (await story.connect(OWNER, one.name)).ask([["DEL", "jobs", "due"]])
+    await story.listen(own)
+    nothing: Grants = {"read": [], "write": [], "admin": []}
+    change = {"action": "remove"} if is_removed else {"action": "set", **nothing}
+    await story.order("POST", "/v1/users", {"name": "ann", **change})
+    await story.work(own, age=1)
+    await story.end()
+    found |= {f"{way}, after the right is lost": one for way, one in leaks(story, nothing, 1).items()}
+    assert not found, "\n".join(f"{way}: {around!r}" for way, around in found.items())
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("seed", range(1, 5))
+def test_no_mark_reaches_a_user_who_may_not_read_it(seed: int) -> None:
+    play(seed)
