@@ -121,6 +121,9 @@ cdef inline bint take_expiry(const uint8_t* head, const uint8_t* body, uint64_t 
     cdef bint is_dead = flags_of(head) & FLAG_TOMBSTONE
     cdef uint64_t end = load64(body + FIELD_METADATA) if is_dead else <uint64_t>expires_of(head)
     end = min(end, UINT64_MAX >> STAMP_SHIFT) << STAMP_SHIFT
+    if end:
+        # A fast clock may have stamped the field after its expiry. The head's stamp is above all that it has seen.
+        end = max(end, stamp_of(head))
     if is_dead or (expires_of(head) >= 0 and (expires_of(head) <= now_ms or began > end)):
         out.bottom = max(out.bottom, end)
         return False
@@ -227,7 +230,8 @@ cdef inline void view_set(const Set* source, uint64_t floor, int64_t now_ms, bin
             head += HEAD_BYTES
         out.bottom = reset
         if 0 <= out.expires <= now_ms:
-            out.bottom = max(reset, <uint64_t>out.expires << STAMP_SHIFT)
+            # A fast clock may have stamped the key after its expiry. The head's stamp is above all that it has seen.
+            out.bottom = max(reset, called, <uint64_t>out.expires << STAMP_SHIFT)
             out.expires = -1
             out.value = NULL
             out.kind = kind_above(source, out.bottom)

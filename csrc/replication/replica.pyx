@@ -331,13 +331,10 @@ cdef bint is_dead(Set* source) noexcept nogil:
     return True
 
 
-cdef inline bint hides_more(const Set* made, const Set* base) noexcept nogil:
+cdef inline bint hides_more(const Set* made, const View* before, const View* after) noexcept nogil:
     """Whether a write to a key has hidden elements or a total."""
-    cdef View before, after
     cdef Py_ssize_t i, offset = 0
     cdef const uint8_t* head = made.heads
-    view_set(base, 0, 0, False, &before)
-    view_set(made, 0, 0, False, &after)
     for i in range(made.value_count):
         if is_total(head) and since_of(head, made.bodies + offset) <= after.bottom:
             return True
@@ -348,8 +345,15 @@ cdef inline bint hides_more(const Set* made, const Set* base) noexcept nogil:
 
 cdef inline int64_t due_of(const Set* made, const Set* base, uint32_t space, int64_t now_ms) noexcept nogil:
     """`Batch.due` of a write."""
-    if not space >> 31 and (has_types(base) or has_types(made)) and hides_more(made, base):
-        return now_ms
+    cdef View before, after
+    if not space >> 31 and (has_types(base) or has_types(made)):
+        view_set(base, 0, 0, False, &before)
+        view_set(made, 0, 0, False, &after)
+        if not before.kind and after.kind and after.bottom < before.bottom:
+            # A collection is back whose elements a tombstone had hidden.
+            return 0
+        if hides_more(made, &before, &after):
+            return now_ms
     return due_after(first_expiry(made, -1), base, now_ms)
 
 

@@ -416,13 +416,18 @@ cdef inline int kind_of_element(const Work* work, Py_ssize_t i) noexcept nogil:
     return name[own] if own < work.name_lengths[i] else 0
 
 
-cdef inline bint meets_expiry(Work* work, Py_ssize_t i, const Set* source, const View* view) noexcept nogil:
-    """Whether an increment would begin a field anew. Its handler first asks whether other replicas know a later expiry."""
-    if view.expires < 0:
-        return view.value == NULL and not view.counts and first_expiry(source, -1) >= 0
-    return <uint64_t>view.expires <= stamp_for(
+cdef inline bint is_stamped_after(Work* work, Py_ssize_t i, const Set* source, const View* view, int64_t expires) noexcept nogil:
+    """Whether the stamp of write i would lie after an expiry, which would then not end the write."""
+    return expires >= 0 and <uint64_t>expires <= stamp_for(
         work, i, max(greatest_stamp(source.entries, source.entry_count), view.bottom)
     ) >> STAMP_SHIFT
+
+
+cdef inline bint meets_expiry(Work* work, Py_ssize_t i, const Set* source, const View* view) noexcept nogil:
+    """Whether an increment would begin a counter anew. Its handler first asks whether other replicas know a later expiry."""
+    if view.expires < 0:
+        return view.value == NULL and not view.counts and first_expiry(source, -1) >= 0
+    return is_stamped_after(work, i, source, view, view.expires)
 
 
 cdef inline int see(Work* work, Py_ssize_t i, const Set* source, View* view) noexcept nogil:
@@ -445,6 +450,8 @@ cdef inline int see(Work* work, Py_ssize_t i, const Set* source, View* view) noe
             # one.
             return AGAIN_STATUS
         view_set(source, max(work.floors[i], work.key.bottom), work.now_ms, True, view)
+        if work.kinds[i] in (SET_KIND, ADD_KIND, SCORE_KIND) and is_stamped_after(work, i, source, view, work.key.expires):
+            return AGAIN_STATUS
         if work.kinds[i] == SCORE_KIND:
             return OK_STATUS
         if work.kinds[i] == ADD_KIND and meets_expiry(work, i, source, view):
@@ -452,6 +459,8 @@ cdef inline int see(Work* work, Py_ssize_t i, const Set* source, View* view) noe
         return AGAIN_STATUS if kind == KIND_SORTED and (view.counts or work.kinds[i] == ADD_KIND) else OK_STATUS
     if has_types(source) or work.kinds[i] >= ADD_KIND:
         view_set(source, work.floors[i], work.now_ms, False, view)
+        if work.kinds[i] == ADD_KIND and (view.expires >= 0 or has_types(source)) and meets_expiry(work, i, source, view):
+            return AGAIN_STATUS
         return AGAIN_STATUS if view.kind and work.kinds[i] not in (KEY_KIND, MAKE_KIND) else OK_STATUS
     view.kind, view.counts, view.bottom, view.expires = 0, False, work.floors[i], -1
     view.value = newest_head(source, work.floors[i], &view.body_start)
@@ -570,6 +579,7 @@ cdef inline int run(Work* work) except -1 nogil:
                 if work.kinds[i] == MAKE_KIND and work.key_status == NOTHING_STATUS:
                     work.key_status = OK_STATUS
                     work.key.kind = work.data[work.payload_starts[i]]
+                    work.key.expires = expires_of(source.heads)
         work.status[i] = <uint8_t>status
         if status > NOTHING_STATUS:
             block(work, i)

@@ -47,6 +47,7 @@ from sadik.node.forgetting.horizon import Horizon
 from sadik.node.forgetting.leader import ProofLeader
 from sadik.node.forgetting.participant import ProofParticipant
 from sadik.node.garbage_collection.collector import Collector
+from sadik.node.garbage_collection.confirming import ExpiryConfirmer
 from sadik.node.identity import (
     CLUSTER_PREFIX,
     FROM_BACKUP,
@@ -71,7 +72,7 @@ from sadik.node.repair.exchange_rounds import Exchanges
 from sadik.node.repair.hint_replay import HintReplay
 from sadik.node.repair.hints import HintStore
 from sadik.node.repair.holdings import ExchangeStore
-from sadik.node.repair.pushes import push, push_missed
+from sadik.node.repair.pushes import push, push_missed, share
 from sadik.node.repair.trees import Trees
 from sadik.settings import Address
 from sadik.storage.engine import Engine
@@ -163,7 +164,7 @@ class Node:
         self.background = BackgroundRunner(clock)
         self.admission = AdmissionController(clock, self._requests)
         self.moves_pace = Pace(self.admission, bytes_per_second_max=config.peers.move_rate_max)
-        self.collector = Collector(self.vnodes, clock, config.limits.horizon_ms)
+        self.collector = Collector(self.vnodes, clock, config.limits.horizon_ms, offset_max_ms)
         self._horizon = Horizon(config.limits.horizon_ms, config.peers.exchange_interval_ms)
         me = NodeId(identity.node_id)
         self.transport = make_transport(config, identity.for_handshake(self.vnodes.actor))
@@ -326,6 +327,7 @@ class Node:
         self.moves.lacks_exact = self.coordinator.exact.lacks
         self.coordinator.listing.is_complete = lambda: self.exchange.is_complete
         self._connect_proofs()
+        self._connect_collector()
         self.evictor = Evictor(self.coordinator, self.peers, self.moves.is_over)
         self.administration = Administration(
             overview=MoveOverview(
@@ -347,6 +349,19 @@ class Node:
         self.members.subscribe(self._on_view)
         self.peers.watch(lambda peer: None, self.coordinator.on_link_down)
         self._on_view(self.members.view)
+
+    def _connect_collector(self) -> None:
+        batches, reviver = self.coordinator.batches, self.collector.reviver
+        self.collector.confirmer = ExpiryConfirmer(
+            batches, self.vnodes, self.config.limits.request_timeout_ms
+        )
+        reviver.share = lambda item: share(self.peers, self._primaries_of(*item[:2]), item)
+        self.vnodes.on_ended = reviver.on_ended
+        self.vnodes.on_gap = self._on_gap
+
+    def _on_gap(self) -> None:
+        self.proofs.suspend()
+        self.exchange.note_gap()
 
     def _connect_proofs(self) -> None:
         record = self.members.proofs

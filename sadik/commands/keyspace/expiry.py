@@ -27,6 +27,8 @@ from sadik.node.data.records import Record
 
 _MS: Final = 1
 _SECONDS: Final = 1000
+_SKEW_MS: Final = 999
+"""A fast clock may have stamped elements after an expiry that is this near."""
 
 UNITS: Final = {
     b"EX": (_SECONDS, True),
@@ -84,6 +86,8 @@ def expire(command: str, unit_ms: int, relative: bool, call: Call) -> Reply:
     record = call.record
     if not record.exists or (conditions and not is_allowed(conditions, record.expires_at_ms, when)):
         return 0
+    if when - call.now_ms <= _SKEW_MS:
+        call.transaction.learn_stamps(record)
     if when <= call.now_ms:
         record.delete()
     else:

@@ -98,7 +98,8 @@ class Batch:
         before, after: uint64: fingerprints of the version set before and after an operation.
         due: int64: Unix milliseconds at which a value expires in the set that a write has left, where none in
             the set before it expires until then; else -1. It is the present time if ``replica.merge`` or
-            ``replica.describe`` finds that a key hides further elements, or holds a hidden total.
+            ``replica.describe`` finds that a key hides further elements, or holds a hidden total. It is 0 if
+            they find that a collection is back whose elements a tombstone had hidden.
         values, value_starts, value_lengths: The results of reads; starts and lengths are int64.
         spans: (first, stop, bucket) for each stretch of operations in one bucket.
         errors: The error of each operation with the status FAILED.

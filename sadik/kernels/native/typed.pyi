@@ -15,7 +15,8 @@ How a key's set reads:
   is the *bottom*. Totals and creations that began at or below it are gone, as are the key's elements.
 * The expiry is that of the newest string or head; with a collection, of its heads alone. A head that
   only begins a collection says nothing of it, so an EXPIRE that it has not seen counts. Once the expiry has
-  passed, it is the bottom itself.
+  passed, it is the bottom itself. If the stamp of its head is greater, that stamp is the bottom, because a
+  fast clock may have stamped the key's writes after the expiry.
 * Totals above the bottom add up, with the string. A collection wins over both; of two, the later
   creation.
 
@@ -30,8 +31,9 @@ head's metadata is a floor (u64), a reach (u64), and whether the head has a valu
   head competes under that stamp. So a concurrent write wins, and so does a tombstone above the reach.
 * A head without a value belongs to a counter. Its floor is the field's bottom, and its reach is the beginning
   of the newest series. The newest such head gives the expiry, if no value is shown and that series counts.
-* An expiry that has passed is the bottom. A series that began after the expiry proves that it has passed. So
-  time alone can only end a field, and never changes its value.
+* An expiry that has passed is the bottom, or the stamp of its value if that is greater. A series that began
+  after both proves that the expiry has passed. So time alone can only end a field, and never changes its
+  value.
 * A *dead head* has the flag of a tombstone, and stands for a value or head that has expired. Its metadata
   ends with that expiry (u64).
 """

@@ -237,7 +237,8 @@ def apply(
                     appended += len(sets[i])
                     batch.answer(i, columns.OK, b"%d" % len(payload))
                 if batch.kinds[i] == MAKE and key.status == columns.NOTHING and key.view:
-                    key = _Key(columns.OK, key.view._replace(kind=payload[0]), key.token)
+                    begun = key.view._replace(kind=payload[0], expires_at_ms=next_expiry(sets[i], -1))
+                    key = _Key(columns.OK, begun, key.token)
         elif batch.kinds[i] == LOOK:
             batch.answer(i, columns.OK, column_of("q", (view.expires_at_ms, len(text))))
         elif batch.kinds[i] == GET:
@@ -276,11 +277,16 @@ class _Clock(NamedTuple):
         return stamp
 
 
+def _is_stamped_after(i: int, current: bytes, view: View, clock: _Clock, expires_at_ms: int) -> bool:
+    """Whether the stamp of write ``i`` would lie after an expiry, which would then not end the write."""
+    return 0 <= expires_at_ms <= clock.stamp(i, max(stamp_max(current), view.bottom)) >> 16
+
+
 def _meets_expiry(i: int, current: bytes, view: View, clock: _Clock) -> bool:
-    """Whether an increment would begin a field anew. Its handler first asks the other replicas."""
+    """Whether an increment would begin a counter anew. Its handler first asks the other replicas."""
     if view.expires_at_ms < 0:
         return view.value is None and view.total is None and next_expiry(current, -1) >= 0
-    return view.expires_at_ms <= clock.stamp(i, max(stamp_max(current), view.bottom)) >> 16
+    return _is_stamped_after(i, current, view, clock, view.expires_at_ms)
 
 
 def _see(batch: Batch, i: int, current: bytes, key: _Key, clock: _Clock) -> tuple[int, View | None]:
@@ -294,6 +300,9 @@ def _see(batch: Batch, i: int, current: bytes, key: _Key, clock: _Clock) -> tupl
         view = view_of(current, floor, now_ms)
         if not is_typed(current) and batch.kinds[i] in (GET, SET, LOOK, DELETE):
             view = view._replace(bottom=floor)
+        may_meet = batch.kinds[i] == ADD and (view.expires_at_ms >= 0 or is_typed(current))
+        if may_meet and _meets_expiry(i, current, view, clock):
+            return columns.AGAIN, None
         return (columns.AGAIN if view.kind and batch.kinds[i] not in (KEY, MAKE) else columns.OK), view
     if (
         key.status == columns.AGAIN
@@ -310,6 +319,9 @@ def _see(batch: Batch, i: int, current: bytes, key: _Key, clock: _Clock) -> tupl
         # A collection loses its expiry with its last element. Only the handler can tell which that is.
         return columns.AGAIN, None
     view = view_of(current, max(floor, key.view.bottom), now_ms, element=True)
+    adds = batch.kinds[i] in (SET, ADD, SCORE)
+    if adds and _is_stamped_after(i, current, view, clock, key.view.expires_at_ms):
+        return columns.AGAIN, None
     if batch.kinds[i] == ADD and _meets_expiry(i, current, view, clock):
         return columns.AGAIN, None
     is_sum = view.total is not None or batch.kinds[i] == ADD
@@ -403,10 +415,19 @@ def _hides_more(made: bytes, base: bytes) -> bool:
     return before.kind != 0 and after.bottom > before.bottom
 
 
+def _shows_swept(made: bytes, base: bytes) -> bool:
+    """Whether a collection is back whose elements a tombstone had hidden."""
+    before, after = view_of(base, 0, 0), view_of(made, 0, 0)
+    return not before.kind and after.kind != 0 and after.bottom < before.bottom
+
+
 def _due_of(batch: Batch, i: int, made: bytes, base: bytes, now_ms: int) -> int:
     is_key = not item(batch.spaces, "I", i) >> 31
-    if is_key and (is_typed(base) or is_typed(made)) and _hides_more(made, base):
-        return now_ms
+    if is_key and (is_typed(base) or is_typed(made)):
+        if _shows_swept(made, base):
+            return 0
+        if _hides_more(made, base):
+            return now_ms
     return due(made, base, now_ms)
 
 

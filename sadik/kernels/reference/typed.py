@@ -102,7 +102,7 @@ def _passed(value: Value, began: int, now_ms: int) -> int | None:
     """The expiry of a field's value as a stamp; None if it has not passed."""
     is_dead = value.flags == TOMBSTONE
     expiry = int.from_bytes(value.metadata[_HEAD.size :], "little") if is_dead else value.expires_at_ms
-    end = min(expiry, 2**48 - 1) << 16
+    end = max(min(expiry, 2**48 - 1) << 16, value.stamp) if expiry else 0
     return end if is_dead or (expiry >= 0 and (expiry <= now_ms or began > end)) else None
 
 
@@ -148,7 +148,8 @@ def _look_at_key(values: Sequence[Value], floor: int, now_ms: int) -> View:
     if value is not None and value.flags == TOMBSTONE:
         value = None
     if 0 <= expires_at_ms <= now_ms:
-        bottom, expires_at_ms, value = max(bottom, expires_at_ms << 16), -1, None
+        bottom = max(bottom, expires_at_ms << 16, *(one.stamp for one in called))
+        expires_at_ms, value = -1, None
         kind = _kind_above(heads, bottom)
     if value is not None and not is_live(value, now_ms):
         value = None

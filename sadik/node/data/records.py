@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from sadik.env.entropy import Entropy, random_uint64
 from sadik.errors import ClockError, CorruptRecord, LimitReached, WrongType
-from sadik.ids import NodeId
+from sadik.ids import STAMP_LOGIC_BITS, NodeId
 from sadik.kernels import collection_index as kernel
 from sadik.kernels import typed, versions
 from sadik.node.data import amounts, field_heads
@@ -333,6 +333,20 @@ class Record:
             if len(entries) > versions.ENTRIES_MAX:
                 written = versions.encode(_newest_entries(entries, values), values)
         self._set_stored(written, False)
+        key = self if self.owner is None else self.owner
+        if key._expires_at_ms != -1:
+            key.extend_end(stamp)
+
+    def extend_end(self, stamp: int) -> None:
+        """Make sure that a key's expiry ends a write with this stamp. Raises as ``put``.
+
+        A fast clock may stamp a write after the expiry. The head is then written again, because the expiry
+        ends all that is stamped before its head.
+        """
+        expires_at_ms, current = self.expires_at_ms, self.stored
+        if 0 <= expires_at_ms <= stamp >> STAMP_LOGIC_BITS:
+            kind = self.seen_kind
+            self._write_head(kind, typed.created(current, kind), expires_at_ms, 0, typed.may_lapse(current))
 
     def open(self, kind: int, expires_at_ms: int = -1) -> None:
         """Make the key a collection of this kind, unless it is one already.
@@ -394,6 +408,8 @@ class Record:
             self.stored, view, dot_source.actor, stamp, expires_at_ms, forgotten
         )
         self._set_stored(versions.forget(written, dot_source.horizon), False)
+        if self.owner is not None:
+            self.owner.extend_end(stamp)
 
     def expire(self, expires_at_ms: int) -> None:
         """Give a key that exists another expiry, -1 for none. Raises as ``put``.
@@ -505,6 +521,8 @@ class Record:
             versions.forget(written, self.dot_source.horizon) if current or covers else written,
             self.owner is None,
         )
+        if self.owner is not None and not flags and self.owner._expires_at_ms != -1:
+            self.owner.extend_end(stamp)
 
     def _stamp_above(self, stored: int, known: int = 0) -> int:
         """Return a new stamp above those of the key and of the write's context.

@@ -5,6 +5,7 @@ The coordinator and the replica both write through ``Store``. This module is com
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Callable, Sequence
 from typing import Final
 
@@ -30,6 +31,8 @@ NOT_STORED: Final = 5
 """Status of a version set that the engine did not take. ``replica.merge`` has the other statuses."""
 NO_MEMORY: Final = 6
 """Status of a version set for which the node has no memory."""
+_TIME: Final = struct.Struct("=q")
+_AT_ONCE: Final = _TIME.pack(0)
 
 
 class BatchSpan:
@@ -316,7 +319,7 @@ class Store(RecordOwner):
         stored = self.read(batch)
         stamp_limit, now_ms = self.hybrid.look()
         stamp_last, unreadable = replica.merge(batch, stored, stamp_limit, now_ms)
-        ticket = self._store(batch, stamp_last, stamp_limit) if stamp_last else 0
+        ticket = self._store_merged(batch, stamp_last, stamp_limit, now_ms) if stamp_last else 0
         # An engine in doubt calls every new key unreadable, and the node compares all of its data anyway.
         if unreadable and not self.engine.in_doubt:
             # These sets have replaced records that could not be read, and may be older than those were.
@@ -332,10 +335,19 @@ class Store(RecordOwner):
             stored = self.read(rest)
             stamp_last, _ = replica.merge(rest, stored, stamp_limit, now_ms)
             if stamp_last:
-                ticket = self._store(rest, stamp_last, stamp_limit)
+                ticket = self._store_merged(rest, stamp_last, stamp_limit, now_ms)
             batch.status[done : done + stored.taken] = rest.status[: stored.taken]
             done += stored.taken
         return ticket
+
+    def _store_merged(self, batch: columns.Batch, stamp_last: int, stamp_limit: int, now_ms: int) -> int:
+        self._store(batch, stamp_last, stamp_limit)
+        if _AT_ONCE in batch.due or _TIME.pack(now_ms) in batch.due:
+            self.note_due(batch, now_ms)
+        return self.ticket_last
+
+    def note_due(self, batch: columns.Batch, now_ms: int) -> None:
+        """Called after a merge in which ``Batch.due`` of some key may be 0, or the present time."""
 
     def _store(self, batch: columns.Batch, stamp_last: int, stamp_limit: int) -> int:
         # A write that follows a read must win by its stamp, too, so the clock follows the stored stamps. It

@@ -9,12 +9,13 @@ fetches it into ``RemoteCopies``. If that brings news, the commands run again on
 A collection in memory is shared with the whole node. The transaction changes it in place when a command looks
 at it, and ``close`` takes these changes out again.
 
-This module is compiled (``transaction.pxd``).
+This module is compiled (``transaction.pxd``). Over 600 lines, because a compiled class cannot be split.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
 from itertools import islice
 from typing import Final
 
@@ -402,7 +403,17 @@ class Transaction(RecordOwner):
                     self.element(owner, collection.kind, name).delete()
                 owner.forget_expiry()
                 return
+        self.learn_stamps(owner)
         owner.delete()
+
+    def learn_stamps(self, owner: Record) -> None:
+        """Compare a small collection with the other replicas, before a write that ends it by a stamp.
+
+        A fast clock may have stamped an element that this node lacks. The write is then stamped above it.
+        """
+        if self.asks and not owner.is_foreign and _kind_of(owner):
+            with suppress(Unloaded, LimitReached):
+                self._show(owner)
 
     # Loans. The lent elements of a list are hidden.
 

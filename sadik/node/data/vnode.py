@@ -43,6 +43,8 @@ class Vnodes(Store):
     Attributes:
         horizon: No other node can hold a value below this stamp that this node lacks.
         proven: Every replica durably has every write below this stamp, and no older copy can arrive.
+        on_ended: Gets the digests of the keys whose collections a merge has ended.
+        on_gap: Called if a merge has brought back a collection whose elements this node may have removed.
         marks: Tell WATCH whether a key has changed.
         before_leaving: Awaited before keys are removed because other nodes have them now. It gets their
             digests, and a function that gives the items of some of them.
@@ -68,6 +70,8 @@ class Vnodes(Store):
         self.proven = 0
         self.clock = clock
         self.before_leaving: BeforeRemoval = _do_nothing
+        self.on_ended: Callable[[Sequence[bytes]], None] = lambda digests: None
+        self.on_gap: Callable[[], None] = lambda: None
         self.marks = WatchMarks(self.changes, self.collection_cache, self.actor)
 
     def stamps_greatest(self, bucket: Bucket) -> Iterator[int]:
@@ -107,6 +111,14 @@ class Vnodes(Store):
         return self.ticket_last
 
     # Version sets from other nodes, and for them.
+
+    def note_due(self, batch: columns.Batch, now_ms: int) -> None:
+        """Report the collections that a merge has ended or brought back (``Store``)."""
+        due = memoryview(batch.due).cast("q")[: batch.count].tolist()
+        if 0 in due:
+            self.on_gap()
+        if ended := [batch.digest(i) for i, due_ms in enumerate(due) if due_ms == now_ms]:
+            self.on_ended(ended)
 
     def merge_items(self, items: Sequence[Item]) -> bytearray:
         """Merge each (digest, name, set), and return the statuses. Raises like ``merge``."""

@@ -10,8 +10,9 @@
   values goes when no other copy can hold what it covers. Neither goes while a node of the layout is away.
 * The head of an emptied collection stays until the horizon, because another node may be adding an element.
 * A key with nothing left is removed from the engine.
-* A deleted collection comes back if it has elements that are newer than the delete. Such elements were added
-  on the other side of a split.
+* An expired key that has elements stays as it is, with its elements, until the other replicas have confirmed
+  its record (``confirming.py``).
+* A deleted collection goes on if it has elements that are newer than the delete (``revival.py``).
 
 Keys that expire or hide elements are found by their time (``Vnodes.deadlines``), and tombstones by their flag
 (``sweeping.py``). A slow walk through all keys finds the rest, and the garbage of earlier runs. Each step
@@ -24,7 +25,7 @@ from array import array
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 from sadik.env.clock import Clock
 from sadik.errors import StorageError, StorageFull
@@ -37,6 +38,7 @@ from sadik.node.data.ranges import LAST_DIGEST
 from sadik.node.data.records import Record
 from sadik.node.data.vnode import Vnodes
 from sadik.node.garbage_collection import pruning
+from sadik.node.garbage_collection.revival import Reviver
 from sadik.node.garbage_collection.sweeping import HiddenElements, TombstoneSweeper
 from sadik.storage.engine import DIGEST_BYTES, Entry, by_space
 
@@ -51,16 +53,19 @@ _OBSOLETE_MAX = 100_000
 """The most obsolete deadlines that are tolerated in memory, 24 bytes each."""
 GRACE_MS = 1000
 """A value is removed this long after its expiry, so that it has expired by the other clocks, too."""
-_OUTLIVED_MS = 60_000
-"""The age at which an element revives its deleted collection. Until then a new head may still arrive."""
+_ASKED_MAX = 8192
+"""The search for expired keys pauses while this many keys wait for the answers of other replicas."""
+_ASK_AGAIN_MS = 5000
+"""The wait after the other replicas have not confirmed a key."""
 
 
-def _has_outlived(stored: bytes, bottom: int, now_ms: int) -> bool:
-    """Whether an element of a deleted key is live, and old enough to revive its collection."""
-    if versions.stamp_max(stored) > stamp_at(now_ms - _OUTLIVED_MS):
-        return False
-    view = typed.look(stored, bottom, now_ms, True)
-    return view.value is not None or view.total is not None
+class Confirmer(Protocol):
+    """The way to the other replicas of a key (``confirming.ExpiryConfirmer``)."""
+
+    @property
+    def is_needed(self) -> bool: ...
+
+    def confirm(self, keys: Sequence[Entry], done: Callable[[list[bytes], list[bytes]], None]) -> None: ...
 
 
 def collect(
@@ -125,12 +130,14 @@ class _ParentKey(NamedTuple):
     Attributes:
         bottom: Elements with a stamp up to this one are hidden.
         is_ended: The key has a record, but no live value.
+        confirmed: The bottom without an expiry that the other replicas must confirm first.
     """
 
     name: bytes
     now_ms: int
     bottom: int
     is_ended: bool
+    confirmed: int
 
 
 class Collector:
@@ -143,9 +150,12 @@ class Collector:
         sibling_keys: Keys with more than one live value, as that round found them.
         siblings_max: The most live values of one of them, 0 where there are none.
         collect_exact: Gets the records of exact buckets and the time, and returns how many keys have expired.
+        confirmer: None for a replica without a node around it.
     """
 
-    def __init__(self, vnodes: Vnodes, clock: Clock, horizon_ms: int) -> None:
+    def __init__(self, vnodes: Vnodes, clock: Clock, horizon_ms: int, skew_ms: int = 0) -> None:
+        self.confirmer: Confirmer | None = None
+        self.reviver = Reviver(vnodes)
         self._removed = 0
         self.reduced = 0
         self.expired = 0
@@ -155,9 +165,13 @@ class Collector:
         self._horizon_ms = horizon_ms
         self._after = b""
         # The last result of `_owner_of`.
-        self._owner = _ParentKey(b"", 0, 0, False)
-        # Kinds of elements that are newer than the delete of their key, by its name.
-        self._outlived: dict[bytes, int] = {}
+        self._owner = _ParentKey(b"", 0, 0, False, 0)
+        # The digests of the keys that the walk leaves to ``expire``.
+        self._unsettled: dict[bytes, None] = {}
+        # The keys that wait for other replicas, each with the time from which it may have hidden elements.
+        self._asked: dict[bytes, int] = {}
+        # Until this time some key waits for another attempt.
+        self._ask_again_ms = -1
         self._is_first_round = True
         self.expiring: dict[bytes, int] = {}
         self._counting: dict[bytes, int] = {}
@@ -165,7 +179,7 @@ class Collector:
         self._awaited = 0
         self.sibling_keys = self.siblings_max = 0
         self._sibling_keys = self._siblings_max = 0
-        self._hidden = HiddenElements(vnodes, self._to_owners)
+        self._hidden = HiddenElements(vnodes, self._to_owners, self.reviver, skew_ms)
         self._tombstones = TombstoneSweeper(vnodes, self._hidden, self._to_owners)
         # The end of the last ``expire``, if it has left work.
         self._paused_ns: int | None = None
@@ -182,6 +196,8 @@ class Collector:
         record would replace the one that hides them. The first call with a time starts the work.
         """
         if self._is_first_round or not self._tombstones.has_swept(since_ms):
+            return False
+        if self._ask_again_ms >= 0 or any(time_ms <= since_ms for time_ms in self._asked.values()):
             return False
         return not 0 <= self._vnodes.deadlines.first <= since_ms and self._hidden.has_cleared(since_ms)
 
@@ -209,7 +225,8 @@ class Collector:
             self._schedule_expiry(page, now_ms)
         pruned = [(entry, self._prune_entry(entry, now_ms)) for entry in self._split_off_exact(page, now_ms)]
         self._write([(entry, left) for entry, left in pruned if left is not None], now_ms)
-        self._reopen(now_ms)
+        unsettled, self._unsettled = list(self._unsettled), {}
+        self._schedule(unsettled, now_ms)
         return True
 
     def expire(self) -> bool:
@@ -227,7 +244,7 @@ class Collector:
         for _ in range(_EXPIRE_PAGES):
             now_ms = self._clock.wall_ms() - GRACE_MS
             has_worked = self._hidden.step(now_ms)
-            if len(self._hidden) < _ENDED_MAX:
+            if len(self._hidden) < _ENDED_MAX and len(self._asked) < _ASKED_MAX:
                 has_worked |= self._expire_page(now_ms)
             # Expiry alone stays below this limit, so it cannot starve the sweep.
             if len(self._hidden) < _ENDED_MAX + _PAGE_KEYS:
@@ -243,10 +260,17 @@ class Collector:
     def _expire_page(self, now_ms: int) -> bool:
         first_ms = self._vnodes.deadlines.first
         digests = self._vnodes.deadlines.take(now_ms, _PAGE_KEYS)
-        if not digests:
-            return False
+        if digests:
+            self._expire_keys(digests, first_ms, now_ms, is_confirmed=False)
+        if self._ask_again_ms <= now_ms and not 0 <= self._vnodes.deadlines.first <= self._ask_again_ms:
+            self._ask_again_ms = -1
+        return bool(digests)
+
+    def _expire_keys(self, digests: bytes, first_ms: int, now_ms: int, *, is_confirmed: bool) -> None:
+        """Prune the records whose deadlines have come since ``first_ms``, and queue their hidden elements."""
         try:
             changed: list[tuple[Entry, bytes]] = []
+            unconfirmed: list[Entry] = []
             waiting: list[Entry] = []
             entries = self._vnodes.engine.entries(digests, _PAGE_BYTES)
             if sum([len(entry.value or b"") for entry in entries]) >= _PAGE_BYTES:
@@ -261,7 +285,11 @@ class Collector:
                 gone_at_ms = versions.all_gone_at(entry.value)
                 is_key = not entry.space & ELEMENTS
                 if gone_at_ms < 0 and is_key:
-                    self._hidden.add(entry, bucket, first_ms)
+                    if not is_confirmed and self._must_ask(entry, bucket, now_ms):
+                        unconfirmed.append(entry)
+                        continue
+                    is_sure = is_confirmed or not self._has_replicas(bucket)
+                    self._hidden.add(entry, bucket, first_ms, now_ms if is_sure else 0)
                 if bucket.is_exact:
                     exact.append(entry)
                     self._check_again(entry, bucket, now_ms)
@@ -286,7 +314,41 @@ class Collector:
             self._defer(digests, b"", first_ms)
             raise
         self._schedule_expiry(waiting, now_ms)
-        return True
+        self._ask(unconfirmed, first_ms, now_ms)
+
+    def _must_ask(self, key: Entry, bucket: Bucket, now_ms: int) -> bool:
+        """Whether a key has elements, and has expired by a record that other replicas must confirm."""
+        return (
+            self._has_replicas(bucket)
+            and pruning.is_expired(key.value or b"", bucket.floor, now_ms)
+            and self._vnodes.may_have_elements(bucket, key.name)
+        )
+
+    def _has_replicas(self, bucket: Bucket) -> bool:
+        """Whether other replicas may know a later expiry. In an exact bucket the owner decides."""
+        return self.confirmer is not None and self.confirmer.is_needed and not bucket.is_exact
+
+    def _ask(self, keys: Sequence[Entry], since_ms: int, now_ms: int) -> None:
+        """Have the other replicas confirm some expired keys."""
+        self._schedule([key.digest for key in keys if key.digest in self._asked], now_ms + GRACE_MS)
+        keys = [key for key in keys if key.digest not in self._asked]
+        if keys and self.confirmer is not None:
+            self._asked.update({key.digest: since_ms for key in keys})
+            self.confirmer.confirm(keys, partial(self._on_answers, since_ms, now_ms))
+
+    def _on_answers(self, since_ms: int, asked_ms: int, confirmed: list[bytes], failed: list[bytes]) -> None:
+        for digest in (*confirmed, *failed):
+            del self._asked[digest]
+        if failed:
+            self._ask_again_ms = self._clock.wall_ms() + _ASK_AGAIN_MS
+            self._schedule(failed, self._ask_again_ms)
+        if confirmed:
+            # After an error the keys have their deadlines again.
+            with suppress(StorageError):
+                self._expire_keys(b"".join(confirmed), since_ms, asked_ms, is_confirmed=True)
+
+    def _schedule(self, digests: Sequence[bytes], due_ms: int) -> None:
+        self._vnodes.deadlines.add(len(digests), b"".join(digests), array("q", [due_ms] * len(digests)))
 
     def _check_again(self, entry: Entry, bucket: Bucket, now_ms: int) -> None:
         """Give an expired record of an exact bucket another deadline, because its owner may be lost.
@@ -363,19 +425,6 @@ class Collector:
         for fields in by_space(expired).values():
             self._tombstones.note_used(fields, self._vnodes.buckets.of(fields[0].name))
 
-    def _reopen(self, now_ms: int) -> None:
-        """Revive the deleted collections that have newer elements (``_outlived``)."""
-        outlived, self._outlived = self._outlived, {}
-        changed: list[Record] = []
-        for name, kind in outlived.items():
-            bucket = self._vnodes.buckets.of(name)
-            owner = self._owner_of(name, bucket, now_ms)
-            for entry in self._vnodes.engine.entries(digest_in(bucket, name)) if owner.is_ended else ():
-                left = pruning.reopen(entry.value or b"", owner.bottom, kind)
-                changed.append(self._record(entry, left, now_ms))
-        with suppress(StorageFull):
-            self._vnodes.commit(changed)
-
     def _bucket_of(self, entry: Entry) -> Bucket | None:
         """The bucket of an entry; None for an unreadable record, and for one in a retired space."""
         bucket = self._vnodes.buckets.of(entry.name) if entry.name else None
@@ -391,11 +440,14 @@ class Collector:
         floor = bucket.floor
         if is_element:
             owner = self._owner_of(entry.name[:own], bucket, now_ms)
-            floor = owner.bottom
-            if owner.is_ended and _has_outlived(entry.value, floor, now_ms):
-                kind = entry.name[own]
-                self._outlived[owner.name] = max(kind, self._outlived.get(owner.name, kind))
+            floor = owner.confirmed
+            is_hidden = owner.is_ended or versions.stamp_max(entry.value) <= owner.bottom
+            if is_hidden and versions.stamp_max(entry.value) > floor and not versions.is_dead(entry.value):
+                self._unsettled[digest_in(bucket, owner.name)] = None
         if versions.is_plain(entry.value, floor):
+            return None
+        if not is_element and not versions.is_dead(entry.value) and self._must_ask(entry, bucket, now_ms):
+            self._unsettled[entry.digest] = None
             return None
         entries, values = versions.decode(entry.value)
         if any(value.expires_at_ms > now_ms for value in values):
@@ -422,7 +474,8 @@ class Collector:
         """
         entries, values = versions.decode(stored)
         bucket = self._vnodes.buckets.of(name)
-        return self._prune_set(bucket, name, stored, entries, values, self._clock.wall_ms(), by_age=by_age)
+        now_ms = self._clock.wall_ms()
+        return self._prune_set(bucket, name, stored, entries, values, now_ms, by_age=by_age, is_stored=False)
 
     def _prune_set(
         self,
@@ -434,7 +487,9 @@ class Collector:
         now_ms: int,
         *,
         by_age: bool = False,
+        is_stored: bool = True,
     ) -> bytes:
+        """Prune a version set. If the result ``is_stored``, an unconfirmed expiry ends no element."""
         old = stamp_at(max(0, now_ms - self._horizon_ms))
         past = old if by_age else self._vnodes.horizon
         aged = min(old, past)
@@ -445,11 +500,12 @@ class Collector:
         if own < len(name):
             is_timed = field_heads.is_timed(values)
             reduce = partial(field_heads.prune_field, now_ms=now_ms) if is_timed else pruning.prune_element
+            owner = self._owner_of(name[:own], bucket, now_ms)
             return reduce(
                 stored,
                 entries,
                 values,
-                bottom=self._owner_of(name[:own], bucket, now_ms).bottom,
+                bottom=owner.confirmed if is_stored else owner.bottom,
                 tombstone_horizon=oldest,
                 entry_horizon=past,
             )
@@ -492,7 +548,10 @@ class Collector:
             (stored,) = self._vnodes.sets([digest_in(bucket, key)])
             view = typed.look(stored or b"", bucket.floor, now_ms)
             is_ended = bool(stored) and not has_value(view)
-            self._owner = _ParentKey(key, now_ms, view.bottom, is_ended)
+            confirmed = view.bottom
+            if self._has_replicas(bucket) and pruning.is_unconfirmed(stored or b"", bucket.floor, now_ms):
+                confirmed = typed.look(stored or b"", bucket.floor, 0).bottom
+            self._owner = _ParentKey(key, now_ms, view.bottom, is_ended, confirmed)
         return self._owner
 
     def _record(self, entry: Entry, left: bytes, now_ms: int) -> Record:

@@ -39,6 +39,21 @@ def proof_needed(value: versions.Value) -> int:
     return value.stamp + _BACKDATED if value.expires_at_ms < 0 else min(value.stamp + _BACKDATED, expiry)
 
 
+def is_expired(stored: bytes, floor: int, now_ms: int) -> bool:
+    """Whether the expiry of a key has raised its bottom. Another replica may know a later expiry."""
+    if typed.glance(stored, floor, now_ms, False)[2] > typed.glance(stored, floor, 0, False)[2]:
+        return True
+    # The tombstone of a head that was stamped after its expiry has the same bottom at any time.
+    return 0 <= versions.next_expiry(stored, -1) <= now_ms and any(
+        value.kind == typed.EXPIRED for value in versions.decode(stored)[1]
+    )
+
+
+def is_unconfirmed(stored: bytes, floor: int, now_ms: int) -> bool:
+    """Whether a key has expired, and garbage collection has not replaced its value by a tombstone yet."""
+    return not versions.is_dead(stored) and is_expired(stored, floor, now_ms)
+
+
 def expired_string(value: versions.Value) -> versions.Value:
     """The tombstone that stands for an expired string. Its metadata keeps the string's ``proof_needed``."""
     needed = min(proof_needed(value), (1 << 64) - 1).to_bytes(8, "little")
@@ -79,7 +94,7 @@ def expired_head(
     if kind != typed.HEAD or stamp <= floor or not 0 <= expires_at_ms <= now_ms:
         return None
     shown, _, bottom, _, _, _, has_total = typed.glance(stored, floor, now_ms, False)
-    if shown or has_total or bottom != expires_at_ms << 16:
+    if shown or has_total or bottom != max(stamp, expires_at_ms << 16):
         return None
     gone = versions.Value(actor, stamp, versions.TOMBSTONE, typed.EXPIRED, expires_at_ms, b"", b"")
     return versions.encode(_without_entries_of(entries, values) if len(values) > 1 else entries, [gone])

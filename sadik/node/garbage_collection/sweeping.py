@@ -8,19 +8,20 @@ steps.
 from __future__ import annotations
 
 from collections import OrderedDict, defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from itertools import accumulate, compress, islice, pairwise
+from itertools import compress, islice
 from typing import Final
 
 from sadik.ids import stamp_at
 from sadik.kernels import typed, versions
 from sadik.members.copies import Copies
 from sadik.node.buckets.registry import ELEMENTS, Bucket
-from sadik.node.data.items import KEY_DIGEST_BYTES, digest_in, key_bytes
+from sadik.node.data.items import KEY_DIGEST_BYTES, digest_in, has_value, key_bytes
 from sadik.node.data.ranges import LAST_DIGEST, range_of
 from sadik.node.data.vnode import Vnodes
-from sadik.node.garbage_collection.pruning import proof_needed
+from sadik.node.garbage_collection.pruning import is_expired, is_unconfirmed, proof_needed
+from sadik.node.garbage_collection.revival import Reviver, bounds, newer_kind
 from sadik.storage.engine import DIGEST_BYTES, Entry, PackedScan, by_space
 
 _PAGE_KEYS: Final = 512
@@ -68,6 +69,7 @@ class _EndedKey:
         after: The last element that was read; empty before the first page.
         bottom: The key's bottom at the first page.
         again_ms: The ``since_ms`` of a request that came after the first page.
+        confirmed_ms: The other replicas have confirmed the key's record at this time; 0 if nobody was asked.
     """
 
     name: bytes
@@ -75,17 +77,25 @@ class _EndedKey:
     after: bytes = b""
     bottom: int = 0
     again_ms: int | None = None
+    confirmed_ms: int = 0
 
 
 class HiddenElements:
     """Removes the elements of collections that were deleted or overwritten, or have expired.
 
+    An expiry counts only if it had passed when the other replicas confirmed the key's record.
+
+    Args:
+        skew_ms: The bound on the difference between two clocks.
+
     Attributes:
         removed: Elements since the start.
     """
 
-    def __init__(self, vnodes: Vnodes, to_owners: ToOwners) -> None:
+    def __init__(self, vnodes: Vnodes, to_owners: ToOwners, reviver: Reviver, skew_ms: int) -> None:
         self.removed = 0
+        self._reviver = reviver
+        self._skew = stamp_at(skew_ms)
         self._vnodes = vnodes
         self._to_owners = to_owners
         self._keys: OrderedDict[bytes, _EndedKey] = OrderedDict()
@@ -95,17 +105,18 @@ class HiddenElements:
     def __len__(self) -> int:
         return len(self._keys)
 
-    def add(self, key: Entry, bucket: Bucket, since_ms: int) -> None:
-        """Queue a key for the removal of its hidden elements."""
+    def add(self, key: Entry, bucket: Bucket, since_ms: int, confirmed_ms: int = 0) -> None:
+        """Queue a key for the removal of its hidden elements. ``_EndedKey`` explains the times."""
         if not _may_hold_elements(self._vnodes, bucket):
             self._vnodes.collection_cache.forget_empty(key.digest)
             return
         if (ended := self._keys.get(key.digest)) is None:
-            self._keys[key.digest] = _EndedKey(key.name, since_ms)
+            ended = self._keys[key.digest] = _EndedKey(key.name, since_ms)
         elif not ended.after:
             ended.since_ms = min(ended.since_ms, since_ms)
         elif ended.again_ms is None or since_ms < ended.again_ms:
             ended.again_ms = since_ms
+        ended.confirmed_ms = max(ended.confirmed_ms, confirmed_ms)
 
     def has_cleared(self, since_ms: int) -> bool:
         """Whether the elements are removed of all keys that may have hidden some at the time ``since_ms``."""
@@ -125,7 +136,10 @@ class HiddenElements:
             if count <= 0 or size <= 0:
                 break
             bucket = self._vnodes.buckets.of(ended.name)
-            if not (bottom := self._bottom_of(digest, head or b"", bucket, now_ms)):
+            stored, at_ms = head or b"", now_ms
+            if not bucket.is_exact and is_unconfirmed(stored, bucket.floor, now_ms):
+                at_ms = min(now_ms, ended.confirmed_ms)
+            if not (bottom := self._bottom_of(digest, stored, bucket, at_ms)):
                 reached.append((digest, b""))
                 continue
             if not ended.after:
@@ -134,6 +148,8 @@ class HiddenElements:
             page = engine.scan_packed(ended.after or first, last, _PAGE_KEYS, _PAGE_BYTES, flushed)
             count, size = count - page.taken, size - len(page.values)
             reached.append((digest, b"" if page.last == last else page.last))
+            if not bucket.is_exact:
+                bottom = self._settle_newer(digest, ended, stored, bottom, page, at_ms)
             found, fingerprints = versions.hidden_elements(*page[1:6], ended.name, bottom)
             if found and bucket.is_exact:
                 self._to_owners([entry for entry in engine.entries(b"".join(found)) if entry.value], now_ms)
@@ -147,6 +163,24 @@ class HiddenElements:
         for digest, after in reached:
             self._advance(digest, after)
         return bool(reached)
+
+    def _settle_newer(
+        self, digest: bytes, ended: _EndedKey, stored: bytes, bottom: int, page: PackedScan, now_ms: int
+    ) -> int:
+        """Revive an ended key if a page has a newer element. Returns the stamp up to which elements go."""
+        floor = self._vnodes.buckets.of(ended.name).floor
+        if has_value(typed.look(stored, floor, now_ms)):
+            return bottom
+        has_expired = is_expired(stored, floor, now_ms)
+        if has_expired and not is_expired(stored, floor, ended.confirmed_ms or -1):
+            # The head would end the older elements on a replica that knows a later expiry.
+            return bottom
+        # A fast clock may have stamped an element after the expiry, on a node that had not heard of it.
+        last = bottom + self._skew if has_expired else bottom
+        if kind := newer_kind(page, ended.name, last, now_ms):
+            self._reviver.revive(digest, ended.name, stored, bottom, kind)
+            return bottom
+        return last
 
     def _bottom_of(self, digest: bytes, head: bytes, bucket: Bucket, now_ms: int) -> int:
         """The stamp up to which a key hides elements; 0 if none of them is left to remove."""
@@ -164,7 +198,7 @@ class HiddenElements:
         if ended.after:
             _remember(self._cleared, digest, ended.bottom)
         if ended.again_ms is not None:
-            self._keys[digest] = _EndedKey(ended.name, ended.again_ms)
+            self._keys[digest] = _EndedKey(ended.name, ended.again_ms, confirmed_ms=ended.confirmed_ms)
 
 
 class TombstoneSweeper:
@@ -241,9 +275,9 @@ class TombstoneSweeper:
     def _sift(self, page: PackedScan) -> bytes:
         """The digests of a page's records that need a closer look. Most tombstones are too young."""
         proven, stamp_max, values, names = self._vnodes.proven, versions.stamp_max, page.values, page.names
-        wanted = [stamp_max(values[start:stop]) < proven for start, stop in _bounds(page.value_lengths)]
+        wanted = [stamp_max(values[start:stop]) < proven for start, stop in bounds(page.value_lengths)]
         digests, scan, buckets = bytes(page.digests), self._vnodes.engine.scan, self._vnodes.buckets
-        for at, (start, stop) in enumerate(_bounds(page.name_lengths) if self._exact or self._hiding else ()):
+        for at, (start, stop) in enumerate(bounds(page.name_lengths) if self._exact or self._hiding else ()):
             bucket = names[start + 1 : start + 1 + names[start]]
             if wanted[at] or bucket in self._exact:
                 wanted[at] = True
@@ -294,11 +328,6 @@ class TombstoneSweeper:
                 self._hidden.add(entry, bucket, self._swept_ms + 1)
                 hiding.add(entry.digest)
         return [entry for entry in old if entry.digest not in hiding]
-
-
-def _bounds(lengths: bytes | bytearray) -> Iterator[tuple[int, int]]:
-    """The start and stop of each item in a packed column."""
-    return pairwise(accumulate(memoryview(lengths).cast("I"), initial=0))
 
 
 def _remember(stamps: dict[bytes, int], place: bytes, stamp: int) -> None:

@@ -50,6 +50,8 @@ _LOSSES_CHECK_MS: Final = 60_000
 
 _EMPTY_MS: Final = 500
 """The wait before the first round of a node that has lost its disk. It doubles with each round."""
+_GAP_MS: Final = 10_000
+"""The longest wait between the rounds of a node that lacks some records (``Exchanges.note_gap``)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,7 +133,7 @@ class Exchanges:
         self.rounds_begun = self.last_complete = 0
         self.is_empty = self.merges_moving = False
         self.end_doubt: Callable[[], Awaitable[None]] = self._accept_loss
-        self._losses_repaired = 0
+        self._losses_repaired = self._gaps = self._gaps_filled = 0
         self._resumed_ns = 0
         peers.serve(Kind.EXCHANGE, self._answer)
 
@@ -150,7 +152,16 @@ class Exchanges:
     @property
     def is_complete(self) -> bool:
         """Whether this node has no known loss of data. Writes that wait as hints do not count."""
-        return not (self.is_empty or self._holdings.engine.in_doubt)
+        return not (self._lacks_data or self._holdings.engine.in_doubt)
+
+    @property
+    def _lacks_data(self) -> bool:
+        return self.is_empty or self._gaps != self._gaps_filled
+
+    def note_gap(self) -> None:
+        """This node has removed records that it should hold. It is behind until a round has brought them."""
+        self._gaps += 1
+        self._wake.set()
 
     @property
     def hops(self) -> int:
@@ -192,10 +203,12 @@ class Exchanges:
             pause_ms = self._interval_ms or _LOSSES_CHECK_MS
             if self.is_empty:
                 pause_ms = min(pause_ms, _EMPTY_MS << min(self._rounds, 16))
+            elif self._lacks_data:
+                pause_ms = min(pause_ms, _GAP_MS)
             await woken(self._wake, pause_ms / 1000 * share)
             self._wake.clear()
             lost = self._hints.losses != self._losses_repaired
-            if not self._wanted and (self._interval_ms or lost or self.is_empty):
+            if not self._wanted and (self._interval_ms or lost or self._lacks_data):
                 await self._run_round(None, requested=not self.is_complete, everybody=lost)
             while self._wanted:
                 self._wake.clear()
@@ -212,7 +225,7 @@ class Exchanges:
         self._errors = []
         self._resumed_ns = self._clock.monotonic_ns()
         everybody |= requested
-        losses = self._hints.losses
+        losses, gaps = self._hints.losses, self._gaps
         view = self._view
         self.rounds_begun += 1
         has_all = partition is None and view is not None and all(view.up)
@@ -231,7 +244,7 @@ class Exchanges:
             if everybody and partition is None and not self._errors and not self._round.unbuilt:
                 self.whole_rounds += 1
                 self.is_empty = False
-                self._losses_repaired = losses
+                self._losses_repaired, self._gaps_filled = losses, gaps
             if has_all and view is self._view and not self._has_left_out_keys():
                 self.last_complete = self.rounds_begun
         finally:

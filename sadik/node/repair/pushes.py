@@ -11,7 +11,7 @@ from sadik.errors import InvalidRequest, Unavailable
 from sadik.ids import NodeId
 from sadik.kernels import replica, versions
 from sadik.members.view import View
-from sadik.node.data.items import EXCHANGE, HINT, Item, encode_items
+from sadik.node.data.items import EXCHANGE, HINT, READ_REPAIR, Item, encode_items
 from sadik.node.repair import exchange_messages as messages
 
 REASONS: Final = {"hint": HINT, "exchange": EXCHANGE}
@@ -36,6 +36,13 @@ async def push(peers: Peers, node: NodeId, items: Sequence[Item], reason: str) -
     statuses = payload if len(payload) == len(items) else bytes((replica.INVALID,)) * len(items)
     # Known already is as good as stored.
     return bytes(0 if status <= replica.KNOWN else status for status in statuses)
+
+
+def share(peers: Peers, nodes: Sequence[NodeId], item: Item) -> None:
+    """Send a version set to those nodes that have a link, ahead of later replies. Nobody waits for it."""
+    packet = encode_items([item], READ_REPAIR)
+    for node in nodes:
+        peers.send(node, Kind.SETS, peers.next_request(), (packet,))
 
 
 async def push_missed(peers: Peers, view: View, node: NodeId, items: Sequence[Item]) -> bytes:

@@ -1,0 +1,89 @@
+"""Asks the other primaries for the record of an expired collection, before its elements are removed.
+
+This replica may have missed a later expiry, for example while it was stopped. Reads hide the elements at
+once, because a later expiry shows them again. A removal cannot be taken back.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final
+
+from sadik.errors import SadikError
+from sadik.kernels import batch as columns
+from sadik.node.buckets.registry import Bucket
+from sadik.node.coordinator.batches import Batches
+from sadik.node.coordinator.flight import Flight
+from sadik.node.coordinator.read_repair import repair_own
+from sadik.node.coordinator.updates import News
+from sadik.node.data.items import HashedKey
+from sadik.node.data.vnode import Vnodes
+from sadik.node.quorums.options import RequestOptions
+from sadik.storage.engine import Entry
+
+Confirmed = Callable[[list[bytes], list[bytes]], None]
+"""Gets the digests of the keys that this replica now knows as well as the others do, and the other ones."""
+
+_NS_PER_MS: Final = 1_000_000
+
+
+class ExpiryConfirmer:
+    """Reads the records of keys from all primaries that are up, and merges the answers into this replica.
+
+    These primaries must be a majority. A mere quorum would miss an EXPIRE that is still on a slow link.
+    """
+
+    def __init__(self, batches: Batches, vnodes: Vnodes, timeout_ms: int) -> None:
+        self._batches = batches
+        self._vnodes = vnodes
+        self._timeout_ms = timeout_ms
+
+    @property
+    def is_needed(self) -> bool:
+        """Whether keys have other replicas."""
+        return not self._batches.view.holds_alone
+
+    def confirm(self, keys: Sequence[Entry], done: Confirmed) -> None:
+        """Ask for some keys. ``done`` gets each key once, in one call or in several."""
+        view, groups = self._batches.view, defaultdict(list)
+        unreachable: list[bytes] = []
+        for entry in keys:
+            bucket = self._vnodes.buckets.of(entry.name)
+            targets = view.targets(bucket.properties.n, bucket.name)
+            live = int(targets.live_primaries[view.partition_of(entry.digest)])
+            if 2 * live > targets.n:
+                groups[bucket.name, live].append(_hashed(bucket, entry))
+            else:
+                unreachable.append(entry.digest)
+        if unreachable:
+            done([], unreachable)
+        deadline_ns = self._batches.now_ns() + self._timeout_ms * _NS_PER_MS
+        for (_, live), group in groups.items():
+            self._batches.updates.read(
+                [self._vnodes.record_of(key, b"", base=b"") for key in group],
+                RequestOptions(r=live, pr=live),
+                deadline_ns,
+                partial(self._on_read, group, done),
+                partial(_on_refusal, group, done),
+            )
+
+    def _on_read(self, keys: list[HashedKey], done: Confirmed, flight: Flight, news: News) -> None:
+        batch = flight.batch
+        answered = {i for i in range(len(keys)) if i not in batch.errors and batch.places[i] != columns.END}
+        items = [(keys[i].digest, keys[i].name, stored) for i, stored in news.items() if stored]
+        if items and not repair_own(self._vnodes, items):
+            answered -= news.keys()
+        done(
+            [key.digest for i, key in enumerate(keys) if i in answered],
+            [key.digest for i, key in enumerate(keys) if i not in answered],
+        )
+
+
+def _on_refusal(keys: list[HashedKey], done: Confirmed, error: SadikError) -> None:
+    done([], [key.digest for key in keys])
+
+
+def _hashed(bucket: Bucket, entry: Entry) -> HashedKey:
+    return HashedKey(bucket, entry.name[len(bucket.prefix) + 2 :], entry.name, entry.digest)

@@ -1,0 +1,59 @@
+"""Bugs at the end of counters and collections. Each context plants one in the nodes that start within it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from sadik.kernels import typed, versions
+from sadik.node.garbage_collection.collector import Collector
+from sadik.node.garbage_collection.revival import Reviver
+from sadik.node.repair.exchange_rounds import Exchanges
+from tests.mutants.mutant import replaced, wrapped_handlers
+
+
+@contextmanager
+def an_outdated_expiry_removes_elements() -> Iterator[None]:
+    """A replica removes the elements of a key by the expiry that it knows, and asks nobody. When it hears of
+    a later expiry, it does not fetch them."""
+    with (
+        replaced(Collector, "_has_replicas", lambda self, bucket: False),
+        replaced(Exchanges, "note_gap", lambda self: None),
+    ):
+        yield
+
+
+@contextmanager
+def an_expiry_ends_only_older_stamps() -> Iterator[None]:
+    """The expiry of a key ends only the writes whose stamps lie before it. A counter or collection that a
+    fast clock has begun after that time stays for ever."""
+
+    def backdating(handler: Any, call: Any) -> Any:
+        reply, record = handler(call), call.record
+        if record.changed:
+            record.stored = _with_heads_before_their_expiry(record.stored)
+            record.restore(record.stored)
+        return reply
+
+    with wrapped_handlers("expire pexpire expireat pexpireat", backdating):
+        yield
+
+
+def _with_heads_before_their_expiry(stored: bytes) -> bytes:
+    """The kernels end all that is stamped before the head, so the head gets the stamp of its expiry."""
+    entries, values = versions.decode(stored)
+    seen, left = dict(entries), []
+    for value in values:
+        if value.kind == typed.HEAD and 0 <= value.expires_at_ms << 16 < value.stamp:
+            value = value._replace(actor=value.actor ^ value.stamp, stamp=value.expires_at_ms << 16)
+            seen[value.actor] = value.stamp
+        left.append(value)
+    return versions.encode(sorted(seen.items()), sorted(left))
+
+
+@contextmanager
+def a_hidden_element_waits_for_its_key() -> Iterator[None]:
+    """An element that is newer than the delete of its key stays hidden until the key has a head again."""
+    with replaced(Reviver, "revive", lambda self, *arguments: None):
+        yield
