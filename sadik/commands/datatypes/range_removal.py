@@ -3,8 +3,8 @@
 A floor ends all older elements. So the elements that stay must be newer. If they are few, a *renewal* first
 writes them again. The renewal is a part of its own, so W replicas have it before any replica has the floor.
 
-A floor also ends older elements that this node has never seen. Lists and streams must keep these. So their
-floor waits for a proof: all nodes are up, none has a hint, and all replicas are compared.
+A floor also ends older elements that this node has never seen, such as those from the other side of a
+split. So a floor waits for a proof: all nodes are up, none has a hint, and all replicas are compared.
 """
 
 from __future__ import annotations
@@ -31,6 +31,8 @@ MANY: Final = 4 * PART_ELEMENTS
 _STAMP_MAX: Final = (1 << 64) - 1
 """The greatest possible stamp."""
 _ASK_MS: Final = 1000
+_LENGTHS: Final = {typed.SORTED: b"ZCARD", typed.LIST: b"LLEN", typed.STREAM: b"XLEN"}
+"""For each kind, a command that compares the whole collection."""
 
 Ranks = tuple[int, int]
 """The ranks ``first`` <= rank < ``stop``."""
@@ -107,14 +109,12 @@ def _renew(call: Call, collection: kernel.CollectionIndex, spans: Sequence[Ranks
 
 def _highest_floor(call: Call, collection: kernel.CollectionIndex) -> int:
     """The highest stamp that a floor may have; 0 if there may be no floor."""
-    if collection.kind != typed.SORTED and (call.record.is_foreign or not collection.is_whole):
+    if call.record.is_foreign or not collection.is_whole:
         return 0
     if not call.transaction.asks:
         return _STAMP_MAX
     # Other nodes may be writing elements that nobody has seen yet.
     latest = stamp_at(call.now_ms - call.server.underway_ms)
-    if collection.kind == typed.SORTED:
-        return latest
     view = call.server.coordinator.view
     if call.is_nested or not (all(view.up) and view.layout.is_settled):
         return 0
@@ -145,7 +145,7 @@ async def _are_hints_delivered(call: Call, view: View) -> bool:
 async def _are_replicas_compared(call: Call, kind: int) -> bool:
     executor, session = call.server.executor, call.session.for_parts()
     session.bucket = call.pipeline.bucket
-    job = executor.admit(session, [b"LLEN" if kind == typed.LIST else b"XLEN", call.arguments[1]])
+    job = executor.admit(session, [_LENGTHS[kind], call.arguments[1]])
     count = call.server.coordinator.effective_n(session.bucket)
     job.options, job.need = RequestOptions(r=count, pr=count), THIS_NODE
     (length,) = await executor.run_jobs(session, [job])
