@@ -1,4 +1,4 @@
-"""The end of counters and collections in a cluster: what is kept alive stays, and what has ended stays gone."""
+"""The end of counters and collections: what is kept alive stays, and what has ended stays gone."""
 
 from __future__ import annotations
 
