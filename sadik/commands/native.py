@@ -28,7 +28,7 @@ from sadik.comms.messages import Packed, decoded, encode
 from sadik.errors import InvalidRequest, Misrouted
 from sadik.ids import stamp_ms
 from sadik.kernels import typed, versions
-from sadik.node.access.rights import Right
+from sadik.node.access.rights import Right, refuse_spare
 from sadik.node.coordinator.calls import WriteReply, WriteRequest
 from sadik.node.data.records import require_values
 from sadik.node.exact.conditions import ANY, Condition, failed, version_of
@@ -285,6 +285,7 @@ def use(call: Call) -> Reply:
     bucket = call.arguments[1]
     # Reading the properties checks the name, and creates nothing.
     call.server.coordinator.properties(bucket)
+    refuse_spare(bucket)
     call.session.bucket = bucket
     return OK
 

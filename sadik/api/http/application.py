@@ -55,7 +55,8 @@ from sadik.commands.plain_values import PlainValues
 from sadik.env.clock import Clock
 from sadik.errors import InvalidContext, InvalidRequest, LimitReached, SadikError, WrongType
 from sadik.metrics import Registry
-from sadik.node.access.rights import OPERATOR, Level, Right, User
+from sadik.node.access.rights import OPERATOR, Level, Right, User, refuse_spare
+from sadik.node.buckets.facts import SPARE_PREFIX
 from sadik.node.quorums.options import RequestOptions, parse_options
 
 if TYPE_CHECKING:
@@ -72,6 +73,7 @@ _ROUTES_PARSING_QUERY: Final = (Route.CAN_STOP, Route.TRACE, *backup_routes.ROUT
 _KEY_ROUTES: Final = (Route.VALUE, Route.KEYS, *typed_routes.TYPES)
 _NEEDS_READY: Final = (*_KEY_ROUTES, Route.BUCKETS, Route.BUCKET, Route.LINES)
 _LARGE_ANSWERS: Final = _KEY_ROUTES
+_SPARE_REQUESTS: Final = (("GET", Route.LINES), ("DELETE", Route.BUCKET))
 """Reads whose answers count against the budget of bytes in transfer."""
 _FALSE: Final = ("0", "false")
 _TRUE: Final = ("", "1", "true")
@@ -160,6 +162,11 @@ class Application:
         """The user who sends a request. Raises ``ProblemError`` without a log-in, or without the right."""
         # ``_check_request`` refuses methods that the route does not take.
         right = target.route.methods.get(request.method, Right.ANYONE)
+        if target.bucket.startswith(SPARE_PREFIX):
+            # An operator may export and remove a spare bucket that a restore has brought.
+            right = Right.OPERATE
+            if (request.method, target.route) not in _SPARE_REQUESTS:
+                refuse_spare(target.bucket)
         is_open = right is Right.STRANGER or (target.route is Route.INDEX and _is_browser(request))
         if is_open or not self._logins.wanted:
             return OPERATOR

@@ -6,6 +6,9 @@ from collections.abc import Iterable
 from enum import Enum, IntEnum
 from typing import Final
 
+from sadik.errors import InvalidRequest
+from sadik.node.buckets.facts import SPARE_PREFIX
+
 ALL_BUCKETS: Final = b"*"
 
 
@@ -60,7 +63,9 @@ class User:
         self.everywhere = self._prefixes.get(b"", Level.NONE)
 
     def level(self, bucket: bytes) -> Level:
-        """The level on a bucket."""
+        """The level on a bucket. No grant covers a spare bucket, because it has the keys of another one."""
+        if bucket.startswith(SPARE_PREFIX):
+            return Level.NONE
         level = max(self.everywhere, self._names.get(bucket, Level.NONE))
         for prefix, granted in self._prefixes.items():
             if granted > level and bucket.startswith(prefix):
@@ -69,14 +74,18 @@ class User:
 
     def may(self, right: Right, bucket: bytes = b"") -> bool:
         """Whether the user has a right. ``bucket`` matters only for rights on a single bucket."""
-        if self.everywhere >= right.level:
-            return True
-        return not right.everywhere and self.level(bucket) >= right.level
+        return (self.everywhere if right.everywhere else self.level(bucket)) >= right.level
 
     def refusal(self, right: Right, bucket: bytes) -> str:
         """The error text for a right that the user lacks."""
         what = right.text if right.everywhere else f"{right.text} bucket '{bucket.decode('latin-1')}'"
         return f"user '{self.name}' may not {what}"
+
+
+def refuse_spare(bucket: bytes) -> None:
+    """Raise ``InvalidRequest`` if a client has named a spare bucket."""
+    if bucket.startswith(SPARE_PREFIX):
+        raise InvalidRequest(f"buckets whose names begin with {SPARE_PREFIX.decode()} belong to conversions")
 
 
 OPERATOR: Final = User("default", [(ALL_BUCKETS, Level.ADMIN)])

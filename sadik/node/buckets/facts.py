@@ -20,6 +20,8 @@ from sadik.node.buckets.properties import BucketProperties, check_properties
 DEFAULTS: Final = BucketProperties()
 ELEMENTS: Final = 1 << 31
 """The bit that marks the space of a bucket's elements, which are stored apart from its keys."""
+SPARE_PREFIX: Final = b"sadik.spare."
+"""The name prefix of the buckets that hold the keys of other buckets during a conversion."""
 
 Updates: TypeAlias = Literal["one", "spread"] | None
 _Number: TypeAlias = Annotated[int, msgspec.Meta(ge=0)]

@@ -29,6 +29,7 @@ from sadik.members.persistence import reading
 from sadik.members.summary import TableSummary
 from sadik.node.buckets.facts import (
     DEFAULTS,
+    SPARE_PREFIX,
     Conversion,
     ConversionPhase,
     GossipedBucket,
@@ -56,8 +57,6 @@ _PAGE_KEYS = 512
 _PAGE_BYTES = 16 * 1024 * 1024
 BUCKETS_MAX = 1 << 16
 """The most buckets that clients may create. All are kept in memory."""
-SPARE_PREFIX: Final = b"sadik.spare."
-"""The name prefix of the buckets that hold the keys of other buckets during a conversion."""
 
 _STICKY: Final = ("slots", "consistent", "together")
 _OPTIONAL: Final = ("tags", "requests_per_second", "bytes_max", "updates", "evict", *_STICKY)

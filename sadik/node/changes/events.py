@@ -14,7 +14,8 @@ from typing import Final
 from sadik.ids import stamp_at
 from sadik.kernels import digest, typed, versions
 from sadik.members.view import View
-from sadik.node.buckets.registry import SPARE_PREFIX, Bucket
+from sadik.node.buckets.facts import SPARE_PREFIX
+from sadik.node.buckets.registry import Bucket
 from sadik.node.changes.expiry_checks import ExpiredRecord, ExpiryChecks
 from sadik.node.cluster_settings import ClusterSettings
 from sadik.node.coordinator.routing import Routing

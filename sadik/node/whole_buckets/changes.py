@@ -13,9 +13,11 @@ from sadik.env.awaiting import until
 from sadik.errors import InvalidRequest, LimitReached, SadikError, Unavailable
 from sadik.members.copies import Copies, sites_of
 from sadik.members.view import View, order_by
+from sadik.node.access.rights import refuse_spare
 from sadik.node.buckets import resolving
+from sadik.node.buckets.facts import SPARE_PREFIX
 from sadik.node.buckets.key_placement import are_placed_alike, least_used
-from sadik.node.buckets.registry import SPARE_PREFIX, BucketProperties, check_properties
+from sadik.node.buckets.registry import BucketProperties, check_properties
 from sadik.node.caches.messages import LEVEL as CACHES_LEVEL
 from sadik.node.data.vnode import Vnodes
 from sadik.node.exact.records import ExactRecords
@@ -155,6 +157,9 @@ class BucketChanges:
         known = self._buckets.get(bucket)
         if bucket not in self._buckets.listed() and not await self._whole.count(bucket):
             return False
+        if bucket.startswith(SPARE_PREFIX):
+            await self._conversions.remove_unused(bucket)
+            return True
         if any(one.bucket == bucket for one in self._view().layout.resized):
             raise InvalidRequest(
                 f"n of this bucket is becoming {known.properties.n}: wait until that is done"
@@ -177,10 +182,7 @@ class BucketChanges:
         return msgspec.structs.replace(properties, partition=partition)
 
     def _check_conversion(self, bucket: bytes, what: str, *, becomes_exact: bool) -> None:
-        if bucket.startswith(SPARE_PREFIX):
-            raise InvalidRequest(
-                f"buckets whose names begin with {SPARE_PREFIX.decode()} belong to conversions"
-            )
+        refuse_spare(bucket)
         self._conversions.check(bucket)
         self.check_level(pauses.LEVEL, what)
         if becomes_exact and sum(one.is_exact for one in self._buckets.by_name.values()) >= BUCKETS_MAX:

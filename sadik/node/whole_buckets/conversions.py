@@ -129,6 +129,12 @@ class Conversions:
             raise Unavailable("another node has changed the bucket at the same time", maybe_applied=True)
         task.result()
 
+    async def remove_unused(self, spare: bytes) -> None:
+        """Remove a spare bucket that no conversion uses. Raises ``Unavailable``."""
+        self._require_all_members()
+        with self._pauses.writing([name for name in self._buckets.paused if spare_of(name) == spare]):
+            await self._remove_spare(spare)
+
     # Failures.
 
     def on_bucket(self, name: bytes) -> None:
@@ -152,7 +158,7 @@ class Conversions:
         if known.phase == ConversionPhase.OVER:
             self.waits.pop(name, None)
             if is_own and spare.stored and not spare.is_removed:
-                self._spawn(name, self._remove_spare(name))
+                self._spawn(name, self._remove_spare(spare.name))
             else:
                 del self._unfinished[name]
         elif known.phase == ConversionPhase.SAVING:
@@ -237,7 +243,7 @@ class Conversions:
             own = self._advance(name, own, ConversionPhase.FILLED)
         await self._tell(name, own)
         if own.has_records and own.target:
-            await self._remove_spare(name)
+            await self._remove_spare(spare_of(name))
         self._advance(name, own, ConversionPhase.OVER)
         await self._announce(name)
 
@@ -278,9 +284,9 @@ class Conversions:
             if node in before and reply.actor != before[node].actor:
                 raise Unavailable(f"node {node} has restarted or lost data during the copy")
 
-    async def _remove_spare(self, name: bytes) -> None:
-        await self._whole.flush(spare_of(name))
-        self._buckets.remove(spare_of(name), self._vnodes.stamp_above(0))
+    async def _remove_spare(self, spare: bytes) -> None:
+        await self._whole.flush(spare)
+        self._buckets.remove(spare, self._vnodes.stamp_above(0))
 
     # Agreement.
 

@@ -23,7 +23,7 @@ from sadik.commands.command import REDIS_VERSION, Command
 from sadik.commands.keyspace.keys import selected_bucket
 from sadik.commands.session import CommandError, Session
 from sadik.commands.values import OK, Reply, Status
-from sadik.node.access.rights import OPERATOR, Right, User
+from sadik.node.access.rights import OPERATOR, Right, User, refuse_spare
 
 _PRINTABLE: Final = bytes(range(0x21, 0x7F))
 
@@ -92,6 +92,7 @@ async def _authenticate(call: Call, given: bytes, password: bytes) -> None:
     if names_bucket:
         # Reading the properties checks the name, and creates nothing.
         call.server.coordinator.properties(bucket)
+        refuse_spare(bucket)
     # If no password is required, the default user may give any.
     user: User | None = OPERATOR
     if name != b"default" or server_of(call).password_required:
