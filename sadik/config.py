@@ -340,8 +340,9 @@ class StorageConfig(Component):
     accept_old_copy: bool = setting(
         False,
         "flag",
-        "Give this option for one start, to let an old copy of the data directory into the cluster. Keys "
-        "that were deleted after the copy come back on all nodes.",
+        "Give this option for one start, if the data directory is an old copy, such as a snapshot. The node "
+        "gives up its votes in exact buckets, and compares its data with all other nodes. Keys of plain "
+        "buckets that were deleted after the copy may come back on all nodes.",
     )
 
 

@@ -422,4 +422,5 @@ def check_away(engine: Engine, identity: IdentityRecord, clock: Clock, config: N
             f"an empty directory. Else bring {directory} back from a copy, or start once with --accept-loss"
         ) from error
     away = away_ms(stored, NodeId(identity.node_id), clock.wall_ms())
-    check_absence(away, config.limits.horizon_ms, config.data_directory)
+    if not config.storage.accept_old_copy:
+        check_absence(away, config.limits.horizon_ms, config.data_directory)

@@ -365,7 +365,6 @@ class Node:
 
     def _connect_proofs(self) -> None:
         record = self.members.proofs
-        record.accepts_old_copy = self.config.storage.accept_old_copy
         self.proofs = ProofParticipant(
             members=self.members,
             peers=self.peers,
@@ -457,16 +456,28 @@ class Node:
                 registry=registry,
                 kept=kept,
             )
-            if not in_memory and files.exists(mark := f"{config.data_directory}/{FROM_BACKUP}"):
-                # Remove the file only when the new incarnations are on disk.
-                node.coordinator.exact.discard_votes()
-                node.proofs.note_loss()
-                node.members.proofs.save()
-                engine.sync()
+            mark = f"{config.data_directory}/{FROM_BACKUP}"
+            is_from_backup = not in_memory and files.exists(mark)
+            if is_from_backup or config.storage.accept_old_copy:
+                node._note_old_disk()
+            if is_from_backup:
                 files.remove(mark)
                 files.sync_directory(config.data_directory)
             undo.pop_all()
         return node
+
+    def _note_old_disk(self) -> None:
+        """Record that the disk may lack writes and promises that this node has confirmed.
+
+        The record is synced, because the next start has no other word of it.
+        """
+        self.coordinator.exact.discard_votes()
+        self.proofs.note_loss()
+        self.members.proofs.save()
+        self.engine.sync()
+        if self.config.storage.accept_old_copy:
+            self.members.proofs.accepts_old_copy = True
+            self.exchange.is_empty = self.members.view.me >= 0 and not self.members.view.has_one_node
 
     # Start and stop.
 

@@ -180,7 +180,8 @@ class Supervisor:
         config = self._ports.config_of(slot.number, self._node, self._first)
         if slot.has_opened:
             # The operator has accepted only the losses that existed at the node's start.
-            config = replace(config, storage=replace(config.storage, accept_loss=False))
+            storage = replace(config.storage, accept_loss=False, accept_old_copy=False)
+            config = replace(config, storage=storage)
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         blocked = signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)
         try:

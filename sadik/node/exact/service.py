@@ -198,7 +198,7 @@ class ExactService:
                     bucket.doubt(bucket.hard_state.partition_of(digest))
 
     def discard_votes(self) -> None:
-        """Give up the old votes, because the disk is from a backup. Raises ``StorageError``."""
+        """Give up the old votes, because the disk is an old copy. Raises ``StorageError``."""
         self._renew_incarnations()
         for bucket in self.buckets.values():
             bucket.hard_state.save()
