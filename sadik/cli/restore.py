@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 from functools import partial
+from http import HTTPStatus
 from itertools import cycle
 from typing import Any, Final
 
@@ -69,6 +70,27 @@ class RestoreRun:
     refused: int = 0
     reasons: list[str] = field(default_factory=list)
     failure: RemoteError | None = None
+
+    def warnings(self, buckets: BucketRegistry) -> list[str]:
+        """The reasons why keys that were deleted after the backup may come back. Raises RemoteError."""
+        if self.origin is None:
+            return ["with --all, keys that were deleted after the backup may come back"]
+        found = [
+            f"bucket {escape(name)} is exact and remembers no deletes, so keys that were deleted after the "
+            "backup come back"
+            for name in buckets.listed()
+            if buckets.get(name).is_exact
+        ]
+        for remote in self.remotes:
+            try:
+                answer = remote.ask("POST", "/v1/restore", query=self.origin, headers=_BYTES, body=b"")
+                found += remote.parsed(answer)["warnings"]
+            except RemoteError as error:
+                if error.status == HTTPStatus.BAD_REQUEST:
+                    found.append("a node has an earlier version, so deleted keys of caches may come back")
+                elif 400 < error.status < 500:
+                    raise
+        return list(dict.fromkeys(found))
 
     async def send(self, packets: Iterator[tuple[int, bytes]], shown: Any, *, is_exact: bool = False) -> None:
         """Send packets to all nodes in turn, some at once. Raises RemoteError.
@@ -136,9 +158,9 @@ def restore(session: CliSession, directory: str, takes_all: bool = False) -> int
 
     DIR may also be the data directory of a stopped node. The cluster may have more, fewer or other nodes than
     the old one. Newer data stays, and keys that were deleted or flushed after the backup do not come back.
-    An exact bucket keeps the keys that it has, and gets all others, deleted ones too. You may repeat the
-    command. The exit code is 1 if the backup is damaged or something was refused; all readable data is merged
-    even then.
+    An exact bucket keeps the keys that it has, and gets all others, deleted ones too. Where deleted keys may
+    come back, the command says so first. You may repeat it. The exit code is 1 if the backup is damaged or
+    something was refused; all readable data is merged even then.
     """
     with reporting_errors(directory), ExitStack() as stack:
         places = copies_in(SystemFiles(), directory)
@@ -162,9 +184,11 @@ def restore(session: CliSession, directory: str, takes_all: bool = False) -> int
         if not engines:
             raise WrongFormat(f"nothing in {directory} can be read")
         merged = Merged(engines)
-        afterwards = set_buckets(session, merged.buckets)
         cluster_id, made_ms = origin_of(SystemFiles(), directory, engines[0])
         run = RestoreRun(remotes, None if takes_all else {"cluster_id": cluster_id, "made_ms": made_ms})
+        for warning in (warnings := run.warnings(merged.buckets)):
+            session.note(warning, "yellow")
+        afterwards = set_buckets(session, merged.buckets)
         columns = [TextColumn("restoring"), BarColumn(), TaskProgressColumn(), TimeRemainingColumn()]
         console = people(stderr=True)
         hidden = session.as_json or not console.is_terminal
@@ -191,6 +215,7 @@ def restore(session: CliSession, directory: str, takes_all: bool = False) -> int
         "reasons": run.reasons,
         "unreadable": unreadable,
         "gaps": gaps,
+        "warnings": warnings,
         "damages": [damage._asdict() for damage in damages],
     }
     session.show(document, f"{counted(run.sets - run.outdated, 'record')} merged")

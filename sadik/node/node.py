@@ -329,6 +329,7 @@ class Node:
         self._connect_proofs()
         self._connect_collector()
         self.evictor = Evictor(self.coordinator, self.peers, self.moves.is_over)
+        self.proofs.evicted = self.evictor.forgotten
         self.administration = Administration(
             overview=MoveOverview(
                 members=self.members,

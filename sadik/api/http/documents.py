@@ -350,10 +350,12 @@ class Restored(TypedDict):
         hidden: Keys whose bucket was flushed after they were written.
         kept: Keys that an exact bucket keeps with another value.
         outdated: Keys that were left out, because the cluster has them or has deleted them.
+        warnings: For a request without a body, the reasons why deleted keys may come back.
     """
 
     keys: int
     hidden: int
+    warnings: NotRequired[list[str]]
     outdated: NotRequired[int]
     kept: NotRequired[int]
     refused: int

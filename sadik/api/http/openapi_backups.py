@@ -55,7 +55,8 @@ def paths() -> Json:
             "post": {
                 "operationId": "restore",
                 "summary": "Merge version sets of a backup on all replicas of their keys",
-                "description": "The body is a packet as nodes send them to each other. It may be repeated.",
+                "description": "The body is a packet as nodes send them to each other. It may be repeated. "
+                "With cluster_id and no body, the answer only warns of deleted keys that may come back.",
                 "parameters": [
                     {**parameter, "required": False}
                     for parameter in (

@@ -79,6 +79,18 @@ class RestoreService:
         self._proofs = proofs
         self._cluster_id = cluster_id
 
+    async def check(self, cluster_id: str, made_ms: int) -> dict[str, Any]:
+        """The result of ``merge`` for no records, with ``warnings`` of deletes that a restore may undo."""
+        warnings = []
+        if cluster_id != self._cluster_id:
+            warnings.append("the backup is of another cluster, so keys that were deleted since come back")
+        elif lost := await self._proofs.unsure_since(made_ms):
+            warnings.append(
+                f"all replicas of some keys have lost data since the backup ({', '.join(lost)}), so keys "
+                "that were deleted since may come back"
+            )
+        return _document({}, hidden=0, refused=0, reasons=[]) | {"warnings": warnings}
+
     async def merge(self, packet: bytes, cluster_id: str = "", made_ms: int = 0) -> dict[str, Any]:
         """Merge a packet of version sets (``packets``) where they belong.
 

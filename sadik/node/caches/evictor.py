@@ -81,7 +81,11 @@ class _CacheState:
 
 
 class Evictor:
-    """Evicts the cold keys of this node's caches. ``is_move_over`` says that no former replica has data."""
+    """Evicts the cold keys of this node's caches. ``is_move_over`` says that no former replica has data.
+
+    Attributes:
+        forgotten: ``EvictionTombstones.forgotten``.
+    """
 
     def __init__(self, coordinator: Coordinator, peers: Peers, is_move_over: Callable[[], bool]) -> None:
         self._coordinator = coordinator
@@ -93,6 +97,7 @@ class Evictor:
             coordinator, peers, coordinator.evicted, is_move_over, self._wake.set
         )
         self._tombstones = self._replicas.tombstones
+        self.forgotten = self._tombstones.forgotten
         self._recency = Recency()
         self._caches: dict[bytes, _CacheState] = {}
         self._task: asyncio.Task[None] | None = None

@@ -23,6 +23,8 @@ _PAGE_KEYS: Final = 2048
 _PAGE_BYTES: Final = 16 << 20
 _LOT_NS: Final = 30_000_000_000
 """The time for which the tombstones of one eviction wait for their ``Forget``."""
+_EVICTED: Final = b"caches:evicted:"
+"""In the system table, before the name of a bucket: its stamp in ``EvictionTombstones.forgotten``."""
 
 
 class _Lot(NamedTuple):
@@ -40,12 +42,19 @@ class EvictionTombstones:
     Attributes:
         leaving: The digests of all lots.
         leaving_bytes: Their bytes, by bucket.
+        forgotten: By bucket, a stamp above all tombstones that this node has removed. Eviction removes those
+            of clients' deletes, too. The stamp stays when the bucket is no cache any more.
     """
 
     def __init__(self, vnodes: Vnodes, evicted: CounterChild) -> None:
         self.leaving: set[bytes] = set()
         self.leaving_bytes: Counter[bytes] = Counter()
         self._vnodes, self._engine = vnodes, vnodes.engine
+        self.forgotten = {
+            name.removeprefix(_EVICTED): int.from_bytes(value[:8])
+            for name, value in self._engine.system_items()
+            if name.startswith(_EVICTED)
+        }
         self._evicted = evicted
         self._lots: dict[tuple[NodeId, int], _Lot] = {}
 
@@ -105,6 +114,7 @@ class EvictionTombstones:
         if lot is None or lot.bucket.is_exact:
             return
         bucket, sent = lot.bucket, {digest: dead for digest, _, dead in lot.items}
+        self._note_forgotten(bucket, max(map(versions.stamp_max, sent.values()), default=0))
         digests, has_elements = list(sent), self._engine.count_bytes(bucket.space | ELEMENTS) > 0
         while entries := self._engine.entries(b"".join(digests), _PAGE_BYTES):
             digests = digests[digests.index(entries[-1].digest) + 1 :]
@@ -116,6 +126,13 @@ class EvictionTombstones:
             if has_elements:
                 gone = [one for one in gone if not self._vnodes.may_have_elements(bucket, one.name)]
             self._vnodes.remove(gone)
+
+    def _note_forgotten(self, bucket: Bucket, stamp: int) -> None:
+        """Raise a bucket's stamp in ``forgotten``. It runs a second ahead, so that it is seldom written."""
+        if stamp >= self.forgotten.get(bucket.name, 0):
+            stamp += stamp_at(1000)
+            self._engine.system_put(_EVICTED + bucket.name, stamp.to_bytes(8))
+            self.forgotten[bucket.name] = stamp
 
     def give_up(self, node: NodeId, number: int) -> None:
         """Stop waiting for the ``Forget`` of some tombstones. Eviction or garbage collection finds them."""

@@ -26,7 +26,7 @@ async def end_doubt(vnodes: Vnodes, proofs: ProofRecord, participant: ProofParti
     Call this after a comparison with all nodes, which has rewritten every key that another replica has.
     """
     engine = vnodes.engine
-    if not proofs.forgotten.stamp:
+    if not (proofs.forgotten.stamp or participant.evicted):
         engine.accept_loss()
         return
     doubted: list[bytes] = []

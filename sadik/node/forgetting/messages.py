@@ -52,6 +52,7 @@ class ProofReply(Packed, frozen=True):
         hops: The rounds that a write may need from one replica to all others.
         recorded: The number of the last proof that the member has stored.
         lost_ms: The last time at which the member may have lost data; 0 for never.
+        evicted: In the reply to SUSPEND, the member's ``EvictionTombstones.forgotten``.
     """
 
     waits: str
@@ -62,3 +63,4 @@ class ProofReply(Packed, frozen=True):
     hops: Unsigned
     recorded: Unsigned
     lost_ms: Unsigned
+    evicted: dict[bytes, Unsigned] = {}

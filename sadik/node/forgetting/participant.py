@@ -10,6 +10,8 @@ import asyncio
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from typing import Final
 
+import numpy as np
+
 from sadik.comms.messages import DATA, LANES, Kind, decoded, encode
 from sadik.comms.peers import Peers
 from sadik.errors import InvalidRequest, SadikError
@@ -34,6 +36,9 @@ class ProofParticipant:
         under_way: The batches that this node coordinates at the moment.
         has_cleared: ``Collector.has_cleared``.
         sync: Returns once all writes to the data and to the hints are on disk.
+
+    Attributes:
+        evicted: ``EvictionTombstones.forgotten``.
     """
 
     def __init__(
@@ -49,6 +54,7 @@ class ProofParticipant:
         has_cleared: Callable[[int], bool],
         sync: Callable[[], Awaitable[None]],
     ) -> None:
+        self.evicted: dict[bytes, int] = {}
         self._members = members
         self._record = members.proofs
         self._peers = peers
@@ -95,17 +101,32 @@ class ProofParticipant:
         """
         members = self._members
         replies = await self._suspend_all()
-        damaged = {node for node, reply in replies.items() if reply.lost_ms >= max(1, made_ms)}
+        damaged = _damaged_since(replies, made_ms)
+        evicted = dict(sorted(one for reply in replies.values() for one in reply.evicted.items()))
+        # The horizon of a node alone lies in the future, and ends no tombstone.
+        horizon = self._vnodes.horizon if stamp_ms(self._vnodes.horizon) < self._now_ms() else 0
 
         def is_outdated(item: Item) -> bool:
             place, name, stored = item
-            if versions.stamp_max(stored) >= self._record.forgotten.stamp:
-                return False
             bucket, view = self._vnodes.buckets.of(name), members.view
+            forgotten = max(self._record.forgotten.stamp, horizon, evicted.get(bucket.name, 0))
+            # A cache forgets deletes within seconds, and the nodes that have done so may be gone.
+            if versions.stamp_max(stored) >= forgotten and not bucket.properties.evict:
+                return False
             owners = view.owners(view.partition_of(place), bucket.properties.n, bucket.name)
             return not bucket.is_exact and not damaged.issuperset(owners)
 
         return is_outdated
+
+    async def unsure_since(self, made_ms: int) -> list[NodeId]:
+        """The members that have lost data since a time, if they are all replicas of some partition.
+
+        Nobody can tell whether an old record of such a partition was lost or deleted.
+        """
+        damaged, view = _damaged_since(await self._suspend_all(), made_ms), self._members.view
+        is_damaged = np.array([node in damaged for node in view.nodes])
+        primaries = [view.targets(n).primaries for n in self._vnodes.buckets.copies()] if damaged else []
+        return sorted(damaged) if any(is_damaged[one].all(axis=1).any() for one in primaries) else []
 
     async def _suspend_all(self) -> dict[NodeId, ProofReply]:
         """Suspend the members that can be reached. A broken link has suspended the others."""
@@ -150,6 +171,7 @@ class ProofParticipant:
             hops=self._exchange.hops,
             recorded=(self._record.recorded or self._record.forgotten).number,
             lost_ms=self._record.lost_ms,
+            evicted=self.evicted if request.step == ProofStep.SUSPEND else {},
         )
 
     async def _do(self, request: ProofRequest) -> str:
@@ -205,3 +227,7 @@ class ProofParticipant:
 
     def _now_ms(self) -> int:
         return max(0, self._vnodes.clock.wall_ms())
+
+
+def _damaged_since(replies: Mapping[NodeId, ProofReply], time_ms: int) -> set[NodeId]:
+    return {node for node, reply in replies.items() if reply.lost_ms >= max(1, time_ms)}
