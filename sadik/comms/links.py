@@ -105,7 +105,7 @@ class Links(ABC):
         self.identity = identity
         self._up: tuple[dict[NodeId, Link], ...] = tuple({} for _ in LANES)
         self.outbox = Outbox(self._up, payload_bytes_max, config.peer_queue_bytes_max)
-        self._payload_bytes_max = payload_bytes_max
+        self.payload_bytes_max = payload_bytes_max
         self._keys = keys_of(secret, old_secret)
         self._clock = clock
         self._entropy = entropy
@@ -454,7 +454,7 @@ class Links(ABC):
         return link.is_live(self._clock.monotonic_ns(), 2 * (self._heartbeat_ns + self.tick_ns))
 
     def _new_link(self, wire: Wire, greeting: InboundHandshake | OutboundHandshake) -> Link:
-        return Link(self, wire, greeting, payload_bytes_max=self._payload_bytes_max, clock=self._clock)
+        return Link(self, wire, greeting, payload_bytes_max=self.payload_bytes_max, clock=self._clock)
 
     def _counters_of(self, node: NodeId, lane: int) -> LaneCounters:
         """Counters of a lane, made at its first link.

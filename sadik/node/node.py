@@ -72,6 +72,7 @@ from sadik.node.repair.exchange_rounds import Exchanges
 from sadik.node.repair.hint_replay import HintReplay
 from sadik.node.repair.hints import HintStore
 from sadik.node.repair.holdings import ExchangeStore
+from sadik.node.repair.oversized import OversizedSets
 from sadik.node.repair.pushes import push, push_missed, share
 from sadik.node.repair.trees import Trees
 from sadik.settings import Address
@@ -255,8 +256,10 @@ class Node:
         self.buckets.on_resize = self.trees.rebuild
         self.buckets.retire = self._retire
         self.buckets.leaving = self.trees.leaving
+        self.oversized = OversizedSets(engine, self.transport.payload_bytes_max)
         self.replay = HintReplay(
             self.hints,
+            oversized=self.oversized,
             push=self._push_hints,
             local_sets=self.vnodes.sets,
             primaries_of=self._primaries_of,
@@ -267,6 +270,7 @@ class Node:
             engine,
             self.buckets.get,
             self.trees,
+            oversized=self.oversized,
             merge=lambda items: bytes(self.vnodes.merge_items(items)),
             without_forgotten=self.collector.without_forgotten,
             hasher=hasher,
@@ -290,6 +294,7 @@ class Node:
             engine,
             self.buckets,
             identity.partitions.bit_length() - 1,
+            bytes_max=self.oversized.bytes_max,
             peers=self.peers,
             pace=self.moves_pace,
             clock=clock,
@@ -308,6 +313,7 @@ class Node:
                 begin=self.exchange.begin,
             ),
             cleanup=PartitionCleanup(
+                oversized=self.oversized,
                 vnodes=self.vnodes,
                 partition_bits=identity.partitions.bit_length() - 1,
                 peers=self.peers,

@@ -28,6 +28,7 @@ from sadik.node.repair.exchange_comparison import ExchangeProgress, MerkleCompar
 from sadik.node.repair.exchange_messages import Begin, decode_question
 from sadik.node.repair.exchange_rounds import Exchanges
 from sadik.node.repair.holdings import ExchangeStore
+from sadik.node.repair.oversized import OversizedSets
 from sadik.node.repair.trees import Trees
 from sadik.sim.outside import SeededEntropy
 from sadik.storage.engine import Entry
@@ -139,6 +140,7 @@ class Side:
             self.trees,
             self.merge,
             lambda name, stored, by_age=False: self.without_forgotten(name, stored),
+            OversizedSets(self.engine, 64 << 20),
         )
         self.answers = ExchangeResponder(self.holdings, self.begin)
         self.build()

@@ -1,4 +1,4 @@
-"""Buckets in the overview: those that are together, those that need to be, and conversions."""
+"""Buckets in the overview: those that are together or need to be, conversions, and oversized keys."""
 
 from __future__ import annotations
 
@@ -104,6 +104,19 @@ def findings(node: Node, together: list[TogetherUsage]) -> Findings:
             + (f". So {plural(more, 'has', 'have')} {counted(more, 'more bucket')}" if more else ""),
             f"Run `{together_command(name)}`. If its programs need no isolation, set updates=spread",
         )
+
+
+def oversized_findings(reports: Mapping[NodeId, NodeReport]) -> Findings:
+    """A finding for each key that a node cannot send to its other replicas."""
+    for node, report in reports.items():
+        for one in report.oversized:
+            yield (
+                "warning",
+                f"Key {_shown(one.key)} of bucket {_shown(one.bucket)} has {one.size / (1 << 20):.0f} MiB of "
+                f"siblings on node {node_of(node)}, which fit into no message. It is not repaired or moved",
+                f"Replace the siblings with a SET at node {node_of(node)}. To keep them, start all nodes "
+                f"with a --set-bytes-max above {one.size // 2}",
+            )
 
 
 def _shown(name: bytes) -> str:

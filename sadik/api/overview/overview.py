@@ -14,7 +14,7 @@ import msgspec
 
 from sadik.api.disk import Disk
 from sadik.api.logs import LogEvent
-from sadik.api.overview.buckets import findings, together_of
+from sadik.api.overview.buckets import findings, oversized_findings, together_of
 from sadik.api.overview.events import events_of
 from sadik.api.overview.history import RecentHistory
 from sadik.api.overview.keys import keys_of
@@ -139,7 +139,8 @@ class OverviewService:
         nodes = whole_entries(processes, {name: one for name, (_, one) in found.items()})
         events = events_of({name: (ahead_ms, one.events) for name, (ahead_ms, one) in found.items()})
         exact = exact_buckets(reports, layout.partitions)
-        together = together_of({name: one for name, (_, one) in found.items()})
+        by_name = {name: one for name, (_, one) in found.items()}
+        together = together_of(by_name)
         return {
             "time_ms": self._clock.wall_ms(),
             "node": node_of(self._node.identity.node_id),
@@ -153,7 +154,7 @@ class OverviewService:
                 self._clock.wall_ms(),
                 copies,
                 exact,
-                findings(self._node, together),
+                [*findings(self._node, together), *oversized_findings(by_name)],
             ),
             "layout": {
                 "version": layout.version,

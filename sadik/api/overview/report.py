@@ -23,6 +23,7 @@ from sadik.node.exact.report import RoleSummary, SalvagedPartitions, losses_of, 
 from sadik.node.moves.statistics import MoveStatistics
 from sadik.node.node import Node
 from sadik.node.quorums.staleness import OPERATIONS
+from sadik.node.repair.oversized import OversizedKey
 
 TOGETHER_MAX: Final = 16
 """Reports and the overview list at most this many ``together`` buckets, the largest ones."""
@@ -89,6 +90,7 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
         exact: Its part in each exact bucket.
         together: Its largest replicas of buckets that are together.
         live_replicas: The replicas of a key that are up, and its N, if both are the same for all keys.
+        oversized: The first keys whose siblings it cannot send to other nodes.
     """
 
     version: str
@@ -124,6 +126,7 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
     together: list[BucketShare] = []
     live_replicas: tuple[int, int] | None = None
     build: str = ""
+    oversized: list[OversizedKey] = []
 
     def __post_init__(self) -> None:
         """Raise ValidationError if a nested document lacks a field that the overview needs."""
@@ -166,6 +169,7 @@ def report(
         replica_times={one: list(instruments.replicas.labels(one).counts) for one in OPERATIONS},
         events=list(events),
         together=_shares(node),
+        oversized=node.oversized.keys(),
         open_files=open_files,
         open_files_max=open_files_max,
         is_open=_is_open(node.config),

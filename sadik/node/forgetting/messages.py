@@ -5,6 +5,8 @@ from __future__ import annotations
 from enum import IntEnum
 from typing import Final
 
+from msgspec import field
+
 from sadik.comms.messages import Packed, Unsigned
 from sadik.members.proof_record import NO_PROOF, Proof
 
@@ -63,4 +65,4 @@ class ProofReply(Packed, frozen=True):
     hops: Unsigned
     recorded: Unsigned
     lost_ms: Unsigned
-    evicted: dict[bytes, Unsigned] = {}
+    evicted: dict[bytes, Unsigned] = field(default_factory=dict)

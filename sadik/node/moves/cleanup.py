@@ -31,6 +31,7 @@ from sadik.node.data.vnode import Vnodes
 from sadik.node.moves.spaces import SkippedSpaces
 from sadik.node.pace import Pace
 from sadik.node.repair import exchange_messages as messages
+from sadik.node.repair.oversized import OversizedSets
 from sadik.node.repair.pushes import push
 from sadik.storage.engine import DIGEST_BYTES, VALUE_BYTES_MAX, PackedScan
 
@@ -80,6 +81,7 @@ class PartitionCleanup:
         self,
         *,
         vnodes: Vnodes,
+        oversized: OversizedSets,
         partition_bits: int,
         peers: Peers,
         pace: Pace,
@@ -88,6 +90,7 @@ class PartitionCleanup:
         layout: Callable[[], int],
     ) -> None:
         self._vnodes = vnodes
+        self._oversized = oversized
         self._bits = partition_bits
         self._skipped = SkippedSpaces(vnodes.buckets)
         self._peers = peers
@@ -220,7 +223,7 @@ class PartitionCleanup:
             different = np.flatnonzero(~taken).tolist()
             items = _items(page, different)
             await self._rest(sum([len(one) for _, _, one in items]))
-            statuses = await push(self._peers, node, items, "hint")
+            statuses = await self._oversized.send(partial(push, self._peers, node, reason="hint"), items)
             self._began_ns = self._clock.monotonic_ns()
             self.progress.keys_sent += len(items)
             taken[different] = np.frombuffer(statuses, np.uint8) == 0

@@ -36,6 +36,7 @@ class CopySource:
 
     Args:
         partition_bits: log2 of the cluster's partitions.
+        bytes_max: ``OversizedSets.bytes_max``.
     """
 
     def __init__(
@@ -44,6 +45,7 @@ class CopySource:
         buckets: BucketRegistry,
         partition_bits: int,
         *,
+        bytes_max: int,
         peers: Peers,
         pace: Pace,
         clock: Clock,
@@ -51,6 +53,7 @@ class CopySource:
         self._engine = engine
         self._skipped = SkippedSpaces(buckets)
         self._bits = partition_bits
+        self._bytes_max = bytes_max
         self._pace = pace
         self._clock = clock
         peers.serve(Kind.COPY, self._answer)
@@ -80,10 +83,14 @@ class CopySource:
                 continue
             if keys_left > 0 and bytes_left > 0:
                 scan = self._engine.scan_packed(last, end, keys_left, bytes_left, without)
-                scans.append(scan)
-                last = scan.last
                 keys_left -= scan.taken + 1 + len(without) // _SPACES_PER_KEY
                 bytes_left -= len(scan.names) + len(scan.values)
+                if PAGE_BYTES - bytes_left <= self._bytes_max:
+                    scans.append(scan)
+                elif scan.taken > 1:
+                    # The last set does not fit. The comparison after the pages asks for it alone.
+                    scans.append(self._engine.scan_packed(last, end, scan.taken - 1, PAGE_BYTES, without))
+                last = scan.last
             if last < end:
                 return CopyPage(packets.join_sets(scans, REASONS["exchange"]), last)
         return CopyPage(packets.join_sets(scans, REASONS["exchange"]), b"")

@@ -98,7 +98,7 @@ class ExchangeResponder:
             raise ProtocolError(f"{len(digests)} keys, {len(ours)} and {len(theirs)} fingerprints")
         status = bytearray()
         sets: list[tuple[bytes, bytes]] = []
-        bytes_left = messages.PAGE_BYTES_MAX
+        bytes_left, oversized = messages.PAGE_BYTES_MAX, 0
         for digest, their_fingerprint, listed in zip(digests, ours, theirs, strict=True):
             held = self._holdings.look(digest)
             bytes_left -= len(held.whole)
@@ -108,10 +108,13 @@ class ExchangeResponder:
                 status.append(messages.UNREADABLE)
             elif versions.fingerprint(digest, held.stored) == their_fingerprint:
                 status.append(messages.EQUAL)
+            elif not self._holdings.oversized.fits((digest, held.name, held.whole)):
+                status.append(messages.UNREADABLE)
+                oversized += 1
             else:
                 status.append(messages.DIFFERENT if held.listed == listed else messages.MOVED)
                 sets.append((held.name, held.whole))
-        return messages.Items(bytes(status), sets)
+        return messages.Items(bytes(status), sets, oversized)
 
     def _compare(self, question: messages.Same) -> messages.Flags:
         count = len(question.digests) // DIGEST_BYTES

@@ -52,7 +52,7 @@ class ExchangeProgress:
     keys_repaired: int = 0  # Changed here or there.
     keys_unreadable: int = 0  # Could be read at neither side that has them.
     keys_given_up: int = 0  # Could not be read here, and no other replica has them.
-    keys_refused: int = 0  # The merge was refused.
+    keys_refused: int = 0  # The merge was refused, or the set fits into no message.
     bytes_sent: int = 0
     bytes_received: int = 0
 
@@ -251,6 +251,7 @@ class MerkleComparison:
             reply = await messages.ask(self._call, question, messages.Items)
             if not 1 <= len(reply.status) <= len(part):
                 raise ProtocolError(f"{len(reply.status)} answers for {len(part)} keys")
+            self._progress.keys_refused += reply.oversized
             await self._reconcile(part, ours, read_items(keys, reply, self._holdings))
             candidates = candidates[len(reply.status) :]
 
@@ -293,7 +294,7 @@ class MerkleComparison:
             elif held.whole and not self._holdings.is_matched(held, theirs.stored):
                 outgoing.append((key, held.name, held.whole))
         for items in _packets(outgoing):
-            repaired |= self._count(items, await self._push(items))
+            repaired |= self._count(items, await self._holdings.oversized.send(self._push, items))
         self._progress.keys_repaired += len(repaired - moving)
 
     def _count(self, items: Sequence[Item], statuses: bytes) -> set[bytes]:

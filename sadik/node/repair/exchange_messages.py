@@ -25,7 +25,7 @@ from typing import Annotated, Final, TypeVar
 import msgspec
 import numpy as np
 
-from sadik.comms.messages import Packed, decoded, encode
+from sadik.comms.messages import Packed, Unsigned, decoded, encode
 from sadik.decoding import DECODE_ERRORS
 from sadik.errors import ProtocolError, Unavailable
 from sadik.kernels.buffers import Buffer
@@ -154,11 +154,13 @@ class Items(Packed, frozen=True):
     """The reply to ``Sets``: the state of the first requested keys, of one at least.
 
     status: uint8 each: EQUAL, DIFFERENT, MOVED or UNREADABLE. sets: (name, version set) of those that are
-    DIFFERENT or MOVED; both empty where nothing is stored.
+    DIFFERENT or MOVED; both empty where nothing is stored. oversized: The keys that are UNREADABLE only
+    because their sets fit into no message.
     """
 
     status: bytes
     sets: list[tuple[bytes, bytes]]
+    oversized: Unsigned = 0
 
 
 Reply = TypeVar("Reply", Begun, Flags, Children, Listing, Items)

@@ -4,7 +4,8 @@
 * A few parcels are under way per owner, and clients come first. A failed hint is retried with backoff, until
   it is delivered or too old.
 * A hint that only names a key is delivered as this node's present version set, which covers the missed
-  writes. If that set is unreadable, the hint stays. If the key is gone, the hint is removed.
+  writes. If that set is unreadable, the hint stays. If the key is gone, the hint is removed. If the set fits
+  into no message, the exchange takes the key over, because a waiting hint would keep the exchange away.
 * A hint is removed only after a node of the layout has it on disk. A lost reply causes a second delivery,
   which changes nothing.
 """
@@ -15,6 +16,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Final
 
 from sadik.env.awaiting import end, woken
@@ -28,6 +30,7 @@ from sadik.node.data.items import Item
 from sadik.node.pace import Pace
 from sadik.node.repair.hint_records import Hint
 from sadik.node.repair.hints import HintStore
+from sadik.node.repair.oversized import OversizedSets
 
 log = logging.getLogger("sadik.replay")
 
@@ -112,6 +115,7 @@ class HintReplay:
         self,
         store: HintStore,
         *,
+        oversized: OversizedSets,
         push: Push,
         local_sets: LocalSets,
         primaries_of: Primaries,
@@ -119,6 +123,7 @@ class HintReplay:
         pace: Pace,
     ) -> None:
         self._store = store
+        self._oversized = oversized
         self._push = push
         self._local_sets = local_sets
         self._primaries_of = primaries_of
@@ -286,6 +291,10 @@ class HintReplay:
             began_ns = self._clock.monotonic_ns()
             sets = sets_to_send(hints, self._local_sets, PARCEL_BYTES_MAX)
             part, hints = hints[: len(sets)], hints[len(sets) :]
+            sets = [
+                hint.set if one and not self._oversized.fits((hint.digest, hint.name, one)) else one
+                for hint, one in zip(part, sets, strict=True)
+            ]
             await self._pace.rest(self._clock.monotonic_ns() - began_ns)
             taken = await self._send(
                 delivery, [(hint, one) for hint, one in zip(part, sets, strict=True) if one]
@@ -324,7 +333,7 @@ class HintReplay:
         """Push items to a node, and return their statuses. Without an answer all count as refused."""
         try:
             async with asyncio.timeout(PUSH_TIMEOUT_S):
-                status = await self._push(node, items)
+                status = await self._oversized.send(partial(self._push, node), items)
         except (SadikError, TimeoutError) as error:
             self._counts.failures += 1
             # The failure of another node must not stop the delivery to the owner.

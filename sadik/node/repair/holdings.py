@@ -14,6 +14,7 @@ from sadik.node.buckets.registry import Bucket
 from sadik.node.data.items import Item
 from sadik.node.data.ranges import digest_range
 from sadik.node.repair.exchange_messages import PAGE_BYTES_MAX, PAGE_KEYS_MAX, Listing
+from sadik.node.repair.oversized import OversizedSets
 from sadik.node.repair.trees import Trees, bucket_of
 from sadik.storage.engine import DIGEST_BYTES, Engine
 
@@ -65,8 +66,10 @@ class ExchangeStore:
         trees: Trees,
         merge: Callable[[Sequence[Item]], bytes],
         without_forgotten: WithoutForgotten,
+        oversized: OversizedSets,
         hasher: Hasher | None = None,
     ) -> None:
+        self.oversized = oversized
         self.hasher = hasher
         self.engine = engine
         self.trees = trees

@@ -30,6 +30,7 @@ class Giver:
         """Another layout than the one that the node acts by."""
         self.giving = PartitionCleanup(
             vnodes=node.vnodes,
+            oversized=node.oversized,
             partition_bits=node.identity.partitions.bit_length() - 1,
             peers=node.peers,
             pace=node.moves_pace,

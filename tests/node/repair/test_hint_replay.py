@@ -20,6 +20,7 @@ from sadik.node.pace import AdmissionController, Pace
 from sadik.node.repair import hint_replay
 from sadik.node.repair.hint_replay import HintReplay, sets_to_send
 from sadik.node.repair.hints import HintStore
+from sadik.node.repair.oversized import OversizedSets
 from sadik.storage.engine import Engine
 from sadik.storage.log_engine import LogEngine
 from sadik.storage.memory_engine import MemoryEngine
@@ -88,6 +89,7 @@ class Cluster:
         self.on_push: Callable[[NodeId], Awaitable[None]] | None = None
         self.replay = HintReplay(
             self.store,
+            oversized=OversizedSets(MemoryEngine(), 64 << 20),
             push=self.push,
             local_sets=self.local_sets,
             primaries_of=lambda digest, name: self.primaries,

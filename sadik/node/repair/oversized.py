@@ -1,0 +1,66 @@
+"""Version sets that fit into no message between nodes.
+
+Each side of a split may give a key siblings up to the limit, and their merge may exceed a message. Repair and
+moves pass over such a key, so that it holds up no other key. ``sadik doctor`` names it.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final, NamedTuple
+
+from sadik.kernels import replica
+from sadik.node.data.items import Item, key_bytes
+from sadik.storage.engine import Engine
+
+log = logging.getLogger("sadik.exchange")
+
+_HEAD_BYTES: Final = 128 << 10
+"""The room in a message for a name of 64 KiB, and for the heads of all its items."""
+_NOTED_MAX: Final = 16
+
+
+class OversizedKey(NamedTuple):
+    """A key whose siblings take ``size`` bytes. A long key is cut."""
+
+    bucket: bytes
+    key: bytes
+    size: int
+
+
+class OversizedSets:
+    """Keeps version sets that are too large out of messages, and remembers the first of their keys.
+
+    Attributes:
+        bytes_max: The bytes of version sets that one message can carry.
+    """
+
+    def __init__(self, engine: Engine, message_bytes_max: int) -> None:
+        self.bytes_max = message_bytes_max - _HEAD_BYTES
+        self._engine = engine
+        self._noted: dict[bytes, OversizedKey] = {}
+
+    def fits(self, item: Item) -> bool:
+        """Whether an item fits into a message of its own. The key of a larger one is remembered."""
+        digest, name, stored = item
+        if len(stored) <= self.bytes_max:
+            return True
+        if digest not in self._noted and len(self.keys()) < _NOTED_MAX:
+            bucket, key = name[1 : 1 + name[0]], name[3 + name[0] : key_bytes(name)][:200]
+            self._noted[digest] = OversizedKey(bucket, key, len(stored))
+            log.warning("the siblings of key %r of bucket %r fit into no message", key, bucket)
+        return False
+
+    def keys(self) -> list[OversizedKey]:
+        """The remembered keys that are still too large."""
+        for digest in list(self._noted):
+            if not any(len(one.value or b"") > self.bytes_max for one in self._engine.entries(digest)):
+                del self._noted[digest]
+        return list(self._noted.values())
+
+    async def send(self, push: Callable[[list[Item]], Awaitable[bytes]], items: Sequence[Item]) -> bytes:
+        """Push items in messages that a link takes. An item that fits into none has the status LIMIT."""
+        if sum([len(name) + len(stored) for _, name, stored in items]) <= self.bytes_max:
+            return await push(list(items))
+        return bytes([(await push([one]))[0] if self.fits(one) else replica.LIMIT for one in items])
