@@ -48,6 +48,9 @@ class FakeLines:
         self._fail()
         return b'{"bucket":"b","key":"one","value":"v"}\n', 0 if cursor else 5
 
+    def key_order(self, bucket: bytes) -> str:
+        return "0123456789abcdef"
+
     async def write(self, bucket: bytes, body: bytes) -> dict[str, int]:
         self._fail()
         return {"lines": 1, "expired": 0}

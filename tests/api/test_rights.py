@@ -19,10 +19,12 @@ from sadik.api.http.paths import Route
 from sadik.api.http.server import HttpServer
 from sadik.api.resp.commands.table import COMMANDS
 from sadik.commands.command import Command
+from sadik.commands.session import Session
 from sadik.config import HttpConfig, NodeConfig
 from sadik.metrics.registry import Registry
 from sadik.node.access.rights import Level, Right, User
 from sadik.node.access.users import Account
+from sadik.node.buckets.registry import spare_of
 from sadik.settings import Address
 from tests.api.http_harness import Client as HttpClient
 from tests.api.resp_node import Client, World, command, configuration, running
@@ -305,5 +307,57 @@ def test_no_route_does_what_its_user_may_not(name: str) -> None:
             assert await dump(world) == before
             assert world.node.users.export() == users
             await server.stop(0.5)
+
+    asyncio.run(story())
+
+
+def test_no_route_leads_a_user_into_a_spare_bucket():
+    spare = spare_of(THEIRS)
+
+    async def story():
+        async with serving() as world:
+            node, logins = world.node, world.server.logins
+            await world.server.executor.execute(Session.of_node(spare, 3), [[b"SET", b"string", HIDDEN]])
+            token, kept = logins.draw()
+            node.users.put(
+                replace(node.users.account("admin"), admin=(b"s*", spare), write=(b"*",), token=kept)
+            )
+
+            client = await log_in(world, "admin", b"shop")
+            assert b"belong to conversions" in await client.call(b"SADIK.USE", spare)
+            for name, password in ((b"admin", PASSWORD.encode()), (b"default", SECRET)):
+                assert b"belong to conversions" in await client.call(b"AUTH", name + b"~" + spare, password)
+            assert await client.call(b"GET", b"string") == b"$-1\r\n"
+
+            server = HttpServer(
+                node.coordinator,
+                NodeConfig(http=HttpConfig(listen=Address("127.0.0.1", 0))),
+                Registry(process=False),
+                run=world.server.run,
+                values=world.server.values,
+                clock=world.clock,
+                administration=node.administration,
+                logins=logins,
+            )
+            port = (await server.start()).port
+
+            async def request(method, route, bearer):
+                path = route.template.format(bucket=spare.decode(), key="string")
+                headers = {"Authorization": f"Bearer {bearer}", "Content-Type": "application/json"}
+                http = HttpClient(*await asyncio.open_connection("127.0.0.1", port))
+                answer = await http.request(method, path, headers, b"{}" if method[0] == "P" else None)
+                await http.close()
+                return answer
+
+            for route in [one for one in Route if "{bucket}" in one.template]:
+                for method in route.methods.keys() - {"HEAD"}:
+                    is_allowed = (method, route) in (("GET", Route.LINES), ("DELETE", Route.BUCKET))
+                    assert (await request(method, route, token)).status == (403 if is_allowed else 400)
+                    assert is_allowed or (await request(method, route, SECRET.decode())).status == 400
+            assert b"spare" not in (await request("GET", Route.BUCKETS, token)).body
+            assert node.coordinator.keys_here(spare) == 1
+            assert (await request("DELETE", Route.BUCKET, SECRET.decode())).status < 300
+            assert node.coordinator.keys_here(spare) == 0
+            await server.stop(0)
 
     asyncio.run(story())

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from sadik.api.http.backup_routes import CURSOR_HEADER
+from sadik.api.http.backup_routes import CURSOR_HEADER, ORDER_HEADER
 from sadik.api.http.openapi_parts import BODY_ERRORS, JSON, Json, get_and_head, problems, reference, responses
 from sadik.api.http.paths import Route
 
@@ -84,7 +84,14 @@ def _lines() -> Json:
         "responses": {
             "200": {
                 "description": "Some keys. There are more where the answer has a cursor.",
-                "headers": {CURSOR_HEADER: {"description": "For the next page.", "schema": _INTEGER}},
+                "headers": {
+                    CURSOR_HEADER: {"description": "For the next page.", "schema": _INTEGER},
+                    ORDER_HEADER: {
+                        "description": "If it differs from that of the page before, a conversion has made the "
+                        "cursor void.",
+                        "schema": _TEXT,
+                    },
+                },
                 "content": {_LINES: {"schema": {}}},
             },
             **problems(*_ERRORS),

@@ -18,6 +18,7 @@ from sadik.commands.values import Failure, Reply
 from sadik.comms.messages import encode
 from sadik.errors import ProtocolError, Unavailable
 from sadik.ids import stamp_ms
+from sadik.kernels import digest
 from sadik.node.quorums.options import RequestOptions
 from sadik.node.whole_buckets.conversions import BucketCopy
 
@@ -87,7 +88,7 @@ async def _compare(
     server: Services, source: _BucketSession, destination: _BucketSession, keys: list[bytes]
 ) -> None:
     """Raise ``Unavailable`` unless the copies of some keys have all that their sources have."""
-    copied: set[int] = set()
+    copied: set[bytes] = set()
 
     async def note(pages: _Pages) -> None:
         copied.update(fact for key, page in pages for fact, _ in _facts_of(key, page))
@@ -105,13 +106,13 @@ async def _compare(
     await source.read(check, keys)
 
 
-def _facts_of(key: bytes, page: Dump) -> Iterator[tuple[int, tuple[int, ...]]]:
-    """A hash of each value or element of a page, and the expiries that end it."""
+def _facts_of(key: bytes, page: Dump) -> Iterator[tuple[bytes, tuple[int, ...]]]:
+    """A digest of each value or element of a page, and the expiries that end it."""
     for value in page.values:
-        yield hash((key, value)), (value[1],)
+        yield digest.digest(encode((key, value))), (value[1],)
     for name, payload in page.items:
         expiries = page.expires_at_ms, page.expiries.get(name, -1)
-        yield hash((key, page.kind, name, payload, expiries)), expiries
+        yield digest.digest(encode((key, page.kind, name, payload, expiries))), expiries
 
 
 def _shown(key: bytes) -> str:

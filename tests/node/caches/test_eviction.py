@@ -16,6 +16,7 @@ from sadik.ids import NodeId
 from sadik.kernels import versions
 from sadik.node.buckets.registry import ELEMENTS, BucketProperties
 from tests.api.resp_harness import decode
+from tests.backup.stories import disk_of, merged_of, restoring_at
 from tests.kernels.fuzz_resp import command
 from tests.node.cluster import BUCKET, SET, Cluster, cluster, run
 
@@ -113,6 +114,36 @@ def test_keys_of_all_types_stay_while_they_are_read_and_go_whole_afterwards() ->
             await cache.fill(3)
             assert await cache.read_everywhere("EXISTS s c h l t") == {b":0\r\n"}
             assert await cache.send("n3", "INCR c", "HSET h new v", "HLEN h", "RPUSH l c") == [b":1\r\n"] * 4
+
+    run(story())
+
+
+@pytest.mark.parametrize("stays_cache", [True, False])
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_a_restore_after_evictions_brings_back_no_deleted_or_replaced_key(nodes, stays_cache):
+    keys = [f"k{number}" for number in range(200)]
+
+    async def story():
+        async with cache_on(nodes) as cache:
+            one = cache.one
+            await cache.send("n1", *(f"SET {key} v" for key in keys), "HSET h f v", "SET replaced old")
+            await one.pass_s(0.1)
+            backup = [disk_of(one, name) for name in one.names]
+            origin = one.node("n1").identity.cluster_id, one.lives["n1"].clock.wall_ms()
+            await cache.send("n1", *(f"DEL {key}" for key in keys), "DEL h", "SET replaced new")
+            await cache.fill(3)
+            await one.pass_s(3)
+            assert not any(one.holds("n1", key.encode()) for key in (*keys, "h", "replaced"))
+            if not stays_cache:
+                await one.node("n1").coordinator.set_properties(BUCKET, BucketProperties())
+                for name in one.names:
+                    await one.stop(name)
+                    await one.restart(name)
+            restoring = restoring_at(one, "n1")
+            assert (await restoring.check(*origin))["warnings"] == []
+            for _, packet in merged_of(backup).packets():
+                await restoring.merge(packet, *origin)
+            assert await cache.read_everywhere(f"EXISTS h replaced {' '.join(keys)}") == {b":0\r\n"}
 
     run(story())
 

@@ -1,48 +1,15 @@
-"""A restore brings back nothing that a cache has deleted, and says first where it cannot know."""
+"""A restore says first where deleted keys may come back."""
 
 from __future__ import annotations
 
 import json
 
-import pytest
-
 from sadik.cli.remote import HttpReply, RemoteError
 from sadik.cli.restore import RestoreRun
 from sadik.node.buckets.registry import BucketProperties, BucketRegistry
 from sadik.storage.memory_engine import MemoryEngine
-from tests.backup.stories import disk_of, merged_of, restoring_at
-from tests.node.caches.test_eviction import cache_on, moves_end_soon  # noqa: F401
-from tests.node.cluster import BUCKET, cluster, run
-
-KEYS = [f"k{number}" for number in range(200)]
-
-
-@pytest.mark.parametrize("stays_cache", [True, False])
-@pytest.mark.parametrize("nodes", [1, 3])
-def test_keys_that_were_deleted_or_replaced_stay_so_after_evictions(nodes, stays_cache):
-    async def story():
-        async with cache_on(nodes) as cache:
-            one = cache.one
-            await cache.send("n1", *(f"SET {key} v" for key in KEYS), "HSET h f v", "SET replaced old")
-            await one.pass_s(0.1)
-            backup = [disk_of(one, name) for name in one.names]
-            origin = one.node("n1").identity.cluster_id, one.lives["n1"].clock.wall_ms()
-            await cache.send("n1", *(f"DEL {key}" for key in KEYS), "DEL h", "SET replaced new")
-            await cache.fill(3)
-            await one.pass_s(3)
-            assert not any(one.holds("n1", key.encode()) for key in (*KEYS, "h", "replaced"))
-            if not stays_cache:
-                await one.node("n1").coordinator.set_properties(BUCKET, BucketProperties())
-                for name in one.names:
-                    await one.stop(name)
-                    await one.restart(name)
-            restoring = restoring_at(one, "n1")
-            assert (await restoring.check(*origin))["warnings"] == []
-            for _, packet in merged_of(backup).packets():
-                await restoring.merge(packet, *origin)
-            assert await cache.read_everywhere(f"EXISTS h replaced {' '.join(KEYS)}") == {b":0\r\n"}
-
-    run(story())
+from tests.backup.stories import restoring_at
+from tests.node.cluster import cluster, run
 
 
 def test_a_node_warns_of_another_cluster_and_of_losses_of_all_replicas():
