@@ -87,8 +87,7 @@ def _lines() -> Json:
                 "headers": {
                     CURSOR_HEADER: {"description": "For the next page.", "schema": _INTEGER},
                     ORDER_HEADER: {
-                        "description": "If it differs from that of the page before, a conversion has made the "
-                        "cursor void.",
+                        "description": "If it changes, a conversion has made the cursor void.",
                         "schema": _TEXT,
                     },
                 },

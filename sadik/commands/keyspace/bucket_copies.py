@@ -10,6 +10,8 @@ from contextlib import aclosing
 from functools import partial
 from typing import Final
 
+import msgspec
+
 from sadik.commands.command import Command
 from sadik.commands.keyspace.dumps import DUMP, FILL, Dump, dump_in, run_each
 from sadik.commands.services import Services
@@ -109,10 +111,14 @@ async def _compare(
 def _facts_of(key: bytes, page: Dump) -> Iterator[tuple[bytes, tuple[int, ...]]]:
     """A digest of each value or element of a page, and the expiries that end it."""
     for value in page.values:
-        yield digest.digest(encode((key, value))), (value[1],)
+        yield _digest_of(key, value), (value[1],)
     for name, payload in page.items:
         expiries = page.expires_at_ms, page.expiries.get(name, -1)
-        yield digest.digest(encode((key, page.kind, name, payload, expiries))), expiries
+        yield _digest_of(key, page.kind, name, payload, expiries), expiries
+
+
+def _digest_of(*parts: object) -> bytes:
+    return digest.digest(msgspec.msgpack.encode(parts))
 
 
 def _shown(key: bytes) -> str:

@@ -296,7 +296,7 @@ class BucketLister:
         bucket = self._buckets.get(request.bucket)
         scan = self._vnodes.engine.scan
         found: Found = {}
-        gaps = ListingGaps.NONE if self.is_complete() else ListingGaps.LOST
+        gaps = ListingGaps.NONE if bucket.is_exact or self.is_complete() else ListingGaps.LOST
         looked = read = size = steps = 0
         for after, last in self._ranges(request) if bucket.stored else ():
             is_full = False
@@ -306,8 +306,7 @@ class BucketLister:
                 names = sum([len(entry.name) for entry in page])
                 if size + names > PAGE_BYTES:
                     page = page[: max(1, len(page) * (PAGE_BYTES - size) // max(1, names))]
-                if None in [entry.value for entry in page]:
-                    gaps = max(gaps, ListingGaps.UNREADABLE)
+                gaps = max([gaps, *(self._gap_at(entry.digest) for entry in page if entry.value is None)])
                 living = (_keys_with_values if request.with_hidden else self._existing_keys)(bucket, page)
                 found |= living
                 looked += len(page)
@@ -335,6 +334,15 @@ class BucketLister:
                 return _NodeList(found, last if has_more else b"", gaps)
         return _NodeList(found, b"", gaps)
 
+    def _gap_at(self, digest: bytes) -> ListingGaps:
+        """Report an unreadable record for repair. The owner of an exact partition gives that partition up."""
+        engine, trees = self._vnodes.engine, self._vnodes.trees
+        if engine.in_doubt:
+            return ListingGaps.LOST
+        if trees is not None:
+            trees.note_unreadable(digest)
+        return ListingGaps.DAMAGED if engine.is_rotten(digest) else ListingGaps.LOST
+
     async def _list_exact(self, request: ScanRequest) -> _NodeList:
         """The confirmed keys of exact partitions. A follower passes the request on to its owner."""
         exact = self._exact[request.bucket]
@@ -354,7 +362,10 @@ class BucketLister:
         ends: list[bytes] = []
         for node, partitions in shares.items():
             part = msgspec.structs.replace(request, partitions=pack(partitions, 2))
-            keys, end, _ = await (self._list_stored(part) if node is None else self._ask(node, part))
+            keys, end, gaps = await (self._list_stored(part) if node is None else self._ask(node, part))
+            # A salvaged partition has no better copy.
+            if gaps and not (gaps == ListingGaps.DAMAGED and all(one.is_salvaged for one in terms)):
+                raise Unavailable("the owner of an exact partition cannot read a record; nothing was read")
             found |= keys
             ends += [end] if end else []
         deadline_ns = self._batches.now_ns() + self._timeout_ms * 1_000_000

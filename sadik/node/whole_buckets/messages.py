@@ -33,10 +33,10 @@ class ListingGaps(IntEnum):
     """The reason why a node's list may lack keys. A greater reason includes the smaller ones."""
 
     NONE = 0
-    UNREADABLE = 1
-    """The node has met records that it cannot read."""
+    DAMAGED = 1
+    """The node has met records that it will never read again."""
     LOST = 2
-    """The node has lost data, and other replicas have not filled it again."""
+    """The node lacks data that a repair, or another try of its disk, may still bring."""
 
 
 class ScanReply(Packed, array_like=True, frozen=True):

@@ -87,6 +87,30 @@ def test_a_source_stays_until_its_copy_is_equal(monkeypatch, victim, is_second_c
     run(story())
 
 
+@pytest.mark.parametrize(("kind", "count"), [("plain", 1), ("exact", 3)])
+def test_a_record_that_the_disk_does_not_give_at_the_moment_is_no_missing_key(kind, count, monkeypatch):
+    async def story():
+        async with serving(count, kind) as nodes:
+            caller = nodes.caller("n1")
+            await caller("SET", "k", "v")
+            engine, digest = nodes.node(nodes.preference(b"k")[0]).engine, nodes.digest(b"k")
+            scan = type(engine).scan
+
+            def failing_scan(self, *bounds):
+                spoiled = digest if self is engine else None
+                return [
+                    one._replace(value=None) if one.digest == spoiled else one for one in scan(self, *bounds)
+                ]
+
+            with monkeypatch.context() as patch:
+                patch.setattr(type(engine), "scan", failing_scan)
+                await set_properties(caller, together=True)
+            await nodes.pass_s(5)
+            assert await caller("GET", "k") == "v"
+
+    run(story())
+
+
 def test_keys_and_fields_that_expire_during_the_copies_do_not_fail_the_comparison():
     async def story():
         async with serving(3, "plain") as nodes:
