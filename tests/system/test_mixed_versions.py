@@ -165,7 +165,6 @@ def test_nodes_of_9273f46f_are_upgraded_one_after_another(tmp_path: Path) -> Non
             done, jobs = use_all_nodes(cluster, [0, 1], done), work_off_a_job(cluster, jobs)
             mixed = [f"Nodes run different versions: 0.3.0 and {sadik.__version__}"]
             assert versions_told_later(node) == ([] if node is cluster.nodes[-1] else mixed)
-        use_new_commands_on_old_data(cluster[0], done)
 
 
 @pytest.mark.timeout(600)

@@ -50,6 +50,10 @@ def built(commit: str) -> Path:
         fcntl.flock(mark, fcntl.LOCK_EX)
         if not os.fstat(mark.fileno()).st_size:
             unpack(commit, tree, "sadik", "csrc", "setup.py", "pyproject.toml", "README.md")
+            # SADIK_BUILD would also choose a module that has the name of a kernel.
+            for declared in list(tree.glob("sadik/**/*.pxd")):
+                if declared.with_suffix(".py").exists():
+                    declared.unlink()
             kernels = ",".join(path.stem for path in (tree / "csrc").rglob("*.pyx"))
             build = [sys.executable, "setup.py", "--quiet", "build_ext", "--inplace"]
             environment = os.environ | {"SADIK_BUILD": kernels, "PYTHONPATH": str(tree)}
