@@ -36,8 +36,9 @@ BUILD_LOG := build/make.log
 DATA ?= sadik-data
 ARGS ?=
 TESTS ?=
+PYTEST_OPTIONS ?=
 
-.PHONY: help build tools apps run wheels test check audit bench results debug test-all torture mutants docs findings clean
+.PHONY: help build tools apps run wheels test measure-tests check audit bench results debug test-all torture mutants docs findings clean
 .DEFAULT_GOAL := help
 
 help:
@@ -46,6 +47,7 @@ help:
 	@echo 'make wheels   wheels of Sadik and its dependencies in dist/wheels, for servers without a compiler (ARGS=directory)'
 	@echo 'make test     the quick tests of every component (TESTS="tests/api -k scan": these, quick or deep)'
 	@echo 'make test-all also comparisons with Redis, seeds, real processes, applications, and more generated examples'
+	@echo 'make measure-tests  choose the quick tests anew by their times; takes minutes (TESTS="some files": only these)'
 	@echo 'make check    ruff, mypy, and the rules of the tree'
 	@echo 'make audit    known holes of the packages that are installed here; asks pypi.org'
 	@echo 'make bench    the four hot paths, then micro benchmarks and what grows with the data (TESTS=benchmarks/hot_paths)'
@@ -113,15 +115,18 @@ PARALLEL := -n auto --maxprocesses 4 --dist loadfile --no-loadscope-reorder
 
 # Named tests run in one process, so that a debugger works.
 test: tools
-	$(BIN)/python -m pytest $(if $(TESTS),-m 'not torture' $(TESTS),--quick $(PARALLEL))
+	$(BIN)/python -m pytest -m 'not torture' $(PYTEST_OPTIONS) $(or $(TESTS),--quick $(PARALLEL))
+
+measure-tests: tools
+	$(BIN)/python -m tests.measuring $(TESTS)
 
 test-all: apps
-	$(BIN)/python -m pytest -m 'not torture' --hypothesis-profile deep --durations 60 $(PARALLEL) $(TESTS)
+	$(BIN)/python -m pytest -m 'not torture' --hypothesis-profile deep --durations 60 $(PARALLEL) $(PYTEST_OPTIONS) $(TESTS)
 
+# mypy runs beside the rules of the tree.
 check: tools
 	$(BIN)/ruff check .
-	$(BIN)/mypy
-	$(BIN)/python -m pytest tests/test_tree.py
+	$(BIN)/mypy & types=$$!; $(BIN)/python -m pytest $(PYTEST_OPTIONS) tests/test_tree.py; rules=$$?; wait $$types && exit $$rules
 
 audit: build
 	$(PIP) pip-audit

@@ -1,9 +1,7 @@
-"""Divides the tests into quick and deep ones, orders them, and sets the number of generated examples.
+"""Selects the quick or the deep tests, orders them, and sets the number of generated examples.
 
-``make test`` runs the quick tests: the pure parts of every component, and the transcripts of commands. A test
-is quick if ``QUICK_FILES`` has its file, unless it is marked ``deep``, starts a Redis, or is in
-``SLOW_TESTS``. ``make test-all`` also runs the rest: comparisons with Redis, clusters under faults, seeds,
-real processes and applications.
+``make test`` runs the quick tests, which quick.py chooses by their measured times. ``make test-all`` also
+runs the rest: comparisons with Redis, clusters under faults, seeds, real processes and applications.
 
 Generated tests take few examples, unless ``--hypothesis-profile`` is ``deep`` or ``fresh``. Only the fresh
 examples differ in each run. The others are seeded, so only a change can make them fail.
@@ -13,79 +11,16 @@ from __future__ import annotations
 
 import gc
 from collections.abc import Generator
-from functools import cache
 from pathlib import Path
 
 import pytest
 from hypothesis import is_hypothesis_test, settings
 from hypothesis.internal.conjecture import providers
 
-TESTS = Path(__file__).parent
+from tests.quick import are_quick, has_quick_tests
+from tests.skips import StrictSkips
+
 EXAMPLES_QUICK = 20
-
-QUICK_FILES = {
-    ".": "arguments config conftest decoding ids monitoring parts",
-    "api": "* -accounts_as_a_model -cluster_metrics -logins -rights",
-    "api/http": "* -exact_routes -fuzz -key_pages -lines -openapi -whole_node",
-    "api/overview": "events health report troubles",
-    "api/resp": "batcher bulk client_ids connection information leftovers life pubsub slot_map",
-    "api/resp/commands": "* -cluster -key_specifications -pubsub -saving",
-    "api/supervision": "directory ports",
-    "backup": "directory merging originals",
-    "causality": "* -context",
-    "cli": "* -backup -check -demo -main -main_streams -moves -node -record -sim -start -study -top",
-    "client": "* -cluster -edges -real_cluster -real_node",
-    "commands": "admission arguments call containers error_replies glob instruments native replies "
-    "script_commands session statistics transcripts unsupported values",
-    "commands/datatypes": "* -bitfield -blocking -list_reads -range_removal -scores -subsequences",
-    "commands/keyspace": "* -copying -expiry",
-    "commands/lua": "* -script_run -scripts",
-    "commands/streams": "*",
-    "comms": "* -hostile -links -transport",
-    "env": "* -certificates -imports -names -tls",
-    "hashing": "*",
-    "kernels": "* -hyperloglog -replica_types -resp_hostile -small_differences",
-    "members": "* -assignment -founding -gossip -plan -processes -view",
-    "members/placements": "tokens",
-    "metrics": "*",
-    "node": "background identity pace protocol_payloads",
-    "node/access": "rights users",
-    "node/backups": "*",
-    "node/buckets": "properties registry",
-    "node/caches": "recency",
-    "node/coordinator": "batches flight quorum_tracker read_repair",
-    "node/data": "*",
-    "node/elements": "collection_cache comparison loans",
-    "node/exact": "following hard_state",
-    "node/garbage_collection": "pruning",
-    "node/moves": "arrivals copy_messages overview spaces",
-    "node/operations": "status_documents",
-    "node/processes": "process_directories whole_nodes",
-    "node/quorums": "names options sizes",
-    "node/repair": "exchange_answers exchange_messages hint_records hints trees",
-    "papers": "dynamo_versions",
-    "rdb": "damage",
-    "sim": "disk files history latency loop network scenario",
-    "sim/checkers": "convergence deletion dots durability linearizability quorum sessions siblings",
-    "storage": "appending compaction inspection key_value_engine log_directory log_engine log_files manifest "
-    "memory_engine record_engine segment_file service",
-    "study": "axes cells round_trips traces",
-    "study/histories": "accesses",
-    "testing": "transport_suite",
-}
-"""The quick files of each folder: ``name`` is test_name.py, ``*`` is every file, and ``-name`` omits one.
-
-A file belongs here if it takes about a second at most. Only the transcripts and some kernels take longer.
-"""
-
-SLOW_TESTS = {
-    "test_arguments_are_those_of_redis",
-    "test_hundred_thousand_keys_are_found_scanned_and_removed",
-    "test_tables_grow_and_shrink_with_their_elements",
-}
-"""The deep tests in quick files that have no mark and no fixture of Redis."""
-
-REDIS_FIXTURES = {"redis", "redis_port", "port_of_redis_7_2"}
 
 LONG_FIRST = (
     "tests/commands/test_transcripts.py",
@@ -113,32 +48,24 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--after-quick", action="store_true", help="leave out the quick tests, except generated ones"
     )
-
-
-@cache
-def is_quick_file(path: Path) -> bool:
-    if not path.is_relative_to(TESTS):
-        return False
-    names = QUICK_FILES.get(path.parent.relative_to(TESTS).as_posix(), "").split()
-    name = path.stem.removeprefix("test_")
-    return name in names or ("*" in names and f"-{name}" not in names)
-
-
-def is_quick(item: pytest.Function) -> bool:
-    return (
-        is_quick_file(item.path)
-        and not any(mark.name in ("deep", "torture") for mark in item.iter_markers())
-        and REDIS_FIXTURES.isdisjoint(item.fixturenames)
-        and item.originalname not in SLOW_TESTS
+    parser.addoption(
+        "--strict-skips", action="store_true", help="fail on a skip that skips.py does not allow"
     )
 
 
-def is_selected(item: pytest.Function) -> bool:
-    if item.config.option.quick:
-        return is_quick(item)
-    if item.config.option.after_quick:
-        return not is_quick(item) or is_hypothesis_test(item.function)
-    return True
+def pytest_configure(config: pytest.Config) -> None:
+    if config.option.strict_skips:
+        config.pluginmanager.register(StrictSkips())
+
+
+def is_generated(item: pytest.Function) -> bool:
+    """Whether the number of a test's examples depends on the profile."""
+    names = getattr(getattr(item.function, "__code__", None), "co_names", ())
+    return is_hypothesis_test(item.function) or "run_state_machine_as_test" in names
+
+
+def is_selected(item: pytest.Function, is_quick: bool) -> bool:
+    return is_quick if item.config.option.quick else not is_quick or is_generated(item)
 
 
 def is_worker(config: pytest.Config) -> bool:
@@ -157,7 +84,7 @@ def pytest_sessionstart() -> None:
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     """Keep a quick run from importing the deep files. None leaves the decision to pytest."""
-    if config.option.quick and collection_path.match("test_*.py") and not is_quick_file(collection_path):
+    if config.option.quick and collection_path.match("test_*.py") and not has_quick_tests(collection_path):
         return True
     return None
 
@@ -180,8 +107,10 @@ def pytest_collection(session: pytest.Session) -> Generator[None, object, object
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Function]) -> None:
-    config.hook.pytest_deselected(items=[item for item in items if not is_selected(item)])
-    items[:] = filter(is_selected, items)
+    if config.option.quick or config.option.after_quick:
+        chosen = dict(zip(items, map(is_selected, items, are_quick(items)), strict=True))
+        config.hook.pytest_deselected(items=[item for item in items if not chosen[item]])
+        items[:] = filter(chosen.get, items)
     if is_worker(config):
         items.sort(key=lambda item: [not item.nodeid.startswith(prefix) for prefix in LONG_FIRST])
     if settings.get_current_profile_name() == "quick":

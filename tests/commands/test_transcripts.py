@@ -23,6 +23,7 @@ async def differences(transcript: Transcript, bucket: str) -> list[str]:
         for bucket in one.buckets
     ],
 )
+@pytest.mark.quick
 def test_transcript(transcript: Transcript, bucket: str) -> None:
     assert transcript.steps
     found = run(differences(transcript, bucket))

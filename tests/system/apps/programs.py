@@ -22,7 +22,7 @@ def fetch(*command, cwd):
     """Install a library for one run of the tests. Skips the test if the registry cannot be reached."""
     result = subprocess.run(command, cwd=cwd, capture_output=True, text=True, timeout=300, check=False)
     if result.returncode:
-        pytest.skip(f"{' '.join(command)} failed: {result.stderr[-200:]}")
+        pytest.skip(f"a library cannot be fetched: {' '.join(command)}: {result.stderr[-200:]}")
 
 
 def fetch_package(requirement, directory):
