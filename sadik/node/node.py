@@ -364,11 +364,7 @@ class Node:
         )
         reviver.share = lambda item: share(self.peers, self._primaries_of(*item[:2]), item)
         self.vnodes.on_ended = reviver.on_ended
-        self.vnodes.on_gap = self._on_gap
-
-    def _on_gap(self) -> None:
-        self.proofs.suspend()
-        self.exchange.note_gap()
+        self.vnodes.on_gap = self.exchange.note_gap
 
     def _connect_proofs(self) -> None:
         record = self.members.proofs

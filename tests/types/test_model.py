@@ -39,7 +39,7 @@ class Key:
     def bottom(self, now):
         """What began at or below it is gone."""
         called, at = self.expiry
-        return max(self.floor, at if called >= self.floor and 0 < at <= now else 0)
+        return max(self.floor, max(at, called) if called >= self.floor and 0 < at <= now else 0)
 
     def count(self, now):
         bottom = self.bottom(now)
@@ -337,7 +337,10 @@ class Cluster:
             return (
                 event.acknowledged
                 and all(reset in event.known for reset in resets)
-                and all(events[e].detail > now or event.stamp > events[e].detail for e in expiries)
+                and all(
+                    events[e].detail > now or event.stamp > max(events[e].detail, events[e].stamp)
+                    for e in expiries
+                )
             )
 
         def is_gone(one):
@@ -428,6 +431,13 @@ def test_one_owner_is_not_enough_to_fold():
     # The rule of the decision: by the horizon the owner has the last total, and the fold hides all up to it.
     folded = Key(fold=(20, tuple(merged(early, late).count(40))))
     assert merged(merged(folded, late), early).count(40) == [1, 2, 3]
+
+
+def test_an_expiry_ends_what_it_has_seen_whatever_the_stamps():
+    """A fast clock has stamped an increment and an element at 120, and the EXPIRE that follows sets 110."""
+    key = Key(expiry=(121, 110), series={(1, 120): (120, (1,))}, elements={"a": ({1: 120}, {(1, 120): True})})
+    assert (key.count(100), key.members(100)) == ([1], {"a"})
+    assert (key.count(110), key.members(110)) == ([], set())
 
 
 def test_two_types_of_a_split_resolve_the_same_way():

@@ -73,6 +73,10 @@ class RecordOwner(DotSource):
         """Return True if the collection of the key ``record`` has a live element."""
         raise NotImplementedError
 
+    def has_hidden(self, record: Record, kind: int) -> bool:
+        """Return True if the key ``record`` has elements of this kind, which its own kind hides."""
+        return False
+
     def before_change(self, record: Record, ends_key: bool) -> None:
         """Called before a record changes. ``ends_key`` says that the change ends the key's elements."""
 
@@ -361,7 +365,9 @@ class Record:
             return
         if self._exists():
             raise WrongType
-        self._write_head(kind, 0, expires_at_ms)
+        # The key may have been created as two kinds at once. The elements that have lost must not show again.
+        ends_all = self.seen_kind and self.journal is not None and self.journal.has_hidden(self, kind)
+        self._write_head(kind, 0, expires_at_ms, self._stamp_above(self.bottom) if ends_all else 0)
 
     def end_elements(self, floor: int) -> None:
         """End all elements of a collection whose stamps are not above a floor. Raises as ``put``."""

@@ -35,6 +35,8 @@ from sadik.storage.engine import NAME_BYTES_MAX
 _SEARCHED_MAX: Final = 256
 """A search for one live element gives up after this many others, and reads the whole collection."""
 _REMOVED_SINGLY_MAX: Final = 65_536
+_COMPARED_MAX: Final = 1024
+"""A larger collection is not compared before its delete, because the other replicas would have to load it."""
 _SMALL_BYTES: Final = 256
 _SIBLINGS_MAX: Final = versions.SIBLINGS_MAX
 _LIST: Final = typed.LIST
@@ -412,8 +414,15 @@ class Transaction(RecordOwner):
         A fast clock may have stamped an element that this node lacks. The write is then stamped above it.
         """
         if self.asks and not owner.is_foreign and _kind_of(owner):
-            with suppress(Unloaded, LimitReached):
-                self._show(owner)
+            cached = self.index.get(owner.digest)
+            if cached is None or len(cached.collection) <= _COMPARED_MAX:
+                # A collection that cannot be read can still be deleted.
+                with suppress(Unloaded, Unread, LimitReached):
+                    self._show(owner)
+
+    def has_hidden(self, owner: Record, kind: int) -> bool:
+        """Whether this node stores elements of a key that its present kind hides (``RecordOwner``)."""
+        return any(name is not None for name in self.vnodes.search_elements(self.bucket, owner, kind))
 
     # Loans. The lent elements of a list are hidden.
 

@@ -239,10 +239,14 @@ class Vnodes(Store):
                 return len(cached.collection) > cached.collection.count_expired(record.now_ms)
         return any(name is not None for name in self.search_elements(bucket, record))
 
-    def search_elements(self, bucket: Bucket, record: Record) -> Iterator[bytes | None]:
-        """The names of a collection's live elements. None stands for a hidden one, or for some tombstones."""
+    def search_elements(self, bucket: Bucket, record: Record, kind: int = 0) -> Iterator[bytes | None]:
+        """The names of a collection's live elements. None stands for a hidden one, or for some tombstones.
+
+        Args:
+            kind: The kind of the elements; by default that of the collection.
+        """
         view, now_ms = record.view, self.clock.wall_ms()
-        start = record.name + bytes((view.kind,))
+        start = record.name + bytes((kind or view.kind,))
         after, last = range_of(record.digest)
         count, without = 1, (bucket.space,)
         while after < last:

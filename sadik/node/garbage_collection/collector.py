@@ -474,8 +474,7 @@ class Collector:
         """
         entries, values = versions.decode(stored)
         bucket = self._vnodes.buckets.of(name)
-        now_ms = self._clock.wall_ms()
-        return self._prune_set(bucket, name, stored, entries, values, now_ms, by_age=by_age, is_stored=False)
+        return self._prune_set(bucket, name, stored, entries, values, self._clock.wall_ms(), by_age=by_age)
 
     def _prune_set(
         self,
@@ -487,9 +486,7 @@ class Collector:
         now_ms: int,
         *,
         by_age: bool = False,
-        is_stored: bool = True,
     ) -> bytes:
-        """Prune a version set. If the result ``is_stored``, an unconfirmed expiry ends no element."""
         old = stamp_at(max(0, now_ms - self._horizon_ms))
         past = old if by_age else self._vnodes.horizon
         aged = min(old, past)
@@ -500,12 +497,11 @@ class Collector:
         if own < len(name):
             is_timed = field_heads.is_timed(values)
             reduce = partial(field_heads.prune_field, now_ms=now_ms) if is_timed else pruning.prune_element
-            owner = self._owner_of(name[:own], bucket, now_ms)
             return reduce(
                 stored,
                 entries,
                 values,
-                bottom=owner.confirmed if is_stored else owner.bottom,
+                bottom=self._owner_of(name[:own], bucket, now_ms).confirmed,
                 tombstone_horizon=oldest,
                 entry_horizon=past,
             )

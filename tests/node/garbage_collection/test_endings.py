@@ -202,6 +202,22 @@ def test_a_replica_that_has_removed_a_living_collection_fetches_it_before_anothe
     run(story())
 
 
+def test_a_replica_with_an_outdated_expiry_hands_over_its_elements() -> None:
+    """An exchange must not leave out elements that may only seem to have expired."""
+
+    async def story() -> None:
+        async with serving(3, "plain") as nodes:
+            caller, node = nodes.caller("n1"), nodes.node("n1")
+            await done(caller, [["HSET", "k", "f", "v"], ["PEXPIRE", "k", 4000]])
+            await nodes.isolate("n1")
+            await nodes.pass_s(6)
+            space = node.buckets.get(BUCKET).space | ELEMENTS
+            (field,) = node.engine.scan(b"", b"\xff" * 16, 9, 1 << 20, space)
+            assert node.collector.without_forgotten(field.name, field.value) == field.value
+
+    run(story())
+
+
 # Stamps that lie after the expiry.
 
 
@@ -329,6 +345,45 @@ def test_a_large_collection_goes_on_with_an_element_that_is_newer_than_its_delet
             await nodes.pass_s(3)
             for name in nodes.names:
                 assert await nodes.caller(name)("SMEMBERS", "k") == ["newer"]
+
+    run(story())
+
+
+def test_the_elements_of_a_kind_that_has_lost_do_not_come_back_with_that_kind() -> None:
+    async def story() -> None:
+        async with serving(3, "plain") as nodes:
+            await nodes.node("n1").coordinator.set_properties(BUCKET, BucketProperties(r=1, w=1))
+            await nodes.pass_s(3)
+            await nodes.isolate("n1")
+            caller = nodes.caller("n2")
+            assert await nodes.caller("n1")("SADD", "k", "lost") == 1
+            await nodes.pass_s(1)
+            assert await caller("HSET", "k", "f", "v") == 1
+            await nodes.rest()
+            assert await done(caller, [["HDEL", "k", "f"], ["EXISTS", "k"]]) == [1, 0]
+            assert await done(caller, [["SADD", "k", "new"], ["SMEMBERS", "k"]]) == [1, ["new"]]
+
+    run(story())
+
+
+def test_a_delete_of_the_other_side_leaves_no_element_hidden() -> None:
+    """The newer element shows once the hints are delivered, so the next DEL removes it."""
+
+    async def story() -> None:
+        async with serving(3, "plain") as nodes:
+            await nodes.node("n1").coordinator.set_properties(BUCKET, BucketProperties(r=1, w=1))
+            caller = nodes.caller("n2")
+            await fill(caller, 3)
+            await nodes.pass_s(3)
+            await nodes.isolate("n1")
+            assert await caller("DEL", *ADDS) == len(ADDS)
+            await nodes.pass_s(1)
+            await done(nodes.caller("n1"), [add(kind, "newer") for kind, add in ADDS.items()])
+            await nodes.rest()
+            assert await lengths(caller) == dict.fromkeys(ADDS, 1)
+            assert await caller("DEL", *ADDS) == len(ADDS)
+            await nodes.collect(0.25)
+            assert await caller("EXISTS", *ADDS) == await caller("DBSIZE") == 0
 
     run(story())
 
