@@ -12,6 +12,7 @@ from typing import Final
 
 from blake3 import blake3
 
+from sadik.ids import stamp_ms
 from sadik.kernels import typed, versions
 from sadik.node.data.amounts import series_start
 
@@ -173,13 +174,17 @@ def prune_key(
     return versions.forget(versions.encode(entries, left), entry_horizon)
 
 
-def reopen(stored: bytes, bottom: int, kind: int) -> bytes:
+def reopen(stored: bytes, bottom: int, kind: int, ttl_ms: int | None = None) -> bytes:
     """Revive a deleted collection whose elements are newer than the delete; returns its version set.
 
     Every node computes the same head. It is dated right after the delete, so any real creation wins.
+
+    Args:
+        ttl_ms: The time to live of the bucket, which counts from the delete.
     """
+    expires_at_ms = -1 if ttl_ms is None else stamp_ms(bottom) + ttl_ms
     payload = typed.head_payload(bottom, bottom + 1, kind)
-    head = versions.Value(kind, bottom + 1, 0, typed.HEAD, -1, b"", payload)
+    head = versions.Value(kind, bottom + 1, 0, typed.HEAD, expires_at_ms, b"", payload)
     return versions.merge(stored, versions.encode([(kind, bottom + 1)], [head]))
 
 

@@ -57,7 +57,8 @@ class Reviver:
 
     def revive(self, digest: bytes, name: bytes, stored: bytes, bottom: int, kind: int) -> None:
         """Give an ended key the head of a collection. Raises ``StorageError``."""
-        item = digest, name, pruning.reopen(stored, bottom, kind)
+        ttl_ms = self._vnodes.buckets.of(name).properties.ttl_ms
+        item = digest, name, pruning.reopen(stored, bottom, kind, ttl_ms)
         self._vnodes.merge_items([item])
         self.share(item)
 

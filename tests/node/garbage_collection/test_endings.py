@@ -388,6 +388,28 @@ def test_a_delete_of_the_other_side_leaves_no_element_hidden() -> None:
     run(story())
 
 
+def test_an_element_that_is_newer_than_a_delete_has_the_time_to_live_of_its_bucket() -> None:
+    async def story() -> None:
+        async with serving(3, "plain") as nodes:
+            await nodes.node("n1").coordinator.set_properties(
+                BUCKET, BucketProperties(r=1, w=1, ttl_ms=20_000)
+            )
+            await nodes.pass_s(3)
+            caller = nodes.caller("n2")
+            assert await caller("SADD", "k", "old") == 1
+            await nodes.isolate("n1")
+            assert await caller("DEL", "k") == 1
+            await nodes.pass_s(1)
+            assert await nodes.caller("n1")("SADD", "k", "newer") == 1
+            await nodes.rest()
+            assert await caller("SMEMBERS", "k") == ["newer"]
+            await nodes.pass_s(24)
+            assert await caller("EXISTS", "k") == 0
+            assert [stored_elements(nodes, name) for name in nodes.names] == [0, 0, 0]
+
+    run(story())
+
+
 # Long trims.
 
 
