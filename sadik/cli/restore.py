@@ -75,21 +75,27 @@ class RestoreRun:
         """The reasons why keys that were deleted after the backup may come back. Raises RemoteError."""
         if self.origin is None:
             return ["with --all, keys that were deleted after the backup may come back"]
-        found = [
+        found: list[str] = []
+        is_first = True
+        for remote in self.remotes:
+            try:
+                answer = remote.parsed(
+                    remote.ask("POST", "/v1/restore", query=self.origin, headers=_BYTES, body=b"")
+                )
+                found += answer["warnings"]
+                is_first &= answer["is_first"]
+            except RemoteError as error:
+                if HTTPStatus.BAD_REQUEST < error.status < HTTPStatus.INTERNAL_SERVER_ERROR:
+                    raise
+                is_first = False
+                if error.status == HTTPStatus.BAD_REQUEST:
+                    found.append("a node has an earlier version, so deleted keys of caches may come back")
+        found += [
             f"bucket {escape(name)} is exact and remembers no deletes, so keys that were deleted after the "
             "backup come back"
             for name in buckets.listed()
-            if buckets.get(name).is_exact
+            if buckets.get(name).is_exact and not is_first
         ]
-        for remote in self.remotes:
-            try:
-                answer = remote.ask("POST", "/v1/restore", query=self.origin, headers=_BYTES, body=b"")
-                found += remote.parsed(answer)["warnings"]
-            except RemoteError as error:
-                if error.status == HTTPStatus.BAD_REQUEST:
-                    found.append("a node has an earlier version, so deleted keys of caches may come back")
-                elif 400 < error.status < 500:
-                    raise
         return list(dict.fromkeys(found))
 
     async def send(self, packets: Iterator[tuple[int, bytes]], shown: Any, *, is_exact: bool = False) -> None:

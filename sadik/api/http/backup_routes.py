@@ -95,7 +95,7 @@ async def _restore(restoring: RestoreService, target: Target, body: bytes) -> Ma
         raise InvalidRequest(f"{target.route.template} takes exact=1, or cluster_id and made_ms")
     made_ms = _number(given.get("made_ms", "0"), "made_ms")
     if given and not body:
-        return await restoring.check(given.get("cluster_id", ""), made_ms)
+        return await restoring.begin(given.get("cluster_id", ""), made_ms)
     return await restoring.merge(body, given.get("cluster_id", ""), made_ms)
 
 

@@ -351,10 +351,12 @@ class Restored(TypedDict):
         kept: Keys that an exact bucket keeps with another value.
         outdated: Keys that were left out, because the cluster has them or has deleted them.
         warnings: For a request without a body, the reasons why deleted keys may come back.
+        is_first: For such a request, whether the cluster has never had data of the backup's cluster.
     """
 
     keys: int
     hidden: int
+    is_first: NotRequired[bool]
     warnings: NotRequired[list[str]]
     outdated: NotRequired[int]
     kept: NotRequired[int]

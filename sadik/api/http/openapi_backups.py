@@ -56,7 +56,7 @@ def paths() -> Json:
                 "operationId": "restore",
                 "summary": "Merge version sets of a backup on all replicas of their keys",
                 "description": "The body is a packet as nodes send them to each other. It may be repeated. "
-                "With cluster_id and no body, the answer only warns of deleted keys that may come back.",
+                "A request with cluster_id and no body begins a restore, and gets its warnings.",
                 "parameters": [
                     {**parameter, "required": False}
                     for parameter in (

@@ -19,7 +19,7 @@ from typing import Any, Final
 from sadik.comms.peers import Peers
 from sadik.errors import InvalidRequest, ProtocolError, Unavailable
 from sadik.ids import NodeId
-from sadik.kernels import packets, replica, versions
+from sadik.kernels import digest, packets, replica, versions
 from sadik.members.copies import Copies
 from sadik.members.view import View
 from sadik.node.background import wait_all
@@ -34,6 +34,8 @@ from sadik.node.repair.pushes import push
 from sadik.storage.service import SyncService
 
 REASONS_KEPT: Final = 8
+_RESTORED: Final = b"restored:"
+"""In the system table, before the digest of the id of a cluster whose backup was restored here."""
 _AT_ONCE: Final = 8
 """The number of exact partitions that are restored concurrently."""
 _REFUSALS: Final = {
@@ -79,17 +81,29 @@ class RestoreService:
         self._proofs = proofs
         self._cluster_id = cluster_id
 
-    async def check(self, cluster_id: str, made_ms: int) -> dict[str, Any]:
-        """The result of ``merge`` for no records, with ``warnings`` of deletes that a restore may undo."""
-        warnings = []
-        if cluster_id != self._cluster_id:
-            warnings.append("the backup is of another cluster, so keys that were deleted since come back")
+    async def begin(self, cluster_id: str, made_ms: int) -> dict[str, Any]:
+        """Note that a restore begins. Raises ``StorageError``.
+
+        Returns:
+            The result of ``merge`` for no records, with ``warnings`` of deletes that the restore may undo.
+            It ``is_first`` if this cluster has never had data of that cluster, so it has deleted none.
+        """
+        warnings, engine = [], self._vnodes.engine
+        name = _RESTORED + digest.digest(cluster_id.encode(errors="replace")).hex().encode()
+        is_first = cluster_id != self._cluster_id and name not in dict(engine.system_items())
+        if is_first:
+            engine.system_put(name, b"1")
+        elif cluster_id != self._cluster_id:
+            warnings.append(
+                "the backup is of another cluster, so keys that were deleted since an earlier restore may "
+                "come back"
+            )
         elif lost := await self._proofs.unsure_since(made_ms):
             warnings.append(
                 f"all replicas of some keys have lost data since the backup ({', '.join(lost)}), so keys "
                 "that were deleted since may come back"
             )
-        return _document({}, hidden=0, refused=0, reasons=[]) | {"warnings": warnings}
+        return _document({}, hidden=0, refused=0, reasons=[]) | {"warnings": warnings, "is_first": is_first}
 
     async def merge(self, packet: bytes, cluster_id: str = "", made_ms: int = 0) -> dict[str, Any]:
         """Merge a packet of version sets (``packets``) where they belong.

@@ -17,12 +17,14 @@ def test_a_node_warns_of_another_cluster_and_of_losses_of_all_replicas():
         async with cluster(3, engine="log") as one:
             restoring = restoring_at(one, "n1")
             origin = one.node("n1").identity.cluster_id, one.lives["n1"].clock.wall_ms()
-            (warning,) = (await restoring.check("another", 0))["warnings"]
+            first = await restoring.begin("another", 0)
+            assert (first["is_first"], first["warnings"]) == (True, [])
+            (warning,) = (await restoring.begin("another", 0))["warnings"]
             assert "of another cluster" in warning
             for name in one.names:
-                assert (await restoring.check(*origin))["warnings"] == []
+                assert (await restoring.begin(*origin))["warnings"] == []
                 one.node(name).proofs.note_loss()
-            (warning,) = (await restoring.check(*origin))["warnings"]
+            (warning,) = (await restoring.begin(*origin))["warnings"]
             assert "have lost data since the backup (n1, n2, n3)" in warning
 
     run(story())
@@ -37,7 +39,9 @@ class Node:
     def ask(self, method, path, *, query, headers, body):
         if self._is_earlier:
             raise RemoteError({"detail": "this is no packet of version sets"}, 400)
-        return HttpReply(200, {}, json.dumps({"warnings": self._warnings}).encode())
+        return HttpReply(
+            200, {}, json.dumps({"warnings": self._warnings, "is_first": not self._warnings}).encode()
+        )
 
     def parsed(self, answer):
         return json.loads(answer.body)
@@ -48,7 +52,8 @@ def test_the_command_gathers_the_warnings_of_the_backup_and_of_all_nodes():
     assert RestoreRun([Node()], origin).warnings(buckets) == []
     assert "--all" in RestoreRun([Node()], None).warnings(buckets)[0]
     buckets.set_properties(b"locks", BucketProperties(consistent=True), 1)
+    assert RestoreRun([Node()], origin).warnings(buckets) == []
     run = RestoreRun([Node("lost"), Node("lost"), Node(is_earlier=True)], origin)
-    exact, lost, earlier = run.warnings(buckets)
+    lost, earlier, exact = run.warnings(buckets)
     assert (exact.startswith("bucket locks is exact"), lost) == (True, "lost")
     assert "earlier version" in earlier

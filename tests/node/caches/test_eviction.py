@@ -140,7 +140,7 @@ def test_a_restore_after_evictions_brings_back_no_deleted_or_replaced_key(nodes,
                     await one.stop(name)
                     await one.restart(name)
             restoring = restoring_at(one, "n1")
-            assert (await restoring.check(*origin))["warnings"] == []
+            assert (await restoring.begin(*origin))["warnings"] == []
             for _, packet in merged_of(backup).packets():
                 await restoring.merge(packet, *origin)
             assert await cache.read_everywhere(f"EXISTS h replaced {' '.join(keys)}") == {b":0\r\n"}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from unittest import mock
 
 import pytest
 
@@ -28,8 +29,10 @@ def test_a_driver_that_has_just_started_keeps_all_keys(seed, count, properties):
             before = await filled(nodes, seed)
             await nodes.kill("n1")
             await nodes.restart("n1")
-            assert not nodes.node("n1").coordinator.takes_calls
-            shown = await set_properties(nodes.caller("n1"), **properties)
+            driver = nodes.node("n1").coordinator
+            with mock.patch.object(driver, "forward_command", wraps=driver.forward_command) as in_resp:
+                shown = await set_properties(nodes.caller("n1"), **properties)
+            assert b"SADIK.DUMP" in [call.args[3][0] for call in in_resp.call_args_list]
             assert {name: shown.get(name, False) for name in properties} == properties
             assert await contents(nodes.caller("n2")) == before
 
