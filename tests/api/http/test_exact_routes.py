@@ -170,8 +170,8 @@ def test_export_waits_for_a_majority_after_the_listing():
             coordinator = one.node(owner).coordinator
             scan = coordinator.scan
 
-            async def scan_and_cut(*arguments):
-                page = await scan(*arguments)
+            async def scan_and_cut(*arguments, **options):
+                page = await scan(*arguments, **options)
                 one.cut(owner)
                 return page
 
