@@ -153,7 +153,7 @@ cdef uint64_t as_stamp(number, str name) except? 0:
 
 def apply(
     Batch batch not None, stored, actor, stamp_first, stamp_limit, int64_t now_ms, uint32_t value_bytes_max=0xFFFFFFFF,
-    bint asks=False,
+    bint asks=False, stamp_earliest=0,
 ):
     cdef Stored source = Stored()
     cdef Work work
@@ -163,6 +163,7 @@ def apply(
     work.actor = as_stamp(actor, "actor")
     work.stamp_first = as_stamp(stamp_first, "stamp_first")
     work.stamp_limit = as_stamp(stamp_limit, "stamp_limit")
+    work.stamp_earliest = as_stamp(stamp_earliest, "stamp_earliest")
     # This time and a time to live are both below 2**62, so their sum fits into an int64.
     if now_ms < 0 or now_ms >> 62:
         raise ValueError("now_ms must be Unix milliseconds")

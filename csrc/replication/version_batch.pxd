@@ -1,7 +1,7 @@
 # The loop of the data path: reads and writes on encoded sets, in arrival order, without Python.
 #
 # `check_work` checks each argument once, and computes the greatest size of the outputs. So `run` needs no further
-# checks or allocations.
+# checks or allocations. The file has over 600 lines, because all of its functions are inlined into that loop.
 
 cimport cython
 from libc.math cimport fabs
@@ -20,6 +20,7 @@ from version_set cimport (
     actor_of,
     ephemeral_of,
     expires_of,
+    kind_of,
     load16,
     load64,
     metadata_bytes,
@@ -65,6 +66,7 @@ cdef struct Slot:
     Py_ssize_t entries_max   # actors that the set of its address has at most, beside the batch's two names
     Py_ssize_t bytes_max     # the greatest length of the version set that later operations see
     bint counts              # this run's total stands in that set
+    bint is_replaced         # the next write of its address is a SET
 
 
 cdef struct Work:
@@ -92,6 +94,7 @@ cdef struct Work:
     uint64_t actor
     uint64_t stamp_first
     uint64_t stamp_limit
+    uint64_t stamp_earliest  # updates are backdated, but not below this stamp; 0 if they are not
     int64_t now_ms
     Py_ssize_t value_bytes_max
     Py_ssize_t appended
@@ -150,8 +153,9 @@ cdef inline const char* check_work(
             # The count a set claims, bounded by its length: it is checked in full when it is used.
             entries = min(entries, <Py_ssize_t>load16(work.stored + work.stored_offsets[i] + 2))
         slot.bytes_max = length
-        slot.counts = False
+        slot.counts = slot.is_replaced = False
         if before >= 0:
+            work.slots[before].is_replaced |= work.kinds[i] == SET_KIND
             entries = max(entries, work.slots[before].entries_max)
             slot.bytes_max = max(length, work.slots[before].bytes_max)
             slot.counts = work.slots[before].counts
@@ -220,6 +224,9 @@ cdef inline const char* check_work(
 cdef inline uint64_t stamp_for(Work* work, Py_ssize_t i, uint64_t known) noexcept nogil:
     """The stamp of write i on a set that knows `known`; 0 where the clock is too far behind it."""
     cdef uint64_t stamp
+    if work.kinds[i] == SET_KIND and not work.slots[i].is_replaced:
+        # The SETs that stay share the batch's last stamp, so a concurrent command wins or loses on all addresses.
+        i = work.count - 1
     if known == UINT64_MAX or work.stamp_first > UINT64_MAX - <uint64_t>i:
         return 0
     stamp = max(work.stamp_first + <uint64_t>i, known + 1)
@@ -229,6 +236,15 @@ cdef inline uint64_t stamp_for(Work* work, Py_ssize_t i, uint64_t known) noexcep
         # A fast clock has written this key, or flushed its bucket. The key's stamps go on from there in steps of one.
         stamp = known + 1
     return stamp
+
+
+cdef inline uint64_t backdated(const Work* work, const Set* source, const View* view, uint64_t floor) noexcept nogil:
+    """The least stamp for an update of a key. An expiry counts only if it has ended a counter or collection."""
+    cdef Py_ssize_t at
+    for at in range(source.value_count):
+        if kind_of(source.heads + at * HEAD_BYTES):
+            floor = view.bottom
+    return max(max(greatest_stamp(source.entries, source.entry_count), floor) + 1, work.stamp_earliest)
 
 
 cdef inline int replace_one(Work* work, Py_ssize_t i, Set* source, const View* view) noexcept nogil:
@@ -259,6 +275,8 @@ cdef inline int replace_one(Work* work, Py_ssize_t i, Set* source, const View* v
     stamp = stamp_for(work, i, max(greatest_stamp(source.entries, source.entry_count), floor))
     if stamp == 0:
         return CLOCK_STATUS
+    if work.stamp_earliest and work.kinds[i] & UPDATE_BIT:
+        stamp = min(stamp, backdated(work, source, view, work.floors[i]))
     cursor = 0
     entry_count = source.entry_count + (seen_by(source.entries, source.entry_count, &cursor, actor) == 0)
     if HEADER_BYTES + entry_count * ENTRY_BYTES + HEAD_BYTES + length > work.slots[i].bytes_max:

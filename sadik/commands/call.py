@@ -161,7 +161,10 @@ def run_command(
 
 def _run_part(call: Call, own: Job) -> Reply:
     command, transaction = own.command, call.transaction
-    transaction.is_blind = own.is_blind
+    # Behind a read, a SET of a script or transaction is an update, and must ask for the value that it replaces.
+    transaction.has_read = transaction.is_dependent
+    transaction.is_blind = own.is_blind and not transaction.has_read
+    transaction.is_dependent = not (transaction.is_blind or command.is_script or own.inner is not None)
     if command.first_key and own.inner is None:
         call.record = transaction.key(own.keys[0])
         if len(own.keys) > 1:

@@ -154,6 +154,7 @@ def run_as_one_step(call: Call) -> Reply:
     job, transaction, server = call.job, call.transaction, call.server
     if job.watched and not watching.are_unchanged(call, job.watched):
         return NO_ARRAY
+    transaction.is_dependent = bool(job.watched)
     replies: list[Reply] = []
     left = server.limits.output_bytes_max
     used_first, log_first = len(transaction.used), len(transaction.log)

@@ -154,6 +154,7 @@ class Node:
                 config.limits.value_bytes_max,
             ),
             horizon=_HORIZON_ALONE,
+            underway_ms=config.limits.request_timeout_ms + offset_max_ms,
             clock_offset_max_ms=offset_max_ms,
             value_bytes_max=config.limits.value_bytes_max,
             collections_bytes_max=config.limits.collections_bytes_max,
@@ -379,7 +380,8 @@ class Node:
             has_cleared=self.collector.has_cleared,
             sync=self._sync_all,
         )
-        self.proof_leader = ProofLeader(self.members, self.proofs, self.config.limits.clock_offset_max_ms)
+        margin_ms = self.config.limits.clock_offset_max_ms + self.vnodes.backdating.reach_ms
+        self.proof_leader = ProofLeader(self.members, self.proofs, margin_ms)
         self.moves.on_loss = self.proofs.note_loss
         self.exchange.end_doubt = partial(end_doubt, self.vnodes, record, self.proofs, Pace(self.admission))
         self.coordinator.forgotten = lambda: record.forgotten.stamp

@@ -141,7 +141,8 @@ def test_a_batch_equals_one_operation_after_another(
             assert values[i] == (b"" if value is None else value.payload)
         elif known is not None and payload is not None and not refused[key]:
             newest = max(versions.stamp_max(known), floors[key])
-            stamp = max(stamp_first + i, newest + 1)
+            is_replaced = any(one["key"] == key and one["payload"] is not None for one in operations[i + 1 :])
+            stamp = max(stamp_first + (i if is_replaced else len(operations) - 1), newest + 1)
             ahead = newest > stamp_limit and stamp < 2**64
             if ahead:
                 stamp = newest + 1

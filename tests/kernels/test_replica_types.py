@@ -36,7 +36,12 @@ def number(amount: int) -> bytes:
 
 
 def applied(
-    columns: Any, twin: Any, operations: list[tuple[int, int, bytes]], held: list[bytes], asks: bool = False
+    columns: Any,
+    twin: Any,
+    operations: list[tuple[int, int, bytes]],
+    held: list[bytes],
+    asks: bool = False,
+    earliest: int = 0,
 ) -> Any:
     """A batch of (name's number, kind, payload) after ``apply`` on these sets by name."""
     batch = columns.Batch()
@@ -55,7 +60,7 @@ def applied(
         b"".join(data),
         struct.pack(f"={len(offsets)}q", *offsets),
     )
-    twin.apply(batch, stored, 9, stamp(4), stamp(60_000), NOW, asks=asks)
+    twin.apply(batch, stored, 9, stamp(4), stamp(60_000), NOW, asks=asks, stamp_earliest=earliest)
     return batch
 
 
@@ -79,11 +84,11 @@ FIRST_ELEMENT = [(0, LOOK_AT_KEY, b""), (0, MAKE, b"\2"), (2, LOOK, b""), (2, SE
 commands = st.lists(st.one_of(st.tuples(operation()), st.just(FIRST_ELEMENT)), max_size=12)
 
 
-@given(commands, held, st.booleans())
-def test_twins_do_the_same(parts, stored, asks):
+@given(commands, held, st.booleans(), st.sampled_from([0, 1, stamp(-1), stamp(9)]))
+def test_twins_do_the_same(parts, stored, asks, earliest):
     operations = [one for part in parts for one in part]
     pair = [(native_batch, native), (reference_batch, reference)]
-    one, other = (applied(columns, twin, operations, stored, asks) for columns, twin in pair)
+    one, other = (applied(columns, twin, operations, stored, asks, earliest) for columns, twin in pair)
     assert {name: bytes(getattr(one, name)) for name in COLUMNS} == {
         name: bytes(getattr(other, name)) for name in COLUMNS
     }
@@ -99,6 +104,12 @@ def test_increments_of_a_batch_follow_each_other() -> None:
     assert bytes(batch.status) == bytes(6)
     assert bytes(batch.values) == b"51015"
     assert len(versions.decode(batch.set(4))[1]) == 1
+
+
+def test_an_update_is_dated_right_above_what_it_knows() -> None:
+    operations = [(0, CLAIM, b"a"), (0, APPEND, b"b"), (0, SET, b"c")]
+    batch = applied(native_batch, native, operations, [b""] * 4, earliest=stamp(-1))
+    assert [versions.stamp_max(batch.set(i)) for i in range(3)] == [stamp(-1), stamp(-1) + 1, stamp(4) + 2]
 
 
 def test_the_first_element_makes_the_collection() -> None:

@@ -150,6 +150,8 @@ def hsetex(call: Call) -> Reply:
     places, condition, when = parse_options(call.arguments, call.now_ms, has_values=True)
     _check_names(call, places)
     check_value_bytes(call.server, max(map(len, call.arguments[places.start + 1 : places.stop : 2])))
+    if not condition and when is not None:
+        call.transaction.overwrite()
     return _set_if(places, places if condition else range(0), condition == b"FXX", when, call)
 
 

@@ -13,6 +13,7 @@ from sadik.node.data.records cimport Record
 cpdef check_kind(Record record, int kind)
 cpdef _open(Call call)
 @cython.locals(field=Record, at=Py_ssize_t, added=Py_ssize_t, words=list)
+cdef _set_fields(Call call)
 cpdef hset(Call call)
 cpdef hmset(Call call)
 cpdef hsetnx(Call call)

@@ -46,6 +46,11 @@ def _open(call: Call) -> None:
 
 def hset(call: Call) -> Reply:
     """HSET key field value [field value ...]: the number of new fields."""
+    call.transaction.overwrite()
+    return _set_fields(call)
+
+
+def _set_fields(call: Call) -> int:
     words = call.arguments
     for at in range(3, len(words), 2):
         check_value_bytes(call.server, len(words[at]))
@@ -66,7 +71,7 @@ def hmset(call: Call) -> Reply:
 def hsetnx(call: Call) -> Reply:
     """HSETNX key field value: 1 if there was no such field (advisory)."""
     check_kind(call.record, typed.HASH)
-    return 0 if call.elements[0].exists else hset(call)
+    return 0 if call.elements[0].exists else _set_fields(call)
 
 
 def _values(call: Call) -> list[bytes | None]:

@@ -127,6 +127,8 @@ def fill(call: Call) -> Reply:
     found, record = decoded(call.arguments[2], Dump), call.record
     if len(call.arguments) > 3 and record.exists:
         return None
+    if len(call.arguments) == 3:
+        call.transaction.overwrite()
     if found.kind and 0 <= found.expires_at_ms <= call.now_ms:
         # The key has expired on its way. Its earlier pages have the same expiry.
         if not found.cursor and record.exists:

@@ -37,6 +37,7 @@ TYPE_NAMES: Final = ("string", "set", "hash", "zset", "list", "stream")
 
 def delete(call: Call) -> Reply:
     """DEL and UNLINK key [key ...]: the number of keys that had a value, even beside a newer delete."""
+    call.transaction.overwrite()
     deleted = 0
     for record in call.records:
         if record.exists if record.kind else record.siblings():

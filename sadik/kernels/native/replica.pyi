@@ -53,13 +53,15 @@ def apply(
     now_ms: int,
     value_bytes_max: int = 0xFFFFFFFF,
     asks: bool = False,
+    stamp_earliest: int = 0,
 ) -> int:
     """Run a batch's reads and writes on version sets in arrival order: the one loop of the data path.
 
     A read finds the newest live value as ``versions.newest`` does; a SET is ``event(current, None, ...)`` of
     a string, a DELETE of a tombstone. An operation sees the set that the latest write before it on its
     address has made, else what is stored. The stamp of a write is the least that is >= stamp_first + i and
-    greater than all it knows and its floor. It is minted under ``versions.ephemeral(actor)`` where all that
+    greater than all it knows and its floor. A SET takes the last operation's i, unless the next write of its
+    address is a SET, too. A write is minted under ``versions.ephemeral(actor)`` where all that
     it replaces expires no later than it does, as a tombstone then does, too. Behind an operation
     that was refused (LIMIT before CLOCK) or is AGAIN, those on its key and on the elements of that are AGAIN.
     Operations with another place than HERE are left alone.
@@ -79,6 +81,8 @@ def apply(
         asks: Other replicas may know more. A KEY that finds nothing and has a MAKE behind it then gets the
             place ASKING. So do the later operations on its key, and on a few other keys, unless they are
             AGAIN.
+        stamp_earliest: If it is not 0, a CLAIM or APPEND is backdated. It gets the least stamp from this one
+            on that is above all it knows, its floor, and the expiry of a counter or collection.
     Returns:
         The greatest stamp minted, 0 when none was: the clock must not fall behind it.
     Raises:

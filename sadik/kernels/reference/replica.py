@@ -155,10 +155,12 @@ def apply(
     now_ms: int,
     value_bytes_max: int = 0xFFFFFFFF,
     asks: bool = False,
+    stamp_earliest: int = 0,
 ) -> int:
     held = _open(batch, stored)
     for number, name in ((actor, "actor"), (stamp_first, "stamp_first"), (stamp_limit, "stamp_limit")):
         _check_uint64(number, name)
+    _check_uint64(stamp_earliest, "stamp_earliest")
     if not 0 <= now_ms < _TIME_LIMIT:
         raise ValueError("now_ms must be Unix milliseconds")
     payloads = _payloads(batch, len(held))
@@ -174,6 +176,7 @@ def apply(
     # Two digest bytes of each key with an operation that runs again. Its later operations do so, too.
     blocked: set[bytes] = set()
     asking: set[int] = set()
+    replaced = {item(batch.previous, "i", i) for i in range(len(held)) if batch.kinds[i] == SET}
     for i, payload in enumerate(payloads):
         before = item(batch.previous, "i", i)
         maker = makers[before] if before >= 0 else -1
@@ -189,7 +192,8 @@ def apply(
         if batch.places[i] != HERE:
             continue
         status, view = columns.AGAIN, None
-        clock = _Clock(actor, stamp_first, stamp_limit, now_ms)
+        place_of_stamp = len(held) - 1 if batch.kinds[i] == SET and i not in replaced else i
+        clock = _Clock(actor, stamp_first + place_of_stamp, stamp_limit, stamp_earliest, now_ms)
         if current is not None and place not in blocked:
             status, view = _see(batch, i, current, key, clock)
         exists = view is not None and (view.value is not None or view.total is not None)
@@ -262,14 +266,15 @@ class _Key(NamedTuple):
 
 class _Clock(NamedTuple):
     actor: int
-    stamp_first: int
+    stamp_reserved: int
     stamp_limit: int
+    stamp_earliest: int
     now_ms: int
 
-    def stamp(self, i: int, known: int) -> int:
-        """The stamp of write ``i`` on a set that knows ``known``; 0 where the clock is too far behind it."""
-        stamp = max(self.stamp_first + i, known + 1)
-        if stamp >= 2**64 or self.stamp_first + i >= 2**64:
+    def stamp(self, known: int) -> int:
+        """The stamp of a write on a set that knows ``known``; 0 where the clock is too far behind it."""
+        stamp = max(self.stamp_reserved, known + 1)
+        if stamp >= 2**64:
             return 0
         if stamp > self.stamp_limit:
             # A clock that was ahead has written this key: it goes on from there.
@@ -277,16 +282,16 @@ class _Clock(NamedTuple):
         return stamp
 
 
-def _is_stamped_after(i: int, current: bytes, view: View, clock: _Clock, expires_at_ms: int) -> bool:
-    """Whether the stamp of write ``i`` would lie after an expiry, which would then not end the write."""
-    return 0 <= expires_at_ms <= clock.stamp(i, max(stamp_max(current), view.bottom)) >> 16
+def _is_stamped_after(current: bytes, view: View, clock: _Clock, expires_at_ms: int) -> bool:
+    """Whether the stamp of a write would lie after an expiry, which would then not end the write."""
+    return 0 <= expires_at_ms <= clock.stamp(max(stamp_max(current), view.bottom)) >> 16
 
 
-def _meets_expiry(i: int, current: bytes, view: View, clock: _Clock) -> bool:
+def _meets_expiry(current: bytes, view: View, clock: _Clock) -> bool:
     """Whether an increment would begin a counter anew. Its handler first asks the other replicas."""
     if view.expires_at_ms < 0:
         return view.value is None and view.total is None and next_expiry(current, -1) >= 0
-    return _is_stamped_after(i, current, view, clock, view.expires_at_ms)
+    return _is_stamped_after(current, view, clock, view.expires_at_ms)
 
 
 def _see(batch: Batch, i: int, current: bytes, key: _Key, clock: _Clock) -> tuple[int, View | None]:
@@ -301,7 +306,7 @@ def _see(batch: Batch, i: int, current: bytes, key: _Key, clock: _Clock) -> tupl
         if not is_typed(current) and batch.kinds[i] in (GET, SET, LOOK, DELETE):
             view = view._replace(bottom=floor)
         may_meet = batch.kinds[i] == ADD and (view.expires_at_ms >= 0 or is_typed(current))
-        if may_meet and _meets_expiry(i, current, view, clock):
+        if may_meet and _meets_expiry(current, view, clock):
             return columns.AGAIN, None
         return (columns.AGAIN if view.kind and batch.kinds[i] not in (KEY, MAKE) else columns.OK), view
     if (
@@ -320,9 +325,9 @@ def _see(batch: Batch, i: int, current: bytes, key: _Key, clock: _Clock) -> tupl
         return columns.AGAIN, None
     view = view_of(current, max(floor, key.view.bottom), now_ms, element=True)
     adds = batch.kinds[i] in (SET, ADD, SCORE)
-    if adds and _is_stamped_after(i, current, view, clock, key.view.expires_at_ms):
+    if adds and _is_stamped_after(current, view, clock, key.view.expires_at_ms):
         return columns.AGAIN, None
-    if batch.kinds[i] == ADD and _meets_expiry(i, current, view, clock):
+    if batch.kinds[i] == ADD and _meets_expiry(current, view, clock):
         return columns.AGAIN, None
     is_sum = view.total is not None or batch.kinds[i] == ADD
     return (columns.AGAIN if kind == SORTED and is_sum and batch.kinds[i] != SCORE else columns.OK), view
@@ -355,7 +360,7 @@ def _add(
     (amount,) = numbers(payload, "q")
     if not -(2**63) <= int(text) + amount < 2**63:
         return columns.AGAIN, b""
-    stamp = clock.stamp(i, max(stamp_max(current), view.bottom))
+    stamp = clock.stamp(max(stamp_max(current), view.bottom))
     if not stamp:
         return columns.CLOCK, b""
     return columns.OK, increment(current, view.bottom, clock.actor, stamp, amount * UNIT)
@@ -371,7 +376,7 @@ def _score(
     (score,), total = struct.unpack("<d", base), view.total or 0
     if not (abs(total) < 2**50 * UNIT and abs(score) < 2**51):
         return columns.AGAIN, b""
-    stamp = clock.stamp(i, max(stamp_max(current), view.bottom))
+    stamp = clock.stamp(max(stamp_max(current), view.bottom))
     if not stamp:
         return columns.CLOCK, b""
     batch.answer(i, columns.OK, score_text(score + (total + units) / UNIT))
@@ -393,9 +398,13 @@ def _replace(
     writer = ephemeral(clock.actor) if 0 <= gone_at_ms <= expires_at_ms and not makes else clock.actor
     if len({writer, *(known for known, _ in context(current))}) > ENTRIES_MAX:
         return columns.LIMIT, b""
-    stamp = clock.stamp(i, max(stamp_max(current), view.bottom))
+    stamp = clock.stamp(max(stamp_max(current), view.bottom))
     if not stamp:
         return columns.CLOCK, b""
+    if clock.stamp_earliest and batch.kinds[i] & UPDATES:
+        has_kinds = any(value.kind for value in decode(current)[1])
+        floor = view.bottom if has_kinds else item(batch.floors, "Q", i)
+        stamp = min(stamp, max(stamp_max(current) + 1, floor + 1, clock.stamp_earliest))
     flags = 0
     if deletes:
         flags, payload, batch.flags[i] = TOMBSTONE, b"", FLAG_DEAD

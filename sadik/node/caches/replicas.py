@@ -82,6 +82,7 @@ class EvictionProtocol:
         self._stamps |= {
             k: int.from_bytes(v[:8]) for k, v in self._engine.system_items() if k in self._stamps
         }
+        coordinator.vnodes.backdating.evicted = self._stamps[_SETTLED]
         self._from_disk = [bucket for bucket in self._buckets.caches.values() if self.bytes_of(bucket)]
         peers.serve(Kind.EVICT, self._serve)
         peers.on_batch(Kind.CACHE, self._on_notices)
@@ -303,4 +304,5 @@ class EvictionProtocol:
             return 0
         ticket = self._engine.system_put(name, stamp.to_bytes(8))
         self._stamps[name] = stamp
+        self._coordinator.vnodes.backdating.evicted = self._stamps[_SETTLED]
         return ticket

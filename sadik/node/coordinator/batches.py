@@ -317,7 +317,10 @@ class Batches:
         if flight.stored is None or _HERE not in flight.batch.places:
             return 0
         try:
-            ticket = self._vnodes.apply(flight.batch, flight.stored, self._has_others and source != _ASKED)
+            has_asked = self._has_others and source == _ASKED
+            ticket = self._vnodes.apply(
+                flight.batch, flight.stored, self._has_others and not has_asked, has_asked
+            )
         except StorageError as error:
             self._fail_writes(flight, source, error)
             ticket = 0

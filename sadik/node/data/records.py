@@ -77,6 +77,16 @@ class RecordOwner(DotSource):
         """Return True if the key ``record`` has elements of this kind, which its own kind hides."""
         return False
 
+    def stamp_of_write(self, record: Record, known: int, fresh: int, deletes: bool, may_repeat: bool) -> int:
+        """The stamp that ranks a new value or tombstone among concurrent writes.
+
+        Args:
+            known: The greatest stamp that the write must replace.
+            fresh: A new stamp of the clock, which is the greatest possible result.
+            may_repeat: The result may be ``known``, because that is the stamp of a change that is not stored.
+        """
+        return fresh
+
     def before_change(self, record: Record, ends_key: bool) -> None:
         """Called before a record changes. ``ends_key`` says that the change ends the key's elements."""
 
@@ -501,15 +511,24 @@ class Record:
             covers = None
         # Above the floor too: after a restart the wall clock may read less than at the last FLUSHDB, and what
         # is written below it would be hidden at once.
-        stored = max(versions.stamp_max(current), self.floor) if current else self.floor
+        floor = self.floor
         if self.owner is not None:
             self.owner._look()
-            stored = max(stored, self.owner.bottom)
-        stamp = self._stamp_above(stored, max([seen for _, seen in covers]) if covers else 0)
-        if is_backdated:
-            stamp = max(stored + 1, stamp - min(stamp, _HOUR))
+            floor = max(floor, self.owner.bottom)
+        stored = max(versions.stamp_max(current), floor) if current else floor
+        covered = max([seen for _, seen in covers]) if covers else 0
+        stamp = self._stamp_above(stored, covered)
         actor = self.dot_source.actor
         gone_at_ms = self._all_gone_at(current, covers)
+        if is_backdated:
+            stamp = max(stored + 1, stamp - min(stamp, _HOUR))
+        elif self.journal is not None:
+            may_repeat = self.changed and covers is None and stored > floor
+            stamp = self.journal.stamp_of_write(
+                self, max(stored, covered), stamp, flags == _TOMBSTONE, may_repeat
+            )
+            if stamp == stored:
+                current = _before(current, stamp)
         if flags & _TOMBSTONE and gone_at_ms > 0:
             # There is nothing to hide once all has expired.
             expires_at_ms = gone_at_ms
@@ -575,6 +594,11 @@ def require_values(record: Record) -> None:
     """Raise ``WrongType`` for a collection. Unlike SET, a write with a context must not replace one."""
     if record.readable and record.kind and record.exists:
         raise WrongType
+
+
+def _before(stored: bytes, stamp: int) -> bytes:
+    """A version set without its values, in which a write can take the greatest stamp again."""
+    return versions.encode([(actor, min(seen, stamp - 1)) for actor, seen in versions.context(stored)], [])
 
 
 def _newest_entries(entries: versions.Entries, values: Sequence[versions.Value]) -> list[tuple[int, int]]:

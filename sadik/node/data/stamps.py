@@ -1,4 +1,7 @@
-"""An upper bound of the stamps that a node has minted, kept over restarts.
+"""The bounds of a node's stamps: how far back an update may be dated, and the greatest stamp of all runs.
+
+An update is *backdated*: its stamp lies right above all that it has read. So a concurrent SET or HSET that
+it has missed is newer, and stays.
 
 FLUSHDB hides values whose stamps are not above its own. If the wall clock went back between two runs, its
 stamp may lie below stored ones, and it would answer OK and hide nothing. So it mints above this bound, or
@@ -8,11 +11,40 @@ needs it: in the same log, in the same order.
 
 from __future__ import annotations
 
-from sadik.causality.clock import HybridClock
-from sadik.ids import STAMP_LOGIC_BITS
+from typing import Final
+
+from sadik.causality.clock import STAMP_MAX, HybridClock
+from sadik.ids import STAMP_LOGIC_BITS, stamp_at, stamp_ms
 from sadik.storage.engine import Engine
 
+GAP: Final = 256
+"""The stamps that stay free below each batch of writes, for the backdated updates of other nodes."""
 _NAME = b"stamp-bound"
+
+
+class Backdating:
+    """Says how far back an update may be dated.
+
+    An update must stay above each write that some replicas have forgotten, because another replica may still
+    have it. So nodes forget only what is older than ``earliest``.
+
+    Attributes:
+        reach_ms: The age of the oldest write that may still be under way.
+        evicted: The tombstones of evicted keys may be forgotten up to this stamp.
+    """
+
+    def __init__(self, reach_ms: int) -> None:
+        self.reach_ms = reach_ms
+        self.evicted = 0
+
+    def earliest(self, now_ms: int, horizon: int, is_cache: bool) -> int:
+        """The least stamp of an update that runs now."""
+        forgotten = max(horizon, self.evicted) if is_cache else horizon
+        return max(stamp_at(max(0, now_ms - self.reach_ms)), min(forgotten + 1, STAMP_MAX))
+
+    def kept_until_ms(self, stamp: int) -> int:
+        """The time from which no update can get a stamp below this one. An update may itself be under way."""
+        return stamp_ms(stamp) + 2 * self.reach_ms
 
 
 class StampBound:

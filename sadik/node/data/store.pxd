@@ -14,7 +14,7 @@ cdef class BatchSpan:
 
 
 cdef class Store(RecordOwner):
-    cdef public object engine, bound, buckets, hybrid, trees, deadlines, memory, changes
+    cdef public object engine, backdating, bound, buckets, hybrid, trees, deadlines, memory, changes
     cdef public CollectionCache collection_cache
     cdef public object applied_at, ticket_last, refusal, _entropy, _losses_known, _value_bytes_max
     cdef public Py_ssize_t read_bytes_max
@@ -32,7 +32,7 @@ cdef class Store(RecordOwner):
     cpdef batch_of(self, records)
     @cython.locals(record=Record, stamp_last=uint64_t)
     cpdef store(self, Batch batch, records)
-    cpdef apply(self, Batch batch, stored, bint asks=*)
+    cpdef apply(self, Batch batch, stored, bint asks=*, bint has_asked=*)
     cpdef merge(self, Batch batch)
     @cython.locals(done=Py_ssize_t, span=BatchSpan)
     cpdef _merge(self, Batch batch)

@@ -21,7 +21,7 @@ from sadik.kernels.buffers import Buffer
 from sadik.node.buckets.registry import Bucket, BucketRegistry
 from sadik.node.changes.feed import ChangeFeed
 from sadik.node.data.records import Record, RecordOwner, draw_actor
-from sadik.node.data.stamps import StampBound
+from sadik.node.data.stamps import GAP, Backdating, StampBound
 from sadik.node.elements.collection_cache import CollectionCache
 from sadik.node.memory import MemoryLimit, growing
 from sadik.node.repair.trees import Trees
@@ -50,6 +50,7 @@ class Store(RecordOwner):
 
     Attributes:
         actor: The actor id of this run. A new one is drawn whenever stored sets were given up or lost.
+        backdating: Says how far back an update may be dated.
         bound: Lies above every stamp on this disk, those of earlier runs too.
         applied_at: The wall clock at the latest ``apply``, as a stamp.
         ticket_last: Ticket of the latest write.
@@ -73,6 +74,7 @@ class Store(RecordOwner):
     ) -> None:
         self.engine = engine
         self.bound = StampBound(engine, hybrid, clock_offset_max_ms)
+        self.backdating = Backdating(0)
         self.buckets = buckets
         self.hybrid = hybrid
         self.applied_at = 0
@@ -259,20 +261,28 @@ class Store(RecordOwner):
             record.changed = False
         return ticket
 
-    def apply(self, batch: columns.Batch, stored: ReadBatch, asks: bool = False) -> int:
+    def apply(
+        self, batch: columns.Batch, stored: ReadBatch, asks: bool = False, has_asked: bool = False
+    ) -> int:
         """Run the reads and writes of a batch in order, on the sets that were read for it.
 
         Args:
             asks: Operations that would make a collection are not done, and get the place ASKING.
+            has_asked: Other replicas were asked for the keys, so updates are backdated.
         Returns:
             The ticket of the write; 0 if nothing was stored.
         Raises:
             StorageError: Nothing was stored.
         """
-        stamp_first, stamp_limit, now_ms = self.hybrid.begin(batch.count)
+        gap = GAP if batch.writes and (asks or has_asked) else 0
+        stamp_first, stamp_limit, now_ms = self.hybrid.begin(gap + batch.count)
         self.applied_at = now_ms << STAMP_LOGIC_BITS
+        stamp_first, earliest = stamp_first + gap, 0
+        if has_asked:
+            is_cache = True in [span.bucket.properties.evict for span in batch.spans]
+            earliest = self.backdating.earliest(now_ms, self.horizon, is_cache)
         stamp_last = replica.apply(
-            batch, stored, self.actor, stamp_first, stamp_limit, now_ms, self._value_bytes_max, asks
+            batch, stored, self.actor, stamp_first, stamp_limit, now_ms, self._value_bytes_max, asks, earliest
         )
         if not stamp_last:
             return 0

@@ -10,7 +10,7 @@ from sadik.node.data.records cimport RecordOwner, Record
 from sadik.node.data.store cimport Store
 
 
-cdef int _LIST
+cdef int _HASH, _LIST
 cdef Py_ssize_t _NAME_BYTES_MAX, _SIBLINGS_MAX
 cdef frozenset _NO_LOANS
 
@@ -18,12 +18,12 @@ cdef frozenset _NO_LOANS
 cdef class Transaction(RecordOwner):
     cdef public object vnodes, bucket, now_ms, default_expiry_ms, on_key, on_progress, loaded
     cdef public RemoteCopies copies
-    cdef public bint asks, is_blind, is_fragile, has_loans, is_guessed, is_one_group
+    cdef public bint asks, is_blind, has_read, is_dependent, is_fragile, has_loans, is_guessed, is_one_group
     cdef public list unasked, used, log
     cdef public dict uncompared
     cdef public Py_ssize_t size, read_bytes_max, blanks, draws, hits, misses
     cdef object _first_actor, _loans, _prepare, _get, _floor, _ticket, _name, _rule, _hasher
-    cdef uint64_t _stamp, _stamp_limit
+    cdef uint64_t _stamp, _stamp_limit, _step_stamp, _earliest
     cdef Store _store
     cdef readonly CollectionCache index
     cdef Py_ssize_t _set_bytes_max, _siblings_max, _step
@@ -56,6 +56,10 @@ cdef class Transaction(RecordOwner):
     @cython.locals(cached=CacheEntry)
     cdef CollectionIndex _own_collection(self, Record owner, int kind, uint64_t floor, CollectionIndex copy)
     cpdef uint64_t stamp_above(self, uint64_t stamp) except? 0
+    cpdef overwrite(self)
+    @cython.locals(elements=UsedElements)
+    cpdef uint64_t stamp_of_write(self, Record record, uint64_t known, uint64_t fresh, bint deletes, bint may_repeat) except? 0
+    cdef uint64_t _backdated(self, uint64_t known, uint64_t fresh) except? 0
     cdef _loans_of(self, Record owner)
     @cython.locals(cached=CacheEntry)
     cdef bint _is_unchanged(self, Record owner, UsedElements elements) except -1

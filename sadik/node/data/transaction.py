@@ -27,6 +27,7 @@ from sadik.node.data import amounts
 from sadik.node.data.items import HashedKey
 from sadik.node.data.records import Record, RecordOwner
 from sadik.node.data.remote_copies import CollectionRef, RemoteCopies, Unloaded, Unread
+from sadik.node.data.stamps import GAP
 from sadik.node.data.vnode import Vnodes
 from sadik.node.elements.loans import Loans
 from sadik.node.elements.used import UsedElements
@@ -39,6 +40,7 @@ _COMPARED_MAX: Final = 1024
 """A larger collection is not compared before its delete, because the other replicas would have to load it."""
 _SMALL_BYTES: Final = 256
 _SIBLINGS_MAX: Final = versions.SIBLINGS_MAX
+_HASH: Final = typed.HASH
 _LIST: Final = typed.LIST
 _NAME_BYTES_MAX: Final = NAME_BYTES_MAX
 _LONG_NAME: Final = (
@@ -65,6 +67,8 @@ class Transaction(RecordOwner):
         log: The record of each change, in their order.
         size: The bytes that commands have read and written.
         is_blind: The present command does not depend on what it reads.
+        has_read: An earlier command of the present step has read, or the step has watched keys.
+        is_dependent: The present command's writes may depend on what the step has read.
         is_fragile: Any write to this node's data makes the run invalid.
         blanks: How often a record or collection was unconfirmed, and this node had nothing of it.
         on_key: Called with each key before its use. It may raise to refuse the key.
@@ -102,6 +106,7 @@ class Transaction(RecordOwner):
         self._earlier: list[bytes | None] = []
         self.size = self.blanks = self.draws = self.hits = self.misses = 0
         self.is_blind = self.is_fragile = self.has_loans = self.is_guessed = self.is_one_group = False
+        self.has_read = self.is_dependent = False
         self.on_progress: Callable[[], None] | None = None
         self.on_key: Callable[[bytes], None] | None = None
         self.loaded: dict[bytes, kernel.CollectionIndex] | None = None
@@ -125,7 +130,7 @@ class Transaction(RecordOwner):
         self._store.check_losses()
         RecordOwner.__init__(self, self._store.actor, self._store.horizon)
         self._first_actor, self._ticket = self.actor, self._store.ticket_last
-        self._stamp = self._stamp_limit = 0
+        self._stamp = self._stamp_limit = self._step_stamp = self._earliest = 0
         self._name, self._rule, self._hasher = bucket.name, bucket.rule, bucket.hasher
         self._is_stored = bucket.stored
         # The changes to the node's own collections.
@@ -230,8 +235,52 @@ class Transaction(RecordOwner):
         else:
             hybrid = self._store.hybrid
             hybrid.advance(self._stamp)
+            if self.asks and not self._stamp:
+                hybrid.reserve(GAP)
             self._stamp, self._stamp_limit = hybrid.mint(stamp), hybrid.limit()
         return self._stamp
+
+    def overwrite(self) -> None:
+        """Note that the present command writes the same whatever it reads, as HSET does."""
+        self.is_dependent = self.has_read
+
+    def stamp_of_write(self, record: Record, known: int, fresh: int, deletes: bool, may_repeat: bool) -> int:
+        """Backdate a write that depends on a read, and give the other writes of a step one stamp.
+
+        So a SET or HSET wins over an update that has missed it, and of two concurrent steps one wins as a
+        whole. A write that ends elements keeps its new stamp, because it must be above all of them.
+        """
+        if not (self.asks and record.readable):
+            return fresh
+        if record.owner is None:
+            elements = record.collection
+            if _kind_of(record) or (elements is not None and elements.records):
+                return fresh
+            if self.is_dependent and record.is_current and not record.is_foreign:
+                if deletes and self.vnodes.may_have_elements(self.bucket, record.name):
+                    return fresh
+                if record.bottom > known and _has_kinds(record.stored):
+                    # A counter or collection has expired.
+                    known = record.bottom
+                return self._backdated(known, fresh)
+        elif deletes or record.element_kind >= _LIST:
+            return fresh
+        elif self.is_dependent and record.element_kind == _HASH and not record.is_foreign:
+            elements = record.owner.collection
+            if record.is_current or elements.is_compared:
+                return self._backdated(known, fresh)
+        if self._step_stamp < known or (self._step_stamp == known and not may_repeat):
+            if fresh > self._stamp_limit:
+                # A key that is ahead of the clock must not pull other keys along.
+                return fresh
+            self._step_stamp = fresh
+        return self._step_stamp
+
+    def _backdated(self, known: int, fresh: int) -> int:
+        if not self._earliest:
+            is_cache = bool(self.bucket.properties.evict)
+            self._earliest = self._store.backdating.earliest(self.now_ms, self.horizon, is_cache)
+        return min(fresh, max(known + 1, self._earliest))
 
     def before_change(self, record: Record, ends_key: bool) -> None:
         """Remember how to undo a change (``RecordOwner``)."""
@@ -474,7 +523,8 @@ class Transaction(RecordOwner):
     def begin_step(self) -> int:
         """Begin a step, and return the mark for ``undo``."""
         self._step += 1
-        self.draws = 0
+        self.draws = self._step_stamp = 0
+        self.has_read = self.is_dependent = False
         return len(self.log)
 
     def check_changes(self, mark: int) -> None:
@@ -613,6 +663,11 @@ class Transaction(RecordOwner):
             record.journal = record.collection = None
         self._keys, self._elements, self._records, self._lending = {}, {}, [], {}
         self.unasked, self.uncompared, self.used, self.log, self._earlier = [], {}, [], [], []
+
+
+def _has_kinds(stored: bytes) -> bool:
+    """Whether a version set has more than plain strings and deletes."""
+    return any(value.kind for value in versions.decode(stored)[1])
 
 
 def _kind_of(record: Record) -> int:

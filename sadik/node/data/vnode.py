@@ -63,9 +63,11 @@ class Vnodes(Store):
         clock_offset_max_ms: int,
         value_bytes_max: int = VALUE_BYTES_MAX,
         collections_bytes_max: int = 256 << 20,
+        underway_ms: int = 0,
     ) -> None:
         limits = read_bytes_max, value_bytes_max, clock_offset_max_ms, collections_bytes_max
         super().__init__(engine, buckets, hybrid, entropy, *limits)
+        self.backdating.reach_ms = underway_ms
         self.horizon = horizon
         self.proven = 0
         self.clock = clock

@@ -40,18 +40,21 @@ Replies = dict[NodeId, ProofReply]
 class ProofLeader:
     """Leads the proofs while this node has the least name of all members.
 
+    Args:
+        margin_ms: How far the stamp of a new write may lie behind the slowest clock.
+
     Attributes:
         pause_s: The time before each attempt, and between RECORD and FORGET. So the copies of a backup fit
             together if all were made within this time.
         waits: The last reason why the present proof was held up, or empty.
     """
 
-    def __init__(self, members: Membership, participant: ProofParticipant, clock_offset_max_ms: int) -> None:
+    def __init__(self, members: Membership, participant: ProofParticipant, margin_ms: int) -> None:
         self.pause_s = PAUSE_S
         self.waits = ""
         self._members = members
         self._participant = participant
-        self._margin_ms = clock_offset_max_ms
+        self._margin_ms = margin_ms
         self._first: Replies = {}
         self._waited_s = 0.0
         self._task: asyncio.Task[None] | None = None

@@ -391,6 +391,7 @@ class Collector:
 
     def _write(self, changes: Sequence[tuple[Entry, bytes]], now_ms: int) -> None:
         """Store the pruned version sets of some entries, and remove the empty ones."""
+        changes = self._keep_recent_dots(changes, now_ms)
         gone = [entry for entry, left in changes if not left]
         self._vnodes.remove(gone)
         self._removed += len(gone)
@@ -418,6 +419,28 @@ class Collector:
         self.reduced += len(changed)
         ended = [entry for entry, left in changes if entry.space & ELEMENTS and versions.is_dead(left)]
         self._note_fields(ended, now_ms)
+
+    def _keep_recent_dots(
+        self, changes: Sequence[tuple[Entry, bytes]], now_ms: int
+    ) -> Sequence[tuple[Entry, bytes]]:
+        """Leave tombstones for values that have expired so soon that an update may be dated before them.
+
+        The update would be hidden at a replica that still has such a value.
+        """
+        if self._vnodes.horizon > stamp_at(now_ms + GRACE_MS + self._horizon_ms):
+            # The node is alone.
+            return changes
+        kept: list[tuple[Entry, bytes]] = []
+        for entry, left in changes:
+            stored = entry.value or b""
+            until_ms = 0 if left else self._vnodes.backdating.kept_until_ms(versions.stamp_max(stored))
+            if until_ms <= now_ms or not 0 < versions.all_gone_at(stored) <= now_ms:
+                kept.append((entry, left))
+                continue
+            self._schedule([entry.digest], until_ms)
+            if not versions.is_dead(stored):
+                kept.append((entry, pruning.without_payloads(stored)))
+        return kept
 
     def _note_fields(self, elements: Sequence[Entry], now_ms: int) -> None:
         """Note the hashes of the expired fields among some elements that have lost all values."""

@@ -61,6 +61,13 @@ def expired_string(value: versions.Value) -> versions.Value:
     return versions.Value(value.actor, value.stamp, versions.TOMBSTONE, typed.EXPIRED, -1, needed, b"")
 
 
+def without_payloads(stored: bytes) -> bytes:
+    """Replace each value of a set by a tombstone with the same dot and expiry."""
+    entries, values = versions.decode(stored)
+    dead = [one._replace(flags=versions.TOMBSTONE, kind=0, metadata=b"", payload=b"") for one in values]
+    return versions.encode(entries, dead)
+
+
 def base_without_expiry(value: versions.Value) -> versions.Value:
     """Rewrite the base value of a counter without its expiry, because the counter gets a new one.
 
