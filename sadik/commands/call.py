@@ -161,7 +161,7 @@ def run_command(
 
 def _run_part(call: Call, own: Job) -> Reply:
     command, transaction = own.command, call.transaction
-    # Behind a read, a SET of a script or transaction is an update, and must ask for the value that it replaces.
+    # Behind a read, a SET of a script or transaction is an update, and must ask for the old value.
     transaction.has_read = transaction.is_dependent
     transaction.is_blind = own.is_blind and not transaction.has_read
     transaction.is_dependent = not (transaction.is_blind or command.is_script or own.inner is not None)

@@ -21,12 +21,15 @@ cdef class Replacement:
     cdef list _part
     cdef bint _is_last
 
-    @cython.locals(transaction=Transaction, owner=Record)
+    @cython.locals(transaction=Transaction, owner=Record, count=Py_ssize_t)
     cdef _write_part(self, Call call)
+    @cython.locals(size=Py_ssize_t)
+    cdef list _first_part(self)
     @cython.locals(size=Py_ssize_t)
     cdef list _next_part(self)
 
 
+cpdef bint fits_one_commit(bytes key, Py_ssize_t count, Py_ssize_t size) except -1
 cpdef take(Call call, Record owner, list names)
 @cython.locals(collection=kernel.CollectionIndex, found=list, with_values=bint)
 cpdef scan(Call call, int kind, bytes names_only=*)

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from functools import partial
+from itertools import chain
 from typing import Any, Final, TypeVar
 
 from sadik.commands.arguments import (
@@ -40,6 +41,10 @@ PART_ELEMENTS: Final = 1024
 """Elements that change in one commit: some milliseconds of work, in which no other client is served."""
 PART_BYTES: Final = 1 << 20
 """The most bytes of names and values in one commit."""
+WHOLE_ELEMENTS: Final = 100_000
+"""The most elements that replace a key in one commit, so that readers see the old key or the new one."""
+WHOLE_BYTES: Final = 16 << 20
+"""The most bytes in such a commit. Each element counts with its key, name and value."""
 STEP: Final = 5000
 """Elements that are looked at, or shown, in a step of a few milliseconds."""
 REPEATS_MAX: Final = 1 << 20
@@ -190,11 +195,18 @@ def take(call: Call, owner: Record, names: list[bytes]) -> None:
     owner.forget_expiry()
 
 
+def fits_one_commit(key: bytes, count: int, size: int) -> bool:
+    """Whether one commit replaces a key by so many elements, whose names and values have so many bytes."""
+    return count <= WHOLE_ELEMENTS and count * len(key) + size <= WHOLE_BYTES
+
+
 class Replacement:
     """A handler that replaces a key by a collection. Without items it deletes the key.
 
+    A collection that is too large for one commit (``fits_one_commit``) is written in parts.
+
     Args:
-        items: Names and payloads. They are read one part at a time.
+        items: Names and payloads.
         expires_at_ms: None takes the bucket's time to live.
         reply: Makes the reply of the number of elements.
         done: The number of elements that earlier parts have written.
@@ -226,8 +238,10 @@ class Replacement:
 
     def _write_part(self, call: Call) -> Reply:
         if self._part is None:
-            self._part = self._next_part()
+            self._part = self._next_part() if self._done else self._first_part()
         transaction, owner = call.transaction, call.transaction.key(self._key)
+        # The old elements are not read, so no write may be backdated below them.
+        is_dependent, transaction.is_dependent = transaction.is_dependent, False
         if not self._done and owner.stored:
             owner.delete()
         if self._part:
@@ -236,9 +250,12 @@ class Replacement:
             )
             if self._expiries:
                 owner.expect_lapse()
-        for name, payload in self._part:
+        for count, (name, payload) in enumerate(self._part, 1):
+            if not count % STEP:
+                call.server.coordinator.keep_links_alive()
             when = self._expiries.get(name, -1) if self._expiries else -1
             transaction.new_element(owner, self._kind, name).put(payload, when)
+        transaction.is_dependent = is_dependent
         done = self._done + len(self._part)
         if self._is_last:
             return self._reply(done)
@@ -246,6 +263,18 @@ class Replacement:
             self._key, self._kind, self._items, self._expires_at_ms, self._reply, done, self._expiries
         )
         return Partial(None, rest, f"{done} elements were written")
+
+    def _first_part(self) -> list[tuple[bytes, bytes]]:
+        found: list[tuple[bytes, bytes]] = []
+        size = 0
+        for item in self._items:
+            found.append(item)
+            size += len(item[0]) + len(item[1])
+            if not fits_one_commit(self._key, len(found), size):
+                self._items = chain(found, self._items)
+                return self._next_part()
+        self._is_last = True
+        return found
 
     def _next_part(self) -> list[tuple[bytes, bytes]]:
         found: list[tuple[bytes, bytes]] = []

@@ -1,10 +1,10 @@
 """COPY, MOVE, RENAME and RENAMENX: a key's values, with their expiry and metadata, under another name.
 
 A copy runs at the coordinator of its destination, and reads its source like any other read. RENAME is one
-step if the two keys have one coordinator. Otherwise it is two writes, and so is the RENAME of a large
-collection. It then copies first, and deletes the copied values or elements. A failure between the two writes
-leaves both keys. A new value or element that reaches the old key meanwhile stays. An exact bucket refuses
-keys of two partitions.
+step if the two keys have one coordinator. Otherwise it is two writes, and so is the RENAME of a collection
+that is too large for one commit. It then copies first, and deletes the copied values or elements. A failure
+between the two writes leaves both keys. A new value or element that reaches the old key meanwhile stays. An
+exact bucket refuses keys of two partitions.
 
 A transaction has one bucket. So MOVE, and COPY into another database, always take several steps.
 """
@@ -18,13 +18,7 @@ from sadik.commands.arguments import SYNTAX_ERROR, option_word
 from sadik.commands.call import Call
 from sadik.commands.command import Command, NeedsTask, Partial
 from sadik.commands.cross_partition import cross_slot_error
-from sadik.commands.datatypes.whole_collections import (
-    PART_BYTES,
-    PART_ELEMENTS,
-    Replacement,
-    last_reply,
-    stored_items,
-)
+from sadik.commands.datatypes.whole_collections import Replacement, last_reply, stored_items
 from sadik.commands.error_replies import UNKNOWN, raise_if_error
 from sadik.commands.keyspace.dumps import ADD
 from sadik.commands.keyspace.keys import selected_bucket
@@ -137,13 +131,9 @@ def rename_in_one_step(always: bool, call: Call) -> Reply:
         raise CommandError(_NO_SUCH_KEY)
     if source is destination or (destination.exists and not always):
         return OK if always else 0
-    collection = call.members(source.kind) if source.kind else None
-    is_large = collection is not None and (
-        len(collection) >= PART_ELEMENTS or collection.bytes_used() >= PART_BYTES
-    )
-    if is_large and not (call.is_nested or call.replication.is_linearizable):
-        raise NeedsTask
     reply = _copy(call, OK if always else 1)
+    if isinstance(reply, Partial) and not (call.is_nested or call.replication.is_linearizable):
+        raise NeedsTask
     while isinstance(reply, Partial):
         assert callable(reply.rest)
         call.server.coordinator.keep_links_alive()

@@ -23,7 +23,9 @@ from sadik.commands.datatypes.scores import parse_score
 from sadik.commands.datatypes.whole_collections import (
     PART_BYTES,
     PART_ELEMENTS,
+    WHOLE_ELEMENTS,
     error_handler,
+    fits_one_commit,
     last_reply,
     reply_handler,
 )
@@ -297,6 +299,11 @@ def _store(key: bytes, parts: list[Values], done: int, call: Call) -> Reply:
         owner.delete()
     if not parts:
         return 0
+    if not done and (count := sum(map(len, parts))) <= WHOLE_ELEMENTS:
+        values = [one or b"" for part in parts for one in part]
+        if fits_one_commit(key, count, sum(map(len, values))):
+            OrderedCollection(call, owner).push(values, left=False)
+            return count
     values = [one or b"" for one in parts[0][:PART_ELEMENTS]]
     count = part_of(values)
     OrderedCollection(call, owner).push(values[:count], left=False)

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from sadik.commands.call import Call
 from sadik.commands.command import Command
+from sadik.commands.datatypes.whole_collections import fits_one_commit
 from sadik.commands.error_replies import UNKNOWN, raise_if_error
 from sadik.commands.keyspace.dumps import DROP, DUMP, FILL, Dump, PageChanges, dump_in, run_each
 from sadik.commands.session import CommandError
@@ -67,6 +68,7 @@ class TransferEnd:
 
     async def write(self, pages: list[Dump], replaces: bool, command: Command = FILL) -> bool:
         """Store pages. Returns False if the key exists and may not be replaced."""
+        pages = _joined(self._key, pages)
         if await self._run(command, encode(pages[0]), *(() if replaces else (b"NX",))) is None:
             return False
         with self.doubting(_INCOMPLETE):
@@ -117,6 +119,19 @@ class TransferEnd:
             if found.gone:
                 await copy._drop(replace(other, items=[(one, b"") for one in found.gone]))
         return False
+
+
+def _joined(key: bytes, pages: list[Dump]) -> list[Dump]:
+    """Make one page of all that fits into one commit, so that no reader sees a part of the copy."""
+    count = size = 0
+    for page in pages:
+        count += len(page.items)
+        size += sum([len(name) + len(payload) for name, payload in page.items])
+        if len(pages) == 1 or not fits_one_commit(key, count, size):
+            return pages
+    items = [item for page in pages for item in page.items]
+    expiries = {name: when for page in pages for name, when in page.expiries.items()}
+    return [replace(pages[0], items=items, expiries=expiries, following=0)]
 
 
 def _groups_last(pages: list[Dump]) -> list[Dump]:
