@@ -36,9 +36,10 @@ BUILD_LOG := build/make.log
 DATA ?= sadik-data
 ARGS ?=
 TESTS ?=
+MINUTES ?= 10
 PYTEST_OPTIONS ?=
 
-.PHONY: help build tools apps run wheels test measure-tests check audit bench results debug test-all torture mutants docs findings clean
+.PHONY: help build tools apps run wheels test measure-tests check audit bench results debug test-all torture campaign mutants docs findings clean
 .DEFAULT_GOAL := help
 
 help:
@@ -54,6 +55,7 @@ help:
 	@echo 'make results  the tables of benchmarks/RESULTS.md (ARGS=--help)'
 	@echo 'make debug    kernels with every check on, and their tests; make build goes back'
 	@echo 'make torture  the tests that take minutes each'
+	@echo 'make campaign the six laws, checked with new seeds on all cores (MINUTES=10, ARGS="--fail-fast")'
 	@echo 'make mutants  known bugs planted one at a time: what notices each, after how many seeds (ARGS="--mutant Z4 --jobs 2")'
 	@echo 'make docs     the parts of the manual that are made from code'
 	@echo 'make findings the studies of docs/study/findings.md, and its plots; takes minutes'
@@ -159,6 +161,11 @@ debug: $(TEST)
 
 torture: apps
 	$(BIN)/python -m pytest -m torture --hypothesis-profile fresh --timeout 7200 $(TESTS)
+
+# CI runs the first seeds of the last clean campaign, so commit the file that names them.
+campaign: build
+	$(BIN)/sadik sim campaign --minutes $(MINUTES) --jobs $(shell getconf _NPROCESSORS_ONLN) \
+	    --passed tests/sim/laws/passed.json $(ARGS)
 
 mutants: tools
 	$(BIN)/python -m tests.mutants $(ARGS)

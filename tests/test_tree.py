@@ -336,6 +336,7 @@ def may_touch_outside(path: Path, module: str) -> bool:
         or (component == "sim" and module == "random")
         # Campaigns are outside of the worlds that they run: in several processes, whose seconds they count.
         or (name_of(path) in ("sim/run.py", "sim/campaign.py") and module in ("time", "concurrent"))
+        or (name_of(path) == "sim/laws/campaign.py" and module == "time")
         # Studies spread over processes likewise.
         or (name_of(path) == "study/interface.py" and module == "concurrent")
         # Which keeps both out of the worlds.

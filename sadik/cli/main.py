@@ -23,7 +23,7 @@ from typing import Any, Final
 import click
 
 import sadik
-from sadik.cli import buckets, check, cluster, demo, sim, study, users, values
+from sadik.cli import buckets, campaign, check, cluster, demo, sim, study, users, values
 from sadik.cli.remote import Remote, RemoteError
 from sadik.cli.session import EXIT_CODES, PROGRAM, options
 from sadik.env.standard_streams import drop_output, mend_closed_streams
@@ -83,6 +83,8 @@ def command() -> click.Group:
         "`sadik-node` on each machine.",
         epilog=EXIT_CODES,
     )
+    for command in campaign.COMMANDS:
+        sim.sim.add_command(command)
     for item in (
         demo.demo,
         *values.COMMANDS,

@@ -80,7 +80,7 @@ def _run_options(function: _Decorated) -> _Decorated:
     return function
 
 
-_JSON: Final = click.option("--json", "as_json", is_flag=True, help="Answer in JSON, for programs.")
+JSON_OPTION: Final = click.option("--json", "as_json", is_flag=True, help="Answer in JSON, for programs.")
 
 
 class _Simulator(click.Group):
@@ -118,7 +118,7 @@ def sim() -> None:
     help="Whether the first seed that fails is made smaller.  [default: yes, but with --json]",
 )
 @click.option("--fail-fast", is_flag=True, help="Stop at the first violation.")
-@_JSON
+@JSON_OPTION
 @click.pass_context
 def run(
     context: click.Context,
@@ -141,7 +141,7 @@ def run(
     from sadik.sim.profiles import PROFILES
 
     options = _options(world)
-    as_json = as_json or _asked_for_json(context)
+    as_json = as_json or asked_for_json(context)
     clock = SystemClock()
     began_ns = clock.monotonic_ns()
     failed = 0
@@ -149,7 +149,7 @@ def run(
     def elapsed_s() -> float:
         return (clock.monotonic_ns() - began_ns) / 1e9
 
-    with _interruptible() as interrupted, progress_bar(as_json) as progress:
+    with interruptible() as interrupted, progress_bar(as_json) as progress:
         bar = progress.add_task("seeds", total=seeds, note="")
 
         def on_result(result: Result) -> None:
@@ -205,7 +205,7 @@ def run(
 @click.option("--noise", is_flag=True, help="Heartbeats, gossip and handshakes too.")
 @click.option("--history", metavar="FILE", help="Write down what clients saw, a line of JSON each.")
 @click.option("--record", metavar="FILE", help="Write a run file: the history, with messages and versions.")
-@_JSON
+@JSON_OPTION
 @click.pass_context
 def replay(
     context: click.Context,
@@ -230,7 +230,7 @@ def replay(
     from sadik.sim.run import run_plan
 
     plan = _plan(seed, plan_file, world)
-    as_json = as_json or _asked_for_json(context)
+    as_json = as_json or asked_for_json(context)
     hidden = sim_tables.hidden_kinds(disk=disk, noise=noise)
 
     unwritten: list[OSError] = []
@@ -249,9 +249,9 @@ def replay(
     result = run_plan(plan, None if as_json else tell, record=record is not None)
     if history is not None:
         records = (one for one in result.history.records() if not isinstance(one, Message | Holding))
-        _write_file("--history", history, b"".join(map(encode_line, records)))
+        write_file("--history", history, b"".join(map(encode_line, records)))
     if record is not None:
-        _write_file("--record", record, encode_run(result.history))
+        write_file("--record", record, encode_run(result.history))
     if unwritten:
         raise unwritten[0]
     document = sim_tables.result_document(result)
@@ -269,7 +269,7 @@ def replay(
     "--runs", type=click.IntRange(1), default=300, metavar="N", help="Most that may be tried.  [default: 300]"
 )
 @click.option("--output", metavar="FILE", help="Write the smaller plan here.  [default: sim-SEED.json]")
-@_JSON
+@JSON_OPTION
 @click.pass_context
 def shrink(
     context: click.Context,
@@ -286,7 +286,7 @@ def shrink(
     Fewer faults, nodes and operations, as long as it breaks what it broke before.
     """
     plan = _plan(seed, plan_file, world)
-    if not _shrink(plan, runs, output, as_json or _asked_for_json(context)):
+    if not _shrink(plan, runs, output, as_json or asked_for_json(context)):
         raise click.ClickException(f"seed {plan.seed} does not fail: there is nothing to shrink")
     return EXIT_OK
 
@@ -310,7 +310,7 @@ def _shrink(plan: Plan, runs: int, output: str | None, as_json: bool) -> bool:
             return False
         small = shrinker.shrink()
     path = output or f"sim-{plan.seed}.json"
-    _write_file("--output", path, encode_plan(small))
+    write_file("--output", path, encode_plan(small))
     document = sim_tables.shrunk_document(plan, small, shrinker.result, runs=shrinker.runs, path=path)
     command = shlex.join([PROGRAM, "sim", "replay", "--plan", path])
     _show(as_json, document, sim_tables.shrunk(plan, small, shrinker.result, command))
@@ -322,7 +322,7 @@ def _shrink(plan: Plan, runs: int, output: str | None, as_json: bool) -> bool:
 @click.option("--show", is_flag=True, help="Tell each story as it goes, too.")
 @click.option("--update", is_flag=True, help="Write what happens into the files, as what is expected.")
 @click.option("--record", metavar="FILE", help="Write a run file of one scenario, for `view`.")
-@_JSON
+@JSON_OPTION
 @click.pass_context
 def scenario(
     context: click.Context,
@@ -338,7 +338,7 @@ def scenario(
     Below each command stands what is expected to happen. A directory stands for its .txt files. Fails (1)
     where something else happens, and shows the difference.
     """
-    as_json = as_json or _asked_for_json(context)
+    as_json = as_json or asked_for_json(context)
     document: list[sim_tables.Document] = []
     files = _scenario_files(paths)
     if record is not None and len(files) > 1:
@@ -347,7 +347,7 @@ def scenario(
         story, outputs = play_file(path, record)
         difference = story.difference(outputs)
         if update and difference:
-            _write_file("--update", path, story.render(outputs).encode())
+            write_file("--update", path, story.render(outputs).encode())
         if show and not as_json:
             print(story.render(outputs))
         document.append(
@@ -376,7 +376,7 @@ def play_file(path: str, record: str | None, bug: str = "") -> tuple[Scenario, l
 
     if record is not None and os.path.realpath(record) == os.path.realpath(path):
         raise click.UsageError(f"--record would replace the scenario {path}")
-    told, history = _read_text(path), History()
+    told, history = read_text(path), History()
     try:
         story = parse(told)
         outputs = play(story, history)
@@ -385,7 +385,7 @@ def play_file(path: str, record: str | None, bug: str = "") -> tuple[Scenario, l
     if record is not None:
         history.setup.title = story.title or f"The scenario {os.path.basename(path)}"
         history.setup.bug = bug
-        _write_file("--record", record, encode_run(history))
+        write_file("--record", record, encode_run(history))
     return story, outputs
 
 
@@ -402,7 +402,7 @@ def view(path: str, keys: tuple[str, ...], output: str | None) -> None:
     from sadik.study.histories.accesses import is_cut_short, read_run
     from sadik.study.timeline import page_of
 
-    told = _read_text(path)
+    told = read_text(path)
     try:
         page = page_of(read_run(told), [os.fsencode(key) for key in keys])
     except InvalidRequest as error:
@@ -410,25 +410,25 @@ def view(path: str, keys: tuple[str, ...], output: str | None) -> None:
     output = output or f"{os.path.splitext(path)[0]}.html"
     if os.path.realpath(output) == os.path.realpath(path):
         raise click.UsageError(f"the page would replace {path}; give --output")
-    _write_file("--output", output, page.encode())
+    write_file("--output", output, page.encode())
     if is_cut_short(told):
         people(stderr=True).print("The last line is cut short, and is left out.")
     print(output)
 
 
 @sim.command()
-@_JSON
+@JSON_OPTION
 @click.pass_context
 def profiles(context: click.Context, /, as_json: bool) -> None:
     """Which profiles there are, and what each may draw."""
     from sadik.sim.profiles import PROFILES
 
     document = sim_tables.profiles_document(PROFILES)
-    _show(as_json or _asked_for_json(context), document, sim_tables.profiles(document))
+    _show(as_json or asked_for_json(context), document, sim_tables.profiles(document))
 
 
 @contextmanager
-def _interruptible() -> Iterator[list[int]]:
+def interruptible() -> Iterator[list[int]]:
     """Collect the first Ctrl-C in a list, so the caller can print its results. A second one exits."""
     signals: list[int] = []
 
@@ -531,7 +531,7 @@ def _scenario_files(paths: Sequence[str]) -> list[str]:
     return found
 
 
-def _read_text(path: str) -> str:
+def read_text(path: str) -> str:
     try:
         with open(path, "rb") as source:
             return text_of(source.read()).replace("\r\n", "\n")
@@ -541,7 +541,7 @@ def _read_text(path: str) -> str:
         raise click.UsageError(f"{path} {error}") from None
 
 
-def _write_file(option: str, path: str, content: bytes) -> None:
+def write_file(option: str, path: str, content: bytes) -> None:
     try:
         with open(path, "wb") as sink:
             sink.write(content)
@@ -549,7 +549,7 @@ def _write_file(option: str, path: str, content: bytes) -> None:
         raise click.UsageError(f"{option}: cannot write {path}: {error.strerror}") from None
 
 
-def _asked_for_json(context: click.Context) -> bool:
+def asked_for_json(context: click.Context) -> bool:
     return bool(context.find_root().params.get("as_json"))
 
 

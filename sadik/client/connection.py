@@ -162,6 +162,10 @@ class Connection(asyncio.Protocol):
         self.send(request, on_reply)
         return answer
 
+    def take_pushes(self, on_push: Callable[[list[object]], None]) -> None:
+        """Pass the messages that the node sends without a request to a function, instead of dropping them."""
+        self._parser.on_push = on_push
+
     @property
     def pending(self) -> int:
         """Requests that are not answered yet."""

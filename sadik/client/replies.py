@@ -2,14 +2,14 @@
 
 Bulk and simple strings are ``bytes``; integers, doubles, big numbers and booleans are what they are in
 Python, null is None; arrays and sets are lists, maps dicts; an error is an ``ErrorReply``, and never raised
-here. Pushes and attributes, which nobody asked for, are read and dropped.
+here. Pushes go to ``Parser.on_push``. Attributes are read and dropped.
 
 The parser reads each byte once, however the input is split. It buffers at most one unfinished reply.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -24,6 +24,7 @@ ITEM_BYTES: Final = 64
 _LINE_END: Final = b"\r\n"
 _ERROR: Final = ord("!")
 _VERBATIM: Final = ord("=")
+_PUSH: Final = ord(">")
 _MISSING: Final = object()
 _OPENED: Final = object()
 _DROPPED: Final = object()
@@ -72,9 +73,13 @@ class Parser:
 
     Args:
         reply_bytes_max: A reply that takes more, items counted with ITEM_BYTES each, is an error.
+
+    Attributes:
+        on_push: Takes the items of each push, before ``feed`` returns the replies around it.
     """
 
     def __init__(self, reply_bytes_max: int) -> None:
+        self.on_push: Callable[[list[object]], None] = lambda items: None
         self._reply_bytes_max = reply_bytes_max
         self._buffer = bytearray()
         self._at = 0
@@ -115,6 +120,10 @@ class Parser:
                 return
             self._open.pop()
             item = top.close()
+            if top.kind == _PUSH:
+                self.on_push(top.items)
+                if not self._open:
+                    self._taken = 0
 
     def _item(self) -> object:
         """The next scalar; _OPENED for the head of an aggregate, and _MISSING if more bytes are needed."""

@@ -15,6 +15,7 @@ import msgspec
 from sadik.client.answers import MAYBE_APPLIED
 from sadik.client.connection import Lost
 from sadik.client.replies import ErrorReply
+from sadik.settings import Address
 from sadik.sim.client import SimClient
 from sadik.sim.history import NEVER
 from sadik.sim.node import HTTP_PORT
@@ -53,21 +54,22 @@ async def over_http(host: str, bucket: bytes, words: Sequence[bytes], patience_s
         *([f"{_CONTEXT_HEADER}: {context.decode()}"] if context else []),
     ]
     request = "\r\n".join([*head, "", ""]).encode() + body
-    answer = await _send_request(host, request, patience_s)
+    answer = await send_request(Address(host, HTTP_PORT), request, patience_s)
     if isinstance(answer, Lost):
         return answer
     try:
-        return _parse_response(method, answer)
+        return _reply_of(answer)
     except (HTTPException, msgspec.DecodeError) as error:
         return Lost(f"closed in the middle of an answer: {type(error).__name__}", sent=True)
 
 
-async def _send_request(host: str, request: bytes, patience_s: float) -> bytes | Lost:
+async def send_request(address: Address, request: bytes, patience_s: float) -> bytes | Lost:
+    """Send the bytes of a request on a new connection, and return all that comes until the node closes it."""
     sent = False
     writer: asyncio.StreamWriter | None = None
     try:
         async with asyncio.timeout(patience_s):
-            reader, writer = await asyncio.open_connection(host, HTTP_PORT)
+            reader, writer = await asyncio.open_connection(address.host, address.port)
             sent = True
             writer.write(request)
             received = []
@@ -93,10 +95,16 @@ class _BytesSocket:
         return io.BytesIO(self._data)
 
 
-def _parse_response(method: str, received: bytes) -> object:
-    """Convert an HTTP response to the command's reply. A cut one raises HTTPException or DecodeError."""
-    response = HTTPResponse(cast(Any, _BytesSocket(received)), method=method)
+def parse_response(received: bytes) -> HTTPResponse:
+    """Parse the head of a response. Raises HTTPException."""
+    response = HTTPResponse(cast(Any, _BytesSocket(received)))
     response.begin()
+    return response
+
+
+def _reply_of(received: bytes) -> object:
+    """Convert an HTTP response to the command's reply. A cut one raises HTTPException or DecodeError."""
+    response = parse_response(received)
     body = response.read()
     context = response.headers.get(_CONTEXT_HEADER, "").encode()
     if response.status == 204:

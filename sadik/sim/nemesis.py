@@ -8,6 +8,7 @@ import random
 from collections.abc import Callable
 from fnmatch import fnmatchcase
 from functools import partial
+from itertools import count
 
 from sadik.sim.cluster import SimCluster, entries_of
 from sadik.sim.faults import Fault as DiskFault
@@ -57,13 +58,14 @@ class Nemesis:
         self._backups: dict[str, tuple[float, SimFiles]] = {}
         self._offsets_ms = {name: node.clock.offset_ms for name, node in cluster.nodes.items()}
         self._active_faults: dict[int, Fault] = {}
+        self._numbers = count()
 
     async def run(self, disturbances: tuple[Disturbance, ...]) -> None:
         """Inject all faults, and return when the last one has ended."""
         loop = self._cluster.loop
         began_s = loop.now_s
         acts: list[tuple[float, int, Callable[[], None]]] = []
-        for number, one in enumerate(disturbances):
+        for number, one in zip(self._numbers, disturbances, strict=False):
             if one.kind == "restored":
                 acts.append((one.at_s / 2, len(acts), partial(self.back_up, self._names[one.nodes[0]])))
             acts.append((one.at_s, len(acts), partial(self._begin, number, one)))
@@ -334,7 +336,7 @@ class Nemesis:
         if disk is None or not self._replace_disk(names[0], one, disk.fork()):
             return False
         # An exact bucket cannot tell an old disk from the right one, so the operator must say it.
-        self._cluster.nodes[names[0]].accepts_loss = self._cluster.shape.exact_n > 0
+        self._cluster.nodes[names[0]].accepts = "accept_loss" if self._cluster.shape.exact_n else ""
         return str(at_ms)
 
     def _end_restored(self, one: Disturbance, fault: Fault) -> None:

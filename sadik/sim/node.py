@@ -57,7 +57,7 @@ class SimNode:
         process: The process of the current or last run.
         serving: The assembled node; None while it is not up.
         failure: Why the last run has ended by itself, or ``""``.
-        accepts_loss: Runs begin with the option ``accept_loss``, until one of them has served.
+        accepts: Runs begin with this option, ``accept_loss`` or ``accept_old_copy``, until one has served.
         runs: The number of starts.
         on_start: Called when a run has opened its disk and serves.
         on_end: Called before a run ends, with whether the disk keeps all of its data.
@@ -90,7 +90,7 @@ class SimNode:
         self.process.alive = False
         self.serving: Serving | None = None
         self.failure = ""
-        self.accepts_loss = False
+        self.accepts = ""
         self.runs = 0
         self.is_paused = False
         self.actors: list[int] = []
@@ -169,8 +169,9 @@ class SimNode:
         config = self.config
         leftovers = contextlib.ExitStack()
         opener = partial(open_simulated, leftovers=leftovers)
-        if self.accepts_loss:
-            config = replace(config, storage=replace(config.storage, accept_loss=True))
+        if self.accepts:
+            option: dict[str, Any] = {self.accepts: True}
+            config = replace(config, storage=replace(config.storage, **option))
         try:
             async with contextlib.AsyncExitStack() as end:
                 joined = await join_cluster(config, self.disk, self.clock, entropy)
@@ -188,7 +189,7 @@ class SimNode:
                 self._register_actors(serving.node)
                 if self._witness is not None:
                     self.effort.begin(serving.node)
-                self.serving, self.accepts_loss = serving, False
+                self.serving, self.accepts = serving, ""
                 self.on_start(self)
                 try:
                     await self._stopping.wait()

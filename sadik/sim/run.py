@@ -96,7 +96,7 @@ def run_plan(plan: Plan, sink: Callable[[str], None] | None = None, *, record: b
     recorder = Recorder(world.cluster, world.history) if record else None
     violations: list[Violation] = []
     failure: BaseException | None = None
-    with _capture_logs(world), _without_gc():
+    with capture_logs(world.on_log, is_verbose=trace.has_sink), without_gc():
         try:
             run(_run_world(world), lambda: loop)
         except (SimulationError, Exception) as error:  # noqa: BLE001  (whatever it is, it is the run's result)
@@ -137,17 +137,15 @@ async def _run_world(world: World) -> None:
 
 
 @contextmanager
-def _capture_logs(world: World) -> Iterator[None]:
-    """Send the logs of nodes to ``World.on_log`` within the block."""
+def capture_logs(on_log: Callable[[logging.LogRecord], None], *, is_verbose: bool) -> Iterator[None]:
+    """Send the warnings of nodes to ``on_log`` within the block. ``is_verbose`` adds their other lines."""
     logger = logging.getLogger("sadik")
-    handler = logging.Handler(logging.WARNING)
-    handler.emit = world.on_log  # type: ignore[method-assign]
+    handler = logging.Handler()
+    handler.emit = on_log  # type: ignore[method-assign, assignment]
     before = (logger.level, logger.propagate, list(logger.handlers))
-    logger.setLevel(logging.INFO if world.trace.has_sink else logging.WARNING)
+    logger.setLevel(logging.INFO if is_verbose else logging.WARNING)
     logger.propagate = False
     logger.handlers = [handler]
-    if world.trace.has_sink:
-        handler.setLevel(logging.INFO)
     try:
         yield
     finally:
@@ -160,7 +158,7 @@ _runs = 0
 
 
 @contextmanager
-def _without_gc() -> Iterator[None]:
+def without_gc() -> Iterator[None]:
     """Turn off Python's garbage collector, which would run finalizers at times that vary between runs."""
     global _runs
     was_on = gc.isenabled()

@@ -52,6 +52,7 @@ class Shape:
         exact_n: Number of replicas in an exact bucket beside that bucket; 0 for no exact bucket.
         engine: The name of the storage engine (``guest_engine.py``).
         hash: The name of the hash that places the keys.
+        secret: The secret of the nodes, which users need.
         sync: Durability mode; ``sync_interval_ms`` is its interval.
     """
 
@@ -79,6 +80,7 @@ class Shape:
     hash: str = DEFAULT
     placement: str = BALANCED.name
     vnodes: int = 0
+    secret: bytes | None = None
 
     @property
     def chosen_placement(self) -> Placement:
@@ -132,6 +134,7 @@ class Shape:
             peer=Address(host, PEER_PORT),
             seed_nodes=tuple(Address(host_of(seed), PEER_PORT) for seed in seeds if seed != number),
             without_slots=not self.slots,
+            secret=self.secret,
             insecure=True,
             drain_timeout_ms=200,
             resp=RespConfig(

@@ -14,6 +14,7 @@ from tests.system.torture.campaign import Torture
 from tests.system.torture.exact_rounds import ExactRound
 from tests.system.torture.network import ISOLATED, isolation
 from tests.system.torture.rounds import Round
+from tests.system.torture.trials import draw_plans, run_trials
 
 
 @click.command()
@@ -28,8 +29,20 @@ from tests.system.torture.rounds import Round
 )
 @click.option("--keep", is_flag=True, help="Keep all data directories and histories.")
 @click.option("--exact", is_flag=True, help="Use an exact bucket, step clocks, and check linearizability.")
+@click.option(
+    "--laws", is_flag=True, help="Run the workloads and acts of the campaign, with default settings."
+)
+@click.option("--acts", type=click.IntRange(1), default=12, show_default=True, help="Of a trial with --laws.")
 def torture(
-    minutes: float, seed: int, nodes: int, round_s: float, data: Path | None, keep: bool, exact: bool
+    minutes: float,
+    seed: int,
+    nodes: int,
+    round_s: float,
+    data: Path | None,
+    keep: bool,
+    exact: bool,
+    laws: bool,
+    acts: int,
 ) -> None:
     """Real nodes under kill -9, SIGSTOP, splits and damaged disks; exit code 1 if a promise was broken."""
     if ISOLATED not in os.environ:
@@ -40,7 +53,12 @@ def torture(
             os.execvp(command[0], command)
         click.echo("no namespaces on this machine: nothing will be split")
     place = data or Path(tempfile.mkdtemp(prefix="torture-"))
-    clean = Torture(seed, nodes, place, round_s, keep=keep, kind=ExactRound if exact else Round).run(minutes)
+    if laws:
+        clean = run_trials(draw_plans(seed, nodes, acts), place, nodes, minutes, keep=keep)
+    else:
+        clean = Torture(seed, nodes, place, round_s, keep=keep, kind=ExactRound if exact else Round).run(
+            minutes
+        )
     if clean and data is None and not keep:
         shutil.rmtree(place)
     sys.exit(0 if clean else 1)

@@ -31,10 +31,7 @@ class ExactRound(Round):
 
     @staticmethod
     def prepare(node: ClusterNode) -> None:
-        path = stepped_node.clock_file(node.directory)
-        stepped_node.set_offset(path, 0)
-        node.wrapper = [*node.wrapper, "env", f"{stepped_node.VARIABLE}={path}"]
-        node.module = stepped_node.__name__
+        stepped_node.prepare(node)
 
     async def run(self, seconds: float) -> Result:
         began_s = time.monotonic()

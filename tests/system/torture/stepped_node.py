@@ -1,21 +1,24 @@
-"""``sadik-node`` with a wall clock that another process can step.
+"""``sadik-node`` whose clock, memory and links another process can disturb.
 
-The file that ``VARIABLE`` names holds the offset in milliseconds. The clock of the machine stays as it is.
+The file that ``VARIABLE`` names holds the clock's offset in milliseconds, the memory that counts as used in
+percent of the limit, and the delay to each host in microseconds. The machine itself stays as it is.
 """
 
 from __future__ import annotations
 
+import asyncio
 import mmap
 import os
-import struct
 import sys
+from collections import deque
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from sadik.env.clock import SystemClock
 
 VARIABLE: Final = "TORTURE_CLOCK"
-_OFFSET: Final = struct.Struct("q")
+_CLOCK, _MEMORY, _DELAYS = 0, 1, 2
+_FILE_BYTES: Final = 8 * (_DELAYS + 256)
 
 
 def clock_file(directory: Path) -> Path:
@@ -24,20 +27,72 @@ def clock_file(directory: Path) -> Path:
 
 
 def set_offset(path: Path, offset_ms: int) -> None:
-    """The file is never truncated, because the node has it mapped."""
+    _set(path, _CLOCK, offset_ms)
+
+
+def set_memory(path: Path, share: float) -> None:
+    _set(path, _MEMORY, round(100 * share))
+
+
+def set_delay(path: Path, host: int, delay_ms: float) -> None:
+    """Delay the bytes that the node sends to a host of ``network.Network``."""
+    _set(path, _DELAYS + host, round(1000 * delay_ms))
+
+
+def _set(path: Path, place: int, number: int) -> None:
+    """The file never shrinks, because the node has it mapped."""
     path.touch()
     with open(path, "r+b") as file:
-        file.write(_OFFSET.pack(offset_ms))
+        file.truncate(_FILE_BYTES)
+        os.pwrite(file.fileno(), number.to_bytes(8, sys.byteorder, signed=True), 8 * place)
+
+
+def _delay_links(numbers: memoryview) -> None:
+    """Hold back the writes to other nodes, and the close that follows them, in their order."""
+    from sadik.comms.connection import PeerConnection
+
+    waiting: dict[PeerConnection, deque[tuple[Any, tuple[bytes, ...]]]] = {}
+
+    def release(connection: PeerConnection) -> None:
+        call, arguments = waiting[connection].popleft()
+        if not waiting[connection]:
+            del waiting[connection]
+        call(connection, *arguments)
+
+    def delayed(call: Any) -> Any:
+        def hold(connection: PeerConnection, *data: bytes) -> None:
+            parts = connection.peer().split(".")
+            delay_us = numbers[_DELAYS + int(parts[2])] if len(parts) == 4 else 0
+            if not delay_us and connection not in waiting:
+                call(connection, *data)
+                return
+            waiting.setdefault(connection, deque()).append((call, tuple(map(bytes, data))))
+            asyncio.get_running_loop().call_later(delay_us / 1e6, release, connection)
+
+        return hold
+
+    PeerConnection.write, PeerConnection.close = delayed(PeerConnection.write), delayed(PeerConnection.close)
 
 
 def main() -> int:
     from sadik.cli import node
+    from sadik.node.memory import MemoryLimit
 
     with open(os.environ[VARIABLE], "rb") as file:
-        offset = mmap.mmap(file.fileno(), _OFFSET.size, prot=mmap.PROT_READ)
-    true_ms = SystemClock.wall_ms
-    SystemClock.wall_ms = lambda self: true_ms(self) + _OFFSET.unpack(offset)[0]  # type: ignore[method-assign]
+        numbers = memoryview(mmap.mmap(file.fileno(), _FILE_BYTES, prot=mmap.PROT_READ)).cast("q")
+    true_ms, note = SystemClock.wall_ms, MemoryLimit.note
+    SystemClock.wall_ms = lambda self: true_ms(self) + numbers[_CLOCK]
+    MemoryLimit.note = lambda self, used, most: note(self, numbers[_MEMORY] * most // 100 or used, most)
+    _delay_links(numbers)
     return node.main()
+
+
+def prepare(node: Any) -> None:
+    """Let a ``ClusterNode`` run this module from its next start on."""
+    path = clock_file(node.directory)
+    set_offset(path, 0)
+    node.wrapper = [*node.wrapper, "env", f"{VARIABLE}={path}"]
+    node.module = __name__
 
 
 if __name__ == "__main__":

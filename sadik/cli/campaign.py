@@ -1,0 +1,214 @@
+"""``sadik sim campaign`` and ``sadik sim trial``: check the six laws on simulated clusters."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections import Counter
+from contextlib import closing
+from itertools import count, islice
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+import msgspec
+
+from sadik.cli.session import PROGRAM
+from sadik.cli.sim import (
+    EXIT_FAILED,
+    EXIT_OK,
+    JOBS_MAX,
+    JSON_OPTION,
+    asked_for_json,
+    interruptible,
+    progress_bar,
+    read_text,
+    write_file,
+)
+from sadik.decoding import DECODE_ERRORS
+from sadik.env.clock import SystemClock
+from sadik.env.entropy import SystemEntropy, random_uint64
+from sadik.plurals import counted
+
+if TYPE_CHECKING:
+    from sadik.sim.laws.campaign import Summary
+    from sadik.sim.laws.plan import TrialPlan
+    from sadik.sim.laws.verdict import Verdict
+
+_MINUTES: Final = 10.0
+_FIRST_SEED_MAX: Final = 10**12
+
+
+class PassedSeeds(msgspec.Struct):
+    """The seeds of the last clean campaign."""
+
+    first_seed: int
+    seeds: int
+
+
+@click.command()
+@click.option("--minutes", type=click.FloatRange(0, 10**6), help="How long.  [default: 10, without --seeds]")
+@click.option("--seeds", type=click.IntRange(1), metavar="N", help="How many at most.")
+@click.option("--first-seed", type=click.IntRange(0), metavar="SEED", help="[default: a random one]")
+@click.option(
+    "--passed",
+    "passed_file",
+    metavar="FILE",
+    help="Go on after the seeds that this file names. A clean campaign writes its own seeds there.",
+)
+@click.option(
+    "--jobs", type=click.IntRange(1, JOBS_MAX), default=1, metavar="N", help="Processes.  [default: 1]"
+)
+@click.option("--fail-fast", is_flag=True, help="Stop at the first violation.")
+@JSON_OPTION
+@click.pass_context
+def campaign(
+    context: click.Context,
+    /,
+    minutes: float | None,
+    seeds: int | None,
+    first_seed: int | None,
+    passed_file: str | None,
+    jobs: int,
+    fail_fast: bool,
+    as_json: bool,
+) -> int:
+    """Check the six laws with new seeds.
+
+    Each seed draws a cluster, some applications, faults, and the work of operators. Fails (1) if a seed
+    breaks law 1, 2, 3 or 6. Breaches of laws 4 and 5 are counted.
+    """
+    from sadik.sim.laws.campaign import Summary, verdicts
+
+    as_json = as_json or asked_for_json(context)
+    first_seed = _first_seed(passed_file) if first_seed is None else first_seed
+    minutes = _MINUTES if minutes is None and seeds is None else minutes
+    clock, summary = SystemClock(), Summary()
+    began_ns = clock.monotonic_ns()
+    results = verdicts(islice(count(first_seed), seeds), jobs)
+    with interruptible() as interrupted, progress_bar(as_json) as progress, closing(results):
+        bar = progress.add_task("seeds", total=seeds, note="")
+        for verdict in results:
+            summary.add(verdict)
+            if not (verdict.clean or as_json):
+                law, text = verdict.violations[0]
+                print(f"{PROGRAM} sim trial {verdict.seed}\n  {law}: {text}", flush=True)
+            progress.update(bar, advance=1, note=f"{len(summary.failed)} failed", refresh=True)
+            is_late = minutes is not None and clock.monotonic_ns() - began_ns > minutes * 60e9
+            if interrupted or is_late or (fail_fast and summary.failed):
+                break
+    print(json.dumps(_document(summary, first_seed), indent=2) if as_json else _report(summary, first_seed))
+    if passed_file is not None and not summary.failed:
+        write_file(
+            "--passed", passed_file, msgspec.json.encode(PassedSeeds(first_seed, summary.seeds)) + b"\n"
+        )
+    if interrupted:
+        raise click.Abort
+    return EXIT_FAILED if summary.failed else EXIT_OK
+
+
+def _first_seed(passed_file: str | None) -> int:
+    if passed_file is None or not os.path.exists(passed_file):
+        return random_uint64(SystemEntropy()) % _FIRST_SEED_MAX
+    try:
+        passed = msgspec.json.decode(read_text(passed_file), type=PassedSeeds)
+    except DECODE_ERRORS as error:
+        raise click.UsageError(f"--passed: {passed_file} names no seeds: {error}") from None
+    return passed.first_seed + passed.seeds
+
+
+def _document(summary: Summary, first_seed: int) -> dict[str, Any]:
+    return {
+        "first_seed": first_seed,
+        "seeds": summary.seeds,
+        "cpu_s": summary.cpu_s,
+        "failed": [_verdict_document(verdict) for verdict in summary.failed],
+        "counted": dict(summary.counted),
+        "counts": dict(sorted(summary.counts.items())),
+    }
+
+
+def _verdict_document(verdict: Verdict) -> dict[str, Any]:
+    return {
+        "seed": verdict.seed,
+        "violations": [one._asdict() for one in verdict.violations],
+        "counted": [one._asdict() for one in verdict.counted],
+        "hash": verdict.hash,
+    }
+
+
+def count_lines(counts: Counter[str]) -> list[str]:
+    """One line for each group of counts. The first word of a count names its group."""
+    groups: dict[str, list[str]] = {}
+    for name, number in sorted(counts.items()):
+        group, _, member = name.partition(" ")
+        groups.setdefault(group, []).append(f"{member} {number:,}")
+    return [f"{group}: {', '.join(members)}" for group, members in groups.items()]
+
+
+def _report(summary: Summary, first_seed: int) -> str:
+    lines = count_lines(summary.counts)
+    for law, (seed, text) in sorted(summary.examples.items()):
+        lines.append(
+            f"law {law} is not kept yet: {counted(summary.counted[law], 'seed')}, such as {seed}: {text}"
+        )
+    outcome = f"{len(summary.failed)} failed" if summary.failed else "no violation"
+    seeds = f"{counted(summary.seeds, 'seed')} from {first_seed}"
+    lines.append(f"{seeds} in {summary.cpu_s:.0f} s of processor time: {outcome}")
+    return "\n".join(lines)
+
+
+@click.command()
+@click.argument("seed", type=click.IntRange(0), required=False)
+@click.option(
+    "--plan", "plan_file", metavar="FILE", help="A plan that --shrink has written, instead of a seed."
+)
+@click.option("--shrink", "output", metavar="FILE", help="First make the plan smaller, and write it here.")
+@click.option("--messages", is_flag=True, help="Messages and operations on disks too.")
+@JSON_OPTION
+@click.pass_context
+def trial(
+    context: click.Context,
+    /,
+    seed: int | None,
+    plan_file: str | None,
+    output: str | None,
+    messages: bool,
+    as_json: bool,
+) -> int:
+    """Run SEED of the campaign, and tell its story.
+
+    The story has the requests of clients, the acts of the nemesis, and the logs of nodes.
+    """
+    from sadik.sim.laws.campaign import shrink
+    from sadik.sim.laws.simulated import simulate
+
+    plan = _plan(seed, plan_file)
+    if output is not None:
+        plan = shrink(plan)
+        write_file("--shrink", output, msgspec.json.format(msgspec.json.encode(plan)) + b"\n")
+    if as_json or asked_for_json(context):
+        verdict = simulate(plan)
+        print(json.dumps(_verdict_document(verdict), indent=2))
+    else:
+        story = plan.lines()
+        verdict = simulate(plan, story.append, messages=messages)
+        story += [f"counted, {law}: {text}" for law, text in verdict.counted]
+        story += [f"violation, {law}: {text}" for law, text in verdict.violations] or ["no violation"]
+        print("\n".join(story))
+    return EXIT_OK if verdict.clean else EXIT_FAILED
+
+
+def _plan(seed: int | None, plan_file: str | None) -> TrialPlan:
+    from sadik.sim.laws.drawing import decode_trial, draw_trial
+
+    if seed is not None and plan_file is None:
+        return draw_trial(seed)
+    if seed is not None or plan_file is None:
+        raise click.UsageError("give either a SEED or --plan")
+    try:
+        return decode_trial(read_text(plan_file))
+    except ValueError as error:
+        raise click.UsageError(f"--plan: {plan_file} is not a plan: {error}") from None
+
+
+COMMANDS: Final[tuple[click.Command, ...]] = (campaign, trial)

@@ -1,0 +1,178 @@
+"""Checks laws 1 to 3 on one key: which values a read must show, and which it must not.
+
+Every value is written once, so a read names the writes that it has seen. A request takes effect at some time
+between its start and its reply. One with an unknown outcome may take effect at any later time, or never.
+
+Times are only as exact as the nodes' clocks. So a write that follows a delete by less than the difference of
+two clocks is concurrent with it, and a deadline may be off by that difference.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator
+from functools import partial
+from typing import Final
+
+from sadik.sim.laws.clients import Call
+from sadik.sim.laws.trial import Trial
+from sadik.sim.laws.verdict import Finding, Law
+
+_ROUNDING_MS: Final = 2
+"""Nodes keep times in whole milliseconds."""
+
+
+class Ledger:
+    """The writes and reads of one key.
+
+    Args:
+        ttl_ms: The time to live that each call of ``renewed`` gives.
+        may_evict: Whether the key is in a cache.
+    """
+
+    def __init__(
+        self, trial: Trial, bucket: str, key: str, *, ttl_ms: int = 0, may_evict: bool = False
+    ) -> None:
+        self.key, self.ttl_ms = key, ttl_ms
+        self._trial, self._bucket, self._may_evict = trial, bucket, may_evict
+        self._margin_ms = trial.plan.skew_ms + _ROUNDING_MS
+        self._writes: dict[str, Call] = {}
+        self._removals: defaultdict[str, list[Call]] = defaultdict(list)
+        self._ranges: list[tuple[Call, str]] = []
+        self._deletes: list[Call] = []
+        self._overwrites: list[Call] = []
+        self._renewals: list[Call] = []
+        self._followed: dict[Call, Call] = {}
+        self._reads: list[tuple[Call, frozenset[str]]] = []
+
+    @property
+    def is_blurred(self) -> bool:
+        """Whether a delete with an unknown outcome may still remove any value. A new key then tells more."""
+        return any(call.unknown for call in (*self._deletes, *self._overwrites))
+
+    def added(self, call: Call, *values: str) -> None:
+        """Record a command that adds values, such as HSET."""
+        self._writes |= dict.fromkeys(values, call)
+
+    def replaced(self, call: Call, value: str) -> None:
+        """Record a write that replaces all values without reading them, such as SET."""
+        self.added(call, value)
+        if not call.refused:
+            self._overwrites.append(call)
+
+    def removed(self, call: Call, *values: str) -> None:
+        """Record a command that removes named values, such as HDEL."""
+        for value in () if call.refused else values:
+            self._removals[value].append(call)
+
+    def removed_range(self, call: Call, prefix: str) -> None:
+        """Record a command that removes all values that begin with ``prefix``."""
+        if not call.refused:
+            self._ranges.append((call, prefix))
+
+    def deleted(self, call: Call) -> None:
+        """Record a DEL."""
+        if not call.refused:
+            self._deletes.append(call)
+
+    def renewed(self, call: Call, follows: Call | None = None) -> None:
+        """Record a command that may have set the key's time to live.
+
+        Args:
+            follows: The write before it in its pipeline.
+        """
+        if not call.refused:
+            self._renewals.append(call)
+            self._followed[call] = follows or call
+
+    def read(self, call: Call, values: Iterable[str]) -> None:
+        """Record a read of all values."""
+        if call.done:
+            self._reads.append((call, frozenset(values)))
+
+    def check(self) -> None:
+        """Report the first breach of each value."""
+        self._reads.sort(key=lambda read: read[0].start_ms)
+        self._renewals.sort(key=lambda call: call.start_ms)
+        self._trial.verdict.counts["checked reads"] += len(self._reads)
+        for call, seen in self._reads:
+            for value in sorted(seen):
+                if value not in self._writes or self._writes[value].refused:
+                    self._report(Law.HONEST, f"{value} is shown by {call}, but {self._writes.get(value)}")
+        for value, write in self._writes.items():
+            # A breach that a sloppy quorum explains must not hide a later one that it does not explain.
+            for law, text in dict(reversed(list(self._breaches(value, write)))).items():
+                self._report(law, text)
+
+    def _report(self, law: Law, text: str) -> None:
+        self._trial.report(law, f"{self._bucket} {self.key}: {text}", self._bucket)
+
+    def _breaches(self, value: str, write: Call) -> Iterator[Finding]:
+        enders = [
+            *self._removals[value],
+            *self._deletes,
+            *(one for one in self._overwrites if one is not write),
+        ]
+        enders += [call for call, prefix in self._ranges if value.startswith(prefix)]
+        rivals = [one for one in enders if one.until_ms + self._margin_ms > write.start_ms]
+        removals = [one for one in enders if one.done and one.start_ms > self._seen_from_ms(write, one)]
+        may_expire_ms, must_expire_ms = self._earliest_expiry_ms(write), self._latest_expiry_ms(write)
+        missed: Call | None = None
+        for read, seen in self._reads:
+            if value in seen:
+                if told := [one for one in removals if one.end_ms < read.start_ms]:
+                    law = self._unless_sloppy(Law.GONE, [read], told)
+                    yield Finding(law, f"{value} of {write} was removed by {told[0]}, but is shown by {read}")
+                elif must_expire_ms < read.start_ms:
+                    law = self._unless_sloppy(Law.ENDS, [read], self._renewals[-1:])
+                    yield Finding(law, f"{value} of {write} outlives {self._renewals[-1]}, as {read} shows")
+                elif missed is not None and missed.end_ms < read.start_ms:
+                    law = self._unless_sloppy(Law.GONE, [read], [missed])
+                    yield Finding(law, f"{value} of {write} was gone for {missed}, but is back for {read}")
+            elif write.done and write.end_ms < read.start_ms:
+                begun = [one for one in rivals if one.start_ms < read.end_ms]
+                if not (begun or self._may_evict or may_expire_ms <= read.end_ms):
+                    law = self._unless_sloppy(Law.KEPT, [read])
+                    yield Finding(law, f"{value} of {write} is missing for {read}")
+                elif missed is None and may_expire_ms > read.end_ms and not self._may_evict:
+                    missed = read if all(one.until_ms < read.start_ms for one in begun) else None
+
+    def _seen_from_ms(self, write: Call, ender: Call) -> float:
+        """The time from which ``ender`` must remove the value. A blind write relies on the clocks."""
+        return write.until_ms + (self._margin_ms if ender in self._overwrites else 0)
+
+    def _unless_sloppy(self, law: Law, *groups: Collection[Call]) -> Law:
+        """The broken law. It is law 4 if all calls of one group may have missed an acknowledged write."""
+        is_sloppy = partial(self._trial.is_sloppy, self._bucket)
+        is_explained = any(all(is_sloppy(call.start_ms, call.end_ms) for call in calls) for calls in groups)
+        return Law.ORDER if is_explained else law
+
+    def _earliest_expiry_ms(self, write: Call) -> float:
+        """The first time at which an expiry may have ended the value of ``write``."""
+        earliest_ms = math.inf
+        for number, renewal in enumerate(self._renewals):
+            deadline_ms = renewal.start_ms + self.ttl_ms - self._margin_ms
+            is_too_early = renewal.until_ms + self.ttl_ms + self._margin_ms < write.start_ms
+            later = self._renewals[number + 1 :]
+            if not (is_too_early or any(one.until_ms < deadline_ms for one in later)):
+                earliest_ms = min(earliest_ms, deadline_ms)
+        return earliest_ms
+
+    def _latest_expiry_ms(self, write: Call) -> float:
+        """The time from which an expiry must have ended the value of ``write``."""
+        latest_ms = math.inf
+        life_ms = self.ttl_ms + self._margin_ms
+        for renewal in self._renewals:
+            if (
+                renewal.done
+                and write.done
+                and (self._followed[renewal] is write or renewal.start_ms > write.end_ms)
+            ):
+                latest_ms = renewal.end_ms + life_ms
+                break
+        # A renewal counts only while the key lives, so even one with an unknown outcome has a bound.
+        for renewal in self._renewals:
+            if renewal.start_ms < latest_ms:
+                latest_ms = max(latest_ms, min(renewal.until_ms, latest_ms) + life_ms)
+        return latest_ms

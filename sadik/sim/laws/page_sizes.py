@@ -1,0 +1,55 @@
+"""Draws the page sizes of a simulated trial, so that a few keys fill many pages.
+
+A constant joins the campaign by its name: ``PAGE_KEYS``, ``_STEP_ELEMENTS``, ``_KEYS_AT_ONCE`` and the like.
+"""
+
+from __future__ import annotations
+
+import random
+import re
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from functools import cache
+from types import ModuleType
+from typing import Final
+
+_PACKAGES: Final = ("sadik.node.", "sadik.commands.", "sadik.backup.", "sadik.api.")
+_NAME: Final = re.compile(
+    r"_?((PAGE|STEP)_(KEYS|HINTS|RECORDS|ELEMENTS|COLLECTIONS|FIELDS|BYTES)(_MAX)?"
+    r"|KEYS_AT_ONCE|KEYS_PAGE|RECORDS_PER_READ|PAGE)"
+)
+
+
+@cache
+def page_constants() -> list[tuple[ModuleType, str]]:
+    """The page sizes of all modules that a node has imported."""
+    return [
+        (module, name)
+        for path, module in sorted(sys.modules.items())
+        if path.startswith(_PACKAGES)
+        for name, value in sorted(vars(module).items())
+        if _NAME.fullmatch(name) and isinstance(value, int)
+    ]
+
+
+@contextmanager
+def changed(module: ModuleType, name: str, value: object) -> Iterator[None]:
+    """Give a name of a module another value within the block."""
+    shipped = getattr(module, name)
+    setattr(module, name, value)
+    try:
+        yield
+    finally:
+        setattr(module, name, shipped)
+
+
+@contextmanager
+def drawn_page_sizes(seed: int) -> Iterator[None]:
+    """Draw each page size, from 1 up to the shipped one, for the block. The seed 0 changes nothing."""
+    with ExitStack() as stack:
+        for module, name in page_constants() if seed else ():
+            # Each constant has its own generator, so a new constant does not change the others.
+            rng = random.Random(f"{seed}/{module.__name__}/{name}")
+            stack.enter_context(changed(module, name, round(getattr(module, name) ** rng.random() ** 2)))
+        yield

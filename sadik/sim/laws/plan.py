@@ -1,0 +1,117 @@
+"""The plan of a trial as plain data: the cluster, its buckets, the workloads, and the acts of the nemesis."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Annotated, Any, Final
+
+from msgspec import Meta
+
+REPLICAS: Final = 3
+"""The default number of replicas. A larger cluster has fallbacks."""
+SPARES: Final = 2
+"""The number of machines that may join during a trial."""
+SECRET: Final = b"the secret of the campaign's nodes"
+
+PLACEMENTS: Final[dict[str, dict[str, Any]]] = {
+    "slots": {"slots": True, "tags": False, "together": False},
+    "tags": {"slots": False, "tags": True, "together": False},
+    "together": {"slots": False, "tags": False, "together": True},
+    "spread": {"slots": False, "tags": False, "together": False},
+}
+"""The ways in which a bucket places its keys. All but ``spread`` keep the keys of one tag together."""
+
+
+@dataclass(frozen=True, slots=True)
+class BucketPlan:
+    """A bucket, and the names of the workloads that use it.
+
+    Attributes:
+        placements: The keys of ``PLACEMENTS`` that the workloads can live with. The bucket begins with the
+            first.
+        properties: Its further properties at the beginning.
+    """
+
+    name: str
+    workloads: tuple[str, ...]
+    placements: Annotated[tuple[str, ...], Meta(min_length=1)] = ("slots",)
+    properties: dict[str, Any] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True)
+class Act:
+    """One fault, or one piece of an operator's work.
+
+    Attributes:
+        kind: A key of ``nemesis.ACTS``.
+        after_s: The time from the start of the episode.
+        seed: Decides the details, such as the node.
+    """
+
+    kind: str
+    after_s: float = 0.0
+    seed: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class Episode:
+    """Acts that overlap.
+
+    Attributes:
+        settles: Whether the nemesis then waits until the cluster has recovered.
+    """
+
+    acts: tuple[Act, ...]
+    settles: bool = True
+
+
+@dataclass(frozen=True, slots=True)
+class TrialPlan:
+    """All that a seed draws.
+
+    Attributes:
+        has_shipped_times: Whether nodes have their default time limits and intervals. Otherwise these are
+            about a third as long.
+        syncs_always: Whether nodes have ``--sync always``.
+        link_ms: The usual round trip between two nodes.
+        skew_ms: The greatest difference of two clocks.
+        pages: The seed of the page sizes (``page_sizes.py``); 0 keeps the shipped ones.
+        aftermath_s: The idle time between the two final reads, in which nodes forget deletes.
+        stamina: The number of steps after which a thread of an application has half of its first speed. So a
+            long trial does not cost much more than a short one.
+    """
+
+    seed: int
+    nodes: Annotated[int, Meta(ge=1, le=100)]
+    buckets: Annotated[tuple[BucketPlan, ...], Meta(min_length=1)]
+    episodes: tuple[Episode, ...]
+    has_shipped_times: bool = True
+    syncs_always: bool = False
+    link_ms: int = 0
+    skew_ms: int = 0
+    pages: int = 0
+    aftermath_s: float = 0.0
+    stamina: Annotated[int, Meta(ge=1)] = 8
+
+    @property
+    def has_users(self) -> bool:
+        """Whether the nodes need a secret."""
+        return any("tenants" in bucket.workloads for bucket in self.buckets)
+
+    @property
+    def beat_s(self) -> float:
+        """The time after which a silent node counts as down. All other times of a trial are its multiples."""
+        return 2.0 if self.has_shipped_times else 0.6
+
+    def lines(self) -> list[str]:
+        """Describe the plan for people."""
+        times = "shipped" if self.has_shipped_times else "short"
+        lines = [
+            f"seed {self.seed}: {self.nodes} nodes, {times} time limits, links of {self.link_ms} ms, clocks "
+            f"{self.skew_ms} ms apart, sync {'always' if self.syncs_always else 'interval'}, "
+            f"{'drawn' if self.pages else 'shipped'} page sizes"
+        ]
+        for one in self.buckets:
+            properties = "".join(f" {name}={value}" for name, value in one.properties.items())
+            lines.append(f"bucket {one.name} ({one.placements[0]}{properties}): {', '.join(one.workloads)}")
+        return lines + [f"then {', '.join(act.kind for act in one.acts)}" for one in self.episodes]

@@ -1,0 +1,261 @@
+"""Runs trials on the simulator's machines."""
+
+from __future__ import annotations
+
+import logging
+import os
+import random
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from dataclasses import replace
+from typing import Any, Final
+
+from sadik.api import logins
+from sadik.api.overview import report
+from sadik.settings import Address
+from sadik.sim.cluster import FORMED_S, SimCluster, formed_disks
+from sadik.sim.faults import CrashPoint
+from sadik.sim.files import UNLIMITED, SimFiles
+from sadik.sim.history import History
+from sadik.sim.laws.page_sizes import changed, drawn_page_sizes
+from sadik.sim.laws.plan import SECRET, SPARES, TrialPlan
+from sadik.sim.laws.running import run_trial
+from sadik.sim.laws.trial import Ports, Trial
+from sadik.sim.laws.verdict import Law, Verdict
+from sadik.sim.loop import PROCESS, Process, SimulationError, VirtualLoop, run
+from sadik.sim.nemesis import Nemesis
+from sadik.sim.node import HTTP_PORT, SimNode
+from sadik.sim.outside import true_ms
+from sadik.sim.plan import Disturbance
+from sadik.sim.run import capture_logs, without_gc
+from sadik.sim.shape import DIRECTORY, Shape, shipped
+from sadik.sim.sometimes import RareStateCounts
+from sadik.sim.trace import EventLog
+from sadik.storage.engine import Engine
+from sadik.storage.installed import HINTS
+from sadik.storage.log_engine import LogEngine
+
+_CLIENTS_HOST: Final = "127.9.0.1"
+_SHORT_TIMES: Final = Shape(exchange_interval_ms=4000, request_timeout_ms=1000, gossip_interval_ms=400)
+_SHORT_PROOF_PAUSE_S: Final = 1.0
+_MEMORY_BYTES: Final = 1 << 30
+_LEAST_LATENCY_S: Final = 0.0002
+_DEAF_S: Final = (0, *[0.1] * 3, 0.3)
+_CHEAP_SCRYPT: Final = 2
+"""The cost of a password's hash. The shipped cost would take longer than the rest of a trial."""
+
+
+class SimulatedBackup:
+    """Copies of some nodes' disks."""
+
+    def __init__(self, disks: Sequence[SimFiles]) -> None:
+        self._disks = disks
+
+    @contextmanager
+    def opened(self) -> Iterator[tuple[list[Engine], list[Engine]]]:
+        """Open the logs of data, and those of hints."""
+        with ExitStack() as stack:
+            found: tuple[list[Engine], list[Engine]] = [], []
+            for disk in self._disks:
+                files = disk.fork()
+                for log, engines in zip(("log", HINTS), found, strict=True):
+                    engines.append(LogEngine.open(f"{DIRECTORY}/{log}", files=files, partitions=16))
+                    stack.callback(engines[-1].close)
+            yield found
+
+
+class SimulatedMachines:
+    """The ``Machines`` of a simulated cluster."""
+
+    disk_faults: Any = ("sync_failed", "full", "eio", "flip", "derived", "crash")
+
+    def __init__(self, plan: TrialPlan, cluster: SimCluster) -> None:
+        self.names: Sequence[str] = list(cluster.nodes)
+        self._plan, self._cluster, self._nodes = plan, cluster, cluster.nodes
+        self._faults = Nemesis(cluster, History(), RareStateCounts(), self.now_ms)
+        self._leapt_ms = 0
+        self._rotten: set[str] = set()
+        for node in self._nodes.values():
+            node.on_start = self._on_start
+
+    def now_ms(self) -> float:
+        """The true Unix time."""
+        return true_ms(self._cluster.loop) + self._leapt_ms
+
+    def _on_start(self, node: SimNode) -> None:
+        if not self._plan.has_shipped_times:
+            node.node.proof_leader.pause_s = _SHORT_PROOF_PAUSE_S
+
+    def _post(self, name: str, work: Callable[[], object]) -> None:
+        """Run a function in the process of a node that serves."""
+        if (node := self._nodes[name]).up:
+            self._cluster.loop.post(node.process, self._cluster.loop.now_s, lambda: node.up and work())
+
+    def ports(self, name: str) -> Ports:
+        return Ports(self._nodes[name].address, Address(self._nodes[name].host, HTTP_PORT))
+
+    def is_running(self, name: str) -> bool:
+        return self._nodes[name].alive
+
+    def failure(self, name: str) -> str:
+        return self._nodes[name].failure
+
+    def start(self, name: str, option: str = "") -> None:
+        node, network = self._nodes[name], self._cluster.network
+        founders = self.names[: self._plan.nodes]
+        others = [
+            one for one in self._nodes.values() if one is not node and (one.runs or one.name in founders)
+        ]
+        node.config = replace(node.config, seed_nodes=tuple(one.config.peer for one in others))
+        node.accepts = option or node.accepts
+        # A simulated start takes no time. A real node begins its own work before it hears the others.
+        deaf_s = network.rng.choice(_DEAF_S) if node.runs else 0
+        for one in others:
+            network.path(one.host, node.host).clogged_until_s = self._cluster.loop.now_s + deaf_s
+        node.start()
+
+    def terminate(self, name: str) -> None:
+        self._nodes[name].stop()
+
+    def kill(self, name: str) -> None:
+        self._nodes[name].kill()
+
+    def cut_power(self, name: str, rng: random.Random) -> None:
+        self._nodes[name].power_cut(rng)
+
+    def pause(self, name: str, is_paused: bool) -> None:
+        (self._nodes[name].pause if is_paused else self._nodes[name].resume)()
+
+    def cut(self, sender: str, receiver: str, is_cut: bool) -> None:
+        network = self._cluster.network
+        (network.close_path if is_cut else network.open_path)(
+            self._nodes[sender].host, self._nodes[receiver].host
+        )
+
+    def delay(self, sender: str, receiver: str, delay_ms: float) -> None:
+        network = self._cluster.network
+        path = network.path(self._nodes[sender].host, self._nodes[receiver].host)
+        path.draw_s = lambda: delay_ms / 1000 + network.rng.expovariate(1 / _LEAST_LATENCY_S)
+
+    def set_clock(self, name: str, offset_ms: int) -> None:
+        self._nodes[name].clock.offset_ms = self._leapt_ms + offset_ms
+
+    def leap(self, passed_ms: int) -> None:
+        self._leapt_ms += passed_ms
+        for name, node in self._nodes.items():
+            node.clock.offset_ms += passed_ms
+            # The collector's own timer would miss most of these hours.
+            self._post(name, lambda node=node: node.node.collect())  # type: ignore[misc]
+
+    def fill_memory(self, name: str, share: float) -> None:
+        def measure() -> None:
+            node = self._nodes[name].node
+            node.vnodes.memory.note(int(share * _MEMORY_BYTES), _MEMORY_BYTES)
+            node.coordinator.health.look()
+
+        self._post(name, measure)
+
+    async def strike(self, kind: Any, name: str, lasts_s: float, seed: int) -> None:
+        if kind == "flip":
+            self._rotten.add(name)
+        # A crash with such a seed comes in the middle of an operation on the disk.
+        amount = 3 * seed if kind == "crash" else seed
+        await self._faults.run((Disturbance(kind, 0, lasts_s, (self.names.index(name),), amount=amount),))
+
+    def wipe(self, name: str) -> None:
+        self._nodes[name].wipe()
+        self._rotten.discard(name)
+
+    def copy_disk(self, name: str) -> SimFiles:
+        disk = self._nodes[name].disk.fork()
+        disk.capacity_bytes = UNLIMITED
+        return disk
+
+    def use_disk(self, name: str, snapshot: Any) -> None:
+        self._nodes[name].adopt_disk(snapshot)
+
+    async def back_up(self, names: Sequence[str]) -> SimulatedBackup | None:
+        sound = [name for name in names if self._nodes[name].up and name not in self._rotten]
+        if not sound or any(self._nodes[name].node.buckets.paused for name in sound):
+            return None
+        return SimulatedBackup([self.copy_disk(name) for name in sound])
+
+
+@contextmanager
+def _without_figures_of_the_machine() -> Iterator[None]:
+    """Nodes report their use of the real machine to each other, which would differ from run to run."""
+    with (
+        changed(os, "times", lambda: os.times_result([0.0] * 5)),
+        changed(report, "resident_bytes", lambda: 0),
+        changed(report, "count_open_files", lambda: (0, 0)),
+    ):
+        yield
+
+
+def _shape_of(plan: TrialPlan) -> Shape:
+    return replace(
+        shipped() if plan.has_shipped_times else _SHORT_TIMES,
+        nodes=plan.nodes,
+        spares=SPARES,
+        sync="always" if plan.syncs_always else "interval",
+        secret=SECRET if plan.has_users else None,
+    )
+
+
+def simulate(
+    plan: TrialPlan, tell: Callable[[str], None] | None = None, *, messages: bool = False
+) -> Verdict:
+    """Run a trial in the simulator.
+
+    Args:
+        tell: Takes each line of the story: requests, acts, and the logs of nodes.
+        messages: Whether the story also has all messages and disk operations.
+    """
+    # The disks of a formed cluster depend only on its size, so most trials find them cached.
+    disks = formed_disks(Shape(nodes=plan.nodes))
+    loop = VirtualLoop(random.Random(f"{plan.seed}/turns"))
+    loop.now_s += FORMED_S
+    trace = EventLog(loop.time, tell if messages else None)
+    cluster = SimCluster(
+        _shape_of(plan), loop, trace, str(plan.seed), disks=disks, with_http=True, watched=False
+    )
+    machines = SimulatedMachines(plan, cluster)
+
+    def tell_with_time(text: str) -> None:
+        if tell is not None and not trace.stopped:
+            tell(f"{machines.now_ms() / 1000 % 1000:8.3f}  {text}")
+
+    trial = Trial(plan, machines.now_ms, tell_with_time if tell else None)
+
+    def on_exception(loop: Any, context: dict[str, Any]) -> None:
+        if not (trace.stopped or isinstance(context.get("exception"), CrashPoint)):
+            trial.report(Law.NO_BUG, f"{context['message']}: {context.get('exception')!r}")
+
+    def on_log(record: logging.LogRecord) -> None:
+        trial.note(f"{PROCESS.get(loop.harness).name} logs: {record.getMessage()}")
+        if record.exc_info and record.exc_info[1] is not None and not trace.stopped:
+            trial.note(logging.Formatter().formatException(record.exc_info))
+            trial.report(Law.NO_BUG, f"{record.getMessage()}: {record.exc_info[1]!r}")
+
+    async def story() -> None:
+        for name in machines.names[: plan.nodes]:
+            machines.start(name)
+        try:
+            await loop.spawn(Process("clients", _CLIENTS_HOST), run_trial(trial, machines))
+        finally:
+            trace.stop()
+
+    loop.set_exception_handler(on_exception)
+    with (
+        capture_logs(on_log, is_verbose=tell is not None),
+        without_gc(),
+        drawn_page_sizes(plan.pages),
+        changed(logins, "_COST", _CHEAP_SCRYPT),
+        _without_figures_of_the_machine(),
+    ):
+        try:
+            run(story(), lambda: loop)
+        except SimulationError as error:
+            trial.report(Law.NO_BUG, str(error))
+    trial.verdict.hash = trace.hexdigest()
+    return trial.verdict

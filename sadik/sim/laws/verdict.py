@@ -1,0 +1,54 @@
+"""The laws, and the findings of a trial against them."""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import dataclass, field
+from enum import StrEnum
+from typing import NamedTuple
+
+
+class Law(StrEnum):
+    """A promise that a trial checks. The first six are the laws of ``docs/consistency.md``."""
+
+    KEPT = "1 kept"
+    GONE = "2 gone"
+    ENDS = "3 ends"
+    ORDER = "4 one order"
+    NO_TRAP = "5 no trap"
+    RIGHTS = "6 rights"
+    HONEST = "honest answers"
+    """A refused write has no effect, and a reply shows only data that a client has written."""
+    NO_BUG = "no exception"
+    """No node raises an unexpected exception, or ends by itself without a damaged disk."""
+
+
+class Finding(NamedTuple):
+    """One breach of a law."""
+
+    law: Law
+    text: str
+
+
+@dataclass(slots=True)
+class Verdict:
+    """The result of one trial.
+
+    Attributes:
+        violations: The breaches that fail the trial.
+        counted: The breaches of law 4 in plain buckets and of law 5, with the losses that follow from them.
+            Sadik does not keep these laws yet.
+        counts: The numbers of requests by outcome, of acts by kind, and of checks by law.
+        hash: The hash of a simulated trial's events, which is the same whenever the trial runs.
+    """
+
+    seed: int
+    violations: list[Finding] = field(default_factory=list)
+    counted: list[Finding] = field(default_factory=list)
+    counts: Counter[str] = field(default_factory=Counter)
+    hash: str = ""
+    cpu_s: float = 0.0
+
+    @property
+    def clean(self) -> bool:
+        return not self.violations

@@ -1,0 +1,23 @@
+"""The workloads of the campaign, written as applications write them. Each checks the laws on its own keys."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sadik.sim.laws.workloads.bank import Bank
+from sadik.sim.laws.workloads.caches import Cache, ClientCaches
+from sadik.sim.laws.workloads.carts import Carts, Schedule
+from sadik.sim.laws.workloads.conditions import Locks, Settings
+from sadik.sim.laws.workloads.counters import Counters, Limiters
+from sadik.sim.laws.workloads.events import Events
+from sadik.sim.laws.workloads.queues import ConsumerGroup, NumberedQueue, ReliableQueue
+from sadik.sim.laws.workloads.rankings import Rankings
+from sadik.sim.laws.workloads.sessions import Sessions
+from sadik.sim.laws.workloads.tenants import Tenants
+from sadik.sim.laws.workloads.workload import Workload
+
+_ALL: Final[tuple[type[Workload], ...]] = (
+    *(Sessions, Carts, Schedule, Counters, Limiters, Locks, Settings, Bank, Rankings),
+    *(ReliableQueue, NumberedQueue, ConsumerGroup, Cache, ClientCaches, Events, Tenants),
+)
+WORKLOADS: Final = {one.name: one for one in _ALL}

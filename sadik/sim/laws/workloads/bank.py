@@ -1,0 +1,90 @@
+"""Transfers between accounts, by WATCH and by a script.
+
+An account holds its balance and the name of its last transfer. Each transfer writes into a journal which
+transfers it has followed. So the journal shows if two updates have missed each other.
+"""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+from typing import Final
+
+from sadik.sim.laws.clients import Call, Client
+from sadik.sim.laws.trial import Trial
+from sadik.sim.laws.verdict import Law
+from sadik.sim.laws.workloads.workload import Thread, Workload
+
+_ACCOUNTS: Final = tuple(f"{{bank}}:{name}" for name in "abc")
+_JOURNAL: Final = "{bank}:journal"
+_OPENING: Final = 100
+_TRANSFER: Final = """
+local from, after = string.match(redis.call('get', KEYS[1]), '(%S+) (%S+)')
+local to, before = string.match(redis.call('get', KEYS[2]), '(%S+) (%S+)')
+redis.call('mset', KEYS[1], (from - 1) .. ' ' .. ARGV[1], KEYS[2], (to + 1) .. ' ' .. ARGV[1])
+return redis.call('hset', KEYS[3], ARGV[1], table.concat({KEYS[1], after, KEYS[2], before}, ' '))
+"""
+
+
+class Bank(Workload):
+    """No money is made or lost, and each acknowledged transfer is in the journal."""
+
+    name = "bank"
+    needs_tags = True
+
+    def __init__(self, trial: Trial, bucket: str, rng: random.Random) -> None:
+        super().__init__(trial, bucket, rng)
+        self._journal = self.ledger(_JOURNAL)
+        self._is_open = False
+
+    async def prepare(self) -> None:
+        words = [word for account in _ACCOUNTS for word in (account, f"{_OPENING} opening")]
+        self._is_open = (await self.auditor("MSET", *words)).done
+
+    def threads(self) -> list[Thread]:
+        steps = (self._by_script, self._by_watch, self._by_watch) if self._is_open else ()
+        return [self.repeat(step, 0.4) for step in steps]
+
+    async def _by_script(self, client: Client) -> None:
+        name = self.unique("transfer")
+        self._journal.added(
+            await client("EVAL", _TRANSFER, 3, *self.rng.sample(_ACCOUNTS, 2), _JOURNAL, name), name
+        )
+
+    async def _by_watch(self, client: Client) -> None:
+        name, (payer, payee) = self.unique("transfer"), self.rng.sample(_ACCOUNTS, 2)
+        watch, read = await client.pipeline([("WATCH", payer, payee), ("MGET", payer, payee)])
+        if not (watch.done and read.done and self._has_accounts(read)):
+            await client("UNWATCH", node=watch.node)
+            return
+        (paying, after), (paid, before) = (value.split() for value in read.reply)
+        commands = [
+            ("SET", payer, f"{int(paying) - 1} {name}"),
+            ("SET", payee, f"{int(paid) + 1} {name}"),
+            ("HSET", _JOURNAL, name, f"{payer} {after} {payee} {before}"),
+        ]
+        call = await client.multi(commands, watch.node, is_watching=True)
+        if call.done and call.reply is None:
+            call.outcome = "refused"
+        self._journal.added(call, name)
+
+    def _has_accounts(self, read: Call) -> bool:
+        if None in read.reply:
+            self.report(self.unless_sloppy(Law.KEPT, read), f"an account is missing for {read}")
+        return None not in read.reply
+
+    async def finish(self) -> None:
+        journal, accounts = await self.audit("HGETALL", _JOURNAL), await self.audit("MGET", *_ACCOUNTS)
+        if not (self._is_open and journal.done and accounts.done and self._has_accounts(accounts)):
+            return
+        self._journal.read(journal, journal.reply)
+        balances = dict.fromkeys(_ACCOUNTS, _OPENING)
+        followed: Counter[tuple[str, str]] = Counter()
+        for payer, after, payee, before in map(str.split, journal.reply.values()):
+            balances[payer] -= 1
+            balances[payee] += 1
+            followed.update([(payer, after), (payee, before)])
+        if forks := [state for state, count in followed.items() if count > 1]:
+            self.report(Law.ORDER, f"several transfers have followed {forks[0]}")
+        elif list(balances.values()) != [int(value.split()[0]) for value in accounts.reply]:
+            self.report(Law.KEPT, f"the journal gives {balances}, but {accounts}")

@@ -1,0 +1,61 @@
+"""The five types of collections behind one interface, so that a workload can draw its type."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple
+
+from sadik.sim.laws.clients import Call, Words
+
+
+class Kind(NamedTuple):
+    """The commands of one type. Each takes the key, and a value if it needs one.
+
+    Attributes:
+        remove: None if a value cannot be removed by its name.
+        parse: Finds the values in the reply of ``read``.
+    """
+
+    add: Callable[[str, str], Words]
+    remove: Callable[[str, str], Words] | None
+    read: Callable[[str], Words]
+    parse: Callable[[Any], list[str]] = list
+
+    def values(self, read: Call) -> list[str]:
+        """The values that a read shows; none if it has failed."""
+        return self.parse(read.reply) if read.done else []
+
+
+HASH: Final = Kind(
+    lambda key, value: ("HSET", key, value, "x"),
+    lambda key, value: ("HDEL", key, value),
+    lambda key: ("HGETALL", key),
+)
+SET: Final = Kind(
+    lambda key, value: ("SADD", key, value),
+    lambda key, value: ("SREM", key, value),
+    lambda key: ("SMEMBERS", key),
+)
+SORTED_SET: Final = Kind(
+    lambda key, value: ("ZADD", key, len(value), value),
+    lambda key, value: ("ZREM", key, value),
+    lambda key: ("ZRANGE", key, 0, -1),
+)
+LIST: Final = Kind(
+    lambda key, value: ("RPUSH", key, value),
+    lambda key, value: ("LREM", key, 0, value),
+    lambda key: ("LRANGE", key, 0, -1),
+)
+STREAM: Final = Kind(
+    lambda key, value: ("XADD", key, "*", "value", value),
+    None,
+    lambda key: ("XRANGE", key, "-", "+"),
+    lambda entries: [fields[1] for _, fields in entries],
+)
+KINDS: Final = (HASH, HASH, HASH, HASH, SET, SORTED_SET, LIST, STREAM)
+"""The types to draw from. Applications use hashes most."""
+
+
+def string_values(read: Call) -> list[str]:
+    """The value that GET shows, as a list."""
+    return [read.reply] if read.done and read.reply is not None else []

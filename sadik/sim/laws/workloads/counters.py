@@ -1,0 +1,97 @@
+"""Counters that last, and counters of rate limiters that expire."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections import Counter
+from typing import Final
+
+from sadik.sim.laws.clients import Call, Client, Words
+from sadik.sim.laws.trial import Trial
+from sadik.sim.laws.verdict import Law
+from sadik.sim.laws.workloads.workload import Thread, Workload
+
+_COUNTERS: Final[dict[str, tuple[Words, Words]]] = {
+    "views": (("INCR", "views"), ("GET", "views")),
+    "stock": (("HINCRBY", "stock", "apples", 1), ("HGET", "stock", "apples")),
+    "votes": (("ZINCRBY", "votes", 1, "ann"), ("ZSCORE", "votes", "ann")),
+}
+"""The increment and the read of each counter."""
+_HIT: Final = "local n = redis.call('incr', KEYS[1]) redis.call('pexpire', KEYS[1], ARGV[1]) return n"
+
+
+class Counters(Workload):
+    """A counter, a field and a score that several clients raise by one."""
+
+    name = "counters"
+
+    def __init__(self, trial: Trial, bucket: str, rng: random.Random) -> None:
+        super().__init__(trial, bucket, rng)
+        self._increments: dict[str, list[Call]] = {key: [] for key in _COUNTERS}
+
+    def threads(self) -> list[Thread]:
+        return [self.repeat(self._count, 0.15) for _ in range(2)]
+
+    async def _count(self, client: Client) -> None:
+        key = self.rng.choice(list(_COUNTERS))
+        self._increments[key].append(await client(*_COUNTERS[key][0]))
+
+    async def finish(self) -> None:
+        for key, calls in self._increments.items():
+            if not (read := await self.audit(*_COUNTERS[key][1])).done:
+                continue
+            total, outcomes = float(read.reply or 0), Counter(call.outcome for call in calls)
+            if total < outcomes["done"]:
+                self.report(Law.KEPT, f"{outcomes['done']} increments were acknowledged, but {read}")
+            elif total > outcomes["done"] + outcomes["unknown"]:
+                self.report(Law.HONEST, f"the increments had the outcomes {dict(outcomes)}, but {read}")
+
+    def check(self) -> None:
+        for key, calls in self._increments.items():
+            numbers = Counter(call.reply for call in calls if call.done)
+            if twice := [number for number, count in numbers.items() if count > 1]:
+                self.report(Law.ORDER, f"{key} has given the numbers {twice[:5]} twice")
+
+
+class Limiters(Workload):
+    """Rate limiters with a key for each window. No such key may stay."""
+
+    name = "limiters"
+    weight = 3
+
+    def __init__(self, trial: Trial, bucket: str, rng: random.Random) -> None:
+        super().__init__(trial, bucket, rng)
+        self._ended: dict[str, Call] = {}
+        """For each key that must go, the command that has set its last time to live."""
+        self._longest_ms = self.in_ms(1)
+
+    def threads(self) -> list[Thread]:
+        return [self.repeat(self._window, 0.2)]
+
+    async def _window(self, client: Client) -> None:
+        rng, key = self.rng, self.unique("limit:")
+        ttl_ms = rng.choice((10, 100, 100, self._longest_ms))
+        count = rng.choice([("INCR", key), ("INCR", key), ("HINCRBY", key, "hits", 1), ("SADD", key, "hit")])
+        calls: list[Call] = []
+        for _ in range(rng.randint(1, 2)):
+            way = rng.random()
+            if way < 0.6:
+                calls += [await client(*count), await client("PEXPIRE", key, ttl_ms)]
+            elif way < 0.85 or count[0] != "INCR":
+                calls.append(await client.multi([count, ("PEXPIRE", key, ttl_ms)]))
+            else:
+                calls.append(await client("EVAL", _HIT, 1, key, ttl_ms))
+        # An increment with an unknown outcome may come after the end of the window, and begin a new counter.
+        if calls[-1].done and not any(call.unknown for call in calls):
+            self._ended[key] = calls[-1]
+
+    async def finish(self) -> None:
+        await asyncio.sleep(self._longest_ms / 1000)
+        await self.wait_for_clocks()
+        reads = await self.auditor.pipeline([("PTTL", key) for key in self._ended])
+        for (key, last), read in zip(list(self._ended.items()), reads, strict=True):
+            self.trial.verdict.counts["checked reads"] += read.done
+            if read.done and read.reply != -2:
+                self.report(self.unless_sloppy(Law.ENDS, last), f"{key} outlives {last}, as {read} shows")
+                del self._ended[key]

@@ -1,0 +1,87 @@
+"""A ranking that is built under another name, and then put in the place of the old one."""
+
+from __future__ import annotations
+
+import random
+from typing import Final
+
+from sadik.sim.laws.clients import Call, Client
+from sadik.sim.laws.trial import Trial
+from sadik.sim.laws.verdict import Law
+from sadik.sim.laws.workloads.workload import Thread, Workload
+
+_RANKING: Final = "{ranking}:now"
+_LARGE: Final = 1100
+"""The size of a ranking that nodes write in parts."""
+
+
+class Rankings(Workload):
+    """Readers see one whole edition of the ranking, and never one that has been replaced."""
+
+    name = "rankings"
+    needs_tags = True
+
+    def __init__(self, trial: Trial, bucket: str, rng: random.Random) -> None:
+        super().__init__(trial, bucket, rng)
+        self._swaps: dict[str, tuple[Call, int]] = {}
+        """For each edition, the command that has published it, and its size."""
+        self._reads: list[Call] = []
+        self._large_left = rng.choice((0, 0, 1))
+
+    def threads(self) -> list[Thread]:
+        return [self.repeat(self._publish, 0.7), self.repeat(self._read, 0.4)]
+
+    async def _publish(self, client: Client) -> None:
+        edition, size = self.unique("e"), self.rng.randint(2, 9)
+        if self._large_left and self.rng.random() < 0.3:
+            self._large_left, size = self._large_left - 1, _LARGE
+        draft = f"{{ranking}}:{edition}"
+        members = [word for place in range(size) for word in (place, f"{edition}:{place}")]
+        if not (await client("ZADD", draft, *members)).done:
+            return
+        words = self.rng.choice(
+            [
+                ("RENAME", draft, _RANKING),
+                ("RENAME", draft, _RANKING),
+                ("ZUNIONSTORE", _RANKING, 1, draft),
+                ("COPY", draft, _RANKING, "REPLACE"),
+            ]
+        )
+        swap, _ = await self.race(client(*words), self._read(self.auditor))
+        self._swaps[edition] = swap, size
+
+    async def _read(self, client: Client) -> None:
+        self._reads.append(await client("ZRANGE", _RANKING, 0, -1))
+
+    async def finish(self) -> None:
+        self._reads.append(await self.audit("ZRANGE", _RANKING, 0, -1))
+
+    def check(self) -> None:
+        for read in [read for read in self._reads if read.done]:
+            self.trial.verdict.counts["checked reads"] += 1
+            if breach := self._breach(read):
+                begun = [
+                    swap
+                    for swap, _ in self._swaps.values()
+                    if swap.start_ms < read.end_ms and not swap.refused
+                ]
+                # A swap with an unknown outcome may have missed a later one.
+                is_unordered = any(swap.unknown for swap in begun)
+                law = Law.ORDER if is_unordered else self.unless_sloppy(breach[0], read, *begun[-2:])
+                self.report(law, f"{breach[1]} for {read}")
+
+    def _breach(self, read: Call) -> tuple[Law, str] | None:
+        editions = sorted({member.partition(":")[0] for member in read.reply})
+        before = [swap for swap, _ in self._swaps.values() if swap.done and swap.end_ms < read.start_ms]
+        if not editions:
+            return (Law.KEPT, f"the ranking of {before[-1]} is missing") if before else None
+        swap, size = self._swaps[editions[0]]
+        if swap.refused:
+            return Law.HONEST, f"{swap} has taken effect"
+        if len(editions) > 1 or (before and swap.until_ms < before[-1].start_ms):
+            return Law.GONE, f"the editions {editions} are there after {before[-1] if before else swap}"
+        return (
+            (Law.KEPT, f"{len(read.reply)} of the {size} members of {swap} are there")
+            if len(read.reply) < size
+            else None
+        )

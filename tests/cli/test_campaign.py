@@ -1,0 +1,73 @@
+"""``sadik sim campaign`` runs seeds that were never run, and ``sadik sim trial`` tells the story of one."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from sadik.cli.main import main
+from sadik.sim.laws import campaign
+from sadik.sim.laws.verdict import Finding, Law, Verdict
+
+PLAN = {"seed": 1, "nodes": 1, "buckets": [{"name": "app", "workloads": ["locks"]}], "episodes": []}
+
+
+@pytest.fixture
+def sim(capsys, monkeypatch, tmp_path):
+    """Runs ``sadik sim``, in whose campaigns seed 13 fails, and seed 11 breaks law 4."""
+
+    def scripted(seed):
+        return Verdict(
+            seed, [Finding(Law.GONE, "back")] * (seed == 13), [Finding(Law.ORDER, "twice")] * (seed == 11)
+        )
+
+    monkeypatch.setattr(campaign, "try_seed", scripted)
+    monkeypatch.chdir(tmp_path)
+
+    def run(*arguments):
+        code = main(["sim", *map(str, arguments)])
+        return code, "".join(capsys.readouterr())
+
+    return run
+
+
+def test_a_campaign_goes_on_after_the_seeds_that_have_passed(sim, tmp_path):
+    code, text = sim("campaign", "--first-seed", 10, "--seeds", 2, "--passed", "passed.json")
+    assert (code, text.splitlines()[-1]) == (0, "2 seeds from 10 in 0 s of processor time: no violation")
+    assert "law 4 one order is not kept yet: 1 seed, such as 11: twice" in text
+    code, text = sim("campaign", "--seeds", 5, "--passed", "passed.json", "--fail-fast")
+    assert code == 1
+    assert text.startswith("sadik sim trial 13\n  2 gone: back\n")
+    assert "2 seeds from 12" in text
+    assert json.loads((tmp_path / "passed.json").read_text()) == {"first_seed": 10, "seeds": 2}
+
+
+def test_a_campaign_without_a_first_seed_draws_one_and_ends_with_its_time(sim):
+    documents = [json.loads(sim("campaign", "--minutes", 0, "--json")[1]) for _ in range(2)]
+    assert [one["seeds"] for one in documents] == [1, 1]
+    assert documents[0]["first_seed"] != documents[1]["first_seed"]
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_a_trial_tells_the_story_of_a_plan(sim, tmp_path, encoding):
+    (tmp_path / "plan.json").write_text(json.dumps(PLAN), encoding)
+    code, text = sim("trial", "--plan", "plan.json")
+    assert (code, text.splitlines()[-1]) == (0, "no violation")
+    assert "app: `SET lock token1 NX PX 2000` at n1" in text
+
+
+@pytest.mark.parametrize(
+    ("arguments", "reason"),
+    [
+        (["trial"], "give either a SEED or --plan"),
+        (["trial", "--plan", "missing.json"], "cannot read missing.json"),
+        (["trial", "--plan", "other.json"], "other.json is not a plan"),
+        (["campaign", "--passed", "other.json"], "other.json names no seeds"),
+    ],
+)
+def test_bad_input_is_refused_by_name(sim, tmp_path, arguments, reason):
+    (tmp_path / "other.json").write_text("{}")
+    code, text = sim(*arguments)
+    assert code == 2
+    assert reason in text

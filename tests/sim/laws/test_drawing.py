@@ -1,0 +1,52 @@
+"""Seeds draw all parts of the campaign, and a plan is plain data."""
+
+from __future__ import annotations
+
+import msgspec
+import pytest
+
+from sadik.node.moves import copy_source
+from sadik.sim.laws.drawing import decode_trial, draw_trial
+from sadik.sim.laws.nemesis import ACTS, Nemesis
+from sadik.sim.laws.page_sizes import drawn_page_sizes, page_constants
+from sadik.sim.laws.workloads import WORKLOADS
+
+
+def test_a_thousand_seeds_draw_every_part():
+    plans = [draw_trial(seed) for seed in range(1000)]
+    buckets = [bucket for plan in plans for bucket in plan.buckets]
+    assert {plan.nodes for plan in plans} == set(range(1, 8))
+    assert {act.kind for plan in plans for episode in plan.episodes for act in episode.acts} == set(ACTS)
+    assert 450 < sum(plan.has_shipped_times for plan in plans) < 550
+    for name, workload in WORKLOADS.items():
+        kinds = {"consistent" in bucket.properties for bucket in buckets if name in bucket.workloads}
+        assert kinds == ({False} if workload.evicts else {False, True}), name
+    assert all(callable(getattr(Nemesis, kind)) for kind in ACTS)
+
+
+def test_a_plan_is_read_as_it_was_written():
+    for seed in range(20):
+        assert decode_trial(msgspec.json.encode(draw_trial(seed)).decode()) == draw_trial(seed)
+
+
+@pytest.mark.parametrize(
+    ("change", "reason"),
+    [
+        ({"nodes": 0}, "nodes"),
+        ({"buckets": [{"name": "b", "workloads": ["chess"]}]}, "there is no workload 'chess'"),
+        ({"episodes": [{"acts": [{"kind": "flood"}]}]}, "there is no act 'flood'"),
+    ],
+)
+def test_a_wrong_plan_is_refused_by_name(change, reason):
+    with pytest.raises(ValueError, match=reason):
+        decode_trial(msgspec.json.encode(msgspec.to_builtins(draw_trial(1)) | change).decode())
+
+
+def test_page_sizes_go_from_one_up_and_come_back():
+    shipped, drawn = copy_source.PAGE_KEYS, set()
+    for seed in range(1, 60):
+        with drawn_page_sizes(seed):
+            drawn.add(copy_source.PAGE_KEYS)
+    assert (min(drawn), copy_source.PAGE_KEYS) == (1, shipped)
+    assert 100 < max(drawn) <= shipped
+    assert len(page_constants()) > 40

@@ -1,0 +1,231 @@
+"""The trials of the campaign on real processes with default settings.
+
+Each trial has a new cluster, all workloads, and all kinds of acts in a drawn order.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import shutil
+import sys
+import time
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from itertools import count
+from pathlib import Path
+from typing import Any, Final
+
+from sadik.backup.directory import LOGS, copies_in
+from sadik.backup.originals import opened
+from sadik.cli.campaign import count_lines
+from sadik.env.files import SystemFiles
+from sadik.settings import Address
+from sadik.sim.laws.drawing import draw_buckets
+from sadik.sim.laws.nemesis import ACTS
+from sadik.sim.laws.plan import SECRET, SPARES, Act, Episode, TrialPlan
+from sadik.sim.laws.running import run_trial
+from sadik.sim.laws.trial import Ports, Trial
+from sadik.sim.laws.verdict import Law, Verdict
+from sadik.sim.laws.workloads import WORKLOADS
+from tests.system.cluster_harness import Cluster
+from tests.system.torture import disks, stepped_node
+from tests.system.torture.network import Network
+
+_STAMINA: Final = 300
+
+
+class RealBackup:
+    """A directory that ``sadik backup`` has written."""
+
+    def __init__(self, directory: Path) -> None:
+        self._places = copies_in(SystemFiles(), str(directory))
+
+    @contextmanager
+    def opened(self) -> Iterator[Any]:
+        with ExitStack() as stack:
+            yield [[stack.enter_context(opened(f"{place}/{log}")) for place in self._places] for log in LOGS]
+
+
+class RealMachines:
+    """The ``Machines`` of a cluster of processes. A power cut is only a kill."""
+
+    disk_faults = ("flip", "derived")
+
+    def __init__(self, cluster: Cluster, network: Network) -> None:
+        self.names = [node.name for node in cluster.nodes]
+        self._cluster, self._network, self._node = cluster, network, cluster.named
+        self._offsets_ms = dict.fromkeys(self.names, 0)
+        self._leapt_ms = 0
+        self._copies = count()
+
+    def now_ms(self) -> float:
+        return 1000 * time.time() + self._leapt_ms
+
+    def _file(self, name: str) -> Path:
+        return stepped_node.clock_file(self._node(name).directory)
+
+    def ports(self, name: str) -> Ports:
+        node = self._node(name)
+        return Ports(Address(node.host, node.resp_port), Address(node.host, node.http_port))
+
+    def is_running(self, name: str) -> bool:
+        return self._node(name).running
+
+    def failure(self, name: str) -> str:
+        return self._node(name).log_tail(3)
+
+    def start(self, name: str, option: str = "") -> None:
+        node = self._node(name)
+        self._cluster.seed_from(
+            node, *(one for one in self._cluster.nodes if one.process and one is not node)
+        )
+        node.options = [*self._cluster.options, *[f"--{option}".replace("_", "-")] * bool(option)]
+        node.start(wait=False)
+
+    def terminate(self, name: str) -> None:
+        self._node(name).process.terminate()
+
+    def kill(self, name: str) -> None:
+        self._node(name).kill()
+
+    def cut_power(self, name: str, rng: random.Random) -> None:
+        self.kill(name)
+
+    def pause(self, name: str, is_paused: bool) -> None:
+        if (node := self._node(name)).running:
+            (node.pause if is_paused else node.resume)()
+
+    def cut(self, sender: str, receiver: str, is_cut: bool) -> None:
+        if self._network.can_split:
+            path = self.names.index(sender), self.names.index(receiver)
+            (self._network.cut if is_cut else self._network.mend)([path])
+
+    def delay(self, sender: str, receiver: str, delay_ms: float) -> None:
+        stepped_node.set_delay(self._file(sender), self.names.index(receiver), delay_ms)
+
+    def set_clock(self, name: str, offset_ms: int) -> None:
+        self._offsets_ms[name] = offset_ms
+        stepped_node.set_offset(self._file(name), self._leapt_ms + offset_ms)
+
+    def leap(self, passed_ms: int) -> None:
+        self._leapt_ms += passed_ms
+        for name, offset_ms in self._offsets_ms.items():
+            self.set_clock(name, offset_ms)
+
+    def fill_memory(self, name: str, share: float) -> None:
+        stepped_node.set_memory(self._file(name), share)
+
+    async def strike(self, kind: str, name: str, lasts_s: float, seed: int) -> None:
+        self.kill(name)
+        (disks.flip if kind == "flip" else disks.spoil_derived)(
+            self._node(name).directory, random.Random(seed)
+        )
+
+    def wipe(self, name: str) -> None:
+        shutil.rmtree(self._node(name).directory, ignore_errors=True)
+
+    def copy_disk(self, name: str) -> Path:
+        snapshot = self._cluster.directory / f"snapshot-{next(self._copies)}"
+        self.pause(name, True)
+        shutil.copytree(self._node(name).directory, snapshot)
+        self.pause(name, False)
+        return snapshot
+
+    def use_disk(self, name: str, snapshot: Path) -> None:
+        self.wipe(name)
+        snapshot.rename(self._node(name).directory)
+
+    async def back_up(self, names: Sequence[str]) -> RealBackup | None:
+        directory = self._cluster.directory / f"backup-{next(self._copies)}"
+        words = [
+            "--node",
+            str(self.ports(names[0]).http),
+            "--secret-file",
+            self._cluster.directory / "secret",
+        ]
+        command = await asyncio.create_subprocess_exec(
+            *(sys.executable, "-m", "sadik.cli.main", *words, "backup", directory),
+            stdout=asyncio.subprocess.DEVNULL,
+            stderr=asyncio.subprocess.DEVNULL,
+        )
+        return None if await command.wait() else RealBackup(directory)
+
+
+def draw_plans(seed: int, nodes: int, acts: int) -> Iterator[TrialPlan]:
+    """Endless plans with all workloads. They go through all kinds of acts before they repeat one."""
+    rng, kinds = random.Random(f"real {seed}"), []
+    for number in count(1000 * seed):
+        episodes = []
+        while (left := acts - sum(len(one.acts) for one in episodes)) > 0:
+            kinds = kinds or rng.sample(list(ACTS), len(ACTS))
+            size = min(left, rng.randint(1, 3))
+            drawn, kinds = kinds[:size], kinds[size:]
+            overlapping = [Act(kind, rng.expovariate(3), rng.getrandbits(30)) for kind in drawn]
+            episodes.append(Episode(tuple(overlapping), settles=rng.random() < 0.7))
+        yield TrialPlan(
+            seed=number,
+            nodes=nodes,
+            buckets=draw_buckets(rng, rng.sample(list(WORKLOADS), len(WORKLOADS))),
+            episodes=tuple(episodes),
+            link_ms=rng.choice((0, 0, 20)),
+            skew_ms=rng.choice((0, 200)),
+            aftermath_s=2.0,
+            stamina=_STAMINA,
+        )
+
+
+def run_real(plan: TrialPlan, directory: Path, network: Network) -> Verdict:
+    """Run one trial. The directory gets the nodes' data and logs, and the story."""
+    options = ["--secret-file", str(directory / "secret")]
+    with Cluster(directory, plan.nodes + SPARES, options=options) as cluster:
+        (directory / "secret").write_bytes(SECRET)
+        for number, node in enumerate(cluster.nodes):
+            node.host, node.wrapper, node.secret = (
+                network.host(number),
+                network.wrapper(number),
+                SECRET.decode(),
+            )
+            stepped_node.prepare(node)
+        founders = cluster.nodes[: plan.nodes]
+        for node in founders:
+            cluster.seed_from(node, *founders[: node is not founders[0]])
+            node.start()
+        cluster.join(founders[1:])
+        machines = RealMachines(cluster, network)
+        with open(directory / "story.txt", "w") as story:
+            print(*plan.lines(), sep="\n", file=story)
+            trial = Trial(plan, machines.now_ms, lambda text: print(time.strftime("%T"), text, file=story))
+            asyncio.run(run_trial(trial, machines))
+        network.mend()
+        for node in cluster.nodes:
+            if node.process and "Traceback" in node.log.read_text(errors="replace"):
+                trial.report(Law.NO_BUG, f"{node.log} has a traceback")
+    return trial.verdict
+
+
+def run_trials(plans: Iterator[TrialPlan], place: Path, nodes: int, minutes: float, *, keep: bool) -> bool:
+    """Run trials until the time is over. Returns whether all were clean."""
+    network, began_s, is_clean = Network(nodes + SPARES), time.monotonic(), True
+    counts: Counter[str] = Counter()
+    for plan in plans:
+        directory = place / f"trial-{plan.seed}"
+        verdict = run_real(plan, directory, network)
+        counts += verdict.counts
+        counts.update(f"counted {law}" for law, _ in verdict.counted)
+        is_clean &= verdict.clean
+        passed_s = time.monotonic() - began_s
+        print(f"trial {plan.seed}: {len(verdict.violations)} violations; {passed_s:.0f} s", flush=True)
+        for law, text in [*verdict.violations, *(one for one in verdict.counted if one.law is Law.NO_TRAP)][
+            :10
+        ]:
+            print(f"  {law}: {text}", flush=True)
+        if verdict.clean and not keep:
+            shutil.rmtree(directory)
+        else:
+            print(f"kept: {directory}", flush=True)
+        if passed_s >= 60 * minutes:
+            break
+    print(*count_lines(counts), sep="\n")
+    return is_clean
