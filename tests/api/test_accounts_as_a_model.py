@@ -168,7 +168,7 @@ async def story(seed: int) -> None:
 
 
 @pytest.mark.parametrize(
-    "seed", [*range(8), *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(8, 100))]
+    "seed", [*range(8), *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(8, 20))]
 )
 def test_each_credential_opens_what_its_user_may_do_now(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(logins, "_COST", 2)

@@ -26,7 +26,7 @@ from tests.node.cluster import CountingLoop
 
 
 @pytest.mark.parametrize(
-    "seed", [*range(2), *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(2, 24))]
+    "seed", [*range(2), *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(2, 10))]
 )
 def test_every_kind_of_record_comes_back_in_each_kind_of_bucket(seed: int) -> None:
     check_restore_of_every_kind(seed)

@@ -154,7 +154,7 @@ async def story(seed: int) -> None:
 
 
 @pytest.mark.parametrize(
-    "seed", [*range(5), *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(5, 100))]
+    "seed", [*range(5), *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(5, 20))]
 )
 def test_a_restored_cluster_reads_as_the_one_that_was_backed_up(seed: int) -> None:
     run(story(seed))

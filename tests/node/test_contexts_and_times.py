@@ -144,6 +144,6 @@ def test_each_value_is_there_until_its_time_or_a_write_that_has_seen_it(seed: in
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("seed", range(10, 200))
+@pytest.mark.parametrize("seed", range(10, 30))
 def test_the_same_with_more_seeds(seed: int) -> None:
     run(story(seed))

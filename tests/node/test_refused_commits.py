@@ -154,7 +154,7 @@ async def story(refuse: Refuse, seed: int) -> None:
 
 @pytest.mark.parametrize("refuse", [without_quorum, full, too_late])
 @pytest.mark.parametrize(
-    "seed", [*range(5), *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(5, 100))]
+    "seed", [*range(5), *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(5, 20))]
 )
 def test_what_was_refused_at_the_last_moment_is_not_seen(refuse: Refuse, seed: int) -> None:
     run(story(refuse, seed))

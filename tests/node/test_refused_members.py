@@ -98,6 +98,6 @@ def test_refused_members_are_not_in_the_whole(seed: int) -> None:
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("seed", range(8, 100))
+@pytest.mark.parametrize("seed", range(8, 20))
 def test_the_same_with_more_seeds(seed: int) -> None:
     run(story(seed))

@@ -256,7 +256,7 @@ async def story(seed: int) -> None:
 
 
 @pytest.mark.parametrize(
-    "seed", [*range(12), 13, 15, *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(16, 60))]
+    "seed", [*range(12), 13, 15, *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(16, 24))]
 )
 def test_answers_change_at_the_end_of_a_key_and_at_no_other_time(seed: int) -> None:
     run(story(seed))

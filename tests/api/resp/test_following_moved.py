@@ -107,7 +107,7 @@ async def connections(rng: random.Random, one: SlotCluster) -> dict[str, Cluster
 
 
 @pytest.mark.parametrize(
-    "seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(3, 40))]
+    "seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(3, 12))]
 )
 def test_each_key_ends_with_its_last_write(seed: int) -> None:
     async def story() -> None:

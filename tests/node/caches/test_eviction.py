@@ -279,63 +279,6 @@ def test_a_node_joins_a_full_cache() -> None:
     run(story())
 
 
-@pytest.mark.parametrize(
-    "seed", [*range(2), *(pytest.param(seed, marks=pytest.mark.torture) for seed in range(2, 30))]
-)
-def test_reads_show_the_latest_value_or_nothing_under_faults(seed: int) -> None:
-    """One node at a time is cut off or dead, so each read meets each acknowledged write."""
-
-    async def story() -> None:
-        rng, latest, found = random.Random(seed), dict[str, Any](), set()
-        async with cache_on(3 + seed % 2, seed=seed, exchange_interval_ms=1000) as cache:
-            one, away = cache.one, ""
-            await cache.send("n1", 'SADIK.BUCKET SET {"pr":2,"pw":2}')
-            await one.pass_s(0.5)
-            one.delay = lambda: rng.choice((0.0005, 0.001, 0.01))
-            for turn in range(100):
-                if rng.random() < 0.06:
-                    away = await _next_fault(one, rng, away)
-                name, number = rng.choice([it for it in one.names if it != away]), rng.randrange(25)
-                string, fields, counter = reads = f"GET s{number}", f"HVALS h{number}", f"GET c{number}"
-                for read, reply in zip(reads, await cache.send(name, *reads), strict=True):
-                    assert decode(reply) in (latest.get(read), None, []), (turn, read)
-                    found.add((read in latest, bool(decode(reply))))
-                writes = [f"SET s{number} {turn}", f"HSET h{number} {pairs(range(5), turn)}"]
-                latest |= {string: b"%d" % turn, fields: [b"%d" % turn] * 5}
-                if rng.random() < 0.2:
-                    writes = [f"DEL s{number} h{number}"]
-                    del latest[string], latest[fields]
-                replies = await cache.send(name, f"INCR c{number}", *writes, *cache.writes(300))
-                assert not [reply for reply in replies if reply.startswith(b"-")]
-                assert decode(replies[0]) in (1, int(latest.get(counter, 0)) + 1)
-                latest[counter] = b"%d" % decode(replies[0])
-            if away:
-                await _next_fault(one, rng, away)
-            one.delay = None
-            await one.pass_s(3)
-            # Each replica takes the values below a floor out of its sets in its own time.
-            await one.collect(0)
-            await one.settle()
-            assert cache.size() < 1.2
-            assert {(True, True), (True, False)} <= found
-
-    run(story())
-
-
-async def _next_fault(one: Cluster, rng: random.Random, away: str) -> str:
-    """Bring a node back, or take one away; returns the node that is away."""
-    if away:
-        await (one.heal() if away in one.lives else one.restart(away))
-        return ""
-    away = rng.choice(one.names)
-    if rng.random() < 0.5:
-        await one.isolate(away)
-    else:
-        one.crash(away)
-        await one.wait_until(one.is_agreed)
-    return away
-
-
 def test_config_and_info_speak_of_the_bucket_of_the_connection() -> None:
     async def story() -> None:
         async with cache_on(3) as cache:

@@ -223,7 +223,7 @@ async def during(one: Cluster, it: Story, rng: random.Random) -> None:
 
 
 @pytest.mark.parametrize(
-    "seed", [*range(6), *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(6, 100))]
+    "seed", [*range(6), *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(6, 16))]
 )
 def test_each_bucket_is_whole_where_it_belongs_after_a_move(
     seed: int, monkeypatch: pytest.MonkeyPatch

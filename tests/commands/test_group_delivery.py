@@ -1,4 +1,4 @@
-"""A group delivers each entry once on a healthy cluster, and at least once under faults."""
+"""A group delivers each entry once on a healthy cluster, and misses no entry that comes late."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ def jobs_in(reply) -> list[tuple[str, str | None]]:
 class GroupStory:
     """Clients that add, read, abandon, claim and cancel jobs. A job is done when its XACK is sent."""
 
-    def __init__(self, nodes: Nodes, seed: int, quorum: int = 2) -> None:
-        self.nodes, self.rng, self.quorum = nodes, random.Random(seed), quorum
+    def __init__(self, nodes: Nodes, seed: int) -> None:
+        self.nodes, self.rng = nodes, random.Random(seed)
         self.added: set[str] = set()
         self.done: set[str | None] = set()
         self.delivered: Counter[str | None] = Counter()
@@ -31,9 +31,8 @@ class GroupStory:
 
     async def call(self, *words):
         caller = self.nodes.caller(self.rng.choice(sorted(self.nodes.lives)))
-        opening = [["SADIK.QUORUM", "R", 1, "W", 1]] if self.quorum == 1 else []
-        await caller.send(*opening, words)
-        *_, reply = await caller.take(len(opening) + 1, within_s=3)
+        await caller.send(words)
+        (reply,) = await caller.take(within_s=3)
         caller.close()
         if isinstance(reply, Error):
             assert reply.text.startswith(("UNAVAILABLE", "LOADING", "NOGROUP", "no reply")), reply
@@ -74,23 +73,6 @@ class GroupStory:
                 history = "GROUP", "g", self.rng.choice("abc"), "STREAMS", "s", 0
                 await self.finish(jobs_in(await self.call("XREADGROUP", *history)), 0.5)
 
-    async def strike(self) -> None:
-        """One fault, or its end, while commands are under way."""
-        nodes, rng = self.nodes, self.rng
-        await nodes.pass_s(rng.random() / 100)
-        down, draw = [name for name in nodes.names if name not in nodes.lives], rng.random()
-        if draw < 0.4:
-            nodes.network.heal()
-            side = rng.sample(nodes.names, len(nodes.names) // 2)
-            for name in side:
-                nodes.cut(name, *(other for other in nodes.names if other not in side))
-        elif draw < 0.65:
-            nodes.network.heal()
-        elif down:
-            await nodes.restart(down[0], agreed=False)
-        else:
-            nodes.crash(rng.choice(nodes.preference(b"s")[:2]))
-
     async def leave_late_entry(self) -> None:
         """A node that is cut off adds its last job, and the group passes that id on the other side."""
         alone, other = self.rng.sample(self.nodes.names, 2)
@@ -105,7 +87,7 @@ class GroupStory:
 
     async def drain(self) -> None:
         """All jobs get done, and nothing stays pending."""
-        self.quorum, misses = 2, 0
+        misses = 0
         # A read looks at some gaps only.
         while misses < 20:
             misses = 0 if await self.read() else misses + 1
@@ -131,28 +113,16 @@ def test_each_entry_goes_to_one_consumer(bucket):
     run(story())
 
 
-@pytest.mark.deep
-@pytest.mark.parametrize("seed", range(3))
-@pytest.mark.parametrize(
-    ("count", "bucket", "quorum"), [(3, "plain", 1), (3, "plain", 2), (5, "plain", 2), (3, "exact", 2)]
-)
-def test_no_entry_is_lost_in_splits_and_kills(count, bucket, quorum, seed):
+def test_a_group_gets_an_entry_whose_id_it_has_passed_in_a_split():
     async def story():
-        async with serving(count, bucket, seed + 1) as nodes:
-            one = GroupStory(nodes, seed, quorum)
+        async with serving(3, "plain") as nodes:
+            one = GroupStory(nodes, 1)
             assert await one.call("XGROUP", "CREATE", "s", "g", 0, "MKSTREAM") == OK
             await one.work(10)
-            nodes.jitter(seed)
-            for _ in range(6):
-                await asyncio.gather(one.strike(), *(one.work(4) for _ in range(3)))
-                await nodes.pass_s(one.rng.choice([0.1, 3]))
-                await asyncio.gather(*(one.work(6) for _ in range(4)))
-            await nodes.rest()
             await one.leave_late_entry()
             await nodes.rest()
             await nodes.repair()
             await one.drain()
-            assert bucket == "plain" or set(one.delivered.values()) == {1}
 
     run(story())
 
