@@ -87,6 +87,8 @@ def draw_buckets(rng: random.Random, workloads: Sequence[str], prefix: str = "ap
             placements.insert(rng.choice((0, 1)), "spread")
         if WORKLOADS[group[0]].evicts:
             properties: dict[str, Any] = _CACHE
+        elif any(WORKLOADS[name].needs_siblings for name in group):
+            properties = {"lww": False}
         else:
             properties = {"consistent": True} if rng.random() < _EXACT_SHARE else rng.choice(_PLAIN_KINDS)
         buckets.append(

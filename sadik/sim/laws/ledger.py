@@ -51,6 +51,11 @@ class Ledger:
         """Whether a delete with an unknown outcome may still remove any value. A new key then tells more."""
         return any(call.unknown for call in (*self._deletes, *self._overwrites))
 
+    @property
+    def count(self) -> int:
+        """The number of values that were written."""
+        return len(self._writes)
+
     def added(self, call: Call, *values: str) -> None:
         """Record a command that adds values, such as HSET."""
         self._writes |= dict.fromkeys(values, call)

@@ -451,6 +451,7 @@ class Nemesis:
         """Convert a bucket to another placement, and perhaps between plain and exact."""
         bucket = rng.choice(self._trial.plan.buckets)
         properties = dict(PLACEMENTS[rng.choice(bucket.placements[1:] or bucket.placements)])
+        # Any other property is there for a workload that needs a plain bucket.
         if rng.random() < 0.4 and bucket.properties.keys() <= {"consistent"}:
             properties["consistent"] = not bucket.properties
             self._trial.ever_plain.add(bucket.name)

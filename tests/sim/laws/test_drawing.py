@@ -20,7 +20,7 @@ def test_a_thousand_seeds_draw_every_part():
     assert 450 < sum(plan.has_shipped_times for plan in plans) < 550
     for name, workload in WORKLOADS.items():
         kinds = {"consistent" in bucket.properties for bucket in buckets if name in bucket.workloads}
-        assert kinds == ({False} if workload.evicts else {False, True}), name
+        assert kinds == ({False} if workload.evicts or workload.needs_siblings else {False, True}), name
     assert all(callable(getattr(Nemesis, kind)) for kind in ACTS)
 
 

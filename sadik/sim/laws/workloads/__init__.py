@@ -9,6 +9,7 @@ from sadik.sim.laws.workloads.caches import Cache, ClientCaches
 from sadik.sim.laws.workloads.carts import Carts, Schedule
 from sadik.sim.laws.workloads.conditions import Locks, Settings
 from sadik.sim.laws.workloads.counters import Counters, Limiters
+from sadik.sim.laws.workloads.documents import Documents
 from sadik.sim.laws.workloads.events import Events
 from sadik.sim.laws.workloads.queues import ConsumerGroup, NumberedQueue, ReliableQueue
 from sadik.sim.laws.workloads.rankings import Rankings
@@ -17,7 +18,7 @@ from sadik.sim.laws.workloads.tenants import Tenants
 from sadik.sim.laws.workloads.workload import Workload
 
 _ALL: Final[tuple[type[Workload], ...]] = (
-    *(Sessions, Carts, Schedule, Counters, Limiters, Locks, Settings, Bank, Rankings),
+    *(Sessions, Carts, Schedule, Counters, Limiters, Locks, Settings, Bank, Rankings, Documents),
     *(ReliableQueue, NumberedQueue, ConsumerGroup, Cache, ClientCaches, Events, Tenants),
 )
 WORKLOADS: Final = {one.name: one for one in _ALL}

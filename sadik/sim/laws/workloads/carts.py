@@ -52,7 +52,7 @@ class Carts(Workload):
                     break
 
     async def _add(self, client: Client, ledger: Ledger, kind: Kind) -> str:
-        ledger.added(await client(*kind.add(ledger.key, item := self.unique("item"))), item)
+        ledger.added(await client(*kind.add(ledger.key, item := f"v{ledger.count}")), item)
         return item
 
     async def _empty(self, client: Client, ledger: Ledger, kind: Kind) -> None:

@@ -1,4 +1,4 @@
-"""The five types of collections behind one interface, so that a workload can draw its type."""
+"""Collections and counters behind one interface, so that a workload can draw its type."""
 
 from __future__ import annotations
 
@@ -7,6 +7,9 @@ from typing import Any, Final, NamedTuple
 
 from sadik.sim.laws.clients import Call, Words
 
+VALUES_MAX: Final = 50
+"""A key takes the values ``v0`` up to this number."""
+
 
 class Kind(NamedTuple):
     """The commands of one type. Each takes the key, and a value if it needs one.
@@ -14,12 +17,14 @@ class Kind(NamedTuple):
     Attributes:
         remove: None if a value cannot be removed by its name.
         parse: Finds the values in the reply of ``read``.
+        renew: Takes a time to live in place of a value.
     """
 
     add: Callable[[str, str], Words]
     remove: Callable[[str, str], Words] | None
     read: Callable[[str], Words]
     parse: Callable[[Any], list[str]] = list
+    renew: Callable[[str, int], Words] = lambda key, ttl_ms: ("PEXPIRE", key, ttl_ms)
 
     def values(self, read: Call) -> list[str]:
         """The values that a read shows; none if it has failed."""
@@ -52,7 +57,25 @@ STREAM: Final = Kind(
     lambda key: ("XRANGE", key, "-", "+"),
     lambda entries: [fields[1] for _, fields in entries],
 )
-KINDS: Final = (HASH, HASH, HASH, HASH, SET, SORTED_SET, LIST, STREAM)
+
+
+def _bits(total: str | None) -> list[str]:
+    return [f"v{place}" for place in range(VALUES_MAX + 1) if int(total or 0) >> place & 1]
+
+
+COUNTER: Final = Kind(
+    lambda key, value: ("INCRBY", key, 1 << int(value[1:])), None, lambda key: ("GET", key), _bits
+)
+"""Each increment is another power of two, so the sum names the increments that it has."""
+FIELD: Final = Kind(
+    lambda key, value: ("HINCRBY", key, "field", 1 << int(value[1:])),
+    None,
+    lambda key: ("HGET", key, "field"),
+    _bits,
+    lambda key, ttl_ms: ("HPEXPIRE", key, ttl_ms, "FIELDS", 1, "field"),
+)
+"""Such a counter in a field that has a time to live of its own."""
+KINDS: Final = (*[HASH] * 5, SET, SORTED_SET, LIST, STREAM, COUNTER, FIELD)
 """The types to draw from. Applications use hashes most."""
 
 

@@ -8,7 +8,7 @@ import random
 from sadik.sim.laws.clients import Client
 from sadik.sim.laws.ledger import Ledger
 from sadik.sim.laws.trial import Trial
-from sadik.sim.laws.workloads.collections import KINDS, Kind
+from sadik.sim.laws.workloads.collections import KINDS, VALUES_MAX, Kind
 from sadik.sim.laws.workloads.workload import Thread, Workload
 
 
@@ -38,7 +38,7 @@ class Sessions(Workload):
             ledger = self.ledger(self.unique("session:"), ttl_ms)
             self._sessions.append((ledger, kind))
             values = [await self._store(client, ledger, kind) for _ in range(2)]
-            while not (self.trial.is_over or ledger.is_blurred):
+            while not (self.trial.is_over or ledger.is_blurred) and ledger.count < VALUES_MAX - 1:
                 await asyncio.sleep(ttl_ms * rng.uniform(0.1, 0.4) / 1000)
                 if rng.random() >= fickleness:
                     await self._request(client, ledger, kind, values, rng.random() < activity)
@@ -63,8 +63,8 @@ class Sessions(Workload):
             ledger.removed(await client(*kind.remove(ledger.key, value := values.pop())), value)
         elif is_active:
             await self._read(client, ledger, kind)
-        renewal = await client("PEXPIRE", ledger.key, ledger.ttl_ms)
-        if renewal.done and not renewal.reply:
+        renewal = await client(*kind.renew(ledger.key, ledger.ttl_ms))
+        if renewal.done and renewal.reply in (0, [-2]):
             ledger.read(renewal, ())
             values[:] = [await self._store(client, ledger, kind)]
         else:
@@ -72,8 +72,8 @@ class Sessions(Workload):
 
     async def _store(self, client: Client, ledger: Ledger, kind: Kind) -> str:
         """Add a value and renew the session, in a transaction or in a pipeline."""
-        value = self.unique("v")
-        commands = [kind.add(ledger.key, value), ("PEXPIRE", ledger.key, ledger.ttl_ms)]
+        value = f"v{ledger.count}"
+        commands = [kind.add(ledger.key, value), kind.renew(ledger.key, ledger.ttl_ms)]
         if self.rng.random() < 0.5:
             write = renewal = await client.multi(commands)
         else:
@@ -94,5 +94,5 @@ class Sessions(Workload):
     async def read_again(self) -> None:
         """Use each key anew, which would show the elements that a node has only hidden."""
         for ledger, kind in self._sessions:
-            ledger.added(await self.auditor(*kind.add(ledger.key, value := self.unique("v"))), value)
+            ledger.added(await self.auditor(*kind.add(ledger.key, value := f"v{ledger.count}")), value)
             ledger.read(read := await self.audit(*kind.read(ledger.key)), kind.values(read))

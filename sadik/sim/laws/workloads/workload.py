@@ -22,12 +22,14 @@ class Workload(ABC):
     Attributes:
         weight: The workload's chance to be drawn, in relation to the others.
         needs_tags: Whether it uses several keys of one tag in a command.
+        needs_siblings: Whether its bucket must stay plain.
         evicts: Whether it needs a cache.
     """
 
     name: ClassVar[str]
     weight: ClassVar[int] = 1
     needs_tags: ClassVar[bool] = False
+    needs_siblings: ClassVar[bool] = False
     evicts: ClassVar[bool] = False
 
     def __init__(self, trial: Trial, bucket: str, rng: random.Random) -> None:

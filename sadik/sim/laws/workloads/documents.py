@@ -1,0 +1,47 @@
+"""Documents that editors change with contexts, as the clients of Dynamo do."""
+
+from __future__ import annotations
+
+import random
+
+from sadik.sim.laws.clients import Call, Client
+from sadik.sim.laws.ledger import Ledger
+from sadik.sim.laws.trial import Trial
+from sadik.sim.laws.workloads.workload import Thread, Workload
+
+
+class Documents(Workload):
+    """A write or a delete replaces exactly the siblings that its editor has read."""
+
+    name = "documents"
+    needs_siblings = True
+
+    def __init__(self, trial: Trial, bucket: str, rng: random.Random) -> None:
+        super().__init__(trial, bucket, rng)
+        self._documents = [self.ledger(f"document:{number}") for number in range(3)]
+
+    def threads(self) -> list[Thread]:
+        return [self.repeat(self._edit, 0.15) for _ in range(3)]
+
+    async def _edit(self, client: Client) -> None:
+        document = self.rng.choice(self._documents)
+        read = await client("SADIK.GET", document.key)
+        if not read.done:
+            return
+        seen = self._note(document, read)
+        await self.trial.wait(self.rng.uniform(0, 0.5))
+        if seen and self.rng.random() < 0.35:
+            write = await client("SADIK.DEL", document.key, read.reply[0])
+        else:
+            write = await client("SADIK.PUT", document.key, read.reply[0], text := self.unique("text"))
+            document.added(write, text)
+        document.removed(write, *seen)
+
+    def _note(self, document: Ledger, read: Call) -> list[str]:
+        siblings = [text for text, *_ in read.reply[1]] if read.done else []
+        document.read(read, siblings)
+        return siblings
+
+    async def finish(self) -> None:
+        for document in self._documents:
+            self._note(document, await self.audit("SADIK.GET", document.key))
