@@ -179,8 +179,10 @@ class KeyEvents:
     def _is_news(self, bucket: Bucket, stored: bytes, following: bytes, expiry_ms: int) -> bool:
         """Whether a record has really lasted until its expiry, and no other node has announced that."""
         if versions.stamp_max(stored) < versions.stamp_max(following) < stamp_at(max(expiry_ms, 0)):
-            # This replica has missed a write from before the expiry.
-            return False
+            writer, actor = max(versions.context(following), key=lambda one: one[1])[0], self._vnodes.actor
+            # An update of this node is backdated. Any other such write has come before the expiry.
+            if writer not in (actor, versions.ephemeral(actor)):
+                return False
         return expiry_ms >= (0 if bucket.is_exact or self._view().alone else self._started_ms)
 
     def _coordinates(self, bucket: Bucket, key: bytes) -> bool:
