@@ -2,7 +2,7 @@
 
 A change is visible to the next command at once. Its transaction stores it later (``transaction.py``).
 
-This module is compiled (``records.pxd``).
+This module is compiled (``records.pxd``). Over 600 lines, because a compiled class cannot be split.
 """
 
 from __future__ import annotations

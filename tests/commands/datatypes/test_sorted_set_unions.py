@@ -41,6 +41,7 @@ def test_long_results_are_whole(monkeypatch: pytest.MonkeyPatch) -> None:
     """They are made, stored and removed in parts."""
     monkeypatch.setattr(sorted_set_unions, "STEP", 100)
     monkeypatch.setattr(whole_collections, "PART_ELEMENTS", 100)
+    monkeypatch.setattr(whole_collections, "WHOLE_ELEMENTS", 100)
     pairs = [(number % 77, b"m%03d" % number) for number in range(950)]
     found = replies(
         [

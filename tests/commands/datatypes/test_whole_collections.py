@@ -9,7 +9,6 @@ import pytest
 from sadik.commands.command import Partial
 from sadik.commands.datatypes import sets, sorted_set_ranges, sorted_set_unions, whole_collections
 from sadik.commands.datatypes.whole_collections import Computation
-from sadik.commands.keyspace import copying
 from tests.api.resp_harness import decode
 from tests.api.resp_node import command
 from tests.api.typed_replies import replies, words
@@ -54,6 +53,7 @@ def test_count_that_would_fill_the_memory_is_refused(count: object) -> None:
 def test_collection_is_replaced_in_parts_and_whole(monkeypatch: pytest.MonkeyPatch) -> None:
     """Others have their turn in between."""
     monkeypatch.setattr(whole_collections, "PART_ELEMENTS", 7)
+    monkeypatch.setattr(whole_collections, "WHOLE_ELEMENTS", 7)
     found = ask("sadd other x y", "sunionstore other s", "scard other", "sismember other x", "spop other 60")
     assert found[1:4] == [50, 50, 0]
     assert sorted(found[4]) == FILL[2:]
@@ -88,7 +88,8 @@ def test_others_have_their_turn_while_many_elements_are_looked_at(
     monkeypatch: pytest.MonkeyPatch, line: str
 ) -> None:
     """Also on a node that is alone, where nothing waits for others."""
-    for module in (copying, whole_collections, sets, sorted_set_ranges):
+    monkeypatch.setattr(whole_collections, "WHOLE_ELEMENTS", 5)
+    for module in (whole_collections, sets, sorted_set_ranges):
         monkeypatch.setattr(module, "PART_ELEMENTS", 5)
     for module in (whole_collections, sets, sorted_set_unions):
         monkeypatch.setattr(module, "STEP", 5)

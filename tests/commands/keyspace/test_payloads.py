@@ -117,7 +117,9 @@ def test_other_clients_are_served_during_long_payloads():
 
 
 @pytest.mark.deep
-def test_a_forwarded_restore_outlasts_the_time_limit_but_not_its_link():
+def test_a_forwarded_restore_outlasts_the_time_limit_but_not_its_link(monkeypatch):
+    monkeypatch.setattr("sadik.commands.datatypes.whole_collections.WHOLE_ELEMENTS", 1024)
+
     async def story():
         async with serving(3, "plain") as nodes:
             coordinator, _, last = nodes.preference(b"k")
