@@ -193,8 +193,11 @@ def _without_figures_of_the_machine() -> Iterator[None]:
 
 
 def _shape_of(plan: TrialPlan) -> Shape:
+    times = shipped() if plan.has_shipped_times else _SHORT_TIMES
     return replace(
-        shipped() if plan.has_shipped_times else _SHORT_TIMES,
+        times,
+        # A frequent exchange would hide the bugs that it repairs.
+        exchange_interval_ms=times.exchange_interval_ms if plan.seed % 2 else shipped().exchange_interval_ms,
         nodes=plan.nodes,
         spares=SPARES,
         sync="always" if plan.syncs_always else "interval",

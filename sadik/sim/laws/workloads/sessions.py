@@ -4,12 +4,25 @@ from __future__ import annotations
 
 import asyncio
 import random
+from typing import Final
 
-from sadik.sim.laws.clients import Client
+from sadik.sim.laws.clients import Call, Client
 from sadik.sim.laws.ledger import Ledger
 from sadik.sim.laws.trial import Trial
 from sadik.sim.laws.workloads.collections import KINDS, VALUES_MAX, Kind
 from sadik.sim.laws.workloads.workload import Thread, Workload
+
+_IDLE_USERS: Final = 6
+
+
+def _note_renewal(ledger: Ledger, renewal: Call) -> bool:
+    """Record a renewal. Returns False if its reply says that the session is over."""
+    is_over = renewal.done and renewal.reply in (0, [-2])
+    if is_over:
+        ledger.read(renewal, ())
+    else:
+        ledger.renewed(renewal)
+    return not is_over
 
 
 class Sessions(Workload):
@@ -21,54 +34,63 @@ class Sessions(Workload):
     def __init__(self, trial: Trial, bucket: str, rng: random.Random) -> None:
         super().__init__(trial, bucket, rng)
         self._sessions: list[tuple[Ledger, Kind]] = []
+        self._ttl_ms = self.in_ms(2) + 2 * trial.plan.skew_ms
 
     def threads(self) -> list[Thread]:
-        return [self._user(0, 0), self._user(0, 0.4), self._user(0.15, 0.4)]
+        return [self._idle_users(), self._user(0), self._user(0.15)]
 
-    async def _user(self, fickleness: float, activity: float) -> None:
-        """Use sessions, one after another.
+    async def _log_in(self, client: Client) -> tuple[Ledger, Kind, list[str]]:
+        """Begin a session with two values."""
+        ledger, kind = self.ledger(self.unique("session:"), self._ttl_ms), self.rng.choice(KINDS)
+        self._sessions.append((ledger, kind))
+        return ledger, kind, [await self._store(client, ledger, kind) for _ in range(2)]
 
-        Args:
-            fickleness: The chance that the user leaves instead of sending a request.
-            activity: The chance that a request also reads or writes. That would repair a replica.
-        """
+    async def _pause(self, least: float = 0.15, most: float = 0.4) -> None:
+        """Wait for a share of the time to live."""
+        await asyncio.sleep(self._ttl_ms * self.rng.uniform(least, most) / 1000)
+
+    async def _idle_users(self) -> None:
+        """Only renew some sessions. No read repairs their replicas until the trial is over."""
+        client = self.client()
+        sessions = [await self._log_in(client) for _ in range(_IDLE_USERS)]
+        while not self.trial.is_over:
+            renewals = await client.pipeline([kind.renew(one.key, self._ttl_ms) for one, kind, _ in sessions])
+            for (ledger, _, _), renewal in zip(sessions, renewals, strict=True):
+                _note_renewal(ledger, renewal)
+            await self._pause()
+        for ledger, kind, _ in sessions:
+            await self._read(client, ledger, kind)
+
+    async def _user(self, fickleness: float) -> None:
+        """Use sessions, one after another. ``fickleness`` is the chance to leave instead of a request."""
         client, rng = self.client(), self.rng
         while not self.trial.is_over:
-            kind, ttl_ms = rng.choice(KINDS), self.in_ms(2) + 2 * self.trial.plan.skew_ms
-            ledger = self.ledger(self.unique("session:"), ttl_ms)
-            self._sessions.append((ledger, kind))
-            values = [await self._store(client, ledger, kind) for _ in range(2)]
+            ledger, kind, values = await self._log_in(client)
             while not (self.trial.is_over or ledger.is_blurred) and ledger.count < VALUES_MAX - 1:
-                await asyncio.sleep(ttl_ms * rng.uniform(0.1, 0.4) / 1000)
+                await self._pause()
                 if rng.random() >= fickleness:
-                    await self._request(client, ledger, kind, values, rng.random() < activity)
+                    await self._request(client, ledger, kind, values)
                 elif rng.random() < 0.5:
                     ledger.deleted(await client("DEL", ledger.key))
                 elif rng.random() < 0.5:
                     # The user comes back at about the time at which the session ends.
-                    await asyncio.sleep(ttl_ms * rng.uniform(0.5, 1.5) / 1000)
+                    await self._pause(0.5, 1.5)
                 else:
                     break
             await self._read(client, ledger, kind)
 
-    async def _request(
-        self, client: Client, ledger: Ledger, kind: Kind, values: list[str], is_active: bool
-    ) -> None:
-        draw = self.rng.random() if is_active else 1
-        if draw < 0.35:
+    async def _request(self, client: Client, ledger: Ledger, kind: Kind, values: list[str]) -> None:
+        draw = self.rng.random()
+        if draw < 0.15:
             values.append(await self._store(client, ledger, kind))
             return
-        if draw < 0.5 and kind.remove is not None and len(values) > 2:
+        if draw < 0.2 and kind.remove is not None and len(values) > 2:
             # The last element would take the time to live with it.
             ledger.removed(await client(*kind.remove(ledger.key, value := values.pop())), value)
-        elif is_active:
+        elif draw < 0.4:
             await self._read(client, ledger, kind)
-        renewal = await client(*kind.renew(ledger.key, ledger.ttl_ms))
-        if renewal.done and renewal.reply in (0, [-2]):
-            ledger.read(renewal, ())
+        if not _note_renewal(ledger, await client(*kind.renew(ledger.key, self._ttl_ms))):
             values[:] = [await self._store(client, ledger, kind)]
-        else:
-            ledger.renewed(renewal)
 
     async def _store(self, client: Client, ledger: Ledger, kind: Kind) -> str:
         """Add a value and renew the session, in a transaction or in a pipeline."""
@@ -86,7 +108,7 @@ class Sessions(Workload):
         ledger.read(read := await client(*kind.read(ledger.key)), kind.values(read))
 
     async def finish(self) -> None:
-        await asyncio.sleep(max(ledger.ttl_ms for ledger, _ in self._sessions) / 1000)
+        await self._pause(1, 1)
         await self.wait_for_clocks()
         for ledger, kind in self._sessions:
             ledger.read(read := await self.audit(*kind.read(ledger.key)), kind.values(read))
