@@ -49,7 +49,8 @@ def drawn_page_sizes(seed: int) -> Iterator[None]:
     """Draw each page size, from 1 up to the shipped one, for the block. The seed 0 changes nothing."""
     with ExitStack() as stack:
         for module, name in page_constants() if seed else ():
-            # Each constant has its own generator, so a new constant does not change the others.
-            rng = random.Random(f"{seed}/{module.__name__}/{name}")
-            stack.enter_context(changed(module, name, round(getattr(module, name) ** rng.random() ** 2)))
+            # A module that has imported a constant must get the same value as the module that defines it.
+            shipped = getattr(module, name)
+            rng = random.Random(f"{seed}/{name}/{shipped}")
+            stack.enter_context(changed(module, name, round(shipped ** rng.random() ** 2)))
         yield
