@@ -118,7 +118,7 @@ def test_staleness(tmp_path):
 @pytest.mark.deep
 @pytest.mark.timeout(300)
 def test_exactness(tmp_path):
-    table = measured(findings.EXACT, 0.15, tmp_path)
+    table = measured(findings.EXACT, 0.4, tmp_path)
     writes_ms = [row_of(table, sites=1, bucket=bucket)["write_mean_ms"] for bucket in ("exact", "plain")]
     assert writes_ms == approx(said("a write takes # ms instead of # ms"), rel=0.25)
     exact, plain = (row_of(table, sites=3, bucket=bucket) for bucket in ("exact", "plain"))

@@ -39,7 +39,7 @@ FOREIGN_OPTIONS = {
     *("--pipe", "--scan", "--bigkeys", "--memkeys", "--stat", "--latency", "--latency-dist", "--hotkeys"),
     *("--rdb", "--eval", "--threads", "--dbnum", "--csv", "--timeout", "--cluster"),
     *("--system", "--now", "--no-block", "--from-literal"),  # useradd, systemctl, kubectl
-    *("--minutes", "--exact", "--mutant", "--scenario", "--line", "--number", "--test"),  # tools in tests/
+    *("--laws", "--exact", "--mutant", "--scenario", "--line", "--number", "--test"),  # tools in tests/
     *("--force-reinstall", "--no-index", "--find-links"),  # pip
 }
 

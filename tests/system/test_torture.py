@@ -53,6 +53,20 @@ def test_a_short_torture_of_an_exact_bucket_finds_nothing(tmp_path: Path) -> Non
     assert "increments under the lock" in text
 
 
+@pytest.mark.deep
+@pytest.mark.timeout(600)
+def test_a_short_trial_of_the_campaign_breaks_no_law(tmp_path: Path) -> None:
+    text = torture(tmp_path, "--laws", "--minutes", "0.1", "--acts", "2")
+    assert "0 violations" in text
+    assert "checked: reads" in text
+
+
+@pytest.mark.torture
+@pytest.mark.timeout(5400)
+def test_an_hour_of_the_campaign_breaks_no_law(tmp_path: Path) -> None:
+    assert "checked: reads" in torture(tmp_path, "--laws", "--minutes", "60")
+
+
 @pytest.mark.torture
 @pytest.mark.timeout(5400)
 def test_long_torture_of_an_exact_bucket_finds_nothing(
