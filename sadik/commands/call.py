@@ -122,6 +122,12 @@ class Call:
         if watches.is_awaited(owner.digest):
             self.fetched(owner.digest, partial(watches.until_served, owner.digest))
 
+    def note_progress(self) -> None:
+        """Call this between the steps of a long command. Raises if its script or EXEC has reached a limit."""
+        self.server.coordinator.keep_links_alive()
+        if self.transaction.on_progress is not None:
+            self.transaction.on_progress()
+
     def random(self) -> int:
         """A random number of 64 bits. Each run of a command gets the same numbers."""
         self.transaction.draws += 1
@@ -240,9 +246,7 @@ def _run_rest(call: Call, own: Job, part: Partial) -> Reply:
     reply: Reply = part
     while isinstance(reply, Partial):
         rest.go_on(reply, False)
-        call.server.coordinator.keep_links_alive()
-        if call.transaction.on_progress is not None:
-            call.transaction.on_progress()
+        call.note_progress()
         reply = _run_part(
             Call(call.server, call.pipeline, call.session, call.transaction, call.job, rest), rest
         )

@@ -252,7 +252,7 @@ class Replacement:
                 owner.expect_lapse()
         for count, (name, payload) in enumerate(self._part, 1):
             if not count % STEP:
-                call.server.coordinator.keep_links_alive()
+                call.note_progress()
             when = self._expiries.get(name, -1) if self._expiries else -1
             transaction.new_element(owner, self._kind, name).put(payload, when)
         transaction.is_dependent = is_dependent
