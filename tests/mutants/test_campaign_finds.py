@@ -12,7 +12,7 @@ from tests.mutants import endings
 SEEDS = range(1, 301)
 
 
-@pytest.mark.deep
+@pytest.mark.torture
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize(
     ("bug", "law", "workload", "act"),

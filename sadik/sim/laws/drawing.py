@@ -18,7 +18,7 @@ from sadik.sim.laws.plan import PLACEMENTS, Act, BucketPlan, Episode, TrialPlan
 from sadik.sim.laws.workloads import WORKLOADS
 
 _NODES: Final = (1, 1, 2, 2, *[3] * 26, *[4] * 5, 5, 5, 5, 6, 7)
-_LINKS_MS: Final = (0, 0, 0, 0, 2, 2, 20, 100)
+_LINKS_MS: Final = (0, 0, 0, 2, 20, 20, 100, 100)
 _SKEWS_MS: Final = (0, 0, 0, 20, 200, 400)
 _PLAIN_KINDS: Final[tuple[dict[str, Any], ...]] = (
     *[{}] * 6,

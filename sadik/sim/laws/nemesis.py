@@ -298,7 +298,7 @@ class Nemesis:
             self._machines.delay(*path, round_trip_ms / 2)
         await self._trial.wait(rng.uniform(2, 6))
         for path in paths:
-            self._machines.delay(*path, self._trial.plan.link_ms / 2)
+            self._machines.delay(*path, self._trial.plan.delay_ms(*path))
         return True
 
     async def clock(self, rng: random.Random) -> bool:

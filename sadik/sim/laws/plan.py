@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from dataclasses import dataclass, field
 from typing import Annotated, Any, Final
 
@@ -73,7 +74,7 @@ class TrialPlan:
         has_shipped_times: Whether nodes have their default time limits and intervals. Otherwise these are
             about a third as long.
         syncs_always: Whether nodes have ``--sync always``.
-        link_ms: The usual round trip between two nodes.
+        link_ms: The longest usual round trip between two nodes.
         skew_ms: The greatest difference of two clocks.
         pages: The seed of the page sizes (``page_sizes.py``); 0 keeps the shipped ones.
         aftermath_s: The idle time between the two final reads, in which nodes forget deletes.
@@ -103,12 +104,18 @@ class TrialPlan:
         """The time after which a silent node counts as down. All other times of a trial are its multiples."""
         return 2.0 if self.has_shipped_times else 0.6
 
+    def delay_ms(self, sender: str, receiver: str) -> float:
+        """The usual latency from one node to another. Links differ, so messages overtake each other."""
+        return (
+            random.Random(f"{self.seed}/{sorted((sender, receiver))}").choice((0, 0.25, 0.5)) * self.link_ms
+        )
+
     def lines(self) -> list[str]:
         """Describe the plan for people."""
         times = "shipped" if self.has_shipped_times else "short"
         lines = [
-            f"seed {self.seed}: {self.nodes} nodes, {times} time limits, links of {self.link_ms} ms, clocks "
-            f"{self.skew_ms} ms apart, sync {'always' if self.syncs_always else 'interval'}, "
+            f"seed {self.seed}: {self.nodes} nodes, {times} time limits, links of up to {self.link_ms} ms, "
+            f"clocks {self.skew_ms} ms apart, sync {'always' if self.syncs_always else 'interval'}, "
             f"{'drawn' if self.pages else 'shipped'} page sizes"
         ]
         for one in self.buckets:

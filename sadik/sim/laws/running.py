@@ -64,5 +64,5 @@ async def _set_up(trial: Trial, machines: Machines, nemesis: Nemesis) -> str:
     for name in machines.names:
         machines.set_clock(name, rng.choice((-1, 0, 1)) * (plan.skew_ms // 2))
     for path in permutations(machines.names, 2):
-        machines.delay(*path, plan.link_ms / 2)
+        machines.delay(*path, plan.delay_ms(*path))
     return obstacle

@@ -38,7 +38,8 @@ class Carts(Workload):
             for _ in range(rng.randint(2, 8)):
                 draw = rng.random()
                 if draw < 0.4:
-                    items.append((await self.race(self._add(phone, *cart), self._empty(laptop, *cart)))[0])
+                    items.append(await self._add(phone, *cart))
+                    items.append((await self.race(self._empty(laptop, *cart), self._add(phone, *cart)))[1])
                 elif draw < 0.6:
                     await self._empty(laptop, *cart)
                 elif draw < 0.85 or (remove := cart[1].remove) is None:
@@ -46,7 +47,7 @@ class Carts(Workload):
                 else:
                     cart[0].removed(await laptop(*remove(cart[0].key, item := rng.choice(items))), item)
                 await self.trial.wait(rng.uniform(0, 0.5 + len(self._carts) / self.trial.plan.stamina))
-                if rng.random() < 0.5:
+                if draw < 0.4 or rng.random() < 0.5:
                     cart[0].read(read := await phone(*cart[1].read(cart[0].key)), cart[1].values(read))
                 if self.trial.is_over or cart[0].is_blurred:
                     break

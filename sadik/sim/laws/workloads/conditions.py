@@ -129,7 +129,7 @@ class Settings(Workload):
                 return
             await self.wait_for_clocks()
             rival = self._change_if_old(key)
-        calls = await self.race(client("SET", key, "new"), rival)
+        calls = (await self.race(rival, client("SET", key, "new")))[::-1]
         if calls[0].done:
             self._races[key] = calls
 
@@ -153,7 +153,9 @@ class Settings(Workload):
         key = self.unique("record:")
         forwards = [word for field in _FIELDS for word in (field, "first")]
         backwards = [word for field in reversed(_FIELDS) for word in (field, "second")]
-        calls = await self.race(client("HSET", key, *forwards), self._program("HSET", key, *backwards))
+        calls = list(
+            await asyncio.gather(client("HSET", key, *forwards), self._program("HSET", key, *backwards))
+        )
         if any(call.done for call in calls):
             self._records[key] = calls
 

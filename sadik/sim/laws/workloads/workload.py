@@ -37,6 +37,7 @@ class Workload(ABC):
         self._ledgers: list[Ledger] = []
         self._clients: list[Client] = []
         self._serial = 0
+        self._race_ms = 1.0 + trial.plan.link_ms
         self.auditor = self.client()
         """The client for the preparation and the final reads."""
 
@@ -103,15 +104,23 @@ class Workload(ABC):
             steps += 1
             await self.trial.wait(self.rng.uniform(0, 2 * beats * (1 + steps / self.trial.plan.stamina)))
 
-    async def race(self, *calls: Awaitable[Any]) -> list[Any]:
-        """Begin some requests within a few round trips of each other, and return their results."""
-        span_s = self.rng.choice((0.001, 0.003, 0.05, 0.002 + self.trial.plan.link_ms / 500))
+    async def race(self, first: Awaitable[Any], second: Awaitable[Any]) -> list[Any]:
+        """Begin a request at any moment of another one, and return both results.
 
-        async def delayed(call: Awaitable[Any]) -> Any:
-            await asyncio.sleep(self.rng.uniform(0, span_s))
-            return await call
+        The last race tells how long the first request will take.
+        """
+        began_ms = self.trial.now_ms()
 
-        return await asyncio.gather(*map(delayed, calls))
+        async def timed() -> Any:
+            result = await first
+            self._race_ms = self.trial.now_ms() - began_ms
+            return result
+
+        async def delayed() -> Any:
+            await asyncio.sleep(self.rng.uniform(0, self._race_ms / 1000))
+            return await second
+
+        return list(await asyncio.gather(timed(), delayed()))
 
     async def wait_for_clocks(self) -> None:
         """Wait until every clock shows a later time than any clock does now."""
