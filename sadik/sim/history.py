@@ -279,7 +279,7 @@ class Removed:
 
 
 class StoredValue(NamedTuple):
-    """One value or tombstone in a version set. A tombstone that expires at 0 marks an expired value."""
+    """One value or tombstone in a version set. A tombstone with an expiry stands for an expired value."""
 
     dot: Dot
     value: bytes

@@ -11,6 +11,7 @@ import pytest
 
 from sadik.kernels import digest
 from tests.commands.nodes import OK, Caller, Error, Nodes, serving
+from tests.network import pass_ms
 from tests.node.cluster import BUCKET, run
 
 NAMES = ("n1", "n2", "n3")
@@ -41,7 +42,7 @@ def play(story: Callable[[Nodes], Awaitable[None]]) -> None:
 
 async def send(caller: Caller, text: str, key: str, after_s: float = 0) -> list[Any]:
     """Send the commands of a text as one pipeline. ``$`` is the key, and a script goes by its name."""
-    await asyncio.sleep(after_s)
+    await pass_ms(1000 * after_s)
     commands = [
         [SCRIPTS.get(word, word) for word in one.replace("$", key).split()] for one in text.split(";")
     ]

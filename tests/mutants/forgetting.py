@@ -34,7 +34,7 @@ def a_plain_set_keeps_the_expiry() -> Iterator[None]:
     expires, too."""
     apply = Vnodes.apply
 
-    def keep(self: Vnodes, batch: columns.Batch, stored: ReadBatch, asks: bool = False) -> int:
+    def keep(self: Vnodes, batch: columns.Batch, stored: ReadBatch, *asking: bool) -> int:
         times, links = memoryview(batch.ttl_ms).cast("q"), memoryview(batch.previous).cast("i")
         now_ms = self.clock.wall_ms()
         for index in range(stored.taken):
@@ -49,7 +49,7 @@ def a_plain_set_keeps_the_expiry() -> Iterator[None]:
                 if value is not None and value.expires_at_ms > now_ms:
                     times[index] = value.expires_at_ms - now_ms
         del times, links
-        return apply(self, batch, stored, asks)
+        return apply(self, batch, stored, *asking)
 
     with replaced(Vnodes, "apply", keep):
         yield

@@ -8,7 +8,7 @@ from typing import Final
 from sadik.kernels import typed, versions
 from sadik.sim.checkers.oracle import Oracle, Violation
 from sadik.sim.checkers.quorum import DATA_LOSS_FAULTS
-from sadik.sim.history import Dot, FaultKind
+from sadik.sim.history import NEVER, Dot, FaultKind
 
 Merge = Callable[[bytes, bytes], bytes]
 
@@ -43,7 +43,7 @@ def _recorded_dots(oracle: Oracle) -> Iterator[tuple[bytes, Dot, bytes | None, s
         for one in stored.values:
             if not one.tombstone:
                 yield stored.key, one.dot, one.value, f"a value held by {where}", ()
-            elif one.expires_at_ms:
+            elif one.expires_at_ms == NEVER:
                 yield stored.key, one.dot, None, f"a value held by {where}", ()
 
 

@@ -165,7 +165,7 @@ def test_expired_fields_leave_without_a_command(bucket: str, restarts: bool) -> 
                 nodes.node(name).vnodes.changes.listen_to_buckets(
                     {b"0": lambda _, items: noted.extend(items)}
                 )
-            await nodes.pass_s(12)
+            await nodes.pass_s(14)
             for name in nodes.names:
                 dead = sorted(map(versions.is_dead, fields_at(nodes, name)))
                 assert dead == ([False] if nodes.is_exact else [False, True, True])

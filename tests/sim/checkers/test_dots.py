@@ -31,7 +31,7 @@ def test_a_dot_that_stands_for_another_value_at_some_node_is_reported() -> None:
     assert found(history, "D1")
 
 
-@pytest.mark.parametrize("expires_at_ms", [-1, 0])
+@pytest.mark.parametrize("expires_at_ms", [-1, 0, 5000])
 def test_a_tombstone_may_stand_for_what_has_expired(expires_at_ms: int) -> None:
     _, history, at = with_siblings()
     gone = StoredValue(at["v1"].dots[0], b"", True, expires_at_ms)
