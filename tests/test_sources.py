@@ -46,7 +46,11 @@ def test_variable_chooses_the_files_of_modules_and_kernels(kernels, suffixes):
     "profiles",
     [
         pytest.param(["three", "wide"], id="two"),
-        *(pytest.param(list(PROFILES)[at::6], marks=pytest.mark.deep, id=f"part {at}") for at in range(6)),
+        *(pytest.param(list(PROFILES)[at::6], marks=pytest.mark.deep, id=f"part {at}") for at in (1, 2)),
+        *(
+            pytest.param(list(PROFILES)[at::6], marks=pytest.mark.torture, id=f"part {at}")
+            for at in (0, 3, 4, 5)
+        ),
     ],
 )
 def test_seeds_have_the_same_history_in_plain_python(profiles):

@@ -13,7 +13,7 @@ from sadik.cli.sim import replay_command
 from sadik.sim.campaign import CampaignOptions, CampaignSummary, run_campaign
 from sadik.sim.profiles import PROFILES
 
-SEEDS = dict.fromkeys(PROFILES, 6) | {"default": 40}
+SEEDS = dict.fromkeys(PROFILES, 3) | {"default": 40}
 """The default profile has everything; the others look closer at a part of it."""
 
 

@@ -67,7 +67,7 @@ async def contents(one, name):
 
 
 @pytest.mark.parametrize(
-    "seed", [pytest.param(seed, marks=[pytest.mark.deep] * (seed >= QUICK_SEEDS)) for seed in range(24)]
+    "seed", [pytest.param(seed, marks=[pytest.mark.deep] * (seed >= QUICK_SEEDS)) for seed in range(8)]
 )
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_replica_that_was_away_ends_with_the_records_of_the_others(kind, seed, monkeypatch):

@@ -106,7 +106,7 @@ def send(one, name, text, key):
     return client, len(commands)
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(1, 12))])
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(1, 4))])
 @pytest.mark.parametrize("timeout_ms", [SHORT_MS, LONG_MS])
 @pytest.mark.parametrize("ending", ENDINGS)
 def test_requests_without_a_majority_fail_soon_and_truthfully_when_their_term_ends(

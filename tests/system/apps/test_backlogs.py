@@ -167,7 +167,7 @@ def celery_path(tmp_path_factory):
     return path_of
 
 
-@pytest.mark.parametrize("version", ["5.5.3", "5.7.0"])
+@pytest.mark.parametrize("version", [pytest.param("5.5.3", marks=pytest.mark.torture), "5.7.0"])
 def test_celery_runs_the_body_of_each_chord_once(url, celery_path, version):
     """Celery 5.5 counts the parts of a chord in a transaction, and 5.7 in a script."""
     sizes = [200, *[4] * 60]

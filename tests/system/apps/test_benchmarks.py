@@ -38,7 +38,7 @@ def ycsb(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return program
 
 
-@pytest.mark.deep
+@pytest.mark.torture
 @pytest.mark.timeout(600)
 @needs("go")
 @pytest.mark.parametrize("datatype", ["hash", "string"])
