@@ -22,7 +22,8 @@ def roughly(found: dict) -> dict:
 
 
 @pytest.mark.parametrize(
-    ("db", "version", "count"), [(0, "redis-7.0", 0), (2, "redis-8", 1100), (4, "valkey-9", 0)]
+    ("db", "version", "count"),
+    [(0, "redis-7.0", 0), (2, "redis-8", 1100), (4, "valkey-9", 0), (6, "redis-7.4", 1100)],
 )
 def test_all_types_migrate_move_and_go_back(ports, db, version, count, tmp_path):
     with server(version, tmp_path) as redis, connect(ports[1]) as client:
@@ -39,6 +40,9 @@ def test_all_types_migrate_move_and_go_back(ports, db, version, count, tmp_path)
         if version == "valkey-9":
             # Valkey refuses Redis' form of fields that expire.
             del before[b"fields"], before[b"wide-fields"]
+        if version == "redis-8":
+            # DUMP writes a stream's value of 16,378 bytes in the form of Redis 7, which Redis 8.8 refuses.
+            del before[b"large-stream"]
         for key in before:
             redis("RESTORE", key, max(sadik("PEXPIRETIME", key), 0), sadik("DUMP", key), "ABSTTL")
         assert roughly(contents(redis, version)) == roughly(before)
