@@ -224,7 +224,8 @@ class PubSub:
     def _publish(self, published: PublishedMessage, session_id: int) -> int:
         if self.listening and self._peers is not None:
             payload = encode(published)
-            for node in self.listening & self._taking_sharded if published.is_sharded else self.listening:
+            nodes = self.listening & self._taking_sharded if published.is_sharded else self.listening
+            for node in sorted(nodes):
                 # A message for a node that cannot take it is lost, as on a broken link.
                 self._peers.send(node, Kind.PUBLISH, self._peers.next_request(), (payload,))
         if not (self._wanted_nodes() or session_id in self.publishers):
@@ -326,7 +327,7 @@ class PubSub:
 
     def _send_listen_to_all(self) -> None:
         """Send LISTEN to all wanted nodes that have not got it."""
-        for node in self._wanted_nodes() - self._listen_tasks.keys():
+        for node in sorted(self._wanted_nodes() - self._listen_tasks.keys()):
             self._listen_tasks[node] = asyncio.get_running_loop().create_task(self._send_listen(node))
 
     async def _send_listen(self, node: NodeId) -> None:
