@@ -12,7 +12,7 @@ from sadik.sim.laws.workloads.workload import Thread, Workload
 
 _RANKING: Final = "{ranking}:now"
 _LARGE: Final = 1100
-"""The size of a ranking that nodes write in parts."""
+"""A large ranking exceeds one part of a long command, and must still appear at once."""
 
 
 class Rankings(Workload):
