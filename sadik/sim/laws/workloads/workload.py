@@ -109,11 +109,13 @@ class Workload(ABC):
 
         The last race tells how long the first request will take.
         """
-        began_ms = self.trial.now_ms()
+        # The trial's clock may leap by minutes during a race.
+        now_s = asyncio.get_running_loop().time
+        began_s = now_s()
 
         async def timed() -> Any:
             result = await first
-            self._race_ms = self.trial.now_ms() - began_ms
+            self._race_ms = 1000 * (now_s() - began_s)
             return result
 
         async def delayed() -> Any:
