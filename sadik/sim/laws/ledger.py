@@ -159,10 +159,18 @@ class Ledger:
         for number, renewal in enumerate(self._renewals):
             deadline_ms = renewal.start_ms + self.ttl_ms - self._margin_ms
             is_too_early = renewal.until_ms + self.ttl_ms + self._margin_ms < write.start_ms
-            later = self._renewals[number + 1 :]
-            if not (is_too_early or any(one.until_ms < deadline_ms for one in later)):
+            later = [one for one in self._renewals[number + 1 :] if one.until_ms < deadline_ms]
+            if not is_too_early and (not later or self._may_begin_anew(later, deadline_ms)):
                 earliest_ms = min(earliest_ms, deadline_ms)
         return earliest_ms
+
+    def _may_begin_anew(self, renewals: Iterable[Call], deadline_ms: float) -> bool:
+        """Whether a side of a split may have missed some renewals, and written the expired key anew."""
+        is_split = partial(self._trial.is_split, self._bucket)
+        return all(is_split(one.start_ms, one.end_ms) for one in renewals) and any(
+            not one.refused and one.until_ms >= deadline_ms and is_split(one.start_ms, one.end_ms)
+            for one in self._writes.values()
+        )
 
     def _latest_expiry_ms(self, write: Call) -> float:
         """The time from which an expiry must have ended the value of ``write``."""

@@ -101,8 +101,8 @@ class Nemesis:
             return False
         trial.note("the cluster has recovered")
         self._loser = ""
-        trial.troubled.close(trial.now_ms())
-        trial.sloppy.close(trial.now_ms())
+        for periods in (trial.troubled, trial.sloppy, trial.split):
+            periods.close(trial.now_ms())
         return True
 
     async def supervise(self) -> None:
@@ -196,6 +196,8 @@ class Nemesis:
     def _cut(self, paths: Iterable[tuple[str, str]]) -> Iterator[None]:
         paths = list(paths)
         self._trial.note(f"cuts {paths}")
+        if self._has_fallbacks:
+            self._trial.split.open(self._trial.now_ms())
         for path in paths:
             self._machines.cut(*path, True)
         yield

@@ -59,6 +59,8 @@ class Trial:
         troubled: The periods from the start of an act until the cluster has recovered.
         sloppy: The periods in which two quorums of a plain bucket may have no replica in common, because a
             fallback may answer, or a replica has lost its data.
+        split: The periods from a cut of the network until the cluster has recovered, if it has fallbacks. A
+            side with few of a key's primaries may then take writes.
         ever_plain: The buckets that have been plain at any time.
     """
 
@@ -71,7 +73,7 @@ class Trial:
         self.secret = SECRET if plan.has_users else None
         self.ports: dict[str, Ports] = {}
         self.is_over = False
-        self.troubled, self.sloppy = Periods(), Periods()
+        self.troubled, self.sloppy, self.split = Periods(), Periods(), Periods()
         self.ever_plain = {one.name for one in plan.buckets if not one.properties.get("consistent")}
         self.verdict = Verdict(plan.seed)
 
@@ -87,6 +89,10 @@ class Trial:
     def is_sloppy(self, bucket: str, start_ms: float, end_ms: float) -> bool:
         """Whether a request to a bucket may have missed an acknowledged write."""
         return bucket in self.ever_plain and self.sloppy.meets(start_ms, end_ms)
+
+    def is_split(self, bucket: str, start_ms: float, end_ms: float) -> bool:
+        """Whether a request to a bucket may have been served without a majority of its key's primaries."""
+        return bucket in self.ever_plain and self.split.meets(start_ms, end_ms)
 
     def report(self, law: Law, text: str, bucket: str = "") -> None:
         """Record a breach. Law 4 fails the trial only in a bucket that has always been exact."""

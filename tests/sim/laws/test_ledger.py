@@ -13,7 +13,7 @@ from sadik.sim.laws.verdict import Law
 TTL_MS = 1000
 
 
-def judged(story: str, *, skew_ms=0, sloppy=(), properties=None, may_evict=False):
+def judged(story: str, *, skew_ms=0, sloppy=(), split=(), properties=None, may_evict=False):
     """The violated and the counted laws. A step is ``VERB START[-END] [VALUES]``.
 
     A verb that ends in ``?`` has an unknown outcome, and one that ends in ``!`` was refused.
@@ -22,6 +22,7 @@ def judged(story: str, *, skew_ms=0, sloppy=(), properties=None, may_evict=False
         TrialPlan(1, 3, (BucketPlan("b", (), properties=properties or {}),), (), skew_ms=skew_ms), float
     )
     trial.sloppy.spans += map(list, sloppy)
+    trial.split.spans += map(list, split)
     ledger = Ledger(trial, "b", "key", ttl_ms=TTL_MS, may_evict=may_evict)
     for verb, times, *values in map(str.split, story.split(",")):
         start, _, end = times.partition("-")
@@ -84,6 +85,14 @@ def test_a_sloppy_quorum_explains_only_the_requests_of_its_own_time():
     assert judged("added 0 a, read 10, read 100", sloppy=[(0, 50)]) == [{Law.KEPT}, {Law.ORDER}]
     exact = {"consistent": True}
     assert judged("added 0 a, read 10", sloppy=[(0, 50)], properties=exact) == [{Law.KEPT}, set()]
+
+
+def test_a_renewal_in_a_split_is_lost_only_if_the_expired_key_is_written_anew():
+    renewed = "added 0 a, renewed 10, renewed 800, renewed 1600, renewed 2400"
+    assert judged(f"{renewed}, added 1200 b, read 2500 b", split=[(500, 2000)]) == [set(), set()]
+    assert judged(f"{renewed}, added 1200 b, read 2500 b", split=[(900, 1500)]) == [{Law.KEPT}, set()]
+    assert judged(f"{renewed}, added 900 b, read 2500 b", split=[(500, 2000)]) == [{Law.KEPT}, set()]
+    assert judged(f"{renewed}, read 2500", split=[(500, 2000)]) == [{Law.KEPT}, set()]
 
 
 def test_a_cache_may_lose_a_value_but_may_not_bring_one_back():
