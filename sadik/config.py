@@ -456,6 +456,14 @@ class ClusterConfig(Component):
         low=50,
         high=HOUR,
     )
+    takeover_ms: int = setting(
+        100,
+        "milliseconds",
+        "A node that owes an answer and sends nothing for this long, beyond its usual round trip, is passed "
+        "over: the next replicas coordinate its keys. It gets no commands after a fifth of this time.",
+        low=10,
+        high=HOUR,
+    )
     peer_queue_bytes_max: int = setting(
         64 * MIB,
         "bytes",

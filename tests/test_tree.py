@@ -75,7 +75,7 @@ EVENT_LOOP_FILES = (
     "node/changes/expiry_checks.py",
     "node/whole_buckets/changes.py",
     "node/whole_buckets/conversions.py",
-    "node/whole_buckets/one_coordinator.py",
+    "node/takeover/service.py",
     "node/whole_buckets/pauses.py",
     "node/whole_buckets/requests.py",
     "node/coordinator/calls.py",

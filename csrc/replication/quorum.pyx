@@ -15,16 +15,16 @@ from libc.string cimport memcpy, memset
 from buffers cimport PyBuffer_Release, acquire
 from replica_sets cimport (
     IN_ALL, IN_NEXT, IN_NEXT_PRIMARIES, IN_PRIMARIES, MOST_SITES, NOBODY, OF_EACH_SITE, PLAIN_SETS, Replies, Sites,
-    farthest_asked, has, has_pair, is_short, own_copy, set_needs,
+    farthest_asked, has, has_pair, is_short, need_primaries, own_copy, set_needs,
 )
 from sadik.kernels.native.batch cimport (
     AGAIN_STATUS, AT_ASKING, AT_END, AT_HERE, AT_HERE_BLIND, AT_OTHER, AT_STAND_IN, FAILED_STATUS, NOTHING_STATUS, WRITE_BITS, Batch,
 )
-from updated_keys cimport Updated, is_updated, mark_updates
+from updated_keys cimport Updated, is_update, is_updated, mark, mark_updates
 
 FORWARD, WRITE, HINT, READ, MISSING, DISK, SPARE = range(7)
 CLIENT, PEER, READER, SUBSTITUTE, ASKED = range(5)
-SHORT, STRANGE, ASIDE, FAR = 1, 2, 4, 8
+SHORT, STRANGE, ASIDE, FAR, UPDATED = 1, 2, 4, 8, 16
 ALL, PRIMARIES, NEXT, NEXT_PRIMARIES = 1, 2, 4, 8
 LOCAL, EACH = -1, -2
 SITES_MAX = 28
@@ -56,6 +56,7 @@ cdef enum:
     FOUND_STRANGE = 2
     FOUND_ASIDE = 4
     FOUND_FAR = 8
+    FOUND_UPDATED = 16
 
 
 cdef class Table:
@@ -68,19 +69,20 @@ cdef class Table:
     cdef uint16_t* next_primaries   # (partitions, next_n); NULL where writes reach no second replica set
     cdef uint16_t* next_reachable
     cdef uint16_t* updaters         # (partitions,); NULL where any coordinator may update a key
-    cdef bint forwards_updates
+    cdef bint forwards_updates, checks_updaters
     cdef Sites sites
 
     def __cinit__(
         self, int n, int me, int nodes, int partition_bits, primaries, reachable, coordinators,
         int next_n=0, next_primaries=None, next_reachable=None, sites=None, updaters=None, bint forwards_updates=True,
+        bint checks_updaters=False,
     ):
         if not 0 <= n <= N_MAX or not 0 <= next_n <= N_MAX or not 0 <= partition_bits <= 16:
             raise ValueError("n must be 0 to 16, and partition_bits 0 to 16")
         if not -1 <= me < NODES_MAX or not 0 <= nodes <= NODES_MAX:
             raise ValueError("me must be a node's number or -1")
         self.n, self.next_n, self.me, self.nodes, self.shift = n, next_n, me, nodes, 16 - partition_bits
-        self.forwards_updates = forwards_updates
+        self.forwards_updates, self.checks_updaters = forwards_updates, checks_updaters
         self.partitions = <Py_ssize_t>1 << partition_bits
         self.primaries = self.take(primaries, n, "primaries")
         self.reachable = self.take(reachable, n, "reachable")
@@ -175,7 +177,9 @@ cdef class Tally:
     cdef list ready
     cdef bint asked
     cdef bint knows_enough      # the other replicas were asked for all keys before
+    cdef bint is_forwarded      # another node has chosen this one as the coordinator
     cdef Updated updated, asking
+    cdef Updated held           # keys with an update that no node can take in this batch
     cdef Share* shares
     cdef Py_ssize_t share_count, share_room
 
@@ -233,13 +237,28 @@ cdef class Tally:
 
     cdef inline int coordinator_of(self, Py_ssize_t i, Table table, Py_ssize_t partition) noexcept:
         cdef const uint8_t* digest = <const uint8_t*>PyByteArray_AS_STRING(self.batch.digests) + 16 * i
-        if table.updaters != NULL and is_updated(&self.updated, digest):
-            return table.updaters[partition]
-        return table.coordinators[partition]
+        if table.updaters == NULL or not is_updated(&self.updated, digest):
+            return table.coordinators[partition]
+        if self.is_forwarded and table.updaters[partition] != table.me:
+            return table.coordinators[partition]
+        return table.updaters[partition]
+
+    cdef int hold_updates(self, Py_ssize_t first, Py_ssize_t stop, Table table) except -1:
+        """Find the keys whose updates have no coordinator now, or were forwarded to the wrong one."""
+        cdef const uint8_t* digests = <const uint8_t*>PyByteArray_AS_STRING(self.batch.digests)
+        cdef bint must_stay = self.is_forwarded and table.checks_updaters
+        cdef Py_ssize_t i
+        cdef int updater
+        for i in range(first, stop):
+            updater = table.updaters[table.partition(digests + 16 * i)]
+            if updater != table.me and (must_stay or updater == NOBODY) and is_updated(&self.updated, digests + 16 * i):
+                if not self.is_forwarded or is_update(self.batch, i):
+                    mark(&self.held, digests + 16 * i)
+        return 0
 
     def route(
-        self, Py_ssize_t first, Py_ssize_t stop, Table table not None, int r, int w, int pr, int pw, int source, bint full,
-        int next_w=0, int next_pw=0,
+        self, Py_ssize_t first, Py_ssize_t stop, Table table not None, int r, int w, int pr, int pw, int source,
+        bint are_updates, int next_w=0, int next_pw=0,
     ):
         cdef const uint8_t* digests = <const uint8_t*>PyByteArray_AS_STRING(self.batch.digests)
         cdef const uint8_t* kinds = <const uint8_t*>PyByteArray_AS_STRING(self.batch.kinds)
@@ -251,7 +270,7 @@ cdef class Tally:
         cdef const uint16_t* next_asked
         cdef Replies* replies
         cdef int coordinator, bit, found = 0
-        cdef bint write, own, short
+        cdef bint write, own, short, updates
         self.batch.check()
         if not 0 <= first <= stop <= self.count:
             raise ValueError(f"{first} to {stop} is not a stretch of {self.count} operations")
@@ -259,8 +278,9 @@ cdef class Tally:
             raise ValueError("a quorum must be 0 to 16, or one of sites")
         if (source == FROM_CLIENT or source == FROM_PEER) and not self.tables and self.batch.writes:
             mark_updates(&self.updated, &self.asking, self.batch)
-            # The node that has forwarded a batch has chosen its coordinator.
-            self.updated.some &= source == FROM_CLIENT
+            self.is_forwarded = source == FROM_PEER
+        if self.updated.some and table.updaters != NULL:
+            self.hold_updates(first, stop, table)
         self.knows_enough = source == FROM_ASKED
         self.tables.append((first, stop, table))
         if min(r, w, next_w) < 0:
@@ -270,7 +290,12 @@ cdef class Tally:
         for i in range(first, stop):
             if places[i] == AT_END:
                 continue
+            if is_updated(&self.held, digests + 16 * i):
+                places[i] = AT_END
+                (<uint8_t*>PyByteArray_AS_STRING(self.batch.status))[i] = AGAIN_STATUS
+                continue
             write = kinds[i] & WRITE_BITS != 0
+            updates = table.updaters != NULL and (are_updates or is_updated(&self.updated, digests + 16 * i))
             if self.knows_enough and not write:
                 places[i] = AT_HERE
                 continue
@@ -282,12 +307,16 @@ cdef class Tally:
             short = coordinator == NOBODY
             if not short:
                 set_needs(replies, 0, &table.sites, owners, table.n, coordinator, w if write else r, pw if write else pr)
-                short = is_short(replies, 0, &table.sites, owners, asked, table.n, self.sets > PLAIN_SETS, write and full)
+                if updates:
+                    need_primaries(replies, 0, owners, asked, table.n)
+                short = is_short(replies, 0, &table.sites, owners, asked, table.n, self.sets > PLAIN_SETS)
             if write and table.next_n and coordinator != NOBODY:
                 next_owners = table.next_primaries + partition * table.next_n
                 next_asked = table.next_reachable + partition * table.next_n
                 set_needs(replies, 1, &table.sites, next_owners, table.next_n, coordinator, next_w, next_pw)
-                short |= is_short(replies, 1, &table.sites, next_owners, next_asked, table.next_n, self.sets > PLAIN_SETS, full)
+                if updates:
+                    need_primaries(replies, 1, next_owners, next_asked, table.next_n)
+                short |= is_short(replies, 1, &table.sites, next_owners, next_asked, table.next_n, self.sets > PLAIN_SETS)
             bit = 0
             if short:
                 places[i], bit = AT_END, FOUND_SHORT
@@ -314,6 +343,8 @@ cdef class Tally:
                     (<uint8_t*>PyByteArray_AS_STRING(self.batch.status))[i] = AGAIN_STATUS
                     continue
             found |= bit
+            if updates and write and places[i] == AT_HERE:
+                found |= FOUND_UPDATED
             if places[i] == AT_END:
                 (<uint8_t*>PyByteArray_AS_STRING(self.batch.status))[i] = FAILED_STATUS
             elif table.sites.count > 1 and farthest_asked(replies, &table.sites, asked, table.n, self.sets > PLAIN_SETS) > 0:

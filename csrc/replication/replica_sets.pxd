@@ -82,19 +82,29 @@ cdef inline void set_needs(
             replies[2 * next].need = 1
 
 
+cdef inline void need_primaries(
+    Replies* replies, int next, const uint16_t* owners, const uint16_t* asked, Py_ssize_t n
+) noexcept nogil:
+    """Let no fallback count for a majority while a majority of the primaries is up. Two such quorums always meet."""
+    cdef Py_ssize_t j
+    cdef int primaries = 0, majority = <int>(n // 2 + 1)
+    for j in range(n):
+        primaries += asked[j] != NOBODY and asked[j] == owners[j]
+    if majority <= primaries < n:
+        replies[2 * next + 1].need = <int8_t>max(replies[2 * next + 1].need, min(replies[2 * next].need, majority))
+
+
 cdef inline bint is_short(
     const Replies* replies, int next, const Sites* sites, const uint16_t* owners, const uint16_t* asked, Py_ssize_t n,
-    bint by_site, bint hintless,
+    bint by_site,
 ) noexcept nogil:
-    """Whether a replica set cannot give the replies needed now, or would need a hint where none can be kept."""
+    """Whether a replica set cannot give the replies needed now."""
     cdef Py_ssize_t j
     cdef int site, live = 0, primaries = 0
-    cdef bint replaced = False
     for j in range(n):
         live += asked[j] != NOBODY
         primaries += asked[j] != NOBODY and asked[j] == owners[j]
-        replaced |= asked[j] != owners[j]
-    if live < replies[2 * next].need or primaries < replies[2 * next + 1].need or (hintless and replaced):
+    if live < replies[2 * next].need or primaries < replies[2 * next + 1].need:
         return True
     for site in range(sites.count if by_site else 0):
         live = 0

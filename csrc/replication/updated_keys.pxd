@@ -35,25 +35,27 @@ cdef inline void mark(Updated* updated, const uint8_t* digest) noexcept nogil:
     updated.some = True
 
 
-cdef inline int mark_updates(Updated* updated, Updated* asking, Batch batch) except -1:
-    """Find the keys that are `asking`: they have an update, or two kinds of writes on one address.
+cdef inline bint is_update(Batch batch, Py_ssize_t i) except -1:
+    """True for an update, a delete, and an addition to a counter or set. The fields of a hash are set, like keys."""
+    cdef int kind = (<const uint8_t*>PyByteArray_AS_STRING(batch.kinds))[i]
+    cdef int64_t start
+    if kind != MAKE_KIND:
+        return kind & UPDATE_BIT != 0 or kind == ADD_KIND or kind == DELETE_KIND
+    start = (<const int64_t*>PyByteArray_AS_STRING(batch.payload_starts))[i]
+    return 0 <= start < len(batch.data) and batch.text()[start] != OF_FIELDS
 
-    Keys with an update, a delete, or an addition to a counter or set are `updated`. The fields of a hash are set, like keys."""
+
+cdef inline int mark_updates(Updated* updated, Updated* asking, Batch batch) except -1:
+    """Find the keys that are `updated`. Those with an update or two kinds of writes on one address are `asking`."""
     cdef const uint8_t* kinds = <const uint8_t*>PyByteArray_AS_STRING(batch.kinds)
     cdef const uint8_t* digests = <const uint8_t*>PyByteArray_AS_STRING(batch.digests)
-    cdef const int64_t* starts = <const int64_t*>PyByteArray_AS_STRING(batch.payload_starts)
     cdef const int32_t* previous = <const int32_t*>PyByteArray_AS_STRING(batch.previous)
-    cdef const uint8_t* text = batch.text()
-    cdef Py_ssize_t i, length = len(batch.data)
+    cdef Py_ssize_t i
     for i in range(batch.count):
         if kinds[i] & WRITE_BITS and 0 <= previous[i] < i and kinds[previous[i]] != kinds[i]:
             mark(asking, digests + 16 * i)
         if kinds[i] & UPDATE_BIT:
             mark(asking, digests + 16 * i)
-        elif kinds[i] == MAKE_KIND:
-            if not 0 <= starts[i] < length or text[starts[i]] == OF_FIELDS:
-                continue
-        elif kinds[i] != ADD_KIND and kinds[i] != DELETE_KIND:
-            continue
-        mark(updated, digests + 16 * i)
+        if is_update(batch, i):
+            mark(updated, digests + 16 * i)
     return 0

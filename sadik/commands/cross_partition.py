@@ -23,8 +23,8 @@ def needs_isolation(job: Job) -> bool:
 
 
 async def switch(server: Services, pipeline: Pipeline) -> None:
-    """Wait until a bucket has one coordinator. A forwarded command then goes on to that node."""
-    await server.coordinator.one_coordinator.switch(pipeline.bucket)
+    """Give a bucket one coordinator. A forwarded command then goes on to that node."""
+    server.coordinator.one_coordinator.switch(pipeline.bucket)
     pipeline.is_sent, pipeline.deadline_ns = False, 0
 
 

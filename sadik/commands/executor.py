@@ -25,7 +25,7 @@ from sadik.commands.error_replies import refusal, reply_of
 from sadik.commands.events import run_composed
 from sadik.commands.forwarding import Forwarding
 from sadik.commands.job import JOBS_MAX, Job, Pipeline, ReplyBudget, Run
-from sadik.commands.loop import TransactionLoop, retry
+from sadik.commands.loop import TransactionLoop
 from sadik.commands.parts import is_long, run_in_parts
 from sadik.commands.reply_room import output_limit
 from sadik.commands.router import Router
@@ -36,7 +36,7 @@ from sadik.commands.values import NOT_RUN, Failure, NoArray, Reply, size_of
 from sadik.config import NodeConfig
 from sadik.env.clock import Clock
 from sadik.env.entropy import random_uint64
-from sadik.errors import LimitReached, Misrouted
+from sadik.errors import LimitReached
 from sadik.ids import NodeId
 from sadik.node.quorums.options import DEFAULT
 
@@ -238,9 +238,6 @@ class Executor:
                 try:
                     if stage := router.next_stage(pipeline):
                         return stage
-                except Misrouted as failure:
-                    pipeline.deadline_ns = pipeline.deadline_ns or self._coordinator.deadline_ns(job.options)
-                    retry(pipeline, job, failure, self._clock.monotonic_ns())
                 except Exception as failure:  # noqa: BLE001  A bug must not leave its client without an answer.
                     job.finish(reply_of(job.command.name, failure))
         self._finish(pipeline)

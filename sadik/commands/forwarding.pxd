@@ -21,7 +21,7 @@ cdef class ForwardedCommands:
 
 @cython.final
 cdef class Forwarding:
-    cdef object _server, _coordinator, _executor, _timeout_ms, _loop, _now_ns
+    cdef object _server, _coordinator, _executor, _timeout_ms, _loop, _now_ns, _is_silent
     cdef object _add_command, _submit, _resume, _message_bytes_max
     cdef bint _is_stopped
 

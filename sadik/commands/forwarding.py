@@ -1,10 +1,11 @@
 """Sends commands to the coordinator of their keys, and runs the commands that other nodes send.
 
 All commands of a turn for one node travel in one message, and their replies come back as values. A node runs
-the commands that it is sent, so they cannot bounce between two nodes.
+the commands that it is sent, unless another node has taken over the key of an update.
 
-A node may refuse writes for reasons of its own, such as a full disk. If it has done nothing, another replica
-is tried. A read whose node fails is done from here.
+Commands for a silent node are held back until it answers or is passed over, so their outcome stays known. A
+node may refuse writes for reasons of its own, such as a full disk. If it has done nothing, another replica is
+tried. A read whose node fails is done from here.
 
 Earlier versions take the commands of a message one by one, or only single commands with replies in RESP.
 
@@ -46,9 +47,9 @@ from sadik.comms.messages import decoded
 from sadik.comms.peers import Answer
 from sadik.config import LimitsConfig
 from sadik.env.awaiting import result_of, settle
-from sadik.errors import ProtocolError, SadikError, Unavailable
+from sadik.errors import Misrouted, ProtocolError, SadikError, Unavailable
 from sadik.ids import NodeId
-from sadik.node.coordinator.calls import CallsOfClient, WriteRequest
+from sadik.node.coordinator.calls import TICK_MS, CallsOfClient, WriteRequest
 from sadik.node.data.remote_copies import KeyFingerprint, SentFingerprints
 from sadik.node.quorums.options import DEFAULT, RequestOptions
 from sadik.node.replication.interface import THIS_NODE
@@ -116,6 +117,7 @@ class Forwarding:
         self._message_bytes_max = max(2 * limits.set_bytes_max, _MESSAGE_BYTES_MIN)
         self._loop = asyncio.get_running_loop()
         self._now_ns = coordinator.batches.now_ns
+        self._is_silent = coordinator.peers.is_silent
         self._is_stopped = False
         coordinator.run_calls = self._run_calls
         coordinator.run_command = self._run_command
@@ -130,6 +132,9 @@ class Forwarding:
 
     def send(self, node: NodeId, runs: list[Run]) -> None:
         """Have a node run some commands, and resume their pipelines then."""
+        if self._is_silent(node):
+            self._hold_back(node, runs)
+            return
         messages: dict[object, list[Run]] = {}
         is_shared = self._coordinator.takes_transactions
         for number, run in enumerate(runs):
@@ -144,6 +149,22 @@ class Forwarding:
             messages.setdefault(kind, []).append(run)
         for part in messages.values():
             self._send(node, part)
+
+    def _hold_back(self, node: NodeId, runs: list[Run]) -> None:
+        """Have commands routed again once a silent node has answered, or the routes have changed."""
+        for pipeline, jobs in runs:
+            pipeline.deadline_ns = pipeline.deadline_ns or self._coordinator.deadline_ns(jobs[0].options)
+            release = partial(self._release, node, pipeline, jobs)
+            self._coordinator.takeover.hold(release, pipeline.deadline_ns, node)
+
+    def _release(self, node: NodeId, pipeline: Pipeline, jobs: list[Job]) -> None:
+        if self._is_stopped:
+            return
+        if self._now_ns() >= pipeline.deadline_ns > 0:
+            pipeline.deadline_ns = 0
+            for job in jobs:
+                job.finish(refusal(Unavailable(f"node {node} does not answer; nothing was done")))
+        self._resume(pipeline)
 
     def _send(self, node: NodeId, runs: list[Run]) -> None:
         timeout_ms = max(self._timeout_ms, _LENGTHY_MS) if _is_lengthy(runs[0][1]) else self._timeout_ms
@@ -264,18 +285,27 @@ class Forwarding:
             for job in jobs if is_lost else ():
                 job.need = THIS_NODE
             return is_lost
-        replication = self._coordinator.replication_of(pipeline.bucket)
-        if not all(is_node_refusal(reply) for _, reply in writes) or not replication.pass_over(node):
+        coordinator = self._coordinator
+        replication, routes = coordinator.replication_of(pipeline.bucket), coordinator.batches.routes
+        if replication.is_linearizable or not all(is_node_refusal(reply) for _, reply in writes):
             return False
         if node in pipeline.refusers:
             # All other replicas are degraded, too.
             return False
         pipeline.refusers += (node,)
-        bucket = self._coordinator.vnodes.buckets.get(pipeline.bucket)
-        return any(
-            replication.route(bucket, job.written[0], job.need, job.options, False) != node
-            for job, _ in writes
-        )
+        if node not in routes.avoided and coordinator.takeover.has_earlier_version:
+            # The gossip that calls such a node degraded comes after its refusal.
+            deadline_ns = self._now_ns() + TICK_MS * 1_000_000
+            jobs[0].wait = partial(coordinator.takeover.next_routes, routes, deadline_ns)
+            return True
+        bucket = coordinator.vnodes.buckets.get(pipeline.bucket)
+        try:
+            return any(
+                replication.route(bucket, job.written[0], job.need, job.options, False) != node
+                for job, _ in writes
+            )
+        except Misrouted:
+            return True
 
     def _request(
         self,
@@ -380,7 +410,11 @@ class Forwarding:
         if not words:
             raise ProtocolError("a command has no name")
         if (inner := _NODE_COMMANDS.get(words[0])) is not None and inner.arity_fits(len(words)):
-            pipeline.jobs.append(job_of(pipeline.session, inner, words))
+            job = job_of(pipeline.session, inner, words)
+            if inner is watching.MARK:
+                # The sender may want the mark that a key's earlier coordinator keeps.
+                job.need = THIS_NODE
+            pipeline.jobs.append(job)
         elif not self._add_command(pipeline, words):
             raise ProtocolError("a command without keys stands behind other commands")
 

@@ -14,6 +14,7 @@ from sadik.node.data.transaction cimport Transaction
 
 
 cdef Py_ssize_t _CHANGES_MAX
+cdef int _COORDINATOR
 
 
 @cython.final
@@ -30,9 +31,9 @@ cdef class TransactionLoop:
     cdef list _waiting_loops
     cdef TransactionLoop _next
     cdef Py_ssize_t _ran_max
-    cdef bint _is_renewed, _is_ended, _has_authors, _has_events
+    cdef bint _is_renewed, _is_ended, _has_authors, _has_events, _is_update, _has_polled
 
-    @cython.locals(pipeline=Pipeline, deadline_ns=int64_t)
+    @cython.locals(pipeline=Pipeline, job=Job, jobs=list, deadline_ns=int64_t)
     cpdef start(self)
     @cython.locals(transaction=Transaction)
     cpdef _go_on(self, bint is_same)

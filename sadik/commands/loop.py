@@ -33,12 +33,13 @@ from sadik.node.coordinator.calls import TICK_MS
 from sadik.node.data.remote_copies import RemoteCopies, SentFingerprints, Unloaded, Unread
 from sadik.node.data.transaction import Transaction
 from sadik.node.quorums.options import RequestOptions
-from sadik.node.replication.interface import CommitOutcome
+from sadik.node.replication.interface import COORDINATOR, CommitOutcome
 
 _CHANGES_MAX: Final = 2048
 """The most changes in one run. It then takes no further command, so other clients get a turn."""
 _RUN_NS: Final = 10_000_000
 """The most time for scripts in one run. It then takes no further command."""
+_COORDINATOR: Final = COORDINATOR
 _TIMED_OUT: Final = "the time was over before the command had all of its data; nothing was done"
 
 
@@ -81,14 +82,16 @@ class TransactionLoop:
         self._waiting_loops: list[TransactionLoop] = []
         self._next: TransactionLoop | None = None
         self._deadline_ns = 0
-        self._is_renewed = self._is_ended = self._has_authors = False
+        self._is_renewed = self._is_ended = self._has_authors = self._is_update = self._has_polled = False
         self._has_events = coordinator.events.of_commands
 
     def start(self) -> None:
         deadline_ns = self._batches.deadline_ns(self._options)
         pipeline = self.runs[0][0]
         self._sent = pipeline.sent
-        for pipeline, _ in self.runs:
+        for pipeline, jobs in self.runs:
+            for job in jobs:
+                self._is_update |= job.writes and job.need >= _COORDINATOR
             if pipeline.sent is not self._sent:
                 # Fingerprints count only for commands that had begun before the sender read its copies.
                 self._sent = None
@@ -240,7 +243,9 @@ class TransactionLoop:
                     self._holders[record.digest] = self
                     self._held.append(record.digest)
         copies.asks += 1
-        self._replication.ask(transaction, self._options, self._deadline_ns, self._on_answers)
+        self._replication.ask(
+            transaction, self._options, self._deadline_ns, self._on_answers, self._is_update
+        )
 
     def _on_answers(self, is_same: bool) -> None:
         copies = self._copies
@@ -277,7 +282,14 @@ class TransactionLoop:
     def _commit_or_note_refusal(self) -> bool:
         """Commit the latest run. After a refusal the next run gives the error to the commands concerned."""
         transaction = self._transaction
-        refused = self._replication.commit(transaction, self._options, self._deadline_ns, self._on_told)
+        if self._is_update and not self._has_polled and self._now_ns() > self._batches.awake_until_ns:
+            # The node has stood still. Two turns later it has read the links, which may tell of a takeover.
+            self._has_polled, call_soon = True, asyncio.get_running_loop().call_soon
+            call_soon(call_soon, self._go_on, True)
+            return True
+        refused = self._replication.commit(
+            transaction, self._options, self._deadline_ns, self._on_told, self._is_update
+        )
         if refused is not None:
             self._copies.refused.update(refused)
             return False

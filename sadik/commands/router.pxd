@@ -16,14 +16,14 @@ cdef class KeyRoutes:
 @cython.final
 cdef class Router:
     cdef object _server, _coordinator, _name, _bucket, _replication, _route
-    cdef bint _is_local, _is_paused, _is_undecided
+    cdef bint _is_local, _is_paused, _is_undecided, _is_checked
 
     @cython.locals(job=Job, at=Py_ssize_t, is_local=bint, taken=list, routes=KeyRoutes, stage=dict)
     cpdef dict next_stage(self, Pipeline pipeline)
     cdef _open(self, name)
     @cython.locals(may_cross=bint)
     cdef _wait_of(self, Pipeline pipeline, Job job)
-    @cython.locals(together=list, need=int, is_transaction=bint, command=Command)
+    @cython.locals(together=list, need=int, is_transaction=bint, is_chosen=bint, command=Command)
     cdef _node_of(self, Pipeline pipeline, Job job)
 
 

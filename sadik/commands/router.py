@@ -20,9 +20,11 @@ from sadik.commands.ordering import PipelineStages
 from sadik.commands.paused import is_held_back, wait_for_pause_end
 from sadik.commands.services import Services
 from sadik.commands.values import NOT_RUN
-from sadik.errors import SadikError
+from sadik.errors import Misrouted, SadikError
 from sadik.ids import NodeId
 from sadik.node.buckets.registry import Bucket
+from sadik.node.coordinator.calls import TICK_MS
+from sadik.node.coordinator.routing import Routes
 from sadik.node.quorums.options import DEFAULT
 from sadik.node.replication import interface
 from sadik.node.replication.interface import Replication
@@ -54,15 +56,15 @@ class Router:
         self._server = server
         self._coordinator = server.coordinator
         self._name: bytes | None = None
-        self._is_local = self._is_paused = self._is_undecided = False
+        self._is_local = self._is_paused = self._is_undecided = self._is_checked = False
 
     def next_stage(self, pipeline: Pipeline) -> dict[NodeId | None, list[Job]]:
         """The next commands of a pipeline, by node. All have the same options.
 
-        The result is empty if the first command turns out to need a task.
+        The result is empty if the first command turns out to need a task, or must wait.
 
         Raises:
-            SadikError: The first command cannot run. After ``Misrouted`` it may run soon.
+            SadikError: The first command cannot run.
         """
         if pipeline.bucket != self._name:
             self._open(pipeline.bucket)
@@ -90,10 +92,14 @@ class Router:
                 if job.options is not DEFAULT:
                     self._coordinator.check_options(pipeline.bucket, job.options)
                 job.node = None if is_local else self._node_of(pipeline, job)
-            except SadikError:
+            except SadikError as failure:
                 if taken:
                     break
-                raise
+                if not isinstance(failure, Misrouted):
+                    raise
+                routes_now = self._coordinator.batches.routes
+                job.wait = partial(_wait_for_coordinator, self._server, pipeline, job, routes_now, failure)
+                break
             if job.is_awaited or (taken and not _fits(taken[0], job, is_local)):
                 break
             if stages is not None and not stages.takes(job):
@@ -123,6 +129,7 @@ class Router:
         self._name, self._is_local = name, self._replication.is_local(self._bucket)
         self._route, self._is_paused = self._replication.route, self._bucket.is_paused
         self._is_undecided = self._bucket.is_undecided
+        self._is_checked = self._coordinator.batches.routes.is_checked
 
     def _wait_of(self, pipeline: Pipeline, job: Job) -> Callable[[], Awaitable[None]] | None:
         """The work that must end before a command gets its node."""
@@ -146,7 +153,9 @@ class Router:
             # EXEC would find a key unchanged since WATCH, although the client has read an older value.
             job.options = replace(job.options, r=None)
         together = job.keys if is_transaction and replication.is_linearizable else job.written
-        if len(together) > 1 and (replication.is_linearizable or not pipeline.is_sent):
+        # An earlier version's choice holds. Otherwise the keys may have parted since the sender has chosen.
+        is_chosen = pipeline.is_sent and not (job.need >= _COORDINATOR and self._is_checked)
+        if len(together) > 1 and (replication.is_linearizable or not is_chosen):
             group = replication.step_group(bucket, key)
             for other in together:
                 if other != key and replication.step_group(bucket, other) != group:
@@ -161,7 +170,7 @@ class Router:
                     bucket, key, job.keys if reads_others else (), job.options
                 )
         need = job.need
-        if need == _REPLICA and len(together) > 1 and not replication.is_one_group(bucket):
+        if need == _REPLICA and len(together) > 1 and not (is_chosen or replication.is_one_group(bucket)):
             # Only their common coordinator is sure to hold all of the keys.
             need = _COORDINATOR
         node = self._route(bucket, key, need, job.options, pipeline.is_sent)
@@ -171,6 +180,21 @@ class Router:
             # An earlier version runs a transaction as one step only in an exact bucket, without scripts.
             job.is_awaited = not replication.is_linearizable or _has_script(job)
         return node
+
+
+async def _wait_for_coordinator(
+    server: Services, pipeline: Pipeline, job: Job, routes: Routes, cause: Misrouted
+) -> None:
+    """Return when a coordinator or an owner has changed. Raises ``cause`` if the command's time is over."""
+    coordinator = server.coordinator
+    pipeline.deadline_ns = pipeline.deadline_ns or coordinator.deadline_ns(job.options)
+    until_ns = coordinator.batches.now_ns() + TICK_MS * 1_000_000
+    if until_ns >= pipeline.deadline_ns:
+        raise cause
+    if coordinator.is_exact(pipeline.bucket):
+        # The command may now go by way of any replica that knows the owner.
+        pipeline.is_sent = False
+    await coordinator.takeover.next_routes(routes, until_ns)
 
 
 def _has_script(job: Job) -> bool:

@@ -11,6 +11,7 @@ from typing import Final, Protocol
 from sadik.comms.compression import Compression, unpacked
 from sadik.comms.handshake import GREETING_BYTES_MAX, GreetedPeer, InboundHandshake, OutboundHandshake
 from sadik.comms.messages import BULK, DATA, Kind, Refuse
+from sadik.comms.silence import Silence
 from sadik.comms.transport import Frame, Identity
 from sadik.env.clock import Clock
 from sadik.errors import ProtocolError
@@ -62,6 +63,8 @@ class LinkOwner(Protocol):
 
     def on_up(self, link: Link) -> None: ...
 
+    def on_view(self, link: Link, payload: bytes) -> None: ...
+
     def on_refused(self, link: Link, refusal: Refuse) -> None: ...
 
     def on_broken(self, link: Link, reason: str, *, protocol: bool) -> None: ...
@@ -90,9 +93,11 @@ class Link:
         ended: The link is closed, and delivers no more messages.
         resting: The link is an idle bulk link, which neither sends nor expects heartbeats.
         opened_ns, up_ns: When the connection and the link came up.
+        silence: Tells whether the peer owes an answer, once the link is up.
     """
 
     __slots__ = (
+        "_asked",
         "_asked_ns",
         "_awake_ns",
         "_bytes_in",
@@ -117,6 +122,7 @@ class Link:
         "opened_ns",
         "resting",
         "room",
+        "silence",
         "stream",
         "up",
         "up_ns",
@@ -156,9 +162,10 @@ class Link:
         self.resting = False
         self.opened_ns = now_ns
         self.up_ns = 0
+        self.silence: Silence
         self._pings = 0
-        # When the frame was sent whose answer measures the round trip; 0 if no answer is awaited.
-        self._asked_ns = 0
+        # The PING whose answer measures the round trip, and its time; 0 if no answer is awaited.
+        self._asked = self._asked_ns = 0
         self._pinged_ns = now_ns
         # Counters as of the last tick, and when each of them last grew: bytes received, frames sent, bytes
         # that the wire has taken, and messages that are not the link's own, in either direction.
@@ -188,11 +195,12 @@ class Link:
         """Note that the wire's queue has risen above its high-water mark, or has drained."""
         self.room = 0 if congested else UNCHECKED_BYTES
 
-    def set_up(self, inbox: frames.Inbox, counters: LaneCounters) -> None:
+    def set_up(self, inbox: frames.Inbox, counters: LaneCounters, patience_ns: int) -> None:
         """End the handshake: from here on messages go to ``inbox``, and ``counters`` count."""
         now_ns = self._clock.monotonic_ns()
         self.stream.open(inbox, self.identity.node, self.lane)
         self.counters = self.stream.traffic = self.writer.traffic = counters
+        self.silence = Silence(counters, patience_ns)
         self._bytes_in = -1
         self._frames_out = counters.frames_out
         self.up = True
@@ -231,13 +239,24 @@ class Link:
             self._sent_ns = now_ns
         unmeasured_ns = now_ns - self._pinged_ns
         if now_ns - self._sent_ns >= heartbeat_ns or unmeasured_ns >= HEARTBEATS_PER_PING * heartbeat_ns:
-            self._ping(now_ns)
+            self.ping(now_ns)
         return ""
 
-    def keep_alive(self, now_ns: int, heartbeat_ns: int) -> None:
-        """Send a heartbeat if one is due, between two ticks."""
-        if not (self.ended or self.resting) and now_ns - self._sent_ns >= heartbeat_ns:
-            self._ping(now_ns)
+    def keep_alive(self, now_ns: int, interval_ns: int) -> None:
+        """Send a sign of life if one is due, between two ticks. It is a PONG, because no answer is read."""
+        if not (self.ended or self.resting) and now_ns - self._sent_ns >= interval_ns:
+            self._send_heartbeats([frames.encode(Kind.PONG, 0, ())])
+            self._frames_out, self._sent_ns = self.counters.frames_out, now_ns
+
+    def ping(self, now_ns: int, view: bytes = b"") -> None:
+        """Send a heartbeat, perhaps with this node's view. Only the oldest unanswered one is timed."""
+        self._pings += 1
+        self._pinged_ns = self._sent_ns = now_ns
+        if not self._asked_ns:
+            self._asked, self._asked_ns = self._pings, now_ns
+        self.silence.expect(now_ns)
+        self._send_heartbeats([frames.encode(Kind.PING, self._pings, (view,))])
+        self._frames_out = self.counters.frames_out
 
     def discount_pause(self, now_ns: int, pause_ns: int) -> None:
         """Extend every time-out by the time for which this process was paused.
@@ -331,22 +350,35 @@ class Link:
         return True
 
     def _handle_control(self, arrived: list[Frame]) -> list[Frame]:
-        """Handle PING, PONG and compressed frames, and return all other messages."""
+        """Handle PING, PONG and compressed frames, and return the other messages.
+
+        A view keeps its place: the messages before it are delivered first.
+        """
         if any(message.kind == Kind.COMPRESSED for message in arrived):
             arrived = [one for message in arrived for one in unpacked(message, self.stream.payload_bytes_max)]
         pongs: list[bytes] = []
+        others: list[Frame] = []
         for message in arrived:
-            if message.kind == Kind.PING:
+            if message.kind > frames.CONTROL_KINDS_MAX:
+                others.append(message)
+            elif message.kind == Kind.PING:
                 pongs.append(frames.encode(Kind.PONG, message.request, ()))
-            elif message.kind == Kind.PONG:
-                if message.request == self._pings and self._asked_ns:
-                    self._measure_round_trip(self._clock.monotonic_ns())
-            elif message.kind <= frames.CONTROL_KINDS_MAX:
+                if message.payload and not self.ended:
+                    if others:
+                        self.stream.deliver(others)
+                        others = []
+                    self._owner.on_view(self, message.payload)
+            elif message.kind != Kind.PONG:
                 raise ProtocolError(f"a message of kind {message.kind} on a link that is up")
+            elif self._asked_ns and message.request == self._asked:
+                self._measure_round_trip(self._clock.monotonic_ns())
+            elif message.request > self._asked:
+                # A congested peer has left the timed PING unanswered.
+                self._asked_ns = 0
         # A peer that asks and does not read the answers must not fill our memory with them.
-        if pongs and self.room:
+        if pongs and self.room and not self.ended:
             self._send_heartbeats(pongs)
-        return [message for message in arrived if message.kind > frames.CONTROL_KINDS_MAX]
+        return others
 
     def _update_rest(self, now_ns: int) -> None:
         """Wake a bulk link on traffic, and let it rest once a heartbeat has followed the last traffic."""
@@ -357,13 +389,6 @@ class Link:
             self._used_ns = now_ns
         elif self._heard_ns > self._used_ns and self.counters.bytes_out == self._taken_bytes:
             self.resting = True
-
-    def _ping(self, now_ns: int) -> None:
-        self._pings += 1
-        self._asked_ns = self._pinged_ns = now_ns
-        self._send_heartbeats([frames.encode(Kind.PING, self._pings, ())])
-        self._frames_out = self.counters.frames_out
-        self._sent_ns = now_ns
 
     def _send_heartbeats(self, heartbeats: list[bytes]) -> None:
         data = b"".join(heartbeats)
@@ -376,4 +401,5 @@ class Link:
         # Never 0, which says that nothing was measured.
         sample_ns, before_ns = max(now_ns - self._asked_ns, 1), self.counters.round_trip_ns
         self._asked_ns = 0
+        self.silence.observe(sample_ns)
         self.counters.round_trip_ns = before_ns + (sample_ns - before_ns) // 8 if before_ns else sample_ns

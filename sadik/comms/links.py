@@ -19,6 +19,8 @@ other, the one with the smaller id dials at once, and the other one after a grac
 A link is closed if its peer sends nothing, or reads nothing of the queue, for ``peer_timeout_ms``. Every
 frame counts as a heartbeat, and an idle link sends a PING. An idle bulk link rests: it relies on the data
 link's heartbeats, and is closed with the data link. A pause of this process does not count for time-outs.
+
+A silent node is suspected long before its link is closed (``silence.py``).
 """
 
 from __future__ import annotations
@@ -89,6 +91,7 @@ class Links(ABC):
         identity: This node in handshakes.
         outbox: Sends messages on the links that are up.
         tick_ns: Time between two calls of ``tick``.
+        take_view: Gets the views that other nodes tell, each before any later message of that node.
     """
 
     def __init__(
@@ -104,13 +107,16 @@ class Links(ABC):
     ) -> None:
         self.identity = identity
         self._up: tuple[dict[NodeId, Link], ...] = tuple({} for _ in LANES)
-        self.outbox = Outbox(self._up, payload_bytes_max, config.peer_queue_bytes_max)
+        self.outbox = Outbox(self._up, payload_bytes_max, config.peer_queue_bytes_max, clock.monotonic_ns)
         self.payload_bytes_max = payload_bytes_max
         self._keys = keys_of(secret, old_secret)
         self._clock = clock
         self._entropy = entropy
         self._log_throttle = LogThrottle(clock)
         self.on_not_admitted: Callable[[str], None] = lambda reason: None
+        self.take_view: Callable[[NodeId, bytes], None] = lambda node, payload: None
+        self._view = b""
+        self._patience_ns = config.takeover_ms * _MS
         self._timeout_ns = config.peer_timeout_ms * _MS
         self._heartbeat_ns = config.heartbeat_interval_ms * _MS
         self.tick_ns = min(50 * _MS, self._heartbeat_ns // 4, self._timeout_ns // 8)
@@ -211,6 +217,43 @@ class Links(ABC):
         """Return a copy of the listener's counters."""
         return replace(self._port)
 
+    # Views and suspicion.
+
+    def tell_view(self, payload: bytes) -> None:
+        """Send a view on each data link, behind all earlier messages. A new link begins with the latest."""
+        self._view, now_ns = payload, self._clock.monotonic_ns()
+        self.outbox.write()
+        for link in self._up[DATA].values():
+            link.ping(now_ns, payload)
+
+    def is_silent(self, node: NodeId) -> bool:
+        """Whether a linked node has owed an answer for longer than usual."""
+        link = self._up[DATA].get(node)
+        return link is not None and link.silence.is_silent(self._clock.monotonic_ns())
+
+    def find_overdue(self, now_ns: int) -> list[NodeId]:
+        """Probe the silent nodes, and return the overdue ones. Call this at least once a tick.
+
+        Halfway, all other nodes are probed. So they are silent, too, if this node is the one that is cut off.
+        """
+        overdue, links = [], self._up[DATA]
+        for node, link in links.items():
+            if not link.silence.is_silent(now_ns):
+                continue
+            if not link.silence.is_probed:
+                link.ping(now_ns)
+            before, spent = link.silence.spent, link.silence.count(now_ns)
+            if before < 0.5 <= spent:
+                for other in links.values():
+                    other.ping(now_ns)
+            elif spent >= 1:
+                overdue.append(node)
+        return overdue
+
+    def slowest_ns(self) -> int:
+        """The longest of the usual answer times of the linked nodes."""
+        return max((link.silence.usual_ns for link in self._up[DATA].values()), default=0)
+
     # Connections, which a subclass opens.
 
     @abstractmethod
@@ -276,10 +319,12 @@ class Links(ABC):
                 self._dial_if_due(dial, now_ns)
 
     def keep_alive(self) -> None:
-        """Send the heartbeats that are due, for a caller that keeps the event loop from running."""
+        """Send the signs of life that are due, for a caller that keeps the event loop from running."""
         now_ns = self._clock.monotonic_ns()
-        for link in [*self._up[BULK].values(), *self._up[DATA].values()]:
+        for link in self._up[BULK].values():
             link.keep_alive(now_ns, self._heartbeat_ns)
+        for link in self._up[DATA].values():
+            link.keep_alive(now_ns, min(self._heartbeat_ns, self._patience_ns // 5))
 
     def pause(self, seconds: float) -> None:  # noqa: B027
         """Block the event loop for some time, or until a link has input. Simulated links do nothing."""
@@ -368,8 +413,10 @@ class Links(ABC):
             self._cancel_attempt(known)
         counters = self._counters_of(node, lane)
         counters.links += 1
-        link.set_up(self._receiver.inbox, counters)
+        link.set_up(self._receiver.inbox, counters, self._patience_ns)
         self._up[lane][node] = link
+        if lane == DATA and self._view:
+            link.ping(self._clock.monotonic_ns(), self._view)
         if dial is None:
             self._port.welcomed += 1
         elif not dial.node and self._is_dialled(dial):
@@ -377,6 +424,10 @@ class Links(ABC):
         log.debug("link to node %s, lane %d, %s is up", node, lane, link.wire.peer())
         if lane == DATA:
             self._receiver.on_link_up(identity)
+
+    def on_view(self, link: Link, payload: bytes) -> None:
+        if link.lane == DATA:
+            self.take_view(link.identity.node, payload)
 
     def on_refused(self, link: Link, refusal: Refuse) -> None:
         """End a handshake in which one side does not let the other one in."""

@@ -2,14 +2,16 @@ cimport cython
 
 from sadik.kernels.native.frames cimport Inbox, Writer
 
+cdef frozenset _ANSWERED
+
 
 @cython.final
 cdef class Outbox:
     cdef public object far, call_soon
     cdef public Inbox inbox
-    cdef object _payload_bytes_max, _queue_bytes_max
+    cdef object _payload_bytes_max, _queue_bytes_max, _now_ns
     cdef tuple _up
-    cdef list _writing
+    cdef list _writing, _asking
     cdef Py_ssize_t _holds
     cdef bint _is_postponed
 
@@ -17,8 +19,8 @@ cdef class Outbox:
     cpdef send(self, node, kind, request, parts, lane=*)
     cpdef hold(self)
     cpdef flush(self)
-    @cython.locals(writing=list, writer=Writer)
-    cpdef _write(self)
+    @cython.locals(writing=list, asking=list, writer=Writer)
+    cpdef write(self)
 
 
 @cython.final

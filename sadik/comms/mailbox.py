@@ -24,6 +24,8 @@ BatchHandler = Callable[[list[tuple[NodeId, Frame]]], None]
 
 _DATA: Final = DATA
 _AHEAD_OF: Final = {Kind.READS | reply: Kind.SETS | reply for reply in (0, REPLY)}
+_ANSWERED: Final = frozenset(map(int, (Kind.SETS, Kind.READS, Kind.FORWARD, Kind.NEWS, Kind.CALLS)))
+"""The requests of the data path. A node that is well answers each at once."""
 
 
 class Outbox:
@@ -31,6 +33,7 @@ class Outbox:
 
     Args:
         up: By lane, the links that are up. Their owner keeps these tables current.
+        now_ns: Gives the monotonic time.
 
     Attributes:
         far: Nodes in other sites. Frames for them are compressed if the link is slow.
@@ -39,18 +42,25 @@ class Outbox:
     """
 
     def __init__(
-        self, up: tuple[dict[NodeId, Link], ...], payload_bytes_max: int, queue_bytes_max: int
+        self,
+        up: tuple[dict[NodeId, Link], ...],
+        payload_bytes_max: int,
+        queue_bytes_max: int,
+        now_ns: Callable[[], int],
     ) -> None:
         self.far: Collection[NodeId] = ()
         self._payload_bytes_max = payload_bytes_max
         self._queue_bytes_max = queue_bytes_max
         self._up = up
+        self._now_ns = now_ns
         self.call_soon: Callable[[Callable[[], None]], object]
         self.inbox: frames.Inbox
         # Links with messages of this turn, and the number of callers that will flush them.
         self._writing: list[Link] = []
         self._holds = 0
         self._is_postponed = False
+        # Those of the links that have a request among their messages.
+        self._asking: list[Link] = []
 
     def send(self, node: NodeId, kind: int, request: int, parts: Sequence[Buffer], lane: int = _DATA) -> bool:
         """Queue a message whose payload is all parts in order. They are copied before this returns.
@@ -68,9 +78,11 @@ class Outbox:
         writer = link.writer
         if not writer.held_bytes:
             if not (self._writing or self._holds or self._is_postponed):
-                self.call_soon(self._write)
+                self.call_soon(self.write)
             self._writing.append(link)
         if writer.add(kind, request, parts, link.room) or writer.add(kind, request, parts, self._room(link)):
+            if kind in _ANSWERED and link not in self._asking:
+                self._asking.append(link)
             return True
         link.counters.refused_full += 1
         return False
@@ -83,7 +95,7 @@ class Outbox:
         """Send the messages that wait, unless an outer caller holds them, or the inbox is handed out next."""
         self._holds -= 1
         if self._writing and not (self._holds or self._is_postponed or self.inbox.awake):
-            self._write()
+            self.write()
 
     def postpone(self, call_soon: Callable[[Callable[[], None]], object]) -> None:
         """Delay the queued messages until the scheduled callbacks have run, so that all leave together."""
@@ -93,9 +105,10 @@ class Outbox:
 
     def _write_postponed(self) -> None:
         self._is_postponed = False
-        self._write()
+        self.write()
 
-    def _write(self) -> None:
+    def write(self) -> None:
+        """Send the messages that wait, even if they are held."""
         writing, self._writing = self._writing, []
         for link in writing:
             writer = link.writer
@@ -103,6 +116,10 @@ class Outbox:
                 if self.far and link.counters.round_trip_ns > SLOW_NS and link.identity.node in self.far:
                     data = link.compression.pack(data, self._payload_bytes_max)
                 link.wire.write(data)
+        if self._asking:
+            asking, self._asking, now_ns = self._asking, [], self._now_ns()
+            for link in asking:
+                link.silence.expect(now_ns)
 
     def _room(self, link: Link) -> int:
         """The bytes that a link's writer may hold, given the length of the link's queue."""

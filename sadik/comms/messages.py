@@ -25,7 +25,7 @@ from sadik.kernels.buffers import Buffer
 PROTOCOL_VERSION: Final = 3
 """The version in every frame header. Nodes of different versions refuse each other, and log it."""
 
-LEVEL: Final = 8
+LEVEL: Final = 9
 """The feature level of this version, which gossip spreads.
 
 Nodes of one protocol version work together at any levels. A feature is used only once all members have its
@@ -40,6 +40,7 @@ level (``Membership.check_level``).
     6   other placements than balanced; the property resolver; addresses with the scheme of a transport
     7   proofs that deletes may be forgotten; the property evict
     8   consumer groups; fields that expire; notices of changed keys; sharded channels; monitors
+    9   views in heartbeats
 """
 
 DATA: Final = 0
@@ -59,6 +60,7 @@ class Kind(IntEnum):
     WELCOME = 3
     REFUSE = 4
     PING = 5
+    """A heartbeat. On the data lane it may have the sender's view (``node/takeover/messages.py``)."""
     PONG = 6
     COMPRESSED = 7
     """All frames of a turn for a node in another site, compressed by zstd."""
@@ -142,6 +144,9 @@ class Kind(IntEnum):
     """A step of the eviction of keys from a cache (``node/caches/messages.py``)."""
     CACHE = 62
     """Uses of keys in caches, their floors, or the end of an eviction; without a reply."""
+
+    CONFLICTS = 63
+    """Asks which of some keys the receiver has used since a takeover (``node/takeover/conflicts.py``)."""
 
     EXCHANGE = 64
     """Merkle comparison (``node/repair/exchange_messages.py``)."""

@@ -86,7 +86,7 @@ class Peers:
         admission: Gives the reason why a node that shakes hands is not let in, or ``""``.
         is_checked: Tells whether records may be copied to or from a linked node. Only gossip shows that
             neither of the two runs on an old copy of its disk.
-        inbox: Messages that links have brought since the last turn.
+        inbox: Messages that links have brought since the last turn. deliver: Hands them out at once.
         next_request: Gives an id that no other request of this run has: a positive uint64.
         send, hold, flush, postpone: Methods of ``Outbox``. They queue messages, and let them leave together.
     """
@@ -97,9 +97,9 @@ class Peers:
         # Each request for the running loop costs a system call.
         self._loop = asyncio.get_running_loop()
         self._delivery = MessageDelivery(links.outbox, self._loop.call_soon, self._take)
-        self.inbox = self._delivery.inbox
+        self.inbox, self.deliver = self._delivery.inbox, self._delivery.deliver
         # The bound methods save a call for each message.
-        self.keep_alive, self.pause = links.keep_alive, links.pause
+        self.keep_alive, self.pause, self.is_silent = links.keep_alive, links.pause, links.is_silent
         self.send = links.outbox.send
         self.hold = links.outbox.hold
         self.flush = links.outbox.flush

@@ -4,9 +4,9 @@ A node is degraded if its disk takes no writes, its memory is full, its clock is
 (``operations/handing_over.py``).
 
 A degraded node still works as a replica as far as it can, and the other replicas make the quorum. But the
-writes that it coordinates fail, and any node may forward writes to it. So the node says by gossip that it is
-degraded. A node that it has refused remembers the refusal for a while. A write is tried at another replica
-only if the refusal has done nothing, because a write with an unknown outcome might be done twice.
+writes that it coordinates fail. So it steps aside (``node/takeover``), and tells the other nodes. A write is
+tried at another replica only if the refusal has done nothing, because a write with an unknown outcome might
+be done twice.
 
 A degraded node coordinates if no other replica can.
 """
@@ -35,8 +35,6 @@ UNREAD: Final = "nothing was read"
 """
 STOPS: Final = "the node stops"
 """The reason that a stopping node's status gives for being degraded."""
-REMEMBERED_NS: Final = 5_000_000_000
-"""A node that has refused is asked again after this long, unless it says that it is degraded."""
 _DISK_CHECK_NS: Final = 1_000_000_000
 """The time between two checks of a disk that has refused a write."""
 _REQUEST_ERRORS: Final = (CorruptRecord, Misrouted, QuotaReached, TooManyRequests)
@@ -45,59 +43,55 @@ _REQUEST_ERRORS: Final = (CorruptRecord, Misrouted, QuotaReached, TooManyRequest
 
 
 class NodeHealth:
-    """Tracks which nodes are degraded, including this one.
+    """Finds out whether this node is degraded.
 
     Attributes:
-        degraded: The degraded nodes. Each change makes a new set.
+        degraded: The nodes that are up and passed over, for any reason. Each change makes a new set.
+        troubled: The nodes that say that they are degraded.
         trouble: The error with which this node refuses writes, if it is degraded itself.
-        is_stopping: This node is degraded for good. It refuses writes as misrouted.
+        is_stopping: This node is degraded for good.
         node: This node.
         member_health: The health of the members, by gossip.
-        tell: Tells the members whether this node is degraded.
+        tell: Gossips whether this node is degraded, for nodes of earlier versions.
+        on_change: Called when this node, or by gossip another one, has become degraded or well.
     """
 
     def __init__(self, node: NodeId, vnodes: Vnodes, clock_offset_max_ms: int) -> None:
         self.degraded: frozenset[NodeId] = frozenset()
+        self.troubled: frozenset[NodeId] = frozenset()
         self.trouble: SadikError | None = None
         self.is_stopping = False
         self.member_health = MemberHealth(vnodes.clock)
         self.tell: Callable[[bool], None] = lambda is_degraded: None
+        self.on_change: Callable[[], None] = lambda: None
         self.node = node
         self.clock = vnodes.clock
         self._vnodes = vnodes
         self._offset_max_ms = clock_offset_max_ms
-        self._refused: dict[NodeId, int] = {}
+        self._seen = False, False, self.member_health.degraded
         self._checked_ns = 0
         self._last: StorageError | None = None
 
+    @property
+    def reason(self) -> str:
+        """The reason why this node is degraded, or ``""``."""
+        return str(self.trouble or (STOPS if self.is_stopping else ""))
+
     def look(self) -> None:
-        """Find out which nodes are degraded now. This takes some microseconds."""
+        """Find out whether this node is degraded now. This takes some microseconds."""
         now_ns = self.clock.monotonic_ns()
         self.trouble = self._clock_trouble() or self._disk_trouble(now_ns) or self._memory_trouble()
-        if self._refused:
-            self._refused = {node: until_ns for node, until_ns in self._refused.items() if until_ns > now_ns}
-        is_degraded = self.trouble is not None or self.is_stopping
-        degraded = self.member_health.degraded.union(self._refused, (self.node,) if is_degraded else ())
-        if degraded != self.degraded:
-            self.degraded = degraded
+        seen = self.trouble is not None, self.is_stopping, self.member_health.degraded
+        if seen != self._seen:
+            self._seen = seen
             if not self.is_stopping:
-                self.tell(is_degraded)
+                self.tell(self.trouble is not None)
+            self.on_change()
 
     def note_stop(self) -> None:
-        """This node is about to stop. The caller tells the other nodes."""
+        """This node is about to stop."""
         self.is_stopping = True
         self.look()
-
-    def note_refusal(self, node: NodeId) -> None:
-        """A node has refused to coordinate, and has done nothing."""
-        if node != self.node:
-            self._refused[node] = self.clock.monotonic_ns() + REMEMBERED_NS
-        self.look()
-
-    def forget_refusal(self, node: NodeId) -> None:
-        """The link to a node has come up. The lost link may have been the reason of the node's refusal."""
-        if self._refused.pop(node, None) is not None:
-            self.look()
 
     def _clock_trouble(self) -> ClockError | None:
         ahead_ms = self.member_health.ahead_ms()

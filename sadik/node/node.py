@@ -75,6 +75,7 @@ from sadik.node.repair.holdings import ExchangeStore
 from sadik.node.repair.oversized import OversizedSets
 from sadik.node.repair.pushes import push, push_missed, share
 from sadik.node.repair.trees import Trees
+from sadik.node.takeover.service import Takeover
 from sadik.settings import Address
 from sadik.storage.engine import Engine
 from sadik.storage.service import SyncService
@@ -241,6 +242,18 @@ class Node:
             collector=self.collector,
         )
         self.coordinator.join(self.members)
+        self.coordinator.takeover = Takeover(
+            config.peers,
+            batches=self.coordinator.batches,
+            buckets=self.buckets,
+            exact=self.coordinator.exact,
+            hints=self.hints,
+            members=self.members,
+            peers=self.peers,
+            links=self.transport,
+            stored=stored,
+            store=self._store,
+        )
         self.hand_over = HandOver(self.coordinator, self.members, self.peers, config)
         self.replica = ReplicaService(
             peers=self.peers,
@@ -333,6 +346,7 @@ class Node:
         )
         self.moves.lacks_exact = self.coordinator.exact.lacks
         self.coordinator.listing.is_complete = lambda: self.exchange.is_complete
+        self.coordinator.takeover.is_complete = self.coordinator.listing.is_complete
         self._connect_proofs()
         self._connect_collector()
         self.evictor = Evictor(self.coordinator, self.peers, self.moves.is_over)

@@ -58,9 +58,11 @@ class HeldWorld(World):
         self.submitted.append(batch.count)
         return submit(batch, stops, answer, *options)
 
-    def _commit(self, commit: Any, transaction: Any, options: Any, deadline_ns: int, done: Any) -> Any:
+    def _commit(
+        self, commit: Any, transaction: Any, options: Any, deadline_ns: int, done: Any, *more: Any
+    ) -> Any:
         self.commits += 1
-        return commit(transaction, options, deadline_ns, partial(self._hand_over, done))
+        return commit(transaction, options, deadline_ns, partial(self._hand_over, done), *more)
 
     def _hand_over(self, done: Callable[..., None], *outcome: Any) -> None:
         if self.holds:

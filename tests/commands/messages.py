@@ -19,7 +19,7 @@ from sadik.ids import NodeId
 from sadik.node.coordinator.calls import CallsOfClient
 from sadik.node.node import Node
 from tests.commands.nodes import Caller, Error, Nodes
-from tests.node.cluster import Cluster, NodeClient, replace_steps
+from tests.node.cluster import Cluster, NodeClient
 
 ROUND_TRIP_S = 0.02
 SETUP = """
@@ -85,11 +85,6 @@ def spoil(one: Cluster, name: str, digest: bytes) -> None:
 
     engine.spoil(digest)
     engine.get = checked
-
-
-def stay_with_the_coordinator(one: Cluster) -> None:
-    """After a refusal n1 tries no other node, so that its client gets the refusal."""
-    replace_steps(one.node("n1").coordinator, pass_over=lambda node: False)
 
 
 class Sent(NamedTuple):

@@ -18,7 +18,6 @@ from tests.commands.messages import (
     fill_disk_after_one_commit,
     ready,
     served,
-    stay_with_the_coordinator,
 )
 from tests.node.cluster import Cluster, cluster, run
 
@@ -125,7 +124,6 @@ def test_failure_on_the_way_says_what_may_have_happened(failure: Exception, repl
 
     async def story(scene: Scene) -> None:
         scene.forwarded.instead["n2"] = failure
-        stay_with_the_coordinator(scene.one)
         assert await scene.client.call(b"SETRANGE", scene.far, b"0", b"v") == reply
         assert await scene.client.call(b"SETRANGE", scene.near, b"0", b"v") == ONE
 
@@ -184,8 +182,7 @@ def test_one_failed_part_is_the_error_of_the_whole() -> None:
     """And since other parts were done, or may have been, that is what it says."""
 
     async def story(scene: Scene) -> None:
-        one, client, forwarded, near, far, third = scene
-        stay_with_the_coordinator(one)
+        _, client, forwarded, near, far, third = scene
         refused = Unavailable("no link; nothing was done")
         unknown = Unavailable("the link broke", maybe_applied=True)
         told = b"-UNAVAILABLE the link broke; it may have been applied\r\n"
@@ -247,7 +244,6 @@ def test_command_runs_where_its_destination_is_written(line: str) -> None:
 def test_rename_that_fails_in_between_leaves_both_keys_and_says_so() -> None:
     async def story(scene: Scene) -> None:
         one, client, forwarded, near, far, third = scene
-        stay_with_the_coordinator(one)
         await client.call(b"SET", far, b"v")
         forwarded.instead = dict.fromkeys(("n2", "n3"), Unavailable("it is away"))
         fill_disk_after_one_commit(one.node("n1"))

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 
 from sadik.comms.mailbox import MessageDelivery, Outbox
 from sadik.comms.messages import DATA, LANES
+from sadik.comms.silence import Silence
 from sadik.kernels import frames
 
 
@@ -15,7 +16,7 @@ class Post:
     def __init__(self, queued=0):
         self.soon, self.written, self.singly = [], [], []
         up = tuple({} for _ in LANES)
-        self.outbox = Outbox(up, 1000, 100)
+        self.outbox = Outbox(up, 1000, 100, int)
         self.delivery = MessageDelivery(
             self.outbox, self.soon.append, lambda *message: self.singly.append(message)
         )
@@ -23,6 +24,7 @@ class Post:
         wire = SimpleNamespace(write=self.written.append, queued_bytes=lambda: queued)
         counters = SimpleNamespace(refused_full=0)
         self.link = SimpleNamespace(writer=frames.Writer(1000), wire=wire, room=0, counters=counters)
+        self.link.silence = Silence(frames.Traffic(), 1)
         up[DATA]["b"] = self.link
 
     def handle(self, kind, handler):

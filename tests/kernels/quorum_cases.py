@@ -82,18 +82,18 @@ def do_own_part(batch: Any, refused: set[int]) -> None:
 
 
 def started(
-    twin: Any, view: View, case: Case, me: int, source: int, full: bool = False
+    twin: Any, view: View, case: Case, me: int, source: int, are_updates: bool = False
 ) -> tuple[Any, Any, int]:
     """A batch that was routed and done, and its tally."""
     batch = batch_of(twin, case)
     tally = twin.Tally(batch, case.stops)
     table = view.table(twin, me)
-    found = tally.route(0, batch.count, table, *case.quorums, source, full, *case.next_quorums)
+    found = tally.route(0, batch.count, table, *case.quorums, source, are_updates, *case.next_quorums)
     do_own_part(batch, case.refused)
     return batch, tally, found
 
 
-def check_kernels_count_alike(view, case, sites, by_site, me, source, full, pending, rng):
+def check_kernels_count_alike(view, case, sites, by_site, me, source, are_updates, pending, rng):
     """Run one batch on the native and the reference kernel, and compare them after each answer."""
     view = view._replace(sites=sites)
     (r, w, *others), (next_w, next_pw) = case.quorums, case.next_quorums
@@ -101,7 +101,7 @@ def check_kernels_count_alike(view, case, sites, by_site, me, source, full, pend
         quorums=(by_site[0] or r, by_site[1] or w, *others), next_quorums=(by_site[2] or next_w, next_pw)
     )
     batches, tallies, founds = zip(
-        *(started(twin, view, case, me, source, full) for twin in (native, reference)), strict=True
+        *(started(twin, view, case, me, source, are_updates) for twin in (native, reference)), strict=True
     )
     shares = [tally.ask(pending) for tally in tallies]
     assert (shares[0], founds[0]) == (shares[1], founds[1])

@@ -82,9 +82,9 @@ NODE = st.integers(0, NODES - 1)
     st.booleans(),
     st.randoms(use_true_random=False),
 )
-def test_twins_count_alike(view, case, sites, by_site, me, source, full, pending, rng):
+def test_twins_count_alike(view, case, sites, by_site, me, source, are_updates, pending, rng):
     """Whatever the cluster looks like, and in whatever order answers come, or do not."""
-    check_kernels_count_alike(view, case, sites, by_site, me, source, full, pending, rng)
+    check_kernels_count_alike(view, case, sites, by_site, me, source, are_updates, pending, rng)
 
 
 @TWINS
@@ -239,10 +239,10 @@ def test_a_write_that_cannot_reach_the_next_replicas_is_refused_before_anything_
     """Reads do not ask them."""
     following = View(2, [[3, 4]] * 4, [[3, NOBODY]] * 4, [3] * 4)
     view = View(2, [[0, 1]] * 4, [[0, 1]] * 4, [0] * 4, following)
-    for next_quorums, full in (((2, 0), False), ((0, 2), False), ((1, 1), True), ((1, 1), False)):
+    for next_quorums in ((2, 0), (0, 2), (1, 1)):
         case = Case([0, 0], [1, 0], [2], (2, 2, 0, 0), set(), next_quorums)
-        batch, _, found = started(twin, view, case, 0, twin.CLIENT, full)
-        refused = full or next_quorums != (1, 1)
+        batch, _, found = started(twin, view, case, 0, twin.CLIENT)
+        refused = next_quorums != (1, 1)
         assert found == (twin.SHORT if refused else 0)
         assert list(batch.places) == [columns.END if refused else columns.HERE, columns.HERE]
 
@@ -271,16 +271,6 @@ def test_primaries_are_counted_by_themselves(twin):
     assert tally.lacking(0) == (twin.PRIMARIES, 1, 2)
     assert tally.settle(int32([0]), twin.ALL | twin.PRIMARIES) == [0]
     assert (batch.status[0], tally.missed) == (columns.OK, 0)
-
-
-@TWINS
-def test_writes_that_need_a_hint_are_refused_when_none_can_be_kept(twin):
-    """Reads go on."""
-    for reachable, found in (((0, 1, 3), twin.SHORT), ((0, 1, NOBODY), twin.SHORT), ((0, 1, 2), 0)):
-        table, batch = simple(twin, [1, 0], reachable=reachable)
-        tally = twin.Tally(batch, [2])
-        assert tally.route(0, 2, table, 1, 1, 0, 0, twin.CLIENT, True) == found
-        assert list(batch.places) == [columns.END if found else columns.HERE, columns.HERE]
 
 
 @TWINS
@@ -498,7 +488,9 @@ def test_a_key_with_two_kinds_of_writes_on_one_address_asks_first(twin):
         ((columns.DELETE, columns.GET, columns.DELETE), columns.HERE),
     ):
         batch, tally = with_update(twin, kinds)
-        assert tally.route(0, 4, table_of_three(twin, 1, 1), 2, 2, 0, 0, twin.CLIENT, False) == 0
+        assert (
+            tally.route(0, 4, table_of_three(twin, 1, 1), 2, 2, 0, 0, twin.CLIENT, False) & ~twin.UPDATED == 0
+        )
         assert list(batch.places) == [place] * 3 + [columns.HERE]
 
 
@@ -511,8 +503,45 @@ def test_all_operations_on_a_key_go_to_its_coordinator_with_a_delete(twin):
         (1, twin.PEER, columns.HERE),
     ):
         batch, tally = with_update(twin, (columns.GET, columns.DELETE))
-        assert tally.route(0, 3, table_of_three(twin, me), 2, 2, 0, 0, source, False) == 0
+        found = tally.route(0, 3, table_of_three(twin, me), 2, 2, 0, 0, source, False)
+        assert found == (twin.UPDATED if place == columns.HERE else 0)
         assert list(batch.places) == [place] * 2 + [columns.HERE]
+
+
+@TWINS
+def test_an_update_is_held_back_without_a_coordinator_and_at_the_wrong_one(twin):
+    for updater, source, is_checked, is_held in (
+        (NOBODY, twin.CLIENT, False, True),
+        (NOBODY, twin.PEER, False, True),
+        (0, twin.PEER, True, True),
+        (1, twin.PEER, True, False),
+        (0, twin.PEER, False, False),
+    ):
+        batch, tally = with_update(twin, (columns.GET, columns.DELETE))
+        tally.route(
+            0, 3, table_of_three(twin, 1, updater, checks_updaters=is_checked), 2, 2, 0, 0, source, False
+        )
+        assert list(batch.places) == [columns.END if is_held else columns.HERE] * 2 + [columns.HERE]
+        assert [status == columns.AGAIN for status in batch.status] == [is_held, is_held, False]
+
+
+@TWINS
+@pytest.mark.parametrize(
+    ("reachable", "kind", "counts"),
+    [((0, 1, 3), columns.DELETE, False), ((0, 1, 3), columns.SET, True), ((0, 4, 3), columns.DELETE, True)],
+)
+def test_a_fallback_counts_for_an_update_only_while_most_primaries_are_down(twin, reachable, kind, counts):
+    batch, tally = with_update(twin, [kind])
+    first = struct.pack("=H", 0)
+    table = twin.Table(
+        3, 0, 5, 0, struct.pack("=3H", 0, 1, 2), struct.pack("=3H", *reachable), first, updaters=first
+    )
+    tally.route(0, 2, table, 2, 2, 0, 0, twin.CLIENT, False)
+    batch.sets[:], batch.set_offsets[:] = b"ss", int64([0, 1, 2])
+    for _, node, _, sets, index in tally.ask():
+        if node == 3:
+            tally.settle(index, sets)
+    assert tally.undecided(int32([0])) == bytes([not counts])
 
 
 @TWINS

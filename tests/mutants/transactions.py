@@ -65,13 +65,14 @@ def a_transaction_is_not_validated() -> Iterator[None]:
         options: Any,
         deadline_ns: int,
         done: Callable[[bool], None],
+        is_update: bool = False,
     ) -> None:
         def answered(is_same: bool) -> None:
             for record in transaction.unasked:
                 record.base = transaction.vnodes.sets([record.digest])[0] or b""
             done(is_same)
 
-        ask(self, transaction, options, deadline_ns, answered)
+        ask(self, transaction, options, deadline_ns, answered, is_update)
 
     with overridden(coordinator, "QuorumReplication", ask=trusting):
         yield

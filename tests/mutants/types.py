@@ -113,10 +113,10 @@ def any_replica_counts() -> Iterator[None]:
     """Each node that holds a counter adds to it by itself. So clients of several nodes are told the same sum,
     and several of them are told that they were the first."""
 
-    def anywhere(view: Any, targets: Any, degraded: Any) -> Any:
+    def anywhere(choice: Any, targets: Any, leader: Any = None) -> Any:
         return targets.coordinator
 
-    with replaced(routing, "updaters", anywhere):
+    with replaced(routing.Choice, "coordinators", anywhere):
         yield
 
 

@@ -473,6 +473,26 @@ class Cluster:
             life.node.members.state.layout.is_settled for life in self.lives.values()
         )
 
+    def is_passed_over(self, name: str) -> bool:
+        """Whether any live node passes over a node."""
+        return any(name in life.node.coordinator.takeover.reasons() for life in self.lives.values())
+
+    def are_all_in(self) -> bool:
+        """Whether each live node coordinates its keys, and no key waits."""
+        routes = [life.node.coordinator.batches.routes for life in self.lives.values()]
+        return not any(one.choice.passed_over & self.lives.keys() or one.earlier for one in routes)
+
+    @asynccontextmanager
+    async def aside(self, *names: str) -> AsyncIterator[None]:
+        """Let some nodes step aside, and return afterwards. They go on as replicas."""
+        for name in names:
+            self.node(name).coordinator.health.note_stop()
+        await self.turns(20)
+        yield
+        for name in names:
+            self.node(name).coordinator.health.is_stopping = False
+        await self.wait_until(self.are_all_in, "all nodes are back in")
+
     # Waiting.
 
     async def wait_until(

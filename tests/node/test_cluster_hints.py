@@ -347,33 +347,19 @@ def test_an_update_through_fallbacks_sees_what_they_keep() -> None:
     run(story())
 
 
-def test_a_full_hint_store_refuses_before_anything_is_done_and_takes_writes_again_once_it_is_empty() -> None:
-    """It evicts nothing: a write that it cannot keep for its owner would be lost there in silence."""
-
+def test_writes_go_on_while_the_hints_are_full_and_the_node_is_refilled_later() -> None:
     async def story() -> None:
         async with cluster(3, engine="log", peers={"hint_bytes_max": 1 << 20}) as one:
             one.crash("n3")
             await one.wait_until(one.is_agreed)
             keys = [b"%d" % number + bytes(8000) for number in range(200)]
-            taken: list[bytes] = []
-            refused = b""
             for first in range(0, len(keys), 20):
-                some = keys[first : first + 20]
-                replies = await one.answer(one.submit("n1", writes(b"v", some)))
-                taken += [key for key, reply in zip(some, replies, strict=True) if reply.ok]
-                if one.node("n1").hints.full:
-                    (reply,) = await one.answer(one.submit("n1", [(SET, b"one more", b"v")]))
-                    assert reply.refused
-                    assert "full" in str(reply.error)
-                    refused = b"one more"
-                    break
-            assert refused
-            assert one.holds("n1", refused) == one.holds("n2", refused) == b""
-            assert (await one.get("n1", taken[0])).value == b"v"
+                replies = await one.answer(one.submit("n1", writes(b"v", keys[first : first + 20])))
+                assert all(reply.ok for reply in replies)
+            assert one.node("n1").hints.given_up
+            assert (await one.get("n1", keys[-1])).value == b"v"
             await one.restart("n3")
-            await one.wait_until(one.no_hints)
-            # The batch that filled it was taken, and its hints are lost: that is the exchange's to find.
-            await one.repair("n1")
+            await one.wait_until(lambda: one.no_hints() and one.equal(), "n3 is refilled", within_s=120)
             assert one.equal()
             assert (await one.set("n1", b"k", b"v")).ok
 

@@ -20,11 +20,10 @@ from sadik.errors import (
 from sadik.ids import NodeId
 from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.data.vnode import Vnodes
-from sadik.node.health import REMEMBERED_NS, NodeHealth, is_refusal
+from sadik.node.health import NodeHealth, is_refusal
 from sadik.sim.outside import EPOCH_MS, SeededEntropy
 from sadik.storage.memory_engine import MemoryEngine
 from tests.clocks import HandClock
-from tests.node.cluster import cluster, run
 
 ME, OTHER = NodeId("n1"), NodeId("n2")
 
@@ -49,19 +48,19 @@ def health_of() -> tuple[NodeHealth, HandClock, Vnodes, list[bool]]:
 def test_a_node_whose_disk_refuses_is_unfit_until_a_write_would_succeed() -> None:
     health, clock, vnodes, told = health_of()
     health.look()
-    assert (health.degraded, health.trouble, told) == (frozenset(), None, [])
+    assert (health.reason, health.trouble, told) == ("", None, [])
     vnodes.refusal = full = StorageFull("no room")
     health.look()
-    assert (health.degraded, health.trouble, told) == ({ME}, full, [True])
+    assert (health.reason, health.trouble, told) == ("no room", full, [True])
     # Writes of others still reach it as a replica; each refusal is news.
     for _ in range(5):
         clock.now_ms += 900
         vnodes.refusal = StorageFull("no room")
         health.look()
-        assert health.degraded == {ME}
+        assert health.reason == "no room"
     clock.now_ms += 1100
     health.look()
-    assert (health.degraded, health.trouble, told) == (frozenset(), None, [True, False])
+    assert (health.reason, health.trouble, told) == ("", None, [True, False])
 
 
 def test_a_node_whose_clock_is_off_names_itself() -> None:
@@ -77,31 +76,6 @@ def test_a_node_whose_clock_is_off_names_itself() -> None:
             assert str(health.trouble).startswith(f"the clock of node n1 is {text} those of the other nodes")
         else:
             assert health.trouble is None
-
-
-def test_who_has_refused_is_asked_again_after_a_while() -> None:
-    health, clock, _, told = health_of()
-    health.note_refusal(OTHER)
-    assert health.degraded == {OTHER}
-    clock.now_ms += REMEMBERED_NS // 1_000_000
-    health.look()
-    assert health.degraded == frozenset()
-    assert health.trouble is None
-    assert True not in told
-
-
-def test_a_refusal_is_forgotten_when_the_link_comes_up_again() -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
-            health = one.node("n1").coordinator.health
-            await one.isolate("n2")
-            health.note_refusal(OTHER)
-            noted_ns = health.clock.monotonic_ns()
-            await one.heal()
-            assert health.clock.monotonic_ns() < noted_ns + REMEMBERED_NS
-            assert health.degraded == frozenset()
-
-    run(story())
 
 
 @pytest.mark.parametrize(

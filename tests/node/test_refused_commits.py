@@ -72,8 +72,8 @@ def too_late(one: Cluster) -> Callable[[], None]:
     return end
 
 
-def _late(commit: Any, transaction: Any, options: Any, deadline_ns: int, done: Any) -> Any:
-    return commit(transaction, options, 0, done)
+def _late(commit: Any, transaction: Any, options: Any, deadline_ns: int, *rest: Any) -> Any:
+    return commit(transaction, options, 0, *rest)
 
 
 async def seen(one: Cluster) -> dict[str, list[bytes]]:

@@ -47,6 +47,8 @@ ASIDE: Final[int]
 """This node coordinates some operations as a fallback."""
 FAR: Final[int]
 """Some operations need a replica in another site for their quorum."""
+UPDATED: Final[int]
+"""This node coordinates some writes that only the node in ``updaters`` may coordinate."""
 
 # Replica sets, as bits. Behind them come two for each site: its copies, and its next ones.
 ALL: Final[int]
@@ -75,8 +77,9 @@ class Table:
             all are in one.
         updaters: uint16, (partitions,): the coordinator of all operations of a client's batch on a key if
             clients act on the answer of one: an update, an ADD, a DELETE, or a MAKE of a set or sorted set.
-            None: ``coordinators``.
+            0xffff holds the partition's updates back. None: ``coordinators``.
         forwards_updates: All nodes know updates (``batch.UPDATES``).
+        checks_updaters: A forwarded update is held back unless this node is in ``updaters``.
     Raises:
         ValueError: Numbers out of range; sites of ``SITES_MAX`` or more.
     """
@@ -96,6 +99,7 @@ class Table:
         sites: Buffer | None = None,
         updaters: Buffer | None = None,
         forwards_updates: bool = True,
+        checks_updaters: bool = False,
     ) -> None: ...
 
 class Tally:
@@ -124,7 +128,7 @@ class Tally:
         pr: int,
         pw: int,
         source: int,
-        full: bool,
+        are_updates: bool,
         next_w: int = 0,
         next_pw: int = 0,
     ) -> int:
@@ -132,13 +136,15 @@ class Tally:
 
         A key is read first if it has an update, or two kinds of writes on one address. All operations on such
         a key get the place ASKING instead of HERE, unless this node is alone. They get the place END and the
-        status AGAIN if no primary can take them in a batch.
+        status AGAIN if no primary can take them in a batch. So do all on a key whose update is held back.
+
+        While most primaries of an updated key are up, only they count for a majority.
 
         Args:
-            full: No hint can be kept: writes that would need one are refused.
+            are_updates: All operations belong to updates, whatever their kinds.
             next_w, next_pw: Replies to a write that are needed from the next replicas.
         Returns:
-            The bits SHORT, STRANGE, ASIDE and FAR. A refused operation has place END and status FAILED.
+            The bits SHORT, STRANGE, ASIDE, FAR and UPDATED. A refused operation has END and FAILED.
         """
 
     def ask(self, pending: bool = False) -> list[tuple[int, int, int, int, bytes]]:

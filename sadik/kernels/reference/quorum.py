@@ -31,7 +31,7 @@ from sadik.kernels.reference.typed import HASH
 
 FORWARD, WRITE, HINT, READ, MISSING, DISK, SPARE = range(7)
 CLIENT, PEER, READER, SUBSTITUTE, ASKED = range(5)
-SHORT, STRANGE, ASIDE, FAR = 1, 2, 4, 8
+SHORT, STRANGE, ASIDE, FAR, UPDATED = 1, 2, 4, 8, 16
 ALL, PRIMARIES, NEXT, NEXT_PRIMARIES = 1, 2, 4, 8
 LOCAL, EACH = -1, -2
 SITES_MAX = 28
@@ -59,18 +59,17 @@ class Table:
         sites: Buffer | None = None,
         updaters: Buffer | None = None,
         forwards_updates: bool = True,
+        checks_updaters: bool = False,
     ) -> None:
         if not 0 <= n <= _N_MAX or not 0 <= next_n <= _N_MAX or not 0 <= partition_bits <= 16:
             raise ValueError("n must be 0 to 16, and partition_bits 0 to 16")
         if not -1 <= me < _NOBODY or not 0 <= nodes <= _NOBODY:
             raise ValueError("me must be a node's number or -1")
         self.n, self.next_n, self.me, self.nodes, self.partition_bits = n, next_n, me, nodes, partition_bits
-        self.forwards_updates = forwards_updates
+        self.forwards_updates, self.checks_updaters = forwards_updates, checks_updaters
         self.replicas = self._pairs(primaries, reachable, n)
         self.coordinators = [row[0] for row in self._rows(coordinators, 1)]
-        self.updaters = self.coordinators
-        if updaters is not None:
-            self.updaters = [row[0] for row in self._rows(updaters, 1)]
+        self.updaters = [] if updaters is None else [row[0] for row in self._rows(updaters, 1)]
         self.next_replicas = [_NO_NODES] * (1 << partition_bits)
         if next_n:
             if next_primaries is None or next_reachable is None:
@@ -122,7 +121,8 @@ class Tally:
         self._tables: list[tuple[int, int, Table]] = []
         self._updated: set[int] = set()
         self._asking: set[int] = set()
-        self._asked = self._by_site = self._knows_enough = False
+        self._held: set[int] = set()
+        self._asked = self._by_site = self._knows_enough = self._is_forwarded = False
         self._counts: list[_Count] = []
         # Operations of each run that are not decided.
         self._left: list[int] = []
@@ -141,7 +141,7 @@ class Tally:
         pr: int,
         pw: int,
         source: int,
-        full: bool,
+        are_updates: bool,
         next_w: int = 0,
         next_pw: int = 0,
     ) -> int:
@@ -150,17 +150,22 @@ class Tally:
         quorums = [r, w, next_w, *(max(quorum, EACH) if quorum >= 0 else -99 for quorum in (pr, pw, next_pw))]
         if not all(EACH <= quorum <= _N_MAX for quorum in quorums):
             raise ValueError("a quorum must be 0 to 16, or one of sites")
-        if source == CLIENT and not self._tables:
-            self._updated = {mark_of(batch.digest(i)) for i in range(batch.count) if _is_update(batch, i)}
         if source in (CLIENT, PEER) and not self._tables:
+            self._is_forwarded = source == PEER
+            self._updated = {mark_of(batch.digest(i)) for i in range(batch.count) if _is_update(batch, i)}
             self._asking = {mark_of(batch.digest(i)) for i in range(batch.count) if _must_ask(batch, i)}
+        self._held |= {mark_of(batch.digest(i)) for i in range(first, stop) if self._is_held(i, table)}
         self._knows_enough = source == ASKED
         self._tables.append((first, stop, table))
         self._by_site |= min(r, w, next_w) < 0
         for i in range(first, stop):
             if batch.places[i] == END:
                 continue
+            if mark_of(batch.digest(i)) in self._held:
+                batch.places[i], batch.status[i] = END, AGAIN
+                continue
             write = bool(batch.kinds[i] & WRITES)
+            updates = bool(table.updaters) and (are_updates or mark_of(batch.digest(i)) in self._updated)
             if self._knows_enough and not write:
                 batch.places[i] = HERE
                 continue
@@ -170,7 +175,10 @@ class Tally:
                 _set_needs(need, 0, table, partition, coordinator, *((w, pw) if write else (r, pr)))
                 if write and table.next_n:
                     _set_needs(need, 1, table, partition, coordinator, next_w, next_pw)
-            place, bit = _place(table, partition, coordinator, need, source, write, full)
+                if updates:
+                    _need_primaries(need, 0, *table.replicas[partition])
+                    _need_primaries(need, 1, *table.next_replicas[partition])
+            place, bit = _place(table, partition, coordinator, need, source)
             if mark_of(batch.digest(i)) in self._asking:
                 if place == HERE and table.nodes > 1:
                     place = ASKING
@@ -178,7 +186,7 @@ class Tally:
                     batch.places[i], batch.status[i] = END, AGAIN
                     continue
             batch.places[i] = place
-            found |= bit
+            found |= bit | UPDATED * (updates and write and place == HERE)
             if place == END:
                 batch.status[i] = FAILED
             elif max(table.site) and _farthest_asked(need, table, table.replicas[partition][1]):
@@ -187,8 +195,22 @@ class Tally:
 
     def _coordinator_of(self, i: int, table: Table) -> int:
         digest = self.batch.digest(i)
-        nodes = table.updaters if mark_of(digest) in self._updated else table.coordinators
-        return nodes[table.partition(digest)]
+        partition = table.partition(digest)
+        is_updated = bool(table.updaters) and mark_of(digest) in self._updated
+        if is_updated and (not self._is_forwarded or table.updaters[partition] == table.me):
+            return table.updaters[partition]
+        return table.coordinators[partition]
+
+    def _is_held(self, i: int, table: Table) -> bool:
+        """Whether an operation's key has an update without a coordinator, or one for another node."""
+        digest = self.batch.digest(i)
+        if not table.updaters or mark_of(digest) not in self._updated:
+            return False
+        updater = table.updaters[table.partition(digest)]
+        if not self._is_forwarded:
+            return updater == _NOBODY
+        is_wrong = updater == _NOBODY or (table.checks_updaters and updater != table.me)
+        return is_wrong and _is_update(self.batch, i)
 
     def ask(self, pending: bool = False) -> list[tuple[int, int, int, int, bytes]]:
         if self._asked:
@@ -374,6 +396,17 @@ def _set_needs(
                 need[2 * following] = 1
 
 
+def _need_primaries(need: list[int], following: int, owners: list[int], asked: list[int]) -> None:
+    """Let no fallback count for a majority while a majority of the primaries is up."""
+    majority = len(owners) // 2 + 1
+    if (
+        majority
+        <= sum(node == owner != _NOBODY for node, owner in zip(asked, owners, strict=True))
+        < len(owners)
+    ):
+        need[2 * following + 1] = max(need[2 * following + 1], min(need[2 * following], majority))
+
+
 def _farthest_asked(need: list[int], table: Table, asked: list[int]) -> int:
     """The farthest site that an operation must ask to reach its quorum."""
     if need[1]:
@@ -385,10 +418,8 @@ def _farthest_asked(need: list[int], table: Table, asked: list[int]) -> int:
     return ([0, *live])[need[0]] if need[0] <= len(live) else SITES_MAX
 
 
-def _is_short(
-    table: Table, replicas: tuple[list[int], list[int]], need: list[int], following: int, hintless: bool
-) -> bool:
-    """Whether a replica set cannot give so many replies now, or would need a hint where none can be kept."""
+def _is_short(table: Table, replicas: tuple[list[int], list[int]], need: list[int], following: int) -> bool:
+    """Whether a replica set cannot give so many replies now."""
     owners, asked = replicas
     live = [(node, owner) for node, owner in zip(asked, owners, strict=True) if node != _NOBODY]
     primaries = [node for node, owner in live if node == owner]
@@ -397,19 +428,15 @@ def _is_short(
         len(live) < need[2 * following]
         or len(primaries) < need[2 * following + 1]
         or any(local[site] < wanted for site, wanted in enumerate(need[_PLAIN_SETS + following :: 2]))
-        or (hintless and asked != owners)
     )
 
 
-def _place(
-    table: Table, partition: int, coordinator: int, need: list[int], source: int, write: bool, full: bool
-) -> tuple[int, int]:
+def _place(table: Table, partition: int, coordinator: int, need: list[int], source: int) -> tuple[int, int]:
     """An operation's place, and the bit that ``route`` gives for it."""
     owners, asked = table.replicas[partition]
-    hintless = write and full
-    if coordinator == _NOBODY or _is_short(table, (owners, asked), need, 0, hintless):
+    if coordinator == _NOBODY or _is_short(table, (owners, asked), need, 0):
         return END, SHORT
-    if _is_short(table, table.next_replicas[partition], need, 1, hintless):
+    if _is_short(table, table.next_replicas[partition], need, 1):
         return END, SHORT
     if source == READER:
         return (HERE if table.me in owners + asked else HERE_BLIND), 0

@@ -5,20 +5,19 @@ from sadik.node.coordinator.flight cimport Flight
 from sadik.node.coordinator.quorum_tracker cimport QuorumTracker
 from sadik.node.data.store cimport BatchSpan, Store
 
-cdef int _REFUSED, _ASIDE, _FAR
+cdef int _REFUSED, _ASIDE, _FAR, _UPDATED
 cdef object _CLIENT, _ASKED, _HERE, _ASKING
 
 
 cdef class Batches:
     cdef readonly QuorumTracker quorums
-    cdef readonly object node, view, health, now_ns, updates, _peers
+    cdef readonly object node, view, routes, touched, health, now_ns, updates, _peers
     cdef readonly bint forwards_updates
-    cdef public object on_behind
+    cdef public object on_behind, awake_until_ns
     cdef Store _vnodes
-    cdef object _hints, _fallback, _exact, _instruments, _degraded, _timeout_ms
+    cdef object _fallback, _exact, _instruments, _timeout_ms
     cdef Py_ssize_t _bytes_max
-    cdef bint _needs_hints, _has_others
-    cdef dict _tables
+    cdef bint _has_others
     cdef tuple _last_rules
 
     cpdef deadline_ns(self, options=*)

@@ -33,8 +33,7 @@ from sadik.errors import Misrouted, Overloaded, SadikError, StorageError
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import digest, packets, quorum
-from sadik.members.view import Targets, View
-from sadik.node.buckets.properties import are_updates_anywhere
+from sadik.members.view import View
 from sadik.node.buckets.registry import Bucket, BucketProperties
 from sadik.node.coordinator import refusals
 from sadik.node.coordinator.differences import DivergentReads
@@ -42,7 +41,8 @@ from sadik.node.coordinator.fallback import FallbackCoordinator, MissedWrites
 from sadik.node.coordinator.flight import Done, Flight
 from sadik.node.coordinator.quorum_tracker import QuorumTracker
 from sadik.node.coordinator.refusals import encode_failures
-from sadik.node.coordinator.routing import leader, table_of
+from sadik.node.coordinator.routing import Choice, Routes
+from sadik.node.coordinator.touched import TouchedKeys
 from sadik.node.coordinator.updates import Updates
 from sadik.node.data.store import BatchSpan
 from sadik.node.data.vnode import Vnodes
@@ -66,6 +66,7 @@ _ASKING: Final = columns.ASKING
 _REFUSED: Final = quorum.SHORT | quorum.STRANGE
 _ASIDE: Final = quorum.ASIDE
 _FAR: Final = quorum.FAR
+_UPDATED: Final = quorum.UPDATED
 
 
 class Batches:
@@ -73,6 +74,9 @@ class Batches:
 
     Attributes:
         view: The layout and who is up.
+        routes: The coordinators in that view.
+        touched: The keys that were used since a takeover.
+        awake_until_ns: A later time shows that the event loop has stood still since its last tick.
         now_ns: Gives the monotonic time.
         quorums: Has the batches that wait for answers.
         updates: Reads keys from R replicas, and writes them then.
@@ -103,7 +107,8 @@ class Batches:
         self._bytes_max = config.peers.in_flight_bytes_max
         self._vnodes = vnodes
         self._peers = peers
-        self._hints = hints
+        self.touched = TouchedKeys()
+        self.awake_until_ns = 0
         self._fallback = fallback
         self._instruments = instruments
         self._exact = ExactBatches(exact, vnodes, instruments, self._take_own, config.limits.value_bytes_max)
@@ -119,7 +124,7 @@ class Batches:
             instruments=instruments,
         )
         self.updates = Updates(self, vnodes, fallback, instruments.refused)
-        self.on_view(view)
+        self.on_routes(Routes(Choice(view)))
 
     def __len__(self) -> int:
         return len(self.quorums.flying)
@@ -147,21 +152,18 @@ class Batches:
 
     # Layouts, links and time.
 
-    def on_view(self, view: View) -> None:
-        """The layout, or who is up, has changed."""
-        self.view, self._degraded = view, self.health.degraded
-        self._needs_hints = not all(view.up)
-        self._has_others = len(view.nodes) > 1
-        self._tables: dict[tuple[Targets, bool, int | None], quorum.Table] = {}
+    def on_routes(self, routes: Routes) -> None:
+        """The layout, who is up, or a coordinator has changed."""
+        self.routes, self.view = routes, routes.view
+        self._has_others = len(self.view.nodes) > 1
         # The properties of the bucket that was routed last, and the rules that follow from them.
         self._last_rules: tuple[BucketProperties, Rules] | None = None
-        self.quorums.on_view(view)
+        self.quorums.on_routes(routes)
 
     def on_level(self, forwards_updates: bool) -> None:
         """Note whether all members take updates in a batch."""
         if forwards_updates != self.forwards_updates:
-            self.forwards_updates = forwards_updates
-            self.on_view(self.view)
+            self.forwards_updates, self._last_rules = forwards_updates, None
 
     def oldest_view(self) -> int:
         """The number of the oldest view by which a batch under way was routed, or of the current view."""
@@ -226,6 +228,8 @@ class Batches:
                 if source == _CLIENT and self._vnodes.buckets.unbatched:
                     refusals.leave_unbatched(flight.batch)
                 found = self.route(flight, source)
+                if flight.batch.writes and self.touched.is_recording:
+                    self.touched.note_batch(flight.batch)
                 ticket = self._apply(flight, source)
             self.ask(flight, ticket)
             # These come last, because their answers may come at once and join the values of ``_apply``.
@@ -256,9 +260,7 @@ class Batches:
 
     def route(self, flight: Flight, source: int) -> int:
         """Find the coordinator of each operation, and refuse operations that cannot get their quorum now."""
-        if self.health.degraded is not self._degraded:
-            self.on_view(self.view)
-        options, full, found = flight.options, self._needs_hints and self._hints.full, 0
+        options, found = flight.options, 0
         for span in flight.batch.spans:
             if span.bucket.is_exact:
                 self._route_exact(flight, span, source)
@@ -269,13 +271,13 @@ class Batches:
             else:
                 table, r, w, pr, pw, next_w, next_pw = self._rules_of(span.bucket, options)
             found |= flight.tally.route(
-                span.first, span.stop, table, r, w, pr, pw, source, full, next_w, next_pw
+                span.first, span.stop, table, r, w, pr, pw, source, flight.are_updates, next_w, next_pw
             )
         flight.is_far |= found & _FAR != 0
+        if found & _UPDATED:
+            flight.routes = self.routes
         if found & _REFUSED:
-            refused = refusals.set_refusal_errors(
-                flight.batch, self.view, options, self.health, hints_full=full
-            )
+            refused = refusals.set_refusal_errors(flight.batch, self.view, options, self.health)
             self._instruments.refused.value += refused
         return found
 
@@ -283,21 +285,11 @@ class Batches:
         """Find the replicas and quorums of a bucket, and remember them for the next batch."""
         properties = bucket.properties
         targets = self.view.targets(properties.n, bucket.name)
-        place = targets, are_updates_anywhere(properties), leader(self.view, bucket, self._degraded)
-        if place not in self._tables:
-            self._tables[place] = table_of(
-                self.view,
-                targets,
-                self._degraded,
-                anywhere=place[1],
-                forwards_updates=self.forwards_updates,
-                leading=place[2],
-            )
         now = quorum_sizes_of(properties, options, targets.n)
         then = quorum_sizes_of(properties, options, (targets.also or targets).n)
-        rules = (self._tables[place], *now, then.w, then.pw)
-        # Of two buckets with the same properties one may be changing its N.
-        if options is None and not self.view.layout.resized:
+        rules = (self.routes.table(bucket, forwards_updates=self.forwards_updates), *now, then.w, then.pw)
+        # Of two buckets with the same properties one may be changing its N, or its coordinators.
+        if options is None and not (self.view.layout.resized or self.routes.earlier):
             self._last_rules = properties, rules
         return rules
 
@@ -332,7 +324,7 @@ class Batches:
         failed = refusals.fail_writes(flight.batch, error)
         self.health.look()
         if source != quorum.PEER:
-            refusals.leave_to_others(flight.batch, failed, self.view, self.health, self.node)
+            refusals.leave_to_others(flight.batch, failed, self.routes, self.node)
 
     def ask(self, flight: Flight, ticket: int) -> None:
         """Send a batch to the other nodes once the local replica has done it, and answer the decided runs.
@@ -348,7 +340,9 @@ class Batches:
         """Run the operations on keys with an update, after a read of these keys."""
         index = _with_place(flight.batch, columns.ASKING)
         question = flight.batch.pick(index, reading=True)
-        flight.is_far |= self.updates.run(self._part_of(flight, index), question)
+        part = self._part_of(flight, index)
+        part.are_updates = True
+        flight.is_far |= self.updates.run(part, question)
 
     def _run_as_fallback(self, flight: Flight) -> None:
         """Run the operations none of whose primaries can be reached, on the hints that this node keeps."""

@@ -84,12 +84,14 @@ class CallsRequest(Packed, array_like=True, frozen=True):
     Attributes:
         is_grouped: A node of level 3 may run the commands side by side. Later nodes keep their order anyway.
         fingerprints: The sender's copies of the keys, if it is their replica.
+        tag: ``Routes.tag`` of the view in which the sender has read its copies; 0 from an earlier version.
     """
 
     clients: list[CallsOfClient]
     layout: int
     is_grouped: bool
     fingerprints: tuple[KeyFingerprint, ...] = ()
+    tag: int = 0
 
 
 class WriteRequest(Packed, array_like=True, frozen=True):
@@ -167,7 +169,6 @@ class CommandForwarder:
         peers.serve(Kind.CALL, self._serve_call)
         peers.serve_later(Kind.CALLS, self._serve_calls)
         peers.serve(Kind.WRITE, self._serve_write)
-        peers.watch(lambda peer: batches.health.forget_refusal(peer.node), lambda node, reason: None)
 
     async def forward_command(
         self,
@@ -205,12 +206,11 @@ class CommandForwarder:
             fingerprints: The present fingerprints of the keys. A retry in another layout leaves them out.
             done: Gets their packed replies, or an error of ``forward_command``. It is not called at once.
         """
-        first = self.batches.view.layout.mark
+        first, tag = self.batches.view.layout.mark, self.batches.routes.tag
 
         def payload(layout: int, left_ms: int) -> bytes:
-            return encode(
-                CallsRequest(clients, layout, False, tuple(fingerprints) if layout == first else ())
-            )
+            sent = tuple(fingerprints) if layout == first else ()
+            return encode(CallsRequest(clients, layout, False, sent, tag))
 
         self._send(_CallsMessage(node, Kind.CALLS, payload, timeout_ms, done, self._number()))
 
@@ -266,7 +266,8 @@ class CommandForwarder:
     def _serve_calls(self, peer: NodeId, payload: bytes, answer: Answer) -> None:
         request = decoded(payload, CallsRequest)
         self.batches.check_layout(peer, request.layout)
-        sent = SentFingerprints(peer, request.layout, request.fingerprints) if request.fingerprints else None
+        tag = request.tag or request.layout
+        sent = SentFingerprints(peer, tag, request.fingerprints) if request.fingerprints else None
         self.run_calls(request.clients, sent, answer)
 
     def _serve_write(self, peer: NodeId, payload: bytes) -> Awaitable[bytes]:

@@ -41,7 +41,6 @@ from sadik.node.elements.reading import CollectionReader
 from sadik.node.elements.watches import Watches
 from sadik.node.exact.records import ExactRecords
 from sadik.node.exact.service import ExactService
-from sadik.node.health import STOPS
 from sadik.node.instruments import CoordinatorInstruments
 from sadik.node.operations.status_documents import StatusDocuments
 from sadik.node.quorums.options import RequestOptions
@@ -49,6 +48,7 @@ from sadik.node.repair.hints import HintStore
 from sadik.node.replication.exact import ExactReplication
 from sadik.node.replication.interface import Replication
 from sadik.node.replication.quorum import QuorumReplication
+from sadik.node.takeover.service import Takeover
 from sadik.node.whole_buckets.changes import LEVEL, BucketChanges
 from sadik.node.whole_buckets.conversions import Conversions
 from sadik.node.whole_buckets.one_coordinator import OneCoordinator
@@ -76,6 +76,7 @@ class Coordinator(CommandForwarder):
         has_others: Batches go to other nodes, too.
         batches: All batches under way.
         health: Knows which nodes should not coordinate.
+        takeover: Changes the coordinators of keys.
         fallback: Coordinates in the place of primaries that are down.
         submit, deadline_ns, on_link_down: Methods of ``Batches``.
         route, holder, earlier_coordinator: Methods of ``Routing``.
@@ -108,6 +109,7 @@ class Coordinator(CommandForwarder):
         context_key: bytes,
     ) -> None:
         self.about: StatusDocuments = cast(StatusDocuments, None)
+        self.takeover: Takeover = cast(Takeover, None)
         self.vnodes = vnodes
         self.sync = sync
         self.hints = hints
@@ -157,7 +159,7 @@ class Coordinator(CommandForwarder):
         self.exact_records = ExactRecords(
             self.exact, vnodes, peers, self.load_collection, batches.deadline_ns
         )
-        routing = Routing(lambda: batches.view, vnodes.buckets, batches.health, self.exact_records.owner)
+        routing = Routing(lambda: batches.routes, vnodes.buckets, self.exact_records.owner)
         super().__init__(batches, peers)
         self.holder, self.earlier_coordinator = routing.holder, routing.earlier_coordinator
         # The bound methods save a call for each batch.
@@ -203,7 +205,7 @@ class Coordinator(CommandForwarder):
         self.pauses = WritePauses(
             self, vnodes, sync, peers, hints, self.loans, config.limits.request_timeout_ms
         )
-        self.one_coordinator = OneCoordinator(node, lambda: batches.view, vnodes.buckets, self.pauses)
+        self.one_coordinator = OneCoordinator(lambda: batches.view, vnodes.buckets, batches.now_ns)
         self.conversions = Conversions(
             node, lambda: batches.view, vnodes, self.pauses, self._whole, self.exact_records, peers.is_up
         )
@@ -234,7 +236,7 @@ class Coordinator(CommandForwarder):
         members.level_needed = self._changes.level_needed
         self._check_level = self._changes.check_level = members.check_level
         self._check_told_level = partial(members.check_level, told_only=True)
-        self.one_coordinator.check_level, self.one_coordinator.linked = self._check_told_level, members.linked
+        self.one_coordinator.check_level = self._check_told_level
         self.batches.on_behind = members.catch_up
         self.health.member_health, self.health.tell = members.health, members.tell_health
 
@@ -249,7 +251,7 @@ class Coordinator(CommandForwarder):
         self._collections.stop()
         self._expiry_checks.stop()
         self.pauses.stop()
-        self.one_coordinator.stop()
+        self.takeover.stop()
         self.conversions.stop()
         self._exact_replication.stop()
         if self._ticker is not None:
@@ -262,9 +264,10 @@ class Coordinator(CommandForwarder):
         The default quorums must be reachable for every key. A degraded node is not ready while a healthy one
         is up.
         """
-        degraded, view = self.health.degraded, self.view
-        is_worse = self.node_id in degraded and any(
-            is_up and node not in degraded for node, is_up in zip(view.nodes, view.up, strict=True)
+        troubled, view = self.health.troubled, self.view
+        is_worse = bool(self.health.reason) and any(
+            is_up and node != self.node_id and node not in troubled
+            for node, is_up in zip(view.nodes, view.up, strict=True)
         )
         return not is_worse and self._has_quorums()
 
@@ -290,16 +293,17 @@ class Coordinator(CommandForwarder):
             "stale_reads": self._stale_reads.value,
             "ready": self.ready(),
             "trouble": self.trouble,
+            "passed_over": self.takeover.reasons(),
         }
 
     @property
     def trouble(self) -> str:
         """The reason why this node is degraded, or ``""``."""
-        return str(self.health.trouble or (STOPS if self.health.is_stopping else ""))
+        return self.health.reason
 
     def on_view(self, view: View) -> None:
         """The layout, or who is up, has changed."""
-        self.batches.on_view(view)
+        self.takeover.on_view(view)
         self.exact.on_view(view)
         self.has_others = not view.alone
         self._peers.compress_for({node for node, site in zip(view.nodes, view.sites, strict=True) if site})
@@ -307,7 +311,7 @@ class Coordinator(CommandForwarder):
 
     def on_bucket(self, name: bytes) -> None:
         """A fact of a bucket has changed."""
-        for part in (self.exact, self.watches, self.notices, self.pauses, self.conversions):
+        for part in (self.takeover, self.exact, self.watches, self.notices, self.pauses, self.conversions):
             part.on_bucket(name)
 
     def _tick(self) -> None:
@@ -317,7 +321,8 @@ class Coordinator(CommandForwarder):
         self.takes_calls = self.takes_transactions or self._have_all_level(LEVEL)
         self._takes_field_expiries = self._have_all_level(FIELDS_LEVEL)
         self.batches.on_level(self.takes_calls)
-        self.exact.on_tick(self.batches.now_ns(), self.health.degraded)
+        self.takeover.on_tick(self.batches.now_ns())
+        self.exact.on_tick(self.batches.now_ns())
         self.batches.on_tick(self.batches.now_ns())
         self._forwards.on_tick()
         self._collections.on_tick(self.batches.now_ns())

@@ -200,6 +200,8 @@ class MissedWrites:
     def __init__(self, hints: HintStore, lost: CounterChild) -> None:
         self._hints = hints
         self._lost = lost
+        # The nodes whose last hints were refused. Only the first refusal is logged.
+        self._refused: set[NodeId] = set()
 
     def keep(self, flight: Flight, owner: NodeId, index: bytes) -> None:
         """Keep hints for the node ``owner``, which has missed the writes of the operations ``index``."""
@@ -221,4 +223,8 @@ class MissedWrites:
             count = len(index) // 4
             self._hints.given_up += count
             self._lost.value += count
-            log.warning("%d hints for %s are not kept: %s", count, owner, error)
+            if owner not in self._refused:
+                self._refused.add(owner)
+                log.warning("hints for %s are not kept, so an exchange will refill it: %s", owner, error)
+        else:
+            self._refused.discard(owner)

@@ -7,10 +7,11 @@ from sadik.kernels.native.batch cimport Batch
 cdef class Flight:
     cdef public Batch batch
     cdef public object stops, done, options, tally, stored, began, deferred, shown, started_ns, begun_ns, deadline_ns
-    cdef public bint is_fallback, is_far, is_part, is_internal
+    cdef public bint is_fallback, is_far, is_part, is_internal, are_updates
     cdef public Py_ssize_t open, size
     cdef public dict merged, theirs
-    cdef public list answered, reasons
+    cdef public list answered, reasons, held_runs
+    cdef public object routes
 
 
 @cython.final

@@ -12,6 +12,7 @@ from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import quorum
 from sadik.node.buckets.registry import Bucket
+from sadik.node.coordinator.routing import Routes
 from sadik.node.data.store import BatchSpan
 from sadik.node.quorums.options import RequestOptions
 from sadik.storage.engine import STORED, ReadBatch
@@ -61,6 +62,9 @@ class Flight:
         theirs: By node and operation, the node's set if it differs; None if the node cannot read it.
         answered: (node, operations) of the primaries that have answered reads, the fastest first.
         reasons: Why nodes did not do their part, for the client.
+        are_updates: All operations belong to updates, whatever their kinds.
+        routes: The routes by which this node coordinates updates of the batch; None if there are none.
+        held_runs: Decided runs whose answers wait, because this node was passed over; None if none must wait.
     """
 
     def __init__(
@@ -81,7 +85,7 @@ class Flight:
         self.tally = quorum.Tally(batch, stops)
         self.stored: ReadBatch | None = None
         self.began = 0
-        self.is_fallback = self.is_far = self.is_part = self.is_internal = False
+        self.is_fallback = self.is_far = self.is_part = self.is_internal = self.are_updates = False
         self.open = self.size = 0
         self.deferred: DeferredReads | None = None
         self.merged: dict[int, bytes] = {}
@@ -89,6 +93,8 @@ class Flight:
         self.theirs: dict[NodeId, dict[int, bytes | None]] = {}
         self.answered: list[tuple[NodeId, bytes]] = []
         self.reasons: list[tuple[str, str]] = []
+        self.routes: Routes | None = None
+        self.held_runs: list[int] | None = None
 
     def bucket(self, index: int) -> Bucket:
         """The bucket of operation ``index``."""

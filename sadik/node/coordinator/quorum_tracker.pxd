@@ -13,7 +13,7 @@ cpdef encode_share(Flight flight, int what, index, owner, now_ns, layout)
 @cython.final
 cdef class QuorumTracker:
     cdef readonly dict flying, asked
-    cdef readonly object view, differences, unanswered
+    cdef readonly object view, routes, differences, unanswered
     cdef public Py_ssize_t bytes_held
     cdef public list misrouted
     cdef public object hedge, near_hedge
@@ -44,3 +44,4 @@ cdef class QuorumTracker:
     cpdef decide(self, Flight flight, runs)
     cdef bint _waits(self, Flight flight) except -1
     cdef _answer(self, Flight flight, runs)
+    cpdef hand_out(self, Flight flight, runs)

@@ -27,12 +27,12 @@ from sadik.comms.transport import Frame
 from sadik.errors import ProtocolError, StorageFailed
 from sadik.ids import NodeId
 from sadik.kernels import packets, quorum, replica
-from sadik.members.view import View
 from sadik.node.coordinator import refusals
 from sadik.node.coordinator.differences import DivergentReads
 from sadik.node.coordinator.fallback import MissedWrites
 from sadik.node.coordinator.flight import DeferredReads, Flight, ReplicaRequest, Share
 from sadik.node.coordinator.relays import Relayed, by_relay, pass_on
+from sadik.node.coordinator.routing import Routes
 from sadik.node.coordinator.unanswered import UnansweredRequests
 from sadik.node.data import items
 from sadik.node.exact.batches import ExactBatches
@@ -87,7 +87,7 @@ class QuorumTracker:
     """Sends batches to their replicas, and counts the replies until each operation has its quorum.
 
     Attributes:
-        view: The layout and who is up.
+        view, routes: The layout, who is up, and who coordinates.
         flying: Batches under way, each with the number of the view that it was routed by; the oldest first.
         bytes_held: An estimate of the memory that these batches take.
         asked: The requests without an answer, by their numbers.
@@ -116,7 +116,7 @@ class QuorumTracker:
         self.hedge = HedgeDelays()
         self.near_hedge = HedgeDelays()
         self.differences = differences
-        self.unanswered = UnansweredRequests(self, peers, missed, health, instruments.hedged)
+        self.unanswered = UnansweredRequests(self, peers, missed, instruments.hedged)
         self._node = node
         self._now_ns = health.clock.monotonic_ns
         self._peers = peers
@@ -136,13 +136,10 @@ class QuorumTracker:
         peers.on_batch(Kind.READS | REPLY, self._on_reads)
         peers.on_batch(Kind.FORWARD | REPLY, self._on_answers)
 
-    def on_view(self, view: View) -> None:
-        self.view, self._nodes, self._view_number, self._layout = (
-            view,
-            view.nodes,
-            view.number,
-            view.layout.mark,
-        )
+    def on_routes(self, routes: Routes) -> None:
+        self.routes = routes
+        self.view = view = routes.view
+        self._nodes, self._view_number, self._layout = view.nodes, view.number, view.layout.mark
         self._has_sites = len(view.site_names) > 1
 
     def on_tick(self, now_ns: int) -> None:
@@ -197,6 +194,9 @@ class QuorumTracker:
                 flight.open += 1
                 self._exact.run(flight, index, self.view)
                 flight.open -= 1
+                continue
+            if what == _FORWARD and peers.is_silent(nodes[number]):
+                self.unanswered.hold_back(flight, index)
                 continue
             request = self._next_request()
             flight.open += 1
@@ -336,7 +336,7 @@ class QuorumTracker:
         """
         misrouted = refusals.set_forwarded_errors(flight.batch, index, wanted, failures, node)
         if node != self._node:
-            refusals.leave_to_others(flight.batch, index, self.view, self._health, node)
+            refusals.leave_to_others(flight.batch, index, self.routes, node)
         if not misrouted or flight.is_part:
             return index
         again = np.array(misrouted, np.int32)
@@ -392,6 +392,13 @@ class QuorumTracker:
                 self._write_seconds.observe(seconds, writes)
             # Other nodes coordinate, and count, the operations that are still open.
             flight.started_ns = 0
+        self.hand_out(flight, runs)
+
+    def hand_out(self, flight: Flight, runs: list[int]) -> None:
+        """Give the answers of some runs to their clients, unless a takeover holds them back."""
+        if flight.held_runs is not None:
+            flight.held_runs += runs
+            return
         try:
             flight.done(flight.batch, runs)
         except Exception:

@@ -25,6 +25,7 @@ from sadik.kernels import batch as columns
 from sadik.kernels import quorum, replica
 from sadik.members.view import NOBODY, Targets, View
 from sadik.node.coordinator.flight import Flight
+from sadik.node.coordinator.routing import Routes
 from sadik.node.data.store import NO_MEMORY, NOT_STORED
 from sadik.node.health import NodeHealth, is_refusal
 from sadik.node.quorums.options import RequestOptions
@@ -135,7 +136,7 @@ def fail_writes(batch: columns.Batch, error: SadikError) -> list[int]:
 
 
 def set_refusal_errors(
-    batch: columns.Batch, view: View, options: RequestOptions | None, health: NodeHealth, *, hints_full: bool
+    batch: columns.Batch, view: View, options: RequestOptions | None, health: NodeHealth
 ) -> int:
     """Set the errors of the operations that routing has refused, and return their number."""
     trouble = health.trouble
@@ -156,7 +157,7 @@ def set_refusal_errors(
             partition = view.partition_of(batch.digest(index))
             write = bool(batch.kinds[index] & columns.WRITES)
             found = (
-                _shortage(one, partition, view, quorum_sizes, write=write, hints_full=hints_full and write)
+                _shortage(one, partition, view, quorum_sizes, write=write)
                 for one, quorum_sizes in replicas[: 1 + write]
             )
             batch.errors[index] = next(filter(None, found), None) or (
@@ -171,7 +172,7 @@ def set_refusal_errors(
 
 
 def _shortage(
-    targets: Targets, partition: int, view: View, quorum_sizes: QuorumSizes, *, write: bool, hints_full: bool
+    targets: Targets, partition: int, view: View, quorum_sizes: QuorumSizes, *, write: bool
 ) -> QuorumMissed | None:
     """The error of an operation that lacks replicas; None if there are enough."""
     primaries, asked = targets.primaries[partition].tolist(), targets.reachable[partition].tolist()
@@ -182,8 +183,7 @@ def _shortage(
         need = 1
     live = sum(number != NOBODY for number in asked)
     own = sum(number == fallback != NOBODY for number, fallback in zip(primaries, asked, strict=True))
-    hints_full = hints_full and primaries != asked
-    if live and live >= need and own >= need_primary and not hints_full:
+    if live and live >= need and own >= need_primary:
         return None
     reasons = tuple(
         (str(view.nodes[number]), "down")
@@ -193,8 +193,7 @@ def _shortage(
     who = "replicas"
     if live >= need and own < need_primary:
         live, need, who = own, need_primary, "primaries"
-    why = "; hints are full" if live >= need and hints_full else ""
-    text = f"{live} of {need} {who} can be reached{why}; nothing was done"
+    text = f"{live} of {need} {who} can be reached; nothing was done"
     return QuorumMissed(text, required=need, received=0, reasons=reasons)
 
 
@@ -217,9 +216,7 @@ def _shortage_of_site(targets: Targets, partition: int, view: View, need: int) -
     return None
 
 
-def leave_to_others(
-    batch: columns.Batch, index: bytes | Sequence[int], view: View, health: NodeHealth, node: NodeId
-) -> None:
+def leave_to_others(batch: columns.Batch, index: bytes | Sequence[int], routes: Routes, node: NodeId) -> None:
     """Let the operations that ``node`` has refused run by themselves, if another replica can coordinate.
 
     Args:
@@ -232,10 +229,10 @@ def leave_to_others(
     refused = [i for i in refused if not any(i in span for span in exact)]
     if not refused:
         return
-    health.note_refusal(node)
+    view, avoided = routes.view, routes.avoided | {node}
     for span in batch.spans:
         bucket = span.bucket
-        coordinators = view.coordinators(view.targets(bucket.properties.n, bucket.name), health.degraded)
+        coordinators = view.coordinators(view.targets(bucket.properties.n, bucket.name), avoided)
         for i in refused:
             if span.first <= i < span.stop:
                 number = int(coordinators[view.partition_of(batch.digest(i))])

@@ -1,14 +1,16 @@
 """The choice of a coordinator for updates: operations whose answer depends on the old value.
 
 Clients act on such answers. A client that gets 1 from INCR sets the expiry, and one that gets 0 from SETNX
-does not hold the lock. So each node sends the updates of a key to its first live primary, which does them one
-after the other. In a bucket with ``updates=one`` one node gets the updates of all keys, as long as each node
-holds all keys. While nodes disagree about who is up, two of them may coordinate updates of one key.
+does not hold the lock. So each node sends the updates of a key to its first primary that is not passed over,
+which does them one after the other. In a bucket with ``updates=one`` one node gets the updates of all keys,
+as long as each node holds all keys. ``node/takeover`` keeps that order while the coordinator changes.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass, field
+from typing import Literal, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
@@ -20,11 +22,164 @@ from sadik.members.view import NOBODY, Targets, View
 from sadik.node.buckets.properties import are_updates_anywhere
 from sadik.node.buckets.registry import Bucket, BucketRegistry
 from sadik.node.data.items import HashedKey
-from sadik.node.health import NodeHealth
+
+Numbers = npt.NDArray[np.uint16]
+Mode = Literal["one", "anywhere"]
+
+
+def mode_of(bucket: Bucket) -> Mode | None:
+    """The way in which a bucket chooses its coordinators; None if each key's primaries decide."""
+    if bucket.is_exact:
+        return None
+    if are_updates_anywhere(bucket.properties):
+        return "anywhere"
+    return "one" if bucket.properties.updates == "one" else None
+
+
+class Choice(NamedTuple):
+    """All that decides on the coordinator of each key.
+
+    Attributes:
+        passed_over: The nodes that are up, and coordinate only the keys that have no other primary left.
+        missing: The nodes that are down, and not passed over yet. Their keys wait.
+        modes: The ``mode_of`` each bucket that has one.
+    """
+
+    view: View
+    passed_over: frozenset[NodeId] = frozenset()
+    missing: frozenset[NodeId] = frozenset()
+    modes: Mapping[bytes, Mode] = {}
+
+    def rule(self, bucket: Bucket) -> tuple[Targets, int | None, bool]:
+        """A bucket's replicas, the number of its one coordinator or None, and whether any replica will do.
+
+        The bucket's name decides which node comes first, so different buckets load different nodes.
+        """
+        view, mode = self.view, self.modes.get(bucket.name)
+        targets, count = view.targets(bucket.properties.n, bucket.name), len(view.nodes)
+        if mode != "one" or not targets.everywhere:
+            return targets, None, mode == "anywhere"
+        first = int.from_bytes(digest.digest(bucket.name)[:8], "big")
+        order = [(first + step) % count for step in range(count)]
+        live = [number for number in order if view.up[number] or view.nodes[number] in self.missing]
+        able = [number for number in live if view.nodes[number] not in self.passed_over]
+        return targets, next(iter(able or live), None), False
+
+    def coordinators(self, targets: Targets, leader: int | None = None) -> Numbers:
+        """The coordinator of each partition's updates. That is a fallback if no primary is left."""
+        if leader is not None:
+            return np.full_like(targets.coordinator, leader)
+        nodes, chosen = self.view.nodes, targets.coordinator.copy()
+        is_live = np.array(self.view.up, dtype=np.bool_) | _among(nodes, self.missing)
+        for eligible in (is_live, is_live & ~_among(nodes, self.passed_over))[: 1 + bool(self.passed_over)]:
+            for column in reversed(range(targets.n)):
+                primaries = targets.primaries[:, column]
+                np.copyto(chosen, primaries, where=eligible[primaries])
+        return chosen
+
+
+def _among(nodes: Collection[NodeId], some: Collection[NodeId]) -> npt.NDArray[np.bool_]:
+    return np.array([node in some for node in nodes], dtype=np.bool_)
+
+
+class Updaters(NamedTuple):
+    """The coordinators of one bucket's updates, by partition.
+
+    Attributes:
+        chosen: The coordinator, or NOBODY if no node can be reached.
+        waits: The updates must wait, because the coordinator is changing.
+    """
+
+    chosen: Numbers
+    waits: npt.NDArray[np.bool_]
+
+
+@dataclass(frozen=True, slots=True)
+class Routes:
+    """The coordinators as this node sees them now. Each change makes a new object.
+
+    Attributes:
+        earlier: The choices since the last one that all nodes have confirmed. This node begins updates of a
+            key only if it coordinates the key in all of them.
+        avoided: The nodes that get reads and plain writes only if no other replica can.
+        is_leaving: This node begins no updates, because it is about to be passed over.
+        is_checked: This node runs a forwarded update only if it is the coordinator. An earlier version would
+            not learn of a better choice.
+        disagreeing: The nodes that know another layout or other buckets. An update could circle among them.
+        epochs: The epoch of each node (``node/takeover/messages.py``).
+        tag: A number that is equal at two nodes if they have the same view.
+    """
+
+    choice: Choice
+    earlier: tuple[Choice, ...] = ()
+    avoided: frozenset[NodeId] = frozenset()
+    is_leaving: bool = False
+    is_checked: bool = False
+    disagreeing: frozenset[NodeId] = frozenset()
+    epochs: Mapping[NodeId, int] = field(default_factory=dict)
+    tag: int = 0
+    _updaters: dict[object, Updaters] = field(default_factory=dict, compare=False)
+    _tables: dict[object, quorum.Table] = field(default_factory=dict, compare=False)
+
+    @property
+    def view(self) -> View:
+        return self.choice.view
+
+    def _rules(self, bucket: Bucket) -> tuple[tuple[Targets, int | None, bool], ...]:
+        return tuple([one.rule(bucket) for one in (self.choice, *self.earlier)])
+
+    def updaters(self, bucket: Bucket) -> Updaters:
+        """The coordinators of a bucket. One with updates anywhere needs them only to take elements."""
+        rules = self._rules(bucket)
+        if rules not in self._updaters:
+            view, (targets, leader, is_anywhere) = self.view, rules[0]
+            chosen = self.choice.coordinators(targets, leader)
+            is_kept = np.full(len(chosen), not self.is_leaving)
+            for one, (then, leading, was_anywhere) in zip(self.earlier, rules[1:], strict=True):
+                is_kept &= (one.coordinators(then, leading) == one.view.me) & (was_anywhere <= is_anywhere)
+            waits = (chosen == view.me) & ~is_kept
+            if self.choice.missing:
+                waits |= np.isin(chosen, np.flatnonzero(_among(view.nodes, self.choice.missing)))
+                linked = self.choice._replace(missing=frozenset())
+                chosen = linked.coordinators(targets, linked.rule(bucket)[1])
+            self._updaters[rules] = Updaters(chosen, waits)
+        return self._updaters[rules]
+
+    def table(self, bucket: Bucket, *, forwards_updates: bool) -> quorum.Table:
+        """The kernel's routing table for a bucket.
+
+        Args:
+            forwards_updates: All nodes take updates in a batch.
+        """
+        rules = self._rules(bucket)
+        if (rules, forwards_updates) not in self._tables:
+            view, (targets, _, is_anywhere), updaters = self.view, rules[0], None
+            if not (is_anywhere or view.alone):
+                chosen, waits = self.updaters(bucket)
+                updaters = np.where(waits, np.uint16(NOBODY), chosen).tobytes()
+            also = targets.also
+            holders = view.coordinators(targets, self.avoided) if self.avoided else targets.coordinator
+            self._tables[rules, forwards_updates] = quorum.Table(
+                targets.n,
+                view.me,
+                len(view.nodes),
+                view.partition_bits,
+                targets.primaries.tobytes(),
+                targets.reachable.tobytes(),
+                holders.tobytes(),
+                also.n if also else 0,
+                also.primaries.tobytes() if also else None,
+                also.reachable.tobytes() if also else None,
+                bytes([min(site, quorum.SITES_MAX - 1) for site in view.sites]),
+                updaters,
+                forwards_updates,
+                self.is_checked,
+            )
+        return self._tables[rules, forwards_updates]
 
 
 class Routing:
-    """Chooses the coordinator of a key by the present view.
+    """Chooses the node for a key by the present routes.
 
     Args:
         owner: Gives the node for a key of an exact bucket (``ExactRecords.owner``).
@@ -32,36 +187,30 @@ class Routing:
 
     def __init__(
         self,
-        view: Callable[[], View],
+        routes: Callable[[], Routes],
         buckets: BucketRegistry,
-        health: NodeHealth,
         owner: Callable[[bytes, bytes], NodeId | None],
     ) -> None:
-        self._view = view
+        self._routes = routes
         self._owner = owner
         self._buckets = buckets
-        self._health = health
 
     def route(self, bucket: bytes, key: bytes, *, single: bool = False) -> NodeId | None:
         """The coordinator of a key's updates; None for this node, and if no node can be reached.
 
-        That node is the first live primary, unless the bucket has its updates done anywhere.
-
         Args:
-            single: Take the first live primary in such a bucket, too.
+            single: Take one node for all, even if the bucket has its updates done anywhere.
         """
-        if not single and are_updates_anywhere(self._buckets.get(bucket).properties):
+        routes, found = self._routes(), self._buckets.get(bucket)
+        if found.is_exact or routes.view.alone or (not single and are_updates_anywhere(found.properties)):
             return self.holder(bucket, key)
-        view, found = self._view(), self._buckets.get(bucket)
-        if (number := leader(view, found, self._health.degraded)) is not None:
-            return None if number == view.me else view.nodes[number]
-        return self._choose(bucket, key, None, may_stay=False)
+        return _node_in(routes.view, routes.updaters(found).chosen, found, key)
 
     def earlier_coordinator(self, bucket: bytes, key: bytes) -> NodeId | None:
         """A key's coordinator without ``updates=one``; None for this node, and in other buckets."""
-        if leader(self._view(), self._buckets.get(bucket), self._health.degraded) is None:
-            return None
-        return self._choose(bucket, key, None, may_stay=False)
+        choice, found = self._routes().choice, self._buckets.get(bucket)
+        targets, leader, _ = choice.rule(found)
+        return None if leader is None else _node_in(choice.view, choice.coordinators(targets), found, key)
 
     def holder(self, bucket: bytes, key: bytes, context: bytes | None = None) -> NodeId | None:
         """A node that holds a key, for reads and for writes that need no old value.
@@ -72,99 +221,27 @@ class Routing:
             context: The context of a write. It names the replica that answered the read fastest, and that
                 replica is preferred (Dynamo 5).
         """
-        return self._choose(bucket, key, context, may_stay=True)
-
-    def _choose(self, bucket: bytes, key: bytes, context: bytes | None, *, may_stay: bool) -> NodeId | None:
-        """Choose a live primary, and a healthy one if possible.
-
-        Args:
-            may_stay: Prefer this node to the first primary.
-        """
-        view, found, degraded = self._view(), self._buckets.get(bucket), self._health.degraded
+        routes, found = self._routes(), self._buckets.get(bucket)
+        view = routes.view
         if found.is_exact:
             return self._owner(bucket, key)
         if view.alone:
             return None
         partition = view.partition_of(HashedKey.of(found, key).digest)
         targets = view.targets(found.properties.n, bucket)
-        primaries = targets.primaries[partition].tolist()
-        live = [number for number in primaries if view.up[number]]
-        if degraded and (healthy := [number for number in live if view.nodes[number] not in degraded]):
-            live = healthy
+        live = [number for number in targets.primaries[partition].tolist() if view.up[number]]
+        live = [number for number in live if view.nodes[number] not in routes.avoided] or live
         hint = decode_hint(context) if context else None
         fastest = [number for number in live if hint is not None and node_hint(view.nodes[number]) == hint]
-        if not fastest and view.me in live and may_stay:
+        if not fastest and view.me in live:
             return None
         number = next(iter(fastest or live), int(targets.coordinator[partition]))
         return None if number in (view.me, NOBODY) else view.nodes[number]
 
 
-def leader(view: View, bucket: Bucket, degraded: Collection[NodeId]) -> int | None:
-    """The number of the node that coordinates all updates of a bucket; None if each partition has its own.
-
-    The bucket's name decides which node comes first, so different buckets load different nodes.
-    """
-    if bucket.properties.updates != "one" or bucket.is_exact:
-        return None
-    if not view.targets(bucket.properties.n, bucket.name).everywhere:
-        return None
-    count = len(view.nodes)
-    first = int.from_bytes(digest.digest(bucket.name)[:8], "big")
-    live = [number for step in range(count) if view.up[number := (first + step) % count]]
-    return next(iter([number for number in live if view.nodes[number] not in degraded] or live), None)
-
-
-def table_of(
-    view: View,
-    targets: Targets,
-    degraded: Collection[NodeId] = (),
-    *,
-    anywhere: bool = False,
-    forwards_updates: bool = True,
-    leading: int | None = None,
-) -> quorum.Table:
-    """Build the kernel's routing table. A degraded node coordinates only if no other node can.
-
-    Args:
-        anywhere: Updates are coordinated like other operations.
-        forwards_updates: All nodes take updates in a batch.
-        leading: The bucket's ``leader``.
-    """
-    also, chosen = targets.also, None
-    if not (anywhere or view.alone):
-        chosen = (
-            updaters(view, targets, degraded)
-            if leading is None
-            else np.full_like(targets.coordinator, leading)
-        )
-    coordinators = view.coordinators(targets, degraded) if degraded else targets.coordinator
-    return quorum.Table(
-        targets.n,
-        view.me,
-        len(view.nodes),
-        view.partition_bits,
-        targets.primaries.tobytes(),
-        targets.reachable.tobytes(),
-        coordinators.tobytes(),
-        also.n if also else 0,
-        also.primaries.tobytes() if also else None,
-        also.reachable.tobytes() if also else None,
-        bytes([min(site, quorum.SITES_MAX - 1) for site in view.sites]),
-        None if chosen is None else chosen.tobytes(),
-        forwards_updates,
-    )
-
-
-def updaters(view: View, targets: Targets, degraded: Collection[NodeId]) -> npt.NDArray[np.uint16]:
-    """The coordinator of each partition's updates, as ``Routing.route`` chooses it: uint16."""
-    chosen = targets.coordinator.copy()
-    is_up = np.array(view.up, dtype=np.bool_)
-    is_healthy = is_up & np.array([node not in degraded for node in view.nodes], dtype=np.bool_)
-    for eligible in (is_up, is_healthy) if degraded else (is_up,):
-        for column in reversed(range(targets.n)):
-            primaries = targets.primaries[:, column]
-            np.copyto(chosen, primaries, where=eligible[primaries])
-    return chosen
+def _node_in(view: View, chosen: Numbers, bucket: Bucket, key: bytes) -> NodeId | None:
+    number = int(chosen[view.partition_of(HashedKey.of(bucket, key).digest)])
+    return None if number in (view.me, NOBODY) else view.nodes[number]
 
 
 def node_hint(node: NodeId) -> int:

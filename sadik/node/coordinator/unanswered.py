@@ -21,7 +21,6 @@ from sadik.metrics.instruments import CounterChild
 from sadik.node.coordinator import refusals
 from sadik.node.coordinator.fallback import MissedWrites
 from sadik.node.coordinator.flight import Flight, ReplicaRequest
-from sadik.node.health import NodeHealth
 
 if TYPE_CHECKING:
     from sadik.node.coordinator.quorum_tracker import QuorumTracker, Replies
@@ -35,13 +34,11 @@ class UnansweredRequests:
         quorums: QuorumTracker,
         peers: Peers,
         missed: MissedWrites,
-        health: NodeHealth,
         hedged: CounterChild,
     ) -> None:
         self._quorums = quorums
         self._asked = quorums.asked
         self._missed = missed
-        self._health = health
         self._hedged = hedged
         peers.on_batch(Kind.SPREAD | REPLY, self._on_unpassed)
 
@@ -82,6 +79,15 @@ class UnansweredRequests:
 
     # Operations that another node coordinates.
 
+    def hold_back(self, flight: Flight, index: bytes) -> None:
+        """Leave the operations for a silent coordinator to the handlers, which can wait for a takeover."""
+        for i in memoryview(index).cast("i"):
+            flight.batch.status[i] = columns.AGAIN
+        # The other shares of the batch are not sent yet, so it must not end.
+        flight.open += 1
+        self._quorums.decide(flight, flight.tally.finish(index))
+        flight.open -= 1
+
     def hedge_slow_reads(self, now_ns: int) -> None:
         """Hedge the forwarded reads whose coordinator takes longer than usual."""
         for request in [request for request in self._asked.values() if request.what == quorum.FORWARD]:
@@ -113,7 +119,7 @@ class UnansweredRequests:
         for i in np.frombuffer(index, np.int32)[undecided].tolist():
             flight.batch.status[i] = columns.FAILED
             flight.batch.errors[i] = unknown if flight.batch.kinds[i] & columns.WRITES else unread
-        refusals.leave_to_others(flight.batch, index, self._quorums.view, self._health, node)
+        refusals.leave_to_others(flight.batch, index, self._quorums.routes, node)
         self._quorums.decide(flight, flight.tally.finish(index))
 
 

@@ -26,15 +26,15 @@ cdef class Updates:
     cdef object _refused, _fallback
 
     @cython.locals(batches=Batches, flight=Flight)
-    cdef _ask(self, Batch batch, deadline_ns, options, then)
+    cdef _ask(self, Batch batch, deadline_ns, options, then, bint is_update)
     @cython.locals(news=dict, has_moved=bint)
     cpdef _on_read(self, Flight flight, view, then, batch, runs)
     cpdef run(self, Flight part, Batch question)
     @cython.locals(batches=Batches, batch=Batch)
-    cpdef _run(self, Flight part, view, Flight question, dict news)
-    cpdef read(self, list records, options, deadline_ns, then, refuse)
+    cpdef _run(self, Flight part, routes, Flight question, dict news)
+    cpdef read(self, list records, options, deadline_ns, then, refuse, bint is_update=*)
     @cython.locals(batches=Batches, commit=PendingCommit, flight=Flight, batch=Batch, part=list, flights=list, found=int, number=Py_ssize_t)
-    cpdef commit(self, list records, options, deadline_ns, done)
+    cpdef commit(self, list records, options, deadline_ns, done, bint is_update)
     @cython.locals(batch=Batch)
     cdef _write(self, Flight flight, records)
 

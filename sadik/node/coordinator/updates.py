@@ -32,6 +32,7 @@ from sadik.metrics.instruments import CounterChild
 from sadik.node.coordinator import refusals
 from sadik.node.coordinator.fallback import FallbackCoordinator
 from sadik.node.coordinator.flight import Flight
+from sadik.node.coordinator.routing import Routes
 from sadik.node.data.items import KEY_DIGEST_BYTES
 from sadik.node.data.records import Record
 from sadik.node.data.vnode import Vnodes
@@ -93,13 +94,14 @@ class Updates:
         deadline_ns: int,
         options: RequestOptions | None,
         then: Callable[[Flight, News], None],
+        is_update: bool,
     ) -> bool:
         """Read a batch of GETs from R replicas; True if the batch waits for another site."""
         batches = self._batches
         batch.link()
         self._vnodes.lay_out(batch)
         flight = Flight(batch, [batch.count], _ignore, batches.now_ns(), deadline_ns, options)
-        flight.is_internal = True
+        flight.is_internal, flight.are_updates = True, is_update
         batches.route(flight, _READER)
         uses_hints = self._fallback.is_involved(batch)
         flight.done = partial(self._on_read, flight, None if uses_hints else batches.view, then)
@@ -139,18 +141,17 @@ class Updates:
         Args:
             question: A batch that reads the addresses of ``part``, in the same order.
         """
-        return self._ask(
-            question, part.deadline_ns, part.options, partial(self._run, part, self._batches.view)
-        )
+        then = partial(self._run, part, self._batches.routes)
+        return self._ask(question, part.deadline_ns, part.options, then, True)
 
-    def _run(self, part: Flight, view: View, question: Flight, news: News) -> None:
+    def _run(self, part: Flight, routes: Routes, question: Flight, news: News) -> None:
         """Run the writes after the quorum read, for the keys whose local records are now up to date."""
         batches, batch = self._batches, part.batch
         if batches.now_ns() >= part.deadline_ns and not question.batch.errors:
             batches.refuse(
                 part, Unavailable(f"reading the old value took all of the request's time; {UNREAD}")
             )
-        elif batches.view is not view:
+        elif batches.routes is not routes:
             # Another node may coordinate the keys now.
             refusals.leave(batch, 0)
         elif unknown := self._merge_answers(question.batch, news):
@@ -188,13 +189,14 @@ class Updates:
         deadline_ns: int,
         then: Callable[[Flight, News], None],
         refuse: Callable[[SadikError], None],
+        is_update: bool = False,
     ) -> None:
         """Ask R replicas for each of some records. ``refuse`` gets the error if none is asked."""
         if (overload := self._batches.overload()) is not None:
             self._refused.value += len(records)
             refuse(overload)
             return
-        self._ask(_reads_of(records), deadline_ns, options, then)
+        self._ask(_reads_of(records), deadline_ns, options, then, is_update)
 
     def commit(
         self,
@@ -202,12 +204,14 @@ class Updates:
         options: RequestOptions | None,
         deadline_ns: int,
         done: Callable[[Failures], None],
+        is_update: bool,
     ) -> Failures | None:
         """Store changed records here now, and send them to the other replicas.
 
         Args:
             done: Called once W replicas have each record as durably as promised, or have failed. It gets the
                 errors, and may be called before this returns.
+            is_update: The writes depend on what was read, so this node must be their only coordinator.
         Returns:
             None, or the errors of a commit that is refused. Then nothing is stored.
         """
@@ -233,7 +237,7 @@ class Updates:
             flight = Flight(
                 batch, [batch.count], partial(commit.on_answered, part), now_ns, deadline_ns, options
             )
-            flight.is_fallback = part is foreign
+            flight.is_fallback, flight.are_updates = part is foreign, is_update
             found = batches.route(flight, _PEER)
             if found & _STRANGE:
                 text = "the layout, or who is up, has just changed; nothing was done, try again"

@@ -62,6 +62,7 @@ class ExactBucket:
     Args:
         members: Gives all nodes of the cluster that have not left for good.
         may_elect: Says whether the node has time for a further election.
+        on_places: Called when the requests of some partition may have another place.
 
     Attributes:
         run: A random number of this run, which makes its ballots new.
@@ -83,6 +84,7 @@ class ExactBucket:
         entropy: Entropy,
         members: Callable[[], set[NodeId]],
         may_elect: Callable[[], bool],
+        on_places: Callable[[], None],
         timeout_ms: int,
         counts: ElectionCounts,
     ) -> None:
@@ -102,7 +104,7 @@ class ExactBucket:
         self.elections: list[Election] = []
         self.degraded: Collection[NodeId] = ()
         self.due_ns = 0
-        self._may_elect = may_elect
+        self._may_elect, self._on_places = may_elect, on_places
         self._counts = counts
         self._schedule = ElectionSchedule(self, entropy, clock.monotonic_ns())
         self._openings = OpenedPartitions(self)
@@ -133,6 +135,13 @@ class ExactBucket:
         for term in list(self.terms):
             term.retire()
 
+    def give_up_on(self, suspected: Collection[NodeId]) -> None:
+        """Leave the owners that are suspected. If this node is one, it takes no further requests."""
+        for following in [one for one in self._followings if one.owner in suspected]:
+            following.leave("the owner is passed over")
+        for term in list(self.terms) if self.me in suspected else ():
+            term.retire()
+
     def is_up(self, node: NodeId) -> bool:
         return node == self.me or self.sessions.peers.is_up(node)
 
@@ -157,7 +166,11 @@ class ExactBucket:
         if self.me in self.wanted[partition] or self.roles[partition] is not None:
             return None
         serving = filter(self._serves, self.wanted[partition])
-        return min(serving, key=lambda node: partition in self._avoided.get(node, ()), default=None)
+        return min(
+            serving,
+            key=lambda node: (partition in self._avoided.get(node, ()), node in self.degraded),
+            default=None,
+        )
 
     def _serves(self, node: NodeId) -> bool:
         """Whether a node serves requests. A node with an empty disk has links before it does."""
@@ -195,7 +208,9 @@ class ExactBucket:
 
     def on_change(self) -> None:
         """A role, a link or the layout has changed."""
-        self._places = None
+        if self._places is not None:
+            self._places = None
+            self._on_places()
         self._election_ns = self.due_ns = 0
         if self._chores_ns == NEVER_NS:
             self._chores_ns = self.clock.monotonic_ns() + _CHORES_NS

@@ -41,6 +41,7 @@ class ExactService:
     Attributes:
         buckets: The exact buckets by name.
         members: Gives all nodes of the cluster that have not left for good.
+        on_places: Called when a partition may have another owner.
     """
 
     def __init__(
@@ -58,6 +59,7 @@ class ExactService:
     ) -> None:
         self.buckets: dict[bytes, ExactBucket] = {}
         self.members: Callable[[], set[NodeId]] = lambda: {*self._view.nodes}
+        self.on_places: Callable[[], None] = lambda: None
         self.counts = ElectionCounts()
         self._spaces: dict[bytes, int] = {}
         self._me = me
@@ -69,7 +71,7 @@ class ExactService:
         self._timeout_ms = timeout_ms
         self._sessions = ReplicaSessions(peers, self._on_new)
         peers.watch(lambda identity: self._on_link(identity.node), lambda node, reason: self._on_link(node))
-        self._degraded: Collection[NodeId] = ()
+        self._degraded: Collection[NodeId] = frozenset()
         self._memory, self._is_full = vnodes.memory, False
         self._is_running = False
         self._was_in_doubt = vnodes.engine.in_doubt
@@ -109,6 +111,7 @@ class ExactService:
                 entropy=self._entropy,
                 members=lambda: self.members(),
                 may_elect=self._may_elect,
+                on_places=lambda: self.on_places(),
                 timeout_ms=self._timeout_ms,
                 counts=self.counts,
             )
@@ -131,17 +134,28 @@ class ExactService:
         for bucket in self.buckets.values():
             bucket.on_view(view)
 
-    def on_tick(self, now_ns: int, degraded: Collection[NodeId]) -> None:
+    def on_health(self, degraded: Collection[NodeId], suspected: Collection[NodeId]) -> None:
+        """Note the nodes that should own no partition. Those just ``suspected`` lose theirs at once."""
+        if degraded == self._degraded and not suspected:
+            return
+        self._degraded = degraded
+        for bucket in self.buckets.values():
+            bucket.degraded = degraded
+            bucket.give_up_on(suspected)
+            bucket.on_news()
+        if self._is_running and self.buckets:
+            asyncio.get_running_loop().call_soon(self._tick_early)
+
+    def _tick_early(self) -> None:
+        if self._is_running:
+            self.on_tick(self._vnodes.clock.monotonic_ns())
+
+    def on_tick(self, now_ns: int) -> None:
         self._is_running = True
         if self._memory.is_full != self._is_full:
             self._is_full = self._memory.is_full
             for bucket in self.buckets.values():
                 bucket.tell_memory()
-        if degraded is not self._degraded:
-            self._degraded = degraded
-            for bucket in self.buckets.values():
-                bucket.degraded = degraded
-                bucket.on_news()
         if self._sessions.unsent:
             self._sessions.on_tick()
         if self.buckets and not self._is_in_doubt():

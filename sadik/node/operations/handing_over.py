@@ -3,10 +3,7 @@
 ``begin`` comes before the node closes its ports for clients:
 
 1. The node begins no further loans, and waits for the end of those that it has. Only its memory has them.
-2. It counts itself as degraded, and so commits no further write that another replica can coordinate. It
-   refuses such a write as misrouted, and the write is repeated at the next coordinator.
-3. It waits until the replicas have its last writes, and then tells all nodes that it is degraded. So a key
-   never has two coordinators.
+2. It counts itself as degraded, and so steps aside (``node/takeover``).
 
 ``finish`` comes before the node closes its links. The node gives up the exact partitions that it still owns.
 Then each other node takes this one out of its view, and answers when none of its requests waits for this one.
@@ -60,9 +57,9 @@ class HandOver:
         await until(lambda: coordinator.loans.is_empty, self._step_ms)
         coordinator.health.note_stop()
         self._are_loans_drained = True
-        under_way = set(self._asked)
-        await until(lambda: under_way.isdisjoint(self._asked), self._step_ms)
-        await self._members.tell_stop(self._step_ms)
+        await until(lambda: coordinator.takeover.is_passed_over or coordinator.view.alone, self._step_ms)
+        if coordinator.takeover.has_earlier_version:
+            await self._members.tell_stop(self._step_ms)
 
     def _check_loan(self, bucket: bytes, key: bytes) -> None:
         """Refuse a new loan, unless the key has no other coordinator."""

@@ -4,7 +4,7 @@ There are two kinds of hints. A fallback keeps the whole version set, apart from
 fallback, as with three nodes and N=3, a primary keeps only the key, and later sends its own version set. So a
 million writes to one key are one small hint.
 
-* Nothing is evicted. A full store refuses, and says so before a write is begun (``full``).
+* Nothing is evicted. A full store refuses hints. The writes go on, and an exchange brings them.
 * Every hint ends once: delivered, expired, or dropped because it cannot be read. After each loss replicas are
   compared (``losses``).
 * A hint is removed when its owner has it on disk, unless another write has joined it meanwhile.
@@ -358,11 +358,6 @@ class HintStore:
         """Whether some hint has a version set, so that reads must consult the hints, too."""
         owners = self._owners.values()
         return bool(owners) and any(self._engine.count(owner.set_space) for owner in owners)
-
-    @property
-    def full(self) -> bool:
-        """Whether new writes that need a hint are refused. The last eighth is for writes under way."""
-        return not self._has_room(self._bytes_max // 8)
 
     @property
     def losses(self) -> int:

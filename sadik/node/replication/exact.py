@@ -125,9 +125,6 @@ class ExactReplication:
             return options
         return HomePartitionOptions(**{**asdict(options), "partition": partition})
 
-    def pass_over(self, node: NodeId) -> bool:
-        return False
-
     # Runs.
 
     def begin(self, bucket: Bucket, options: RequestOptions, copies: RemoteCopies) -> Transaction:
@@ -196,6 +193,7 @@ class ExactReplication:
         options: RequestOptions,
         deadline_ns: int,
         done: Callable[[bool], None],
+        is_update: bool = False,
     ) -> None:
         hard_state = self._buckets[transaction.bucket.name].hard_state
         by_partition: dict[int, dict[Record, None]] = {}
@@ -281,6 +279,7 @@ class ExactReplication:
         options: RequestOptions,
         deadline_ns: int,
         done: Callable[[CommitOutcome], None],
+        is_update: bool = False,
     ) -> Failures | None:
         changes: dict[Term, list[Record]] = {}
         for record in transaction.changes():

@@ -95,9 +95,6 @@ class Replication(Protocol):
     ) -> RequestOptions:
         """The options of a command that writes a key, and reads others. None stands for unknown keys."""
 
-    def pass_over(self, node: NodeId) -> bool:
-        """Note that a node has refused a write; False if no other node can take its place."""
-
     def begin(self, bucket: Bucket, options: RequestOptions, copies: RemoteCopies) -> Transaction: ...
 
     def fingerprints_of(
@@ -114,11 +111,13 @@ class Replication(Protocol):
         options: RequestOptions,
         deadline_ns: int,
         done: Callable[[bool], None],
+        is_update: bool = False,
     ) -> None:
         """Ask other nodes for the data that a run has noted, and put their answers into its copies.
 
         Args:
             done: Gets True if the answers bring neither news nor errors. It may be called at once.
+            is_update: A command of the run needs its key's coordinator.
         """
 
     def commit(
@@ -127,11 +126,13 @@ class Replication(Protocol):
         options: RequestOptions,
         deadline_ns: int,
         done: Callable[[CommitOutcome], None],
+        is_update: bool = False,
     ) -> Failures | None:
         """Store the changes of a valid run here, and tell the other replicas.
 
         Args:
             done: Called once the replies may leave, perhaps at once.
+            is_update: As for ``ask``.
         Returns:
             None, or the keys for which the commit is refused. Then nothing is stored, and ``done`` is not
             called.

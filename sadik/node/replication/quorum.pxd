@@ -29,11 +29,11 @@ cdef class PendingReads:
 
 
 cdef class QuorumReplication:
-    cdef readonly object route
+    cdef readonly object route, step_group
     cdef Batches _batches
     cdef Updates _updates
     cdef BucketQuorums _last_facts
-    cdef object _health, _collections, _fallback, _vnodes, _hints, _loans, _hold, _flush
+    cdef object _collections, _fallback, _vnodes, _hints, _loans, _hold, _flush
     cdef public object set_bytes_max
     cdef object _siblings_max
 
@@ -45,8 +45,8 @@ cdef class QuorumReplication:
     @cython.locals(facts=BucketQuorums)
     cdef _sizes_for(self, bucket, options)
     @cython.locals(pending=PendingReads)
-    cpdef ask(self, Transaction transaction, options, deadline_ns, done)
-    cpdef commit(self, Transaction transaction, options, deadline_ns, done)
+    cpdef ask(self, Transaction transaction, options, deadline_ns, done, bint is_update=*)
+    cpdef commit(self, Transaction transaction, options, deadline_ns, done, bint is_update=*)
 
 
 @cython.locals(record=Record)

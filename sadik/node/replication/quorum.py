@@ -36,12 +36,7 @@ from sadik.node.quorums.options import DEFAULT, RequestOptions
 from sadik.node.quorums.sizes import QuorumSizes, quorum_sizes_of
 from sadik.node.repair.hints import HintStore
 from sadik.node.replication import fingerprints
-from sadik.node.replication.interface import (
-    COORDINATOR,
-    SUCCESS,
-    CommitOutcome,
-    Failures,
-)
+from sadik.node.replication.interface import SUCCESS, CommitOutcome, Failures
 from sadik.node.replication.routes import RouteCache
 
 
@@ -85,7 +80,6 @@ class QuorumReplication:
         limits: LimitsConfig,
     ) -> None:
         self._batches = batches
-        self._health = batches.health
         self._collections = collections
         self._fallback = fallback
         self._vnodes = vnodes
@@ -95,24 +89,16 @@ class QuorumReplication:
         self._updates = batches.updates
         self._hold, self._flush = peers.hold, peers.flush
         self._last_facts: BucketQuorums | None = None
-        self.route = RouteCache(batches, routing).route
+        routes = RouteCache(batches, routing)
+        self.route, self.step_group = routes.route, routes.coordinator
 
     # Routes.
 
     def state(self, bucket: Bucket) -> object:
-        return (
-            self._batches.view,
-            self._health.degraded,
-            bucket.properties,
-            bucket.is_paused,
-            bucket.conversion,
-        )
+        return self._batches.routes, bucket.properties, bucket.is_paused, bucket.conversion
 
     def is_local(self, bucket: Bucket) -> bool:
         return self._batches.view.alone
-
-    def step_group(self, bucket: Bucket, key: bytes) -> Hashable:
-        return self.route(bucket, key, COORDINATOR, DEFAULT, False)
 
     def commit_group(self, bucket: Bucket, key: bytes) -> Hashable:
         return (
@@ -142,10 +128,6 @@ class QuorumReplication:
         self, bucket: Bucket, key: bytes, others: Sequence[bytes] | None, options: RequestOptions
     ) -> RequestOptions:
         return options
-
-    def pass_over(self, node: NodeId) -> bool:
-        self._health.note_refusal(node)
-        return True
 
     # Runs.
 
@@ -205,12 +187,15 @@ class QuorumReplication:
         if self._hints.has_sets:
             # Hints count in the answer to a question, and fingerprints leave them out.
             return []
+        if self._batches.routes.earlier or self._batches.touched.is_recording:
+            # An update of a key's earlier coordinator may still be on its way.
+            return []
         return fingerprints.fingerprints_of(
             self._vnodes, bucket, keys, self._other_replicas(bucket, options), node
         )
 
     def confirm(self, transaction: Transaction, options: RequestOptions, sent: SentFingerprints) -> None:
-        if sent.layout == self._batches.view.layout.mark and not self._hints.has_sets:
+        if sent.layout == self._batches.routes.tag and not self._hints.has_sets:
             fingerprints.confirm(transaction, self._other_replicas(transaction.bucket, options), sent)
 
     def _other_replicas(self, bucket: Bucket, options: RequestOptions) -> OtherReplicas:
@@ -230,8 +215,12 @@ class QuorumReplication:
         options: RequestOptions,
         deadline_ns: int,
         done: Callable[[bool], None],
+        is_update: bool = False,
     ) -> None:
         pending, given = PendingReads(transaction, done), None if options is DEFAULT else options
+        if is_update and self._batches.touched.is_recording:
+            asked = [*transaction.unasked, *transaction.uncompared.values()]
+            self._batches.touched.note(b"".join([record.digest[:8] for record in asked]))
         self._hold()
         try:
             if transaction.uncompared:
@@ -247,7 +236,7 @@ class QuorumReplication:
             if pending.records:
                 pending.open += 1
                 then = partial(self._take_records, pending, deadline_ns)
-                self._updates.read(pending.records, given, deadline_ns, then, pending.refuse)
+                self._updates.read(pending.records, given, deadline_ns, then, pending.refuse, is_update)
         finally:
             self._flush()
         pending.count()
@@ -291,13 +280,14 @@ class QuorumReplication:
         options: RequestOptions,
         deadline_ns: int,
         done: Callable[[CommitOutcome], None],
+        is_update: bool = False,
     ) -> Failures | None:
         records = transaction.changes()
         if not records:
             done(SUCCESS)
             return None
         given = None if options is DEFAULT else options
-        return self._updates.commit(records, given, deadline_ns, partial(_tell, done))
+        return self._updates.commit(records, given, deadline_ns, partial(_tell, done), is_update)
 
 
 def _note_asked(copies: RemoteCopies, records: list[Record]) -> None:

@@ -4,25 +4,34 @@ from sadik.kernels.native cimport digest
 from sadik.node.coordinator.batches cimport Batches
 
 
-cdef int _ANY_NODE, _REPLICA, _LENDER, _ONE_NODE
+cdef int _ANY_NODE, _REPLICA, _LENDER, _COORDINATOR, _ONE_NODE
 
 
 @cython.final
 cdef class BucketRoutes:
-    cdef object bucket, properties, view, degraded, name, r
-    cdef bint is_alone, has_sites
-    cdef int shift
+    cdef object bucket, properties, routes, name, r
+    cdef bint is_alone, has_sites, is_checked
+    cdef int shift, single_need
     cdef dict nodes
+    cdef list waits
 
 
 @cython.final
 cdef class RouteCache:
     cdef Batches _batches
-    cdef object _health, _routing
+    cdef object _routing
     cdef dict _by_bucket
     cdef BucketRoutes _last
 
-    @cython.locals(known=BucketRoutes, place=bytes, number=object)
+    @cython.locals(known=BucketRoutes, partition=int, is_single=bint)
     cpdef route(self, bucket, key, int need, options, bint is_sent)
     @cython.locals(known=BucketRoutes)
+    cpdef coordinator(self, bucket, key)
+    @cython.locals(number=object)
+    cdef _node_of(self, BucketRoutes known, key, int partition, int need)
+    @cython.locals(known=BucketRoutes)
     cdef BucketRoutes _routes_of(self, bucket)
+
+
+@cython.locals(place=bytes)
+cdef int _partition_of(BucketRoutes known, key) except -1

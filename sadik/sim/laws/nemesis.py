@@ -7,6 +7,7 @@ node loses data before the cluster is repaired, because an acknowledged write ma
 from __future__ import annotations
 
 import asyncio
+import math
 import random
 from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
@@ -48,6 +49,10 @@ ACTS: Final = {
 
 _LOSING_FAULTS: Final = ("flip", "sync_failed")
 _ROUND_TRIPS_MS: Final = (20, 100, 200, 200, 600, 1500)
+_BREAKING_MS: Final = 600
+"""A link may time out when its round trip jumps to this."""
+_RELINK_BEATS: Final = 2
+"""A node that has started or woken may lack some links for this long."""
 _LEAP_MS: Final = 600_000
 _PROPERTIES: Final[tuple[dict[str, Any], ...]] = (
     *({"n": n} for n in (REPLICAS, REPLICAS + 1)),
@@ -69,6 +74,8 @@ class Nemesis:
         self._trial, self._machines = trial, machines
         self._spares = [name for name in machines.names if name not in trial.ports]
         self._busy: set[str] = set()
+        self._released_ms = -math.inf
+        """The last time at which an act has let a node go."""
         self._hurt: set[str] = set()
         """The nodes whose disks may give them a reason to end."""
         self._loser = ""
@@ -152,6 +159,9 @@ class Nemesis:
     @asynccontextmanager
     async def _holding(self, *names: str, option: str = "") -> AsyncIterator[None]:
         """Keep other acts away from some nodes. Afterwards start those that are down."""
+        is_recent = self._trial.now_ms() - self._released_ms < 1000 * _RELINK_BEATS * self._trial.plan.beat_s
+        if names and (self._busy or is_recent):
+            self._note_split()
         self._busy.update(names)
         self._trial.note(f"strikes {', '.join(names)}")
         yield
@@ -160,6 +170,12 @@ class Nemesis:
                 self._trial.note(f"starts {name}")
                 self._machines.start(name, option)
         self._busy.difference_update(names)
+        self._released_ms = self._trial.now_ms() if names else self._released_ms
+
+    def _note_split(self) -> None:
+        """Some node may reach too few primaries of a key. That harms only if fallbacks take their places."""
+        if self._has_fallbacks:
+            self._trial.split.open(self._trial.now_ms())
 
     def _victim(self, rng: random.Random) -> str:
         """A running node that no other act holds, or an empty name."""
@@ -170,6 +186,7 @@ class Nemesis:
         if not name or self._loser not in ("", name) or self._trial.plan.nodes < REPLICAS:
             return False
         self._loser = name
+        self._trial.split.open(self._trial.now_ms())
         self._trial.sloppy.open(self._trial.now_ms())
         return True
 
@@ -196,8 +213,7 @@ class Nemesis:
     def _cut(self, paths: Iterable[tuple[str, str]]) -> Iterator[None]:
         paths = list(paths)
         self._trial.note(f"cuts {paths}")
-        if self._has_fallbacks:
-            self._trial.split.open(self._trial.now_ms())
+        self._note_split()
         for path in paths:
             self._machines.cut(*path, True)
         yield
@@ -296,6 +312,8 @@ class Nemesis:
         paths = [*zip(names, names[::-1], strict=True)] if rng.random() < 0.6 else self._around(names[0])
         round_trip_ms = rng.choice(_ROUND_TRIPS_MS)
         self._trial.note(f"a round trip takes {round_trip_ms} ms on {paths}")
+        if round_trip_ms >= _BREAKING_MS:
+            self._note_split()
         for path in paths:
             self._machines.delay(*path, round_trip_ms / 2)
         await self._trial.wait(rng.uniform(2, 6))
@@ -362,6 +380,8 @@ class Nemesis:
                     await self._terminate(name)
                     await asyncio.sleep(down_s)
                 await self.operator.wait_ready(name)
+                # The next stop waits for ``can-stop``, which knows whether this node has its links.
+                self._released_ms = -math.inf
                 count += 1
         return count > 1
 

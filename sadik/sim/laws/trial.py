@@ -59,8 +59,8 @@ class Trial:
         troubled: The periods from the start of an act until the cluster has recovered.
         sloppy: The periods in which two quorums of a plain bucket may have no replica in common, because a
             fallback may answer, or a replica has lost its data.
-        split: The periods from a cut of the network until the cluster has recovered, if it has fallbacks. A
-            side with few of a key's primaries may then take writes.
+        split: The periods in which even an update may miss another one, because fallbacks may answer for most
+            of a key's primaries, or a replica has lost its data.
         ever_plain: The buckets that have been plain at any time.
     """
 
@@ -75,6 +75,7 @@ class Trial:
         self.is_over = False
         self.troubled, self.sloppy, self.split = Periods(), Periods(), Periods()
         self.ever_plain = {one.name for one in plan.buckets if not one.properties.get("consistent")}
+        self._anywhere = {one.name for one in plan.buckets if one.properties.get("updates") == "anywhere"}
         self.verdict = Verdict(plan.seed)
 
     async def wait(self, beats: float) -> None:
@@ -94,9 +95,18 @@ class Trial:
         """Whether a request to a bucket may have been served without a majority of its key's primaries."""
         return bucket in self.ever_plain and self.split.meets(start_ms, end_ms)
 
-    def report(self, law: Law, text: str, bucket: str = "") -> None:
-        """Record a breach. Law 4 fails the trial only in a bucket that has always been exact."""
-        is_counted = law is Law.NO_TRAP or (law is Law.ORDER and bucket in self.ever_plain)
+    def must_order(self, bucket: str, start_ms: float, end_ms: float) -> bool:
+        """Whether the acknowledged updates of some time must have one order."""
+        return bucket not in self._anywhere and not self.is_split(bucket, start_ms, end_ms)
+
+    def report(self, law: Law, text: str, bucket: str = "", *, must_hold: bool = False) -> None:
+        """Record a breach.
+
+        Args:
+            must_hold: Law 4 fails the trial even in a plain bucket. Without it, the breach follows from a
+                split, a sloppy read or an unknown outcome, and is only counted.
+        """
+        is_counted = law is Law.NO_TRAP or (law is Law.ORDER and bucket in self.ever_plain and not must_hold)
         findings = self.verdict.counted if is_counted else self.verdict.violations
         if sum(one.law is law for one in findings) < _FINDINGS_MAX:
             findings.append(Finding(law, text))

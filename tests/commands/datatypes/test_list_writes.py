@@ -150,10 +150,9 @@ def test_a_coordinator_that_has_missed_pushes_and_pops_learns_of_them_first():
             await clients["n1"].call(b"RPUSH", key, b"a", b"b")
             await clients["n1"].call(b"LLEN", key)
             hear = one.deafen("n1")
-            one.node("n2").coordinator.health.note_refusal("n1")
-            one.node("n3").coordinator.health.note_refusal("n1")
-            assert await clients["n2"].call(b"LPOP", key) == bulk(b"a")
-            assert await clients["n2"].call(b"RPUSH", key, b"c") == b":2\r\n"
+            async with one.aside("n1"):
+                assert await clients["n2"].call(b"LPOP", key) == bulk(b"a")
+                assert await clients["n2"].call(b"RPUSH", key, b"c") == b":2\r\n"
             hear()
             assert decode(await clients["n1"].call(b"LPOP", key, b"9")) == [b"b", b"c"]
 

@@ -49,6 +49,9 @@ class Others:
     def on_batch(self, kind: int, handler: Callable[[list[tuple[NodeId, Frame]]], None]) -> None:
         self.handlers[kind] = handler
 
+    def is_silent(self, node: NodeId) -> bool:
+        return False
+
     def hold(self) -> None: ...
 
     def flush(self) -> None: ...

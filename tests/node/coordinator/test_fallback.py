@@ -177,7 +177,7 @@ def test_full_store_does_not_fail_the_batch(stands_in: bool, caplog: pytest.LogC
     flight.is_fallback = stands_in
     MissedWrites(store, lost).keep(flight, OWNER, INDEX)
     assert lost.value == 2
-    assert "2 hints for n3 are not kept" in caplog.text
+    assert "hints for n3 are not kept" in caplog.text
 
 
 @pytest.mark.parametrize(("raised", "told"), [(LimitReached, StorageError), (StorageFull, StorageFull)])

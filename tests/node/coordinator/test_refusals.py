@@ -7,7 +7,6 @@ import pytest
 from sadik.errors import Misrouted, StorageFull
 from sadik.kernels import batch as columns
 from sadik.node.coordinator.refusals import set_refusal_errors
-from sadik.node.repair.hints import HintStore
 from tests.node.cluster import GET, SET, Cluster, cluster, run
 from tests.node.vnodes import flight_of
 
@@ -75,18 +74,6 @@ def test_a_read_does_not_see_the_write_before_it_that_the_disk_refuses() -> None
     run(story())
 
 
-def test_full_hints_are_not_blamed_on_primaries_that_are_enough(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
-            await one.isolate("n3")
-            monkeypatch.setattr(HintStore, "full", True)
-            reply = await one.set("n1", b"k", b"v", pw=2)
-            assert reply.refused
-            assert "2 of 2 replicas can be reached; hints are full" in str(reply.error)
-
-    run(story())
-
-
 def test_the_quorum_of_one_request_is_not_that_of_the_next() -> None:
     async def story() -> None:
         async with cluster(3) as one:
@@ -108,7 +95,7 @@ def test_only_a_primary_gives_its_full_disk_as_the_reason(place: int, error: typ
             coordinator.health.trouble = StorageFull("no room")
             batch = flight_of((SET, b"k")).batch
             batch.status[0] = columns.FAILED
-            set_refusal_errors(batch, coordinator.view, None, coordinator.health, hints_full=False)
+            set_refusal_errors(batch, coordinator.view, None, coordinator.health)
             assert isinstance(batch.errors[0], error)
 
     run(story())

@@ -30,10 +30,9 @@ async def behind(one, *commands):
     """The first primary of the key, which has missed these commands."""
     first, second, _ = one.preference(KEY)[:3]
     hear = one.deafen(first)
-    one.node(second).coordinator.health.note_refusal(first)
-    for words in commands:
-        assert not (await one.connect(second).call(*words.encode().split())).startswith(b"-")
-    await one.pass_s(0.01)
+    async with one.aside(first):
+        for words in commands:
+            assert not (await one.connect(second).call(*words.encode().split())).startswith(b"-")
     hear()
     return first
 
@@ -166,9 +165,8 @@ def test_an_update_runs_by_itself_if_the_view_changes_while_it_asks():
             client.send(command(b"APPEND", KEY, b"x"))
             await one.wait_until(lambda: len(batches))
             view = batches.view
-            batches.on_view(
-                View(view.number, view.layout, first, [name for name in one.names if name != second])
-            )
+            others = [name for name in one.names if name != second]
+            one.node(first).coordinator.on_view(View(view.number, view.layout, first, others))
             assert await client.wait(1) == [b":1\r\n"]
             assert one.values(first, KEY) == [b"x"]
 
@@ -412,7 +410,8 @@ def test_a_read_keeps_a_value_that_leaves_the_node_while_it_asks() -> None:
             one.delay = lambda: 0.01
             reading = asyncio.ensure_future(one.read(first, KEY))
             await one.wait_until(lambda: len(batches))
-            batches.on_view(View(batches.view.number, batches.view.layout, first, one.names))
+            view = View(batches.view.number, batches.view.layout, first, one.names)
+            one.node(first).coordinator.on_view(view)
             one.put(first, KEY, b"")
             assert (await reading).exists
 

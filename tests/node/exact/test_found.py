@@ -229,7 +229,7 @@ def test_a_wiped_replica_that_knows_few_members_founds_no_partition():
             await call(one, "n1", "SET", "k", "v")
             one.crash("n3")
             node = await one.restart("n3", files=SimFiles(), agreed=False)
-            node.coordinator.exact.on_tick = lambda now_ns, degraded: None
+            node.coordinator.exact.on_tick = lambda now_ns: None
             await one.wait_until(lambda: one.is_agreed() and node.coordinator.exact.buckets)
             await one.isolate("n3")
             node.coordinator.exact.members = lambda: {"n3"}

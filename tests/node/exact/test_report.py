@@ -125,7 +125,7 @@ def test_can_stop_counts_only_primaries_that_vote():
             assert await refusal() == ""
             # The node follows no owner, and its links stay up.
             await one.node(second).coordinator.exact.stop()
-            one.node(second).coordinator.exact.on_tick = lambda now_ns, degraded: None
+            one.node(second).coordinator.exact.on_tick = lambda now_ns: None
             await one.pass_s(4)
             assert summarize_roles(bucket_at(one, second)).behind == sum(second in nodes for nodes in wanted)
             assert list(non_voters(await made["n1"].document())) == [second]

@@ -194,7 +194,6 @@ def test_a_full_store_refuses_and_evicts_nothing(engine, wall):
     """What was promised to a node that is down is not taken back for what comes later."""
     store = store_on(engine, wall, bytes_max=1000)
     add_keys(store, B, [1, 2, 3])
-    assert not store.full
     before = store.statistics()
     with pytest.raises(LimitReached):
         add_keys(store, B, range(12))
@@ -206,19 +205,16 @@ def test_a_full_store_refuses_and_evicts_nothing(engine, wall):
     assert len(take_all(store, B)) == 3
 
 
-def test_a_store_is_full_before_its_last_byte_and_not_any_more_when_hints_go(engine, wall):
-    """A write is refused before it begins: so what is under way by then must still find room."""
+def test_a_full_store_has_room_again_when_its_hints_are_delivered(engine, wall):
     store = store_on(engine, wall, bytes_max=4000)
-    number = 0
-    while not store.full:
-        add_keys(store, B, [number])
-        number += 1
-    assert store.statistics().bytes < 4000
-    add_keys(store, B, [number])
-    assert store_on(engine, wall, bytes_max=4000).full, "the next run knows at once"
-    assert store.delivered(take_all(store, B)) == number + 1
-    assert not store.full
+    with pytest.raises(LimitReached):  # noqa: PT012
+        for number in range(1000):
+            add_keys(store, B, [number])
+    with pytest.raises(LimitReached):
+        add_keys(store_on(engine, wall, bytes_max=4000), B, [number])
+    assert store.delivered(take_all(store, B)) == number
     assert store.statistics().bytes == 0
+    add_keys(store, B, [number])
 
 
 def test_hints_are_kept_for_so_many_nodes_and_no_more(wall):

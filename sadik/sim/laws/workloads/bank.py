@@ -7,7 +7,7 @@ transfers it has followed. So the journal shows if two updates have missed each 
 from __future__ import annotations
 
 import random
-from collections import Counter
+from collections import defaultdict
 from typing import Final
 
 from sadik.sim.laws.clients import Call, Client
@@ -35,6 +35,7 @@ class Bank(Workload):
     def __init__(self, trial: Trial, bucket: str, rng: random.Random) -> None:
         super().__init__(trial, bucket, rng)
         self._journal = self.ledger(_JOURNAL)
+        self._transfers: dict[str, Call] = {}
         self._is_open = False
 
     async def prepare(self) -> None:
@@ -47,9 +48,12 @@ class Bank(Workload):
 
     async def _by_script(self, client: Client) -> None:
         name = self.unique("transfer")
-        self._journal.added(
-            await client("EVAL", _TRANSFER, 3, *self.rng.sample(_ACCOUNTS, 2), _JOURNAL, name), name
-        )
+        call = await client("EVAL", _TRANSFER, 3, *self.rng.sample(_ACCOUNTS, 2), _JOURNAL, name)
+        self._note(call, name)
+
+    def _note(self, transfer: Call, name: str) -> None:
+        self._transfers[name] = transfer
+        self._journal.added(transfer, name)
 
     async def _by_watch(self, client: Client) -> None:
         name, (payer, payee) = self.unique("transfer"), self.rng.sample(_ACCOUNTS, 2)
@@ -66,7 +70,7 @@ class Bank(Workload):
         call = await client.multi(commands, watch.node, is_watching=True)
         if call.done and call.reply is None:
             call.outcome = "refused"
-        self._journal.added(call, name)
+        self._note(call, name)
 
     def _has_accounts(self, read: Call) -> bool:
         if None in read.reply:
@@ -79,12 +83,15 @@ class Bank(Workload):
             return
         self._journal.read(journal, journal.reply)
         balances = dict.fromkeys(_ACCOUNTS, _OPENING)
-        followed: Counter[tuple[str, str]] = Counter()
-        for payer, after, payee, before in map(str.split, journal.reply.values()):
+        followers: defaultdict[tuple[str, str], list[Call]] = defaultdict(list)
+        for name, entry in journal.reply.items():
+            payer, after, payee, before = entry.split()
             balances[payer] -= 1
             balances[payee] += 1
-            followed.update([(payer, after), (payee, before)])
-        if forks := [state for state, count in followed.items() if count > 1]:
-            self.report(Law.ORDER, f"several transfers have followed {forks[0]}")
-        elif list(balances.values()) != [int(value.split()[0]) for value in accounts.reply]:
+            for state in ((payer, after), (payee, before)):
+                followers[state].append(self._transfers[name])
+        forks = {state: calls for state, calls in followers.items() if len(calls) > 1}
+        for state, calls in forks.items():
+            self.report_disorder(f"several transfers have followed {state}", *calls)
+        if not forks and list(balances.values()) != [int(value.split()[0]) for value in accounts.reply]:
             self.report(Law.KEPT, f"the journal gives {balances}, but {accounts}")

@@ -69,7 +69,7 @@ class Locks(Workload):
         }
         for one, other in combinations(held, 2):
             if max(held[one][0], held[other][0]) < min(held[one][1], held[other][1]):
-                self.report(Law.ORDER, f"two hold the lock: {self._takes[one]}, and {self._takes[other]}")
+                self.report_disorder("two hold the lock", self._takes[one], self._takes[other])
         for read in [read for read in self._reads if read.done]:
             self.trial.verdict.counts["checked reads"] += 1
             if read.reply is not None:

@@ -49,9 +49,10 @@ class Counters(Workload):
 
     def check(self) -> None:
         for key, calls in self._increments.items():
-            numbers = Counter(call.reply for call in calls if call.done)
-            if twice := [number for number, count in numbers.items() if count > 1]:
-                self.report(Law.ORDER, f"{key} has given the numbers {twice[:5]} twice")
+            first: dict[object, Call] = {}
+            for call in calls:
+                if call.done and first.setdefault(call.reply, call) is not call:
+                    self.report_disorder(f"{key} has given a number twice", first[call.reply], call)
 
 
 class Limiters(Workload):

@@ -60,12 +60,15 @@ class Queue(Workload):
             if self.pushes[job].refused:
                 self.report(Law.HONEST, f"{first} delivers the job of {self.pushes[job]}")
             for again in others:
-                # Two takes can miss each other only if they overlap, or during a fault.
-                is_back = first.end_ms < again.start_ms and not self.trial.troubled.meets(
+                text = f"{job} is delivered by {first}, and again by {again}"
+                if self.may_have_twins(job):
+                    self.report(Law.ORDER, text)
+                elif first.end_ms < again.start_ms and not self.trial.troubled.meets(
                     again.start_ms, again.end_ms
-                )
-                law = Law.GONE if is_back and not self.may_have_twins(job) else Law.ORDER
-                self.report(law, f"{job} is delivered by {first}, and again by {again}")
+                ):
+                    self.report(Law.GONE, text)
+                else:
+                    self.report_disorder(f"{job} is delivered twice", first, again)
 
     def may_have_twins(self, job: str) -> bool:
         """Whether two updates that have missed each other may have left a second copy of a job."""
@@ -159,7 +162,8 @@ class NumberedQueue(Queue):
         for (job, number), read in zip(numbers.reply.items(), stored, strict=True):
             if ids.count(number) > 1:
                 self._shared.add(job)
-                self.report(Law.ORDER, f"the id {number} was given twice, once to {self.pushes[job]}")
+                twins = [self.pushes[one] for one, other in numbers.reply.items() if other == number]
+                self.report_disorder(f"the id {number} was given twice", *twins)
             elif job in done.reply and (number in waiting.reply or (read.done and read.reply is not None)):
                 self.report(Law.GONE, f"{job} is done, but {waiting} or {read} shows it")
             elif job not in done.reply and read.done and (read.reply != job or number not in waiting.reply):

@@ -91,6 +91,13 @@ class Workload(ABC):
     def report(self, law: Law, text: str) -> None:
         self.trial.report(law, f"{self.bucket} {self.name}: {text}", self.bucket)
 
+    def report_disorder(self, text: str, *calls: Call) -> None:
+        """Report updates that have missed each other. Acknowledged ones may do so only in a split."""
+        times = min(call.start_ms for call in calls), max(call.end_ms for call in calls)
+        must_hold = all(call.done for call in calls) and self.trial.must_order(self.bucket, *times)
+        text = f"{self.bucket} {self.name}: {text}: {', and '.join(map(str, calls))}"
+        self.trial.report(Law.ORDER, text, self.bucket, must_hold=must_hold)
+
     def unless_sloppy(self, law: Law, *calls: Call) -> Law:
         """The broken law. It is law 4 if one of the calls may have missed an acknowledged write."""
         is_explained = any(self.trial.is_sloppy(self.bucket, call.start_ms, call.end_ms) for call in calls)

@@ -1,0 +1,48 @@
+"""The time for which a passed-over node stays out. No answer to a client depends on it.
+
+A node takes itself back in when it has caught up, and has been well for a while. That while doubles with each
+relapse, so a node that stalls again and again delays clients only once.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+STARTS: Final = "it has started, and catches up"
+SUSPECTED: Final = "another node had no answer from it"
+
+_FIRST_PATIENCES: Final = 10
+"""The first while, in multiples of ``--takeover-ms``."""
+_DOUBLINGS_MAX: Final = 6
+_CATCH_UP_NS: Final = 30_000_000_000
+"""A node that is behind returns after this long, because its reads ask other replicas anyway."""
+
+
+class Absence:
+    """Decides when this node returns. After its start it waits only to catch up.
+
+    Attributes:
+        reason: Why the node was last passed over.
+    """
+
+    def __init__(self, patience_ns: int, now_ns: int) -> None:
+        self.reason = STARTS
+        self._first_ns = _FIRST_PATIENCES * patience_ns
+        self._while_ns = 0
+        self._well_ns = self._returned_ns = now_ns
+
+    def begin(self, reason: str, now_ns: int) -> None:
+        """The node is passed over. That is a relapse unless it has been in for the longest while."""
+        longest_ns = self._first_ns << _DOUBLINGS_MAX
+        is_relapse = now_ns - self._returned_ns < longest_ns
+        self._while_ns = min(max(2 * self._while_ns * is_relapse, self._first_ns), longest_ns)
+        self.reason, self._well_ns = reason, now_ns
+
+    def note_unwell(self, now_ns: int) -> None:
+        self._well_ns = now_ns
+
+    def is_over(self, now_ns: int, *, is_behind: bool) -> bool:
+        return now_ns - self._well_ns >= self._while_ns + _CATCH_UP_NS * is_behind
+
+    def end(self, now_ns: int) -> None:
+        self._returned_ns = now_ns

@@ -1,0 +1,112 @@
+"""The rules by which the coordinator of a key changes. They use no clock and no time-out.
+
+1. **A view precedes all later messages** on each link, and is stored before it is used. So a replica takes
+   over the asker's view before it answers, and a coordinator hears of that view before the replica confirms.
+2. **A node that gains a key waits** until each node that is not passed over has told of the same terms, and
+   has ended its earlier updates. The keys that a node keeps never wait. Neither do those of a passed-over
+   node.
+3. **A coordinator that learns that it is passed over acknowledges no update** that lacks its quorum then,
+   unless the key has no conflict (``conflicts.py``). For an update that a passed-over node has begun, any
+   change of the terms counts so.
+
+A node without a majority waits only for the nodes that it reaches, as a side of a split must. A cluster with
+a node of an earlier version does not wait at all, because that node tells no view.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from enum import Enum
+
+from sadik.comms.messages import encode
+from sadik.ids import NodeId
+from sadik.kernels import digest
+from sadik.node.coordinator.routing import Choice
+from sadik.node.takeover.messages import Terms, ToldView
+
+
+class Change(Enum):
+    """The effect of new terms on the updates that are under way at this node."""
+
+    NONE = 0
+    """Only other nodes are passed over, so this node keeps its keys."""
+    DRAIN = 1
+    """This node may lose keys. Their next coordinators wait for it."""
+    DOUBT = 2
+    """This node is passed over, so nobody waits for it."""
+
+
+def merged(epochs: Mapping[NodeId, int], others: Mapping[NodeId, int]) -> dict[NodeId, int]:
+    """The greater epoch of each node, in the order of the names."""
+    return {node: max(epochs.get(node, 0), others.get(node, 0)) for node in sorted({*epochs, *others})}
+
+
+def passing_over(epochs: Mapping[NodeId, int], nodes: Collection[NodeId]) -> dict[NodeId, int]:
+    """The epochs in which some further nodes are passed over."""
+    return merged(epochs, {node: epochs.get(node, 0) | 1 for node in nodes})
+
+
+class Agreement:
+    """This node's terms, those that the linked nodes have told, and the keys that must wait.
+
+    Attributes:
+        told: The latest view of each linked node that has told one.
+        choice: The present choice of coordinators.
+        earlier: The choices since the last confirmed one; empty if the present one is confirmed.
+        tag: A digest of the terms.
+    """
+
+    def __init__(self, me: NodeId, terms: Terms, choice: Choice) -> None:
+        self.terms = terms
+        self.told: dict[NodeId, ToldView] = {}
+        self.choice = choice
+        self.earlier: tuple[Choice, ...] = ()
+        self.tag = _tag_of(terms)
+        self._me = me
+
+    def adopt(self, terms: Terms, choice: Choice) -> Change:
+        """Go on with new terms, or with a new choice under the same terms."""
+        before, only_passes_over = self.terms, _only_passes_over(self.terms, terms)
+        if (self.earlier or not only_passes_over) and self.choice not in self.earlier:
+            self.earlier += (self.choice,)
+        self.terms, self.choice = terms, choice
+        if terms == before:
+            return Change.NONE
+        self.tag = _tag_of(terms)
+        if before.is_passed_over(self._me) or terms.is_passed_over(self._me):
+            return Change.DOUBT
+        return Change.NONE if only_passes_over else Change.DRAIN
+
+    def agrees(self, node: NodeId) -> bool:
+        """Whether a node has told of the present terms, and has ended its earlier updates."""
+        told = self.told.get(node)
+        return told is not None and told.is_drained and told.terms == self.terms
+
+    def lagging(self) -> list[NodeId]:
+        """The nodes that gained keys must wait for."""
+        view, missing = self.choice.view, self.choice.missing
+        return [
+            node
+            for node, is_up in zip(view.nodes, view.up, strict=True)
+            if node != self._me and (is_up or node in missing)
+            if not (self.terms.is_passed_over(node) or self.agrees(node))
+        ]
+
+    def disagreeing(self) -> frozenset[NodeId]:
+        """The linked nodes that know another layout or other buckets."""
+        return frozenset(node for node, told in self.told.items() if not told.terms.has_facts_of(self.terms))
+
+    def confirm(self) -> None:
+        """Let the gained keys go on. No node may be ``lagging``."""
+        self.earlier = ()
+
+
+def _only_passes_over(before: Terms, after: Terms) -> bool:
+    """Whether no node has come back between two terms, and nothing else has changed."""
+    return after.has_facts_of(before) and all(
+        epoch <= before.epochs.get(node, 0) | 1 for node, epoch in after.epochs.items()
+    )
+
+
+def _tag_of(terms: Terms) -> int:
+    return int.from_bytes(digest.digest(encode(terms))[:7], "big")

@@ -1,0 +1,59 @@
+"""The view that a node tells in its heartbeats, and the question for conflicts."""
+
+from __future__ import annotations
+
+from sadik.comms.messages import Packed, Unsigned
+from sadik.ids import NodeId
+
+
+class Terms(Packed, frozen=True):
+    """The part of a view on which the nodes agree. Nodes with the same terms choose the same coordinators.
+
+    Attributes:
+        epochs: A number for each node, which only rises; 0 if it is missing. While it is odd, the node is
+            passed over. Any node may make it odd, and only the node itself makes it even.
+        layout: ``Layout.mark``.
+        buckets: A digest of the buckets that choose their coordinators in another way than the default.
+    """
+
+    epochs: dict[NodeId, Unsigned]
+    layout: Unsigned
+    buckets: Unsigned
+
+    def is_passed_over(self, node: NodeId) -> bool:
+        return self.epochs.get(node, 0) % 2 == 1
+
+    def has_facts_of(self, other: Terms) -> bool:
+        """Whether both have the same layout and buckets."""
+        return self.layout == other.layout and self.buckets == other.buckets
+
+
+class ToldView(Packed, frozen=True):
+    """The payload of a PING. A node sends it on each data link whenever it has changed.
+
+    Attributes:
+        is_drained: No update is under way at the sender that these terms may give to another node.
+        reached: The nodes of the layout that are up for the sender, and not overdue.
+        hinted: The passed-over nodes for which the sender keeps hints.
+        is_degraded: The sender takes no writes, or stops.
+        reason: Why the sender is passed over, as far as it knows.
+    """
+
+    terms: Terms
+    is_drained: bool
+    reached: tuple[NodeId, ...]
+    hinted: tuple[NodeId, ...]
+    is_degraded: bool
+    reason: str
+
+
+class ConflictsRequest(Packed, frozen=True):
+    """CONFLICTS: the keys of some updates that have their quorum. The reply has those that are in conflict.
+
+    Attributes:
+        keys: The first 8 bytes of each key's digest.
+        layout: ``Layout.mark`` of the layout in which the updates have run.
+    """
+
+    keys: bytes
+    layout: Unsigned

@@ -1,0 +1,47 @@
+"""A node is silent only while it owes an answer, and its usual answer time is no silence."""
+
+from __future__ import annotations
+
+from sadik.comms.silence import Silence
+from sadik.kernels import frames
+
+MS = 1_000_000
+
+
+def measured(*samples_ms):
+    traffic = frames.Traffic()
+    silence = Silence(traffic, 100 * MS)
+    for sample_ms in samples_ms:
+        silence.observe(sample_ms * MS)
+    return silence, traffic
+
+
+def test_silence_counts_from_the_oldest_request_and_ends_with_any_input():
+    silence, traffic = measured(1)
+    assert not silence.is_silent(5000 * MS)
+    silence.expect(5000 * MS)
+    silence.expect(5015 * MS)
+    assert not silence.is_silent(5020 * MS)
+    assert silence.is_silent(5022 * MS)
+    traffic.bytes_in += 1
+    assert not silence.is_silent(9000 * MS)
+
+
+def test_a_slow_link_adds_its_round_trip():
+    silence, _ = measured(1500, 1500)
+    silence.expect(0)
+    assert not silence.is_silent(1510 * MS)
+    assert silence.is_silent(1530 * MS)
+
+
+def test_one_pause_does_not_hide_the_next_but_a_link_that_stays_slow_is_learnt():
+    assert measured(1, 300, 1, 300)[0].usual_ns == MS
+    assert measured(1, 300, 300)[0].usual_ns > 300 * MS
+
+
+def test_a_pause_of_this_process_does_not_make_another_node_overdue():
+    silence, _ = measured(1)
+    silence.expect(0)
+    assert silence.count(30 * MS) == 0
+    assert silence.count(9000 * MS) < 1
+    assert silence.count(9050 * MS) > 1

@@ -1,0 +1,170 @@
+"""A model of one key with the real rules: no two acknowledged updates miss each other.
+
+The value of the key is the set of updates that a replica knows. Links keep their order and take any time.
+"""
+
+from __future__ import annotations
+
+import random
+from collections import deque
+from itertools import combinations, permutations
+from types import SimpleNamespace
+
+import pytest
+
+from sadik.node.coordinator.routing import Choice
+from sadik.node.takeover.agreement import Agreement, Change, merged, passing_over
+from sadik.node.takeover.messages import Terms, ToldView
+
+NAMES = ("a", "b", "c")
+RULES = ("wait", "drain", "doubt")
+
+
+def view_of(name, layout):
+    """Each layout has another order of the primaries."""
+    return SimpleNamespace(nodes=NAMES[layout % 3 :] + NAMES[: layout % 3], up=(True,) * 3, name=name)
+
+
+def coordinator(choice):
+    return next((one for one in choice.view.nodes if one not in choice.passed_over), choice.view.nodes[0])
+
+
+class Update:
+    def __init__(self, choice, earlier):
+        self.choice, self.earlier = choice, earlier
+        self.saw = None
+        self.is_doubted = False
+
+
+class Node:
+    def __init__(self, name, world):
+        self.name, self.world, self.known = name, world, frozenset()
+        self.agreement = Agreement(name, Terms({}, 0, 0), Choice(view_of(name, 0)))
+        self.under_way, self.earlier, self.told = set(), set(), None
+
+    def step(self, epochs=None, layout=None):
+        agreement, before = self.agreement, self.agreement.terms
+        terms = Terms(
+            before.epochs if epochs is None else epochs, before.layout if layout is None else layout, 0
+        )
+        choice = agreement.choice
+        if terms != before:
+            choice = Choice(view_of(self.name, terms.layout), frozenset(filter(terms.is_passed_over, NAMES)))
+        change = agreement.adopt(terms, choice)
+        if change is not Change.NONE and "drain" in self.world.rules:
+            self.earlier |= self.under_way
+        if change is Change.DOUBT:
+            self.doubt()
+        if not agreement.lagging() or "wait" not in self.world.rules:
+            agreement.confirm()
+        told = ToldView(terms, not self.earlier & self.under_way, (), (), False, "")
+        if told != self.told:
+            self.told = told
+            self.world.send_all(self, Node.hear, told)
+
+    def doubt(self):
+        for update in self.under_way if "doubt" in self.world.rules else ():
+            update.is_doubted = True
+
+    def hear(self, sender, told):
+        self.agreement.told[sender.name] = told
+        if (
+            not told.terms.has_facts_of(self.agreement.terms)
+            and self.name in self.agreement.choice.passed_over
+        ):
+            self.doubt()
+        self.step(merged(self.agreement.terms.epochs, told.terms.epochs))
+
+    def may_begin(self):
+        agreement = self.agreement
+        return all(coordinator(one) == self.name for one in (agreement.choice, *agreement.earlier))
+
+    def begin(self):
+        # The rules leave out keys whose primaries are all passed over while they have different layouts.
+        if self.may_begin() and not (
+            self.name in self.agreement.choice.passed_over and self.agreement.disagreeing()
+        ):
+            self.world.send_all(self, Node.answer, Update(self.agreement.choice, self.agreement.earlier))
+
+    def answer(self, sender, update):
+        self.world.send(self, sender, Node.commit, update, self.known)
+
+    def commit(self, sender, update, known):
+        if update.saw is None and update.choice is self.agreement.choice and self.may_begin():
+            if self.name in update.choice.passed_over and self.agreement.disagreeing():
+                return
+            update.saw = self.known | known
+            self.known = update.saw | {update}
+            self.under_way.add(update)
+            self.world.send_all(self, Node.store, update, self.known)
+
+    def give_up(self):
+        self.under_way = set()
+        self.step()
+
+    def store(self, sender, update, known):
+        if self.world.rng.random() < 0.3:
+            # A full queue or a relay has lost the write.
+            return
+        self.known |= known
+        self.world.send(self, sender, Node.acknowledge, update)
+
+    def acknowledge(self, sender, update):
+        if update in self.under_way:
+            self.under_way.remove(update)
+            if not update.is_doubted:
+                self.world.acknowledged.append(update)
+            self.step()
+
+
+class World:
+    def __init__(self, seed, rules):
+        self.rng, self.rules, self.acknowledged = random.Random(seed), rules, []
+        self.links = {pair: deque() for pair in permutations(NAMES, 2)}
+        self.nodes = {name: Node(name, self) for name in NAMES}
+        self.layout = 0
+
+    def send(self, sender, receiver, *message):
+        self.links[sender.name, receiver.name].append(message)
+
+    def send_all(self, sender, *message):
+        for receiver in self.nodes.values():
+            if receiver is not sender:
+                self.send(sender, receiver, *message)
+
+    def is_right(self):
+        rng = self.rng
+        speeds = {pair: rng.choice((1, 10, 10)) for pair in self.links}
+        for node in self.nodes.values():
+            node.step()
+        for _ in range(250):
+            node, draw = self.nodes[rng.choice(NAMES)], rng.random()
+            terms, busy = node.agreement.terms, [pair for pair, link in self.links.items() if link]
+            if draw < 0.015:
+                node.step(passing_over(terms.epochs, [rng.choice(NAMES)]))
+            elif draw < 0.06 and terms.is_passed_over(node.name):
+                node.step(merged(terms.epochs, {node.name: terms.epochs[node.name] + 1}))
+            elif draw < 0.065:
+                self.layout += 1
+            elif draw < 0.07:
+                node.give_up()
+            elif draw < 0.15:
+                node.step(layout=self.layout)
+            elif draw < 0.35 or not busy:
+                node.begin()
+            else:
+                (pair,) = rng.choices(busy, [speeds[one] for one in busy])
+                method, *arguments = self.links[pair].popleft()
+                method(self.nodes[pair[1]], self.nodes[pair[0]], *arguments)
+        return all(one in other.saw or other in one.saw for one, other in combinations(self.acknowledged, 2))
+
+
+def test_no_two_acknowledged_updates_miss_each_other():
+    worlds = [World(seed, RULES) for seed in range(400)]
+    assert [seed for seed, world in enumerate(worlds) if not world.is_right()] == []
+    assert sum(len(world.acknowledged) for world in worlds) > 1000
+
+
+@pytest.mark.parametrize("missing", RULES)
+def test_each_rule_is_needed(missing):
+    assert not all(World(seed, set(RULES) - {missing}).is_right() for seed in range(1000))

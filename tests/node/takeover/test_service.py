@@ -1,0 +1,256 @@
+"""A node falls silent, returns or loses a link, and the clients of the others hardly notice."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any
+
+import pytest
+
+from tests.commands.nodes import Error, Nodes, serving
+from tests.node.cluster import run
+from tests.node.operations.test_handing_over import STEPS, check_each_once
+
+UPDATES = [kind for kind in STEPS if not kind.endswith("pop")]
+
+
+async def drawn_during(
+    nodes: Nodes, kind: str, key: bytes, names: list[str], event: Callable[[], Awaitable[Any]]
+):
+    """The replies of a client at each of some nodes, which updates a key all the time."""
+    drawn: list[Any] = []
+    is_over = False
+
+    async def work(name: str) -> None:
+        client = nodes.caller(name)
+        while not is_over:
+            drawn.extend(await STEPS[kind](client, key))
+            await asyncio.sleep(0.005)
+
+    workers = [asyncio.ensure_future(work(name)) for name in names]
+    await nodes.wait_until(lambda: len(drawn) > 5)
+    await event()
+    before = len(drawn)
+    await nodes.wait_until(lambda: len(drawn) > before + 10)
+    is_over = True
+    await asyncio.gather(*workers)
+    return drawn
+
+
+def check_none_twice(drawn: list[Any], unknown_max: int) -> None:
+    errors = [one.text for one in drawn if isinstance(one, Error)]
+    assert len(errors) <= unknown_max
+    assert all("may have been applied" in text for text in errors), errors
+    numbers = [one for one in drawn if not isinstance(one, Error)]
+    assert len(set(numbers)) == len(numbers)
+
+
+@pytest.mark.parametrize("bucket", ["plain", "exact"])
+@pytest.mark.parametrize("size", [3, 5])
+def test_a_request_for_a_silent_coordinator_waits_a_tenth_of_a_second(bucket, size):
+    async def story():
+        async with serving(size, bucket) as nodes:
+            first, second = nodes.keys_of(["n1"], 2)
+            unlucky, client = nodes.caller("n2"), nodes.caller("n2")
+            assert await client("INCR", second) == 1
+            nodes.cut("n1")
+            await unlucky.send(["INCR", first])
+            await nodes.pass_s(0.025)
+            begun = nodes.loop.time()
+            assert await client("INCR", second) == 2
+            assert nodes.loop.time() - begun < 0.12
+            assert nodes.node("n2").coordinator.status()["passed_over"] == {"n1": "it does not answer"}
+            assert "may have been applied" in (await unlucky.take())[0].text
+
+    run(story())
+
+
+def test_a_request_that_was_held_back_goes_to_its_coordinator_if_that_answers_in_time():
+    async def story():
+        async with serving(3, "plain") as nodes:
+            (key,) = nodes.keys_of(["n1"])
+            clients = nodes.caller("n2"), nodes.caller("n2")
+            nodes.cut("n1")
+            for client in clients:
+                await client.send(["INCR", key])
+                await nodes.pass_s(0.03)
+            nodes.network.heal()
+            assert [(await client.take())[0] for client in clients] == [1, 2]
+            assert not nodes.is_passed_over("n1")
+
+    run(story())
+
+
+@pytest.mark.parametrize("kind", UPDATES)
+def test_no_number_comes_twice_and_none_fails_when_the_coordinator_returns(kind):
+    async def story():
+        async with serving(3, "plain") as nodes:
+            (key,) = nodes.keys_of(["n1"])
+            await nodes.terminate("n1")
+            nodes.delay = lambda: 0.01
+
+            async def restart():
+                await nodes.restart("n1")
+                nodes.server("n1")
+                await nodes.wait_until(nodes.are_all_in)
+
+            check_each_once(await drawn_during(nodes, kind, key, ["n2", "n3"] * 2, restart))
+            assert nodes.node("n2").coordinator.route(b"0", key) == "n1"
+
+    run(story())
+
+
+@pytest.mark.parametrize("updates", ["one", "spread"])
+def test_no_number_comes_twice_and_none_fails_when_a_bucket_changes_its_coordinators(updates):
+    async def story():
+        async with serving(3, "plain") as nodes:
+            operator, route = nodes.caller("n3"), nodes.node("n3").coordinator.route
+
+            async def set_updates(value):
+                await operator("SADIK.BUCKET", "SET", f'{{"updates": "{value}"}}')
+
+            await set_updates("one")
+            (key,) = nodes.keys_of(["n2" if route(b"0", b"any") == "n1" else "n1"])
+            await set_updates("spread" if updates == "one" else "one")
+            await nodes.pass_s(2)
+            before = route(b"0", key)
+            nodes.delay = lambda: 0.01
+
+            change = partial(set_updates, updates)
+            check_each_once(await drawn_during(nodes, "script", key, nodes.names * 2, change))
+            assert route(b"0", key) != before
+
+    run(story())
+
+
+@pytest.mark.parametrize("kind", ["incr", "script"])
+def test_no_number_comes_twice_and_none_fails_while_the_layout_changes(kind):
+    async def story():
+        async with serving(4, "plain") as nodes:
+            (key,) = nodes.keys_of(["n4"])
+            nodes.delay = lambda: 0.01
+
+            async def leave():
+                administration = nodes.node("n1").administration
+                plan = await administration.stage({"action": "leave", "node": "n4"})
+                await administration.commit(plan["version"], force=False)
+                await nodes.wait_until(lambda: "n4" not in nodes.node("n1").members.view.nodes)
+
+            check_each_once(await drawn_during(nodes, kind, key, nodes.names, leave))
+
+    run(story())
+
+
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("kind", ["incr", "script"])
+@pytest.mark.parametrize(("size", "cut"), [(3, ["n2"]), (3, ["n2", "n3"]), (5, ["n2", "n3", "n4", "n5"])])
+def test_no_number_comes_twice_while_links_of_the_coordinator_stall(size, cut, kind, seed):
+    async def story():
+        async with serving(size, "plain", seed) as nodes:
+            (key,) = nodes.keys_of(["n1"])
+            nodes.jitter(seed)
+
+            async def stall():
+                nodes.cut("n1", *cut)
+                await nodes.pass_s(0.3)
+                nodes.network.heal()
+                await nodes.wait_until(nodes.are_all_in)
+
+            check_none_twice(await drawn_during(nodes, kind, key, nodes.names, stall), unknown_max=size)
+
+    run(story())
+
+
+def test_all_nodes_serve_while_one_link_is_broken_and_its_ends_stay_out():
+    async def story():
+        async with serving(3, "plain") as nodes:
+            keys = [nodes.keys_of([name])[0] for name in nodes.names]
+            await nodes.isolate("n1", "n2")
+            for number in range(3):
+                await nodes.pass_s(3)
+                for key in keys:
+                    replies = [await nodes.caller(name)("INCR", key) for name in nodes.names]
+                    assert replies == [3 * number + 1, 3 * number + 2, 3 * number + 3]
+                assert nodes.node("n3").coordinator.batches.routes.epochs == {"n1": 1, "n2": 1}
+            await nodes.heal()
+            await nodes.wait_until(nodes.are_all_in)
+
+    run(story())
+
+
+def test_a_node_that_is_cut_off_passes_over_nobody():
+    async def story():
+        async with serving(3, "plain") as nodes:
+            nodes.cut("n1")
+            assert isinstance(await nodes.caller("n1")("SET", "k", "v"), Error)
+            await nodes.heal()
+            await nodes.wait_until(nodes.are_all_in)
+            assert nodes.node("n2").coordinator.batches.routes.epochs == {"n1": 2}
+
+    run(story())
+
+
+@pytest.mark.parametrize("is_used", [False, True])
+def test_an_update_under_way_at_a_takeover_is_unknown_only_if_its_key_was_used(is_used):
+    async def story():
+        async with serving(3, "plain") as nodes:
+            key, other = nodes.keys_of(["n1"], 2)
+            former, client = nodes.caller("n1"), nodes.caller("n2")
+            nodes.cut("n1")
+            await former.send(["INCR", key])
+            assert await client("SET", "k", "v")
+            await nodes.wait_until(lambda: nodes.is_passed_over("n1"))
+            assert await client("INCR", key if is_used else other) == 1
+            nodes.network.heal()
+            (reply,) = await former.take()
+            assert "may have been applied" in reply.text if is_used else reply == 1
+            assert await client("GET", key) == str(1 + is_used)
+
+    run(story())
+
+
+def test_the_while_that_a_node_stays_out_doubles_with_each_relapse():
+    async def story():
+        async with serving(3, "plain") as nodes:
+            whiles = []
+            for _ in range(3):
+                nodes.cut("n1")
+                await nodes.wait_until(lambda: nodes.is_passed_over("n1"))
+                nodes.network.heal()
+                begun = nodes.loop.time()
+                await nodes.wait_until(lambda: not nodes.is_passed_over("n1"))
+                whiles.append(round(nodes.loop.time() - begun))
+            assert whiles == [1, 2, 4]
+
+    run(story())
+
+
+def test_a_restarted_node_knows_who_was_passed_over():
+    async def story():
+        async with serving(3, "plain") as nodes:
+            await nodes.kill("n1")
+            for name in ("n2", "n3"):
+                nodes.crash(name)
+            node = await nodes.restart("n2", agreed=False)
+            assert node.coordinator.batches.routes.epochs == {"n1": 1, "n2": 1}
+
+    run(story())
+
+
+@pytest.mark.parametrize("round_trip_s", [0.2, 1.5])
+def test_a_slow_link_makes_no_suspicion_once_it_is_measured(round_trip_s):
+    async def story():
+        async with serving(3, "plain") as nodes:
+            (key,) = nodes.keys_of(["n1"])
+            nodes.delay = lambda: round_trip_s / 2
+            await nodes.pass_s(30)
+            await nodes.wait_until(nodes.are_all_in)
+            epochs = nodes.node("n2").coordinator.batches.routes.epochs
+            for number in range(1, 6):
+                assert await nodes.caller("n2")("INCR", key) == number
+                await nodes.pass_s(0.7)
+            assert nodes.node("n2").coordinator.batches.routes.epochs == epochs
+
+    run(story())
