@@ -25,7 +25,7 @@ from sadik.kernels.buffers import Buffer
 PROTOCOL_VERSION: Final = 3
 """The version in every frame header. Nodes of different versions refuse each other, and log it."""
 
-LEVEL: Final = 8
+LEVEL: Final = 9
 """The feature level of this version, which gossip spreads.
 
 Nodes of one protocol version work together at any levels. A feature is used only once all members have its
@@ -40,6 +40,7 @@ level (``Membership.check_level``).
     6   other placements than balanced; the property resolver; addresses with the scheme of a transport
     7   proofs that deletes may be forgotten; the property evict
     8   consumer groups; fields that expire; notices of changed keys; sharded channels; monitors
+    9   numbers of published messages; reports of announced expiries
 """
 
 DATA: Final = 0
@@ -169,6 +170,10 @@ class Kind(IntEnum):
     """Invalidated keys for a client of the receiver; a reply says that the client is gone."""
     SETTINGS = 88
     """The settings of the cluster after a change (``node/cluster_settings.py``)."""
+    NUMBERS = 89
+    """The latest published messages that the sender knows of (``api/resp/pubsub_order.py``)."""
+    ANNOUNCED = 90
+    """Expired and evicted keys whose events the sender has published (``node/changes/endings.py``)."""
 
     CLUSTER_PORT = 96
     """Asks for a node's cluster port, or withdraws the sender's (``api/resp/cluster_port.py``)."""

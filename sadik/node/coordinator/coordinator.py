@@ -58,6 +58,7 @@ from sadik.node.whole_buckets.requests import BucketRequests
 from sadik.storage.service import SyncService
 
 TRANSACTIONS_LEVEL: Final = 4
+_ORDER_LEVEL: Final = 9
 NOTICES_LEVEL: Final = 8
 _SETTINGS_MS: Final = 1000
 
@@ -212,7 +213,7 @@ class Coordinator(CommandForwarder):
         )
         self.flush, self.set_properties = self._changes.flush, self._changes.set_properties
         self.remove_bucket = self._changes.remove
-        self.takes_calls = self.takes_transactions = False
+        self.takes_calls = self.takes_transactions = self.keeps_message_order = False
 
     @property
     def view(self) -> View:
@@ -316,6 +317,7 @@ class Coordinator(CommandForwarder):
         self.takes_transactions = self._have_all_level(TRANSACTIONS_LEVEL)
         self.takes_calls = self.takes_transactions or self._have_all_level(LEVEL)
         self._takes_field_expiries = self._have_all_level(FIELDS_LEVEL)
+        self.keeps_message_order = self._have_all_level(_ORDER_LEVEL, told_only=True)
         self.batches.on_level(self.takes_calls)
         self.exact.on_tick(self.batches.now_ns(), self.health.degraded)
         self.batches.on_tick(self.batches.now_ns())
