@@ -14,7 +14,7 @@ from sadik.metrics.children cimport CounterChild
 @cython.final
 cdef class Executor:
     cdef public Admission admission
-    cdef public object forwarding
+    cdef public object forwarding, commit_order
     cdef public list taps
     cdef object _server, _coordinator, _instruments, _figures, _clock, _now_ns, _loop, _seed
     cdef SlowLog _slow_log
@@ -29,6 +29,7 @@ cdef class Executor:
     cpdef bint add(self, Pipeline pipeline, arguments, bint is_new=*, bint loading=*) except -1
     @cython.locals(runs_alone=bint, command=Command)
     cdef _prepare(self, Pipeline pipeline, Job job)
+    cdef _order_events(self, Job job)
     cdef _run_keyless(self, Pipeline pipeline, Session session, Job job)
     cpdef submit(self, Pipeline pipeline)
     cpdef resume(self, Pipeline pipeline)

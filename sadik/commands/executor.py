@@ -27,6 +27,7 @@ from sadik.commands.forwarding import Forwarding
 from sadik.commands.job import JOBS_MAX, Job, Pipeline, ReplyBudget, Run
 from sadik.commands.loop import TransactionLoop, retry
 from sadik.commands.parts import is_long, run_in_parts
+from sadik.commands.publishing import CommitOrder
 from sadik.commands.reply_room import output_limit
 from sadik.commands.router import Router
 from sadik.commands.services import Services
@@ -39,6 +40,7 @@ from sadik.env.entropy import random_uint64
 from sadik.errors import LimitReached, Misrouted
 from sadik.ids import NodeId
 from sadik.node.quorums.options import DEFAULT
+from sadik.node.replication.interface import COORDINATOR
 
 # Knuth's linear congruential generator of 64 bits.
 _MULTIPLIER: Final = 6364136223846793005
@@ -50,6 +52,7 @@ class Executor:
     """Runs the commands of a table for one server.
 
     Attributes:
+        commit_order: Keeps the messages and events of each key in the order of its commits.
         forwarding: Sends commands to other nodes, and takes theirs.
         taps: For traces and monitors. Each sees a client's pipeline when that has all of its replies, and
             before one of its commands runs in a task.
@@ -60,6 +63,7 @@ class Executor:
     ) -> None:
         self.admission = Admission(commands, config.resp.request_bytes_max)
         self.taps: list[Callable[[Pipeline], None]] = []
+        self.commit_order = CommitOrder()
         self._seed = 0
         self._server = server
         self._coordinator = server.coordinator
@@ -134,8 +138,15 @@ class Executor:
             transactions.prepare(self._server, pipeline, job)
         elif len(job.arguments) > JOBS_MAX:
             job.is_awaited = is_long(job)
+        if job.is_blind:
+            self._order_events(job)
         if job.reply is NOT_RUN:
             pipeline.is_pending = True
+
+    def _order_events(self, job: Job) -> None:
+        """Send a blind write with events to its key's coordinator, so that the events have one order."""
+        if job.writes and self._coordinator.events.of_plain_writes:
+            job.need, job.context = COORDINATOR, None
 
     def _run_within_budget(self, pipeline: Pipeline, job: Job) -> Reply:
         """Run a command without keys, and charge its reply. A spent budget closes the pipeline."""
@@ -216,6 +227,7 @@ class Executor:
         self._coordinator.hold_messages()
         try:
             for node, runs in elsewhere.items():
+                self._server.pubsub.before_forward(node)
                 self.forwarding.send(node, runs)
             for loop in loops.values():
                 loop.start()
@@ -327,6 +339,9 @@ class Executor:
         pipeline = Pipeline(session, ReplyBudget(self._server.limits.output_bytes_max, None), _ignore, 0)
         pipeline.is_part = True
         pipeline.jobs += jobs
+        for job in jobs:
+            if job.is_blind:
+                self._order_events(job)
         return await self._replies_of(pipeline)
 
     async def _replies_of(self, pipeline: Pipeline) -> list[Reply]:

@@ -20,6 +20,7 @@ cdef Py_ssize_t _CHANGES_MAX
 cdef class TransactionLoop:
     cdef public list runs
     cdef object _server, _coordinator, _now_ns, _bucket, _options, _resume, _replication, _state, _sent
+    cdef object _ordered
     cdef Batches _batches
     cdef Store _store
     cdef int64_t _deadline_ns
@@ -30,7 +31,7 @@ cdef class TransactionLoop:
     cdef list _waiting_loops
     cdef TransactionLoop _next
     cdef Py_ssize_t _ran_max
-    cdef bint _is_renewed, _is_ended, _has_authors, _has_events
+    cdef bint _is_renewed, _is_ended, _has_authors, _has_events, _has_messages
 
     @cython.locals(pipeline=Pipeline, deadline_ns=int64_t)
     cpdef start(self)
@@ -59,4 +60,5 @@ cdef class TransactionLoop:
     cdef _answer(self, Pipeline pipeline, Job job, result)
     @cython.locals(other=TransactionLoop)
     cdef _release(self)
+    cdef _leave_order(self)
     cdef _end(self)

@@ -25,6 +25,7 @@ from sadik.commands.error_replies import failures_in, refusal, refusal_of_parts,
 from sadik.commands.events import JobEvents, name_authors
 from sadik.commands.growth import check_growth
 from sadik.commands.job import REPLIES_BYTES, Job, Pipeline, Run
+from sadik.commands.publishing import OrderedCommit
 from sadik.commands.services import Services
 from sadik.commands.session import CommandError
 from sadik.commands.values import NOT_RUN, Failure, Reply, size_of
@@ -81,7 +82,8 @@ class TransactionLoop:
         self._waiting_loops: list[TransactionLoop] = []
         self._next: TransactionLoop | None = None
         self._deadline_ns = 0
-        self._is_renewed = self._is_ended = self._has_authors = False
+        self._is_renewed = self._is_ended = self._has_authors = self._has_messages = False
+        self._ordered: OrderedCommit | None = None
         self._has_events = coordinator.events.of_commands
 
     def start(self) -> None:
@@ -216,6 +218,7 @@ class TransactionLoop:
                 job.result, job.is_interrupted = error.with_traceback(None), True
             else:
                 job.result = reply_of(job.command.name, error)
+        self._has_messages |= job.later is not None
         job.log_stop, job.used_stop = len(transaction.log), len(transaction.used)
 
     # Ask.
@@ -276,14 +279,24 @@ class TransactionLoop:
 
     def _commit_or_note_refusal(self) -> bool:
         """Commit the latest run. After a refusal the next run gives the error to the commands concerned."""
-        transaction = self._transaction
-        refused = self._replication.commit(transaction, self._options, self._deadline_ns, self._on_told)
+        transaction, done = self._transaction, self._on_told
+        if self._has_messages or (self._has_events and transaction.log):
+            keys = {record.digest: None for record in transaction.used}
+            self._ordered = self._server.executor.commit_order.add(keys, done)
+            done = self._ordered.on_told
+        refused = self._replication.commit(transaction, self._options, self._deadline_ns, done)
         if refused is not None:
+            self._leave_order()
             self._copies.refused.update(refused)
             return False
         transaction.on_commit()
         self._release()
         return True
+
+    def _leave_order(self) -> None:
+        ordered, self._ordered = self._ordered, None
+        if ordered is not None:
+            ordered.cancel()
 
     def _on_told(self, outcome: CommitOutcome) -> None:
         try:
@@ -366,6 +379,7 @@ class TransactionLoop:
 
     def _end(self) -> None:
         self._is_ended = True
+        self._leave_order()
         self._release()
         for pipeline, _ in self.runs:
             self._resume(pipeline)

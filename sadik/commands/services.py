@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
@@ -10,6 +10,7 @@ if TYPE_CHECKING:
     from sadik.commands.instruments import RespInstruments
     from sadik.commands.job import Job
     from sadik.commands.lua.script_store import ScriptStore
+    from sadik.commands.publishing import CommitOrder
     from sadik.commands.session import Session
     from sadik.commands.values import Reply
     from sadik.commands.waiting import BlockedClients
@@ -37,6 +38,8 @@ class ForwardingInterface(Protocol):
 class ExecutorInterface(Protocol):
     """The methods of ``Executor`` for commands that consist of other commands."""
 
+    commit_order: CommitOrder
+
     @property
     def admission(self) -> AdmissionInterface: ...
 
@@ -59,7 +62,13 @@ class ExecutorInterface(Protocol):
 
 
 class PubSubInterface(Protocol):
-    """Counts the subscribers for PUBLISH in a script. The message itself waits for the commit."""
+    """The part of ``PubSub`` for scripts and transactions, whose messages wait for the commit."""
+
+    @property
+    def has_listeners(self) -> bool: ...
+
+    @property
+    def before_forward(self) -> Callable[[NodeId], None]: ...
 
     def count_receivers(self, channel: bytes, bucket: bytes, *, is_sharded: bool) -> int: ...
 

@@ -2,7 +2,8 @@
 
 The queued commands are one step of a transaction if the keys that they write have one coordinator. Then no
 update comes between them, and nobody sees half of them. In an exact bucket all keys must be in one partition.
-Commands without keys, such as PUBLISH, run after that step, at the client's node.
+That node publishes the messages of the transaction after its commit (``publishing.py``). Other commands
+without keys, such as PING, run after the step, at the client's node.
 
 Any other EXEC runs its commands one after the other, and other clients may come between them. So does an EXEC
 in a plain bucket that reads and writes too many bytes for one commit, or has a command with quorums or a time
@@ -26,6 +27,7 @@ from sadik.commands.error_replies import refusal
 from sadik.commands.footprint import check_footprint
 from sadik.commands.job import Job, Pipeline
 from sadik.commands.lua.script_run import Confinement
+from sadik.commands.publishing import check_message
 from sadik.commands.reply_room import output_limit
 from sadik.commands.services import Services
 from sadik.commands.session import CommandError, Session
@@ -127,6 +129,12 @@ def data_commands(job: Job) -> list[Job]:
     return [one for one in job.inner or () if one.command is not None and one.command.uses_data]
 
 
+def step_commands(job: Job) -> list[Job]:
+    """The commands of an EXEC that the coordinator of its keys runs: those on keys, and its messages."""
+    inner = [one for one in job.inner or () if one.command is not None]
+    return [one for one in inner if one.command.uses_data or one.command.name in PUBLISHES]
+
+
 def _obstacle(job: Job) -> Command | None:
     """The first command that cannot be a part of one step."""
     for one in job.inner or ():
@@ -150,7 +158,7 @@ def words_of(job: Job, commands: list[list[bytes]]) -> list[bytes]:
 
 
 def run_as_one_step(call: Call) -> Reply:
-    """EXEC and SADIK.EXEC key transaction: the replies of the commands on keys."""
+    """EXEC and SADIK.EXEC key transaction: the replies of the ``step_commands``."""
     job, transaction, server = call.job, call.transaction, call.server
     if job.watched and not watching.are_unchanged(call, job.watched):
         return NO_ARRAY
@@ -173,7 +181,10 @@ def run_as_one_step(call: Call) -> Reply:
     confinement = Confinement(call, job.written[0])
     confinement.begin()
     try:
-        for one in data_commands(job):
+        for one in step_commands(job):
+            if not one.command.uses_data:
+                replies.append(_publish_later(call, one))
+                continue
             check_size()
             transaction.on_progress = check_size
             reply = run_command(server, call.pipeline, call.session, transaction, job, one)
@@ -185,10 +196,24 @@ def run_as_one_step(call: Call) -> Reply:
             replies.append(reply)
             if not len(replies) % _ALIVE_EVERY:
                 server.coordinator.keep_links_alive()
+    except SadikError:
+        job.later = None
+        raise
     finally:
         transaction.on_progress = None
         confinement.end()
     return replies
+
+
+def _publish_later(call: Call, publish: Job) -> Reply:
+    """Have a message published after the commit. The client's node counts the subscribers."""
+    try:
+        check_message(call.server, publish.arguments)
+    except SadikError as failure:
+        return refusal(failure)
+    call.job.later = call.job.later or []
+    call.job.later.append(publish.arguments)
+    return 0
 
 
 def _with_other_replies(server: Services, session: Session, job: Job, reply: Reply) -> Reply:
@@ -197,13 +222,19 @@ def _with_other_replies(server: Services, session: Session, job: Job, reply: Rep
         return NOT_RUN
     if not isinstance(reply, list) or job.inner is None:
         return reply
-    given = iter(reply)
+    # The coordinator of an earlier version publishes nothing, and answers only the commands on keys.
+    given, is_published = iter(reply), len(reply) > len(data_commands(job))
     for one in job.inner:
         if one.command is None:
             assert isinstance(one.reply, Failure), "no command is queued inside of EXEC"
             server.instruments.error(one.reply)
         elif one.command.uses_data:
             one.reply = next(given)
+        elif is_published and one.command.name in PUBLISHES:
+            one.reply = next(given)
+            if not isinstance(one.reply, Failure):
+                channel, is_sharded = one.arguments[1], one.command.name == "spublish"
+                one.reply = server.pubsub.count_receivers(channel, session.bucket, is_sharded=is_sharded)
         else:
             one.reply = server.executor.run_keyless(session.for_parts(session.protocol), one)
     return [one.reply for one in job.inner]

@@ -15,6 +15,8 @@ process may serve that read, so no later message may overtake the subscription:
 
 Only the confirmation waits for the other nodes (``pipelines.py``).
 
+``pubsub_order.py`` keeps the order of messages that come from several nodes.
+
 Sharded channels go the same way, so a subscriber may be at any node. They have names of their own, which no
 pattern matches.
 
@@ -32,11 +34,13 @@ from operator import call
 from typing import Annotated, Final
 
 import msgspec
+from msgspec.structs import replace
 
+from sadik.api.resp.pubsub_order import MessageOrder
 from sadik.commands.glob import matcher
 from sadik.commands.replies import push
 from sadik.commands.session import Recipient, Session
-from sadik.comms.messages import REPLY, Kind, Packed, decoded, encode
+from sadik.comms.messages import REPLY, Kind, Name, Packed, Unsigned, decoded, encode
 from sadik.comms.peers import Peers
 from sadik.comms.transport import Frame, Identity
 from sadik.errors import InvalidRequest, ProtocolError, SadikError
@@ -55,6 +59,7 @@ class PublishedMessage(Packed, frozen=True):
 
     Attributes:
         slot: The slot of the key, if the message is a keyspace event.
+        number, after: Its number among the sender's messages, and by node those that it must not overtake.
     """
 
     channel: bytes
@@ -62,6 +67,8 @@ class PublishedMessage(Packed, frozen=True):
     bucket: bytes = b""
     is_sharded: bool = False
     slot: Annotated[int, msgspec.Meta(ge=0, lt=digest.SLOTS)] | None = None
+    number: Unsigned = 0
+    after: dict[Name, Unsigned] = msgspec.field(default_factory=dict)
 
 
 class ListenRequest(Packed, frozen=True):
@@ -85,6 +92,7 @@ class PubSub:
         connections: The open connections of the server, by the ids of their sessions.
         name: The name of this process.
         after_input: Calls a function once the input that clients have sent so far has run.
+        order: Holds a message back until the earlier ones are delivered.
     Attributes:
         channels, patterns, shard_channels: Name -> the one or more sessions that listen, by id.
         listening: Other nodes that want messages: all that have subscribers, and some that had.
@@ -96,13 +104,17 @@ class PubSub:
         connections: Mapping[int, Recipient],
         name: str = "",
         after_input: Callable[[Callable[[], object]], object] = call,
+        order: MessageOrder | None = None,
     ) -> None:
         self.channels: dict[bytes, dict[int, Session]] = {}
         self.patterns: dict[bytes, dict[int, Session]] = {}
         self.shard_channels: dict[bytes, dict[int, Session]] = {}
         self._matchers: dict[bytes, Callable[[bytes], object]] = {}
         self._connections = connections
-        self._node = node_of(name)
+        self._name, self._node = name, node_of(name)
+        self._order = order or MessageOrder(name)
+        self.before_forward = self._order.tell
+        self._has_untold_events = False
         self.after_input = after_input
         self._subscribers: set[int] = set()
         """The sessions that have subscribed, also those without a subscription at the moment."""
@@ -215,24 +227,49 @@ class PubSub:
         self, channel: bytes, message: bytes, bucket: bytes, session_id: int = 0, *, is_sharded: bool = False
     ) -> int:
         """Deliver a message here, and send it to other nodes. Returns the number of local receivers."""
-        return self._publish(PublishedMessage(channel, message, bucket, is_sharded), session_id)
+        receivers = self._publish(PublishedMessage(channel, message, bucket, is_sharded), session_id)
+        if not session_id:
+            # Another node has sent the command, and must know of the message before it gets the reply.
+            self._order.tell_all()
+        return receivers
 
     def publish_event(self, channel: bytes, message: bytes, bucket: bytes, key: bytes) -> None:
         """Publish a keyspace event of a key."""
         self._publish(PublishedMessage(channel, message, bucket, slot=digest.key_slot(key)), 0)
+        if self.has_listeners and not self._has_untold_events:
+            self._has_untold_events = True
+            asyncio.get_running_loop().call_soon(self._tell_of_events)
+
+    def _tell_of_events(self) -> None:
+        """Tell all nodes of a turn's events, because one of them may be the next coordinator of the keys."""
+        self._has_untold_events = False
+        self._order.tell_all()
+
+    @property
+    def has_listeners(self) -> bool:
+        """Whether some node may have a subscriber."""
+        return bool(self.listening or self._subscribers)
 
     def _publish(self, published: PublishedMessage, session_id: int) -> int:
-        if self.listening and self._peers is not None:
+        nodes = self.listening & self._taking_sharded if published.is_sharded else self.listening
+        if self._peers is not None and (nodes or self._wanted_nodes()):
+            number, after = self._order.next_message(nodes)
+            published = replace(published, number=number, after=after)
             payload = encode(published)
-            nodes = self.listening & self._taking_sharded if published.is_sharded else self.listening
             for node in sorted(nodes):
                 # A message for a node that cannot take it is lost, as on a broken link.
                 self._peers.send(node, Kind.PUBLISH, self._peers.next_request(), (payload,))
         if not (self._wanted_nodes() or session_id in self.publishers):
             return self._deliver(published)
         self.publishers[session_id] = self.publishers.get(session_id, 0) + 1
-        self.after_input(partial(self._deliver_own, published, session_id))
+        self._take(self._name, published)
+        self._order.release()
+        self.after_input(partial(self._end_own, session_id))
         return self._count(published)
+
+    def _take(self, node: str, published: PublishedMessage) -> None:
+        deliver = partial(self.after_input, partial(self._deliver, published))
+        self._order.add(node, published.number, published.after, deliver, waits=bool(self._subscribers))
 
     def count_receivers(self, channel: bytes, bucket: bytes, *, is_sharded: bool) -> int:
         """The number of subscriptions at this node that would get a message."""
@@ -245,10 +282,9 @@ class PubSub:
             for session in sessions
         )
 
-    def _deliver_own(self, published: PublishedMessage, session_id: int) -> None:
+    def _end_own(self, session_id: int) -> None:
         if left := self.publishers.pop(session_id) - 1:
             self.publishers[session_id] = left
-        self._deliver(published)
 
     def _deliver(self, published: PublishedMessage) -> int:
         for before_message in self._unconfirmed:
@@ -296,6 +332,7 @@ class PubSub:
     def connect(self, peers: Peers) -> None:
         """Exchange messages with the other nodes; to be called before there are any links."""
         self._peers = peers
+        self._order.connect(peers)
         peers.serve(Kind.LISTEN, self._on_listen)
         peers.on_batch(Kind.PUBLISH, self._on_published)
         peers.on_batch(Kind.PUBLISH | REPLY, self._on_unwanted)
@@ -357,16 +394,14 @@ class PubSub:
 
     def _on_published(self, batch: list[tuple[NodeId, Frame]]) -> None:
         for node, frame in batch:
-            if self._subscribers or node in self._local_processes:
-                try:
-                    published = decoded(frame.payload, PublishedMessage)
-                except ProtocolError as error:
-                    log.warning("a message of node %s is not delivered: %s", node, error)
-                    continue
-                self.after_input(partial(self._deliver, published))
-            elif self._peers is not None:
+            try:
+                self._take(node, decoded(frame.payload, PublishedMessage))
+            except ProtocolError as error:
+                log.warning("a message of node %s is not delivered: %s", node, error)
+            if not (self._subscribers or node in self._local_processes) and self._peers is not None:
                 self._forget(node)
                 self._peers.send(node, Kind.PUBLISH | REPLY, frame.request, ())
+        self._order.release()
 
     def _on_unwanted(self, batch: list[tuple[NodeId, Frame]]) -> None:
         """Stop sending messages to nodes that have answered that they have no subscribers."""

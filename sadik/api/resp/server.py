@@ -23,6 +23,7 @@ from sadik.api.resp.connection import RespConnection
 from sadik.api.resp.input_barrier import InputBarrier
 from sadik.api.resp.monitors import Monitors
 from sadik.api.resp.pubsub import PubSub
+from sadik.api.resp.pubsub_order import MessageOrder
 from sadik.api.resp.tracking import TrackingTable
 from sadik.client.replies import ErrorReply
 from sadik.commands.executor import Executor
@@ -37,7 +38,7 @@ from sadik.config import NodeConfig
 from sadik.env.certificates import Certificates
 from sadik.env.clock import Clock
 from sadik.env.ports import SharedPort
-from sadik.ids import NodeId
+from sadik.ids import NodeId, stamp_at
 from sadik.kernels import resp
 from sadik.node.access.quotas import Allowance, Quotas
 from sadik.node.access.rights import OPERATOR, User
@@ -105,7 +106,14 @@ class RespServer:
         self.values = PlainValues(self)
         self._connections: dict[int, RespConnection] = {}
         barrier = InputBarrier(lambda: self.batcher.window.hurry())
-        self.pubsub = PubSub(self._connections, coordinator.node_id, barrier.add)
+        order = MessageOrder(
+            coordinator.node_id,
+            stamp_at(clock.wall_ms()),
+            config.limits.request_timeout_ms,
+            lambda: coordinator.health.degraded,
+            lambda: coordinator.keeps_message_order,
+        )
+        self.pubsub = PubSub(self._connections, coordinator.node_id, barrier.add, order)
         self.batcher: Batcher = Batcher(coordinator, self.executor, self.pubsub, instruments, config, clock)
         self.monitors = Monitors(self._connections, self.executor.taps, clock)
         self.saved_ms = facts.started_ms

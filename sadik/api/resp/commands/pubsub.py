@@ -2,32 +2,30 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from functools import partial
 from operator import add
 from typing import Any, Final
 
 from sadik.api.resp.commands.server_side import server_of
 from sadik.api.resp.pubsub import subscription_count
-from sadik.commands.arguments import check_value_bytes, wrong_arity_error
+from sadik.commands.arguments import wrong_arity_error
 from sadik.commands.call import Call
 from sadik.commands.command import Command
 from sadik.commands.containers import container
 from sadik.commands.glob import matcher
+from sadik.commands.publishing import check_channels, check_message
 from sadik.commands.replies import push
-from sadik.commands.session import CommandError, Session
+from sadik.commands.session import Session
 from sadik.commands.values import Encoded, Failure, Reply, plain
 from sadik.ids import NodeId
 from sadik.node.access.rights import Right
-
-_CHANNEL_BYTES_MAX: Final = 65535
 
 
 def publish(call: Call, is_sharded: bool = False) -> Reply:
     """PUBLISH and SPUBLISH channel message: answers how many subscribers of this node get it."""
     _, channel, message = call.arguments
-    _check_channels([channel])
-    check_value_bytes(call.server, len(message))
+    check_message(call.server, call.arguments)
     session = call.session
     return server_of(call).pubsub.publish(channel, message, session.bucket, session.id, is_sharded=is_sharded)
 
@@ -35,7 +33,7 @@ def publish(call: Call, is_sharded: bool = False) -> Reply:
 def subscribe(call: Call) -> Reply:
     """SUBSCRIBE channel [channel ...]."""
     channels = call.arguments[1:]
-    _check_channels(channels)
+    check_channels(channels)
     counts = server_of(call).pubsub.subscribe(call.session, channels)
     return _confirmations(call, b"subscribe", channels, counts)
 
@@ -64,7 +62,7 @@ def punsubscribe(call: Call) -> Reply:
 def ssubscribe(call: Call) -> Reply:
     """SSUBSCRIBE channel [channel ...]. The channels may have different slots."""
     channels = call.arguments[1:]
-    _check_channels(channels)
+    check_channels(channels)
     counts = server_of(call).pubsub.subscribe_sharded(call.session, channels)
     return _confirmations(call, b"ssubscribe", channels, counts)
 
@@ -74,11 +72,6 @@ def sunsubscribe(call: Call) -> Reply:
     channels = call.arguments[1:] or list(call.session.shard_channels)
     counts = server_of(call).pubsub.unsubscribe_sharded(call.session, channels)
     return _confirmations(call, b"sunsubscribe", channels, counts)
-
-
-def _check_channels(channels: Iterable[bytes]) -> None:
-    if max(map(len, channels)) > _CHANNEL_BYTES_MAX:
-        raise CommandError(f"ERR channel must be at most {_CHANNEL_BYTES_MAX} bytes")
 
 
 def _confirmations(call: Call, word: bytes, names: Sequence[bytes], counts: Sequence[int]) -> Reply:

@@ -1,0 +1,107 @@
+"""The messages of scripts and transactions, and their order.
+
+The node that commits a command publishes its messages and keyspace events once the replicas have the writes.
+The replicas may acknowledge a later commit first, so ``CommitOrder`` lets it wait for the earlier ones.
+
+A pipeline sends commands to several nodes at once. Commands that may publish go to one node at a time.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Collection, Iterable, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from sadik.commands.arguments import check_value_bytes
+from sadik.commands.command import PUBLISHES
+from sadik.commands.session import CommandError
+
+if TYPE_CHECKING:
+    from sadik.commands.job import Job
+    from sadik.commands.services import Services
+    from sadik.node.replication.interface import CommitOutcome
+
+_CHANNEL_BYTES_MAX: Final = 65535
+_WORD: Final = b"publish"
+
+
+def check_channels(channels: Iterable[bytes]) -> None:
+    if max(map(len, channels)) > _CHANNEL_BYTES_MAX:
+        raise CommandError(f"ERR channel must be at most {_CHANNEL_BYTES_MAX} bytes")
+
+
+def check_message(server: Services, arguments: Sequence[bytes]) -> None:
+    """Raise the error of a PUBLISH whose channel or message is too long."""
+    check_channels([arguments[1]])
+    check_value_bytes(server, len(arguments[2]))
+
+
+def may_publish(server: Services, job: Job) -> bool:
+    """Whether a command may send a message. A script may if its text or an argument names the command."""
+    command = job.command
+    if job.inner is not None:
+        return any(one.command is not None and may_publish(server, one) for one in job.inner)
+    if not command.is_script:
+        return command.name in PUBLISHES
+    text = job.arguments[1]
+    source = server.scripts.source(text) if command.name.startswith("evalsha") else text
+    if source is None or _WORD in source.lower():
+        return True
+    return any(len(word) <= len(_WORD) + 1 and _WORD in word.lower() for word in job.arguments[3:])
+
+
+class OrderedCommit:
+    """One commit in the ``CommitOrder``.
+
+    Args:
+        last: By the digest of a key, its latest commit that has not ended.
+    """
+
+    def __init__(
+        self, last: dict[bytes, OrderedCommit], keys: Collection[bytes], done: Callable[[CommitOutcome], None]
+    ) -> None:
+        self._last, self._keys, self._done = last, keys, done
+        self._end: Callable[[], None] | None = None
+        self._later: list[OrderedCommit] = []
+        earlier = {last[key] for key in keys if key in last}
+        self._earlier_count = len(earlier)
+        for commit in earlier:
+            commit._later.append(self)
+        last.update(dict.fromkeys(keys, self))
+
+    def on_told(self, outcome: CommitOutcome) -> None:
+        """Hand the outcome on, as soon as the earlier commits have ended."""
+        self._finish(partial(self._done, outcome))
+
+    def cancel(self) -> None:
+        """Let the later commits go on, unless this one has its outcome."""
+        self._finish(lambda: None)
+
+    def _finish(self, end: Callable[[], None]) -> None:
+        if self._end is not None:
+            return
+        self._end = end
+        ready = deque([] if self._earlier_count else [self])
+        while ready:
+            commit = ready.popleft()
+            assert commit._end is not None
+            commit._end()
+            for key in commit._keys:
+                if self._last.get(key) is commit:
+                    del self._last[key]
+            for later in commit._later:
+                later._earlier_count -= 1
+                if not later._earlier_count and later._end is not None:
+                    ready.append(later)
+
+
+class CommitOrder:
+    """Ends the commits that share a key in the order in which this node has stored them."""
+
+    def __init__(self) -> None:
+        self._last: dict[bytes, OrderedCommit] = {}
+
+    def add(self, keys: Collection[bytes], done: Callable[[CommitOutcome], None]) -> OrderedCommit:
+        """Add the commit that the node stores next. ``keys`` are the digests of the keys that it uses."""
+        return OrderedCommit(self._last, keys, done)
