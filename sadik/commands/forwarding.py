@@ -236,7 +236,7 @@ class Forwarding:
         """
         if job.inner is not None:
             return transactions.words_of(
-                job, [self._words_of(one, scripts) for one in transactions.data_commands(job)]
+                job, [self._words_of(one, scripts) for one in transactions.step_commands(job)]
             )
         if job.handler is not None:
             raise Unavailable("the key has got another coordinator in the middle of the command")

@@ -18,6 +18,7 @@ from sadik.commands.cross_partition import needs_isolation, switch
 from sadik.commands.job import Job, Pipeline
 from sadik.commands.ordering import PipelineStages
 from sadik.commands.paused import is_held_back, wait_for_pause_end
+from sadik.commands.publishing import may_publish
 from sadik.commands.services import Services
 from sadik.commands.values import NOT_RUN
 from sadik.errors import SadikError
@@ -69,7 +70,7 @@ class Router:
         is_local = self._is_local
         taken: list[Job] = []
         routes = None if is_local or len(pipeline.jobs) - pipeline.at == 1 else KeyRoutes()
-        stages = None
+        stages = publisher = None
         if routes is not None and self._replication.is_linearizable:
             # The parts of one command have no order.
             is_ordered = pipeline.is_ordered or not pipeline.is_part
@@ -100,6 +101,12 @@ class Router:
                 break
             if routes is not None and not _bind(pipeline, taken, job, routes):
                 break
+            is_step = routes is not None and (job.inner is not None or job.command.is_script)
+            if is_step and self._server.pubsub.has_listeners and may_publish(self._server, job):
+                # The messages of a connection keep their order.
+                if publisher is not None and publisher.node != job.node:
+                    break
+                publisher = job
             taken.append(job)
         if not taken:
             return {}
