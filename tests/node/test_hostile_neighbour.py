@@ -91,6 +91,7 @@ class Talk:
             # Database 0 must keep its batches.
             self._monitored.append(one.connect(name))
             self._monitored[-1].send(command(b"SADIK.USE", b"monitored"), command(b"MONITOR"))
+        one.connect("n1").send(command(b"CONFIG", b"SET", b"notify-keyspace-events", b"Ex"))
 
     async def something(self) -> None:
         """One request of a client or an operator; it may fail, as the cluster is not well."""

@@ -47,6 +47,7 @@ from sadik.errors import InvalidRequest, ProtocolError, SadikError
 from sadik.ids import NodeId, node_of
 from sadik.kernels import digest
 from sadik.node.access.rights import Right
+from sadik.node.changes.endings import EventId
 
 log = logging.getLogger("sadik.resp")
 
@@ -60,6 +61,7 @@ class PublishedMessage(Packed, frozen=True):
     Attributes:
         slot: The slot of the key, if the message is a keyspace event.
         number, after: Its number among the sender's messages, and by node those that it must not overtake.
+        ending: The id of an event that several nodes may publish.
     """
 
     channel: bytes
@@ -69,6 +71,7 @@ class PublishedMessage(Packed, frozen=True):
     slot: Annotated[int, msgspec.Meta(ge=0, lt=digest.SLOTS)] | None = None
     number: Unsigned = 0
     after: dict[Name, Unsigned] = msgspec.field(default_factory=dict)
+    ending: EventId | None = None
 
 
 class ListenRequest(Packed, frozen=True):
@@ -97,6 +100,7 @@ class PubSub:
         channels, patterns, shard_channels: Name -> the one or more sessions that listen, by id.
         listening: Other nodes that want messages: all that have subscribers, and some that had.
         publishers: Session id -> the number of its messages that wait for their delivery here.
+        is_first: Tells whether a node is the first to publish the event of an expired or evicted key.
     """
 
     def __init__(
@@ -115,6 +119,7 @@ class PubSub:
         self._order = order or MessageOrder(name)
         self.before_forward = self._order.tell
         self._has_untold_events = False
+        self.is_first: Callable[[NodeId, EventId], bool] = lambda node, event: True
         self.after_input = after_input
         self._subscribers: set[int] = set()
         """The sessions that have subscribed, also those without a subscription at the moment."""
@@ -233,9 +238,11 @@ class PubSub:
             self._order.tell_all()
         return receivers
 
-    def publish_event(self, channel: bytes, message: bytes, bucket: bytes, key: bytes) -> None:
+    def publish_event(
+        self, channel: bytes, message: bytes, bucket: bytes, key: bytes, ending: EventId | None
+    ) -> None:
         """Publish a keyspace event of a key."""
-        self._publish(PublishedMessage(channel, message, bucket, slot=digest.key_slot(key)), 0)
+        self._publish(PublishedMessage(channel, message, bucket, slot=digest.key_slot(key), ending=ending), 0)
         if self.has_listeners and not self._has_untold_events:
             self._has_untold_events = True
             asyncio.get_running_loop().call_soon(self._tell_of_events)
@@ -268,7 +275,8 @@ class PubSub:
         return self._count(published)
 
     def _take(self, node: str, published: PublishedMessage) -> None:
-        deliver = partial(self.after_input, partial(self._deliver, published))
+        is_new = published.ending is None or self.is_first(NodeId(node), published.ending)
+        deliver = partial(self.after_input, partial(self._deliver, published)) if is_new else lambda: None
         self._order.add(node, published.number, published.after, deliver, waits=bool(self._subscribers))
 
     def count_receivers(self, channel: bytes, bucket: bytes, *, is_sharded: bool) -> int:

@@ -120,7 +120,7 @@ class RespServer:
         self._last_id = 0
         self.tracking = TrackingTable(coordinator, self._connections)
         self.events = coordinator.events
-        self.events.publish = self.pubsub.publish_event
+        self.events.publish, self.pubsub.is_first = self.pubsub.publish_event, self.events.endings.note
         coordinator.settings.watchers.append(self._on_settings)
         self.cluster = ClusterPort(coordinator, clock)
         self._listeners: list[Listener] = []

@@ -1,24 +1,22 @@
 """Keyspace notifications: their setting, their channels, and the events that no command causes.
 
 The node that commits a command announces its events (``commands/events.py``). Each replica ends an expired or
-evicted key by itself, so only the key's coordinator announces that.
+evicted key by itself, and one of them announces that (``endings.py``).
 """
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from collections.abc import Callable
 from functools import partial
 from typing import Final
 
 from sadik.ids import stamp_at
-from sadik.kernels import digest, typed, versions
+from sadik.kernels import typed, versions
 from sadik.members.view import View
 from sadik.node.buckets.facts import SPARE_PREFIX
 from sadik.node.buckets.registry import Bucket
-from sadik.node.changes.expiry_checks import ExpiredRecord, ExpiryChecks
+from sadik.node.changes.endings import Ending, Endings, EventId, event_id
 from sadik.node.cluster_settings import ClusterSettings
-from sadik.node.coordinator.routing import Routing
 from sadik.node.data.items import digest_in_bucket, has_value, key_bytes
 from sadik.node.data.vnode import Vnodes
 from sadik.node.elements.collection_cache import range_of
@@ -45,7 +43,6 @@ _EVENTS: Final = {
 _CLASS_OF: Final = {event: letter for letter, events in _EVENTS.items() for event in events.split()}
 _PAGE_FIELDS: Final = 8
 _PAGE_BYTES: Final = 1 << 20
-_ANNOUNCED_MAX: Final = 32_768
 
 
 def normal_form(letters: str) -> str:
@@ -63,24 +60,19 @@ class KeyEvents:
         classes: The letters of the events that are switched on.
         of_commands: Some of these events come from commands.
         of_plain_writes: Some come from fast-path writes. Kernels make no events, so handlers must run these.
-        publish: Takes a channel, a message, and the bucket and key of the event.
+        publish: Takes a channel, a message, the bucket and key of the event, and the id of an ending.
+        endings: Knows which node has announced an expired or evicted key.
     """
 
     def __init__(
-        self,
-        settings: ClusterSettings,
-        vnodes: Vnodes,
-        routing: Routing,
-        view: Callable[[], View],
-        checks: ExpiryChecks,
+        self, settings: ClusterSettings, vnodes: Vnodes, view: Callable[[], View], endings: Endings
     ) -> None:
-        self.publish: Callable[[bytes, bytes, bytes, bytes], None] = lambda *event: None
-        self._settings, self._vnodes, self._routing, self._view = settings, vnodes, routing, view
-        self._checks = checks
+        self.publish: Callable[[bytes, bytes, bytes, bytes, EventId | None], None] = lambda *event: None
+        self._settings, self._vnodes, self._view = settings, vnodes, view
+        self.endings = endings
         self._started_ms = vnodes.clock.wall_ms()
-        # Repair may bring an expired record back from a replica that has not removed it yet.
-        self._announced: OrderedDict[tuple[bytes, str, int], None] = OrderedDict()
-        self._last_fields: dict[bytes, bytes] = {}
+        # By the digest of a hash, the expiry and digest of the last field that the present write ends.
+        self._last_fields: dict[bytes, tuple[int, bytes]] = {}
         settings.watchers.append(self._on_settings)
         self._on_settings()
 
@@ -89,16 +81,17 @@ class KeyEvents:
         self.classes = letters if letters & {"K", "E"} and not self._settings.is_suspended else frozenset()
         self.of_commands = not self.classes.isdisjoint("g$lshztmn")
         self.of_plain_writes = not self.classes.isdisjoint("g$shzn")
-        self._vnodes.changes.listen_to_ends(None if self.classes.isdisjoint("xeh") else self._before_end)
+        self.endings.is_on = not self.classes.isdisjoint("xeh")
+        self._vnodes.changes.listen_to_ends(self._before_end if self.endings.is_on else None)
 
-    def announce(self, bucket: bytes, key: bytes, event: str) -> None:
+    def announce(self, bucket: bytes, key: bytes, event: str, ending: EventId | None = None) -> None:
         """Publish an event, if its class is switched on."""
         if _CLASS_OF.get(event) not in self.classes or bucket.startswith(SPARE_PREFIX):
             return
         if "K" in self.classes:
-            self.publish(b"__keyspace@%b__:%b" % (bucket, key), event.encode(), bucket, key)
+            self.publish(b"__keyspace@%b__:%b" % (bucket, key), event.encode(), bucket, key, ending)
         if "E" in self.classes:
-            self.publish(b"__keyevent@%b__:%b" % (bucket, event.encode()), key, bucket, key)
+            self.publish(b"__keyevent@%b__:%b" % (bucket, event.encode()), key, bucket, key, ending)
 
     def _before_end(self, entry: Entry, following: bytes) -> Callable[[], None] | None:
         """The announcement for a record that a write replaces or removes (``feed.EndListener``)."""
@@ -108,13 +101,13 @@ class KeyEvents:
             return None
         bucket, own = self._vnodes.buckets.of(entry.name), key_bytes(entry.name)
         key = entry.name[len(bucket.prefix) + 2 : own]
-        if not bucket.has(entry.space) or not self._coordinates(bucket, key):
+        if not bucket.has(entry.space) or (bucket.is_exact and not self.endings.coordinates(bucket, key)):
             return None
         if own < len(entry.name):
             return self._before_end_of_field(bucket, key, entry, following)
         if has_value(typed.look(stored, bucket.floor, now_ms)):
             is_gone = is_evicting and not has_value(typed.look(following, bucket.floor, now_ms))
-            return partial(self.announce, bucket.name, key, "evicted") if is_gone else None
+            return partial(self._on_eviction, bucket, key, stored, following) if is_gone else None
         before = typed.look(stored, bucket.floor, 0)
         if not has_value(before) or not self._is_news(bucket, stored, following, before.expires_at_ms):
             return None
@@ -123,7 +116,9 @@ class KeyEvents:
             # The expiry of its last field has given ``del``.
             return None
         announce = partial(self._announce_once, bucket.name, key, "expired", before.expires_at_ms)
-        return partial(self._on_expiry, bucket, ExpiredRecord(key, None, announce), stored, following)
+        event = event_id(bucket.name, key, "expired", before.expires_at_ms)
+        ending = Ending(bucket, key, None, event, before.expires_at_ms, versions.stamp_max(stored), announce)
+        return partial(self._on_expiry, ending, following)
 
     def _before_end_of_field(
         self, bucket: Bucket, key: bytes, entry: Entry, following: bytes
@@ -145,25 +140,41 @@ class KeyEvents:
 
         def after_write() -> None:
             # One write may end several fields. Only the last one is announced, so that ``del`` comes once.
-            if self._last_fields.get(place) == entry.digest:
+            if self._last_fields.get(place) == own:
                 del self._last_fields[place]
                 field = entry.name[key_bytes(entry.name) + 1 :]
                 # Later writes may end the other fields before this one is announced.
                 then = partial(announce, not self._stores_fields(bucket, place, owner.bottom))
-                self._on_expiry(bucket, ExpiredRecord(key, field, then), stored, following)
+                event, stamp = event_id(bucket.name, key, "hexpired", own[0]), versions.stamp_max(stored)
+                self._on_expiry(Ending(bucket, key, field, event, own[0], stamp, then), following)
 
         if not self._is_news(bucket, stored, following, before.expires_at_ms):
             return None
-        self._last_fields[place] = entry.digest
+        own = before.expires_at_ms, entry.digest
+        self._last_fields[place] = max(own, self._last_fields.get(place, own))
         return after_write
 
-    def _on_expiry(self, bucket: Bucket, record: ExpiredRecord, stored: bytes, following: bytes) -> None:
-        """Announce an expiry. A replaced record cannot wait, because the event of the new write follows."""
-        is_replaced = versions.stamp_max(following) > versions.stamp_max(stored)
-        if is_replaced or bucket.is_exact or self._view().alone:
-            record.announce()
+    def _on_eviction(self, bucket: Bucket, key: bytes, stored: bytes, following: bytes) -> None:
+        stamp, now_ms = versions.stamp_max(stored), self._vnodes.clock.wall_ms()
+        announce = partial(self._announce_once, bucket.name, key, "evicted", stamp)
+        if self.endings.coordinates(bucket, key):
+            announce()
         else:
-            self._checks.add(bucket, record)
+            event, newest = event_id(bucket.name, key, "evicted", stamp), versions.stamp_max(following)
+            self.endings.wait_for(Ending(bucket, key, None, event, now_ms, max(stamp, newest), announce))
+
+    def _on_expiry(self, ending: Ending, following: bytes) -> None:
+        """Announce an expiry. A replaced record cannot wait, because the event of the new write follows."""
+        is_replaced = versions.stamp_max(following) > ending.stamp
+        if ending.bucket.is_exact or self._view().alone:
+            ending.announce()
+        elif not self.endings.coordinates(ending.bucket, ending.key):
+            if not is_replaced:
+                self.endings.wait_for(ending)
+        elif is_replaced:
+            ending.announce()
+        else:
+            self.endings.check(ending)
 
     def _stores_fields(self, bucket: Bucket, place: bytes, bottom: int) -> bool:
         """Whether a hash has a field that is live, or whose expiry is still to be announced."""
@@ -183,19 +194,10 @@ class KeyEvents:
             # An update of this node is backdated. Any other such write has come before the expiry.
             if writer not in (actor, versions.ephemeral(actor)):
                 return False
-        return expiry_ms >= (0 if bucket.is_exact or self._view().alone else self._started_ms)
+        is_only_replica = self._view().alone or self._view().targets(bucket.properties.n, bucket.name).n == 1
+        return expiry_ms >= (0 if bucket.is_exact or is_only_replica else self._started_ms)
 
-    def _coordinates(self, bucket: Bucket, key: bytes) -> bool:
-        """Whether this node announces the end of a key. A node that is cut off may have an old expiry."""
-        view = self._view()
-        has_majority = 2 * view.live_node_count >= view.targets(bucket.properties.n, bucket.name).n
-        return has_majority and self._routing.route(bucket.name, key, single=True) is None
-
-    def _announce_once(self, bucket: bytes, key: bytes, event: str, expiry_ms: int) -> None:
-        if (
-            mark := (digest.digest(digest.address_name(bucket, key)), event, expiry_ms)
-        ) not in self._announced:
-            self._announced[mark] = None
-            if len(self._announced) > _ANNOUNCED_MAX:
-                self._announced.popitem(last=False)
-            self.announce(bucket, key, event)
+    def _announce_once(self, bucket: bytes, key: bytes, event: str, number: int) -> None:
+        """Publish an event unless a node has done so. Repair may bring a record back that has ended here."""
+        if self.endings.claim(ending := event_id(bucket, key, event, number)):
+            self.announce(bucket, key, event, ending)

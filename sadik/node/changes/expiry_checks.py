@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from sadik.errors import SadikError
-from sadik.kernels import typed
+from sadik.kernels import typed, versions
 from sadik.node.buckets.registry import Bucket
 from sadik.node.data.items import has_value
 from sadik.node.data.remote_copies import RemoteCopies, Unread
@@ -25,15 +25,22 @@ _READS_MAX: Final = 16
 
 
 class ExpiredRecord(NamedTuple):
-    """A key, or a field of a hash, that has expired in this node's replica."""
+    """A key, or a field of a hash, that has expired in this node's replica.
+
+    Attributes:
+        stamp: If given, a newer write of the record means that it has not lasted until this expiry.
+        on_failure: Called if no quorum has answered.
+    """
 
     key: bytes
     field: bytes | None
+    stamp: int | None
     announce: Callable[[], None]
+    on_failure: Callable[[], None]
 
 
 class ExpiryChecks:
-    """Reads the expired records of one turn together. A record without a quorum is not announced."""
+    """Reads the expired records of one turn together."""
 
     def __init__(self, replication: Replication, deadline_ns: Callable[[], int]) -> None:
         self._replication, self._deadline_ns = replication, deadline_ns
@@ -58,28 +65,36 @@ class ExpiryChecks:
         self, bucket: Bucket, records: list[ExpiredRecord], copies: RemoteCopies, deadline_ns: int
     ) -> None:
         """Announce the records that have no value. This runs again after each answer of other replicas."""
-        if self._is_stopped or copies.asks > _READS_MAX:
+        if self._is_stopped:
             return
 
         def check_again(is_same: bool) -> None:
             asyncio.get_running_loop().call_soon(self._check, bucket, records, copies, deadline_ns)
 
+        results: list[bool | None] = [None] * len(records)
         with contextlib.suppress(SadikError):
             with contextlib.closing(self._replication.begin(bucket, DEFAULT, copies)) as transaction:
-                expired = [record for record in records if _is_gone(transaction, record)]
-            if transaction.unasked:
+                found = [_is_gone(transaction, record) for record in records]
+            if not transaction.unasked:
+                results = found
+            elif copies.asks < _READS_MAX:
                 copies.asks += 1
                 self._replication.ask(transaction, DEFAULT, deadline_ns, check_again)
                 return
-            for record in expired:
+        for record, is_gone in zip(records, results, strict=True):
+            if is_gone:
                 record.announce()
+            elif is_gone is None:
+                record.on_failure()
 
 
-def _is_gone(transaction: Transaction, expired: ExpiredRecord) -> bool:
+def _is_gone(transaction: Transaction, expired: ExpiredRecord) -> bool | None:
+    """Whether a record has ended; None if that is unknown."""
     try:
         record = transaction.key(expired.key)
         if expired.field is not None:
             record = transaction.element(record, typed.HASH, expired.field)
-        return not has_value(record.view)
+        is_rewritten = expired.stamp is not None and versions.stamp_max(record.stored) > expired.stamp
+        return not (is_rewritten or has_value(record.view))
     except (Unread, SadikError):
-        return False
+        return None

@@ -24,6 +24,7 @@ from sadik.kernels import versions
 from sadik.members.membership import Membership
 from sadik.members.view import NOBODY, View
 from sadik.node.buckets.registry import BucketProperties
+from sadik.node.changes.endings import Endings
 from sadik.node.changes.events import KeyEvents
 from sadik.node.changes.expiry_checks import ExpiryChecks
 from sadik.node.changes.notices import ChangeNotices
@@ -188,7 +189,8 @@ class Coordinator(CommandForwarder):
             config.limits,
         )
         self._expiry_checks = ExpiryChecks(self._quorum_replication, batches.deadline_ns)
-        self.events = KeyEvents(settings, vnodes, routing, lambda: batches.view, self._expiry_checks)
+        endings = Endings(batches, routing, peers, vnodes.clock, self._expiry_checks)
+        self.events = KeyEvents(settings, vnodes, lambda: batches.view, endings)
         self._exact_replication = ExactReplication(
             self.exact, self.exact_records, vnodes, self.loans, config.limits, instruments
         )
@@ -325,6 +327,7 @@ class Coordinator(CommandForwarder):
         self._collections.on_tick(self.batches.now_ns())
         self.watches.on_tick(self.batches.now_ns())
         self.notices.on_tick(self.batches.now_ns())
+        self.events.endings.on_tick(self.batches.now_ns(), self.keeps_message_order)
         self.conversions.on_tick(self.batches.now_ns())
         self.settings.suspend(not self._have_all_level(NOTICES_LEVEL, told_only=True))
 
