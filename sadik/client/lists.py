@@ -63,7 +63,7 @@ class List(Handle):
 class Queue(Handle):
     """Jobs in the order of their arrival. ``async for`` waits for jobs until its loop is left.
 
-    A job leaves the queue when a worker receives it. If a node dies at that moment, the job may come twice.
+    A job leaves the queue when a worker receives it. If a node dies at that moment, the job may be lost.
     In an exact bucket the job may be lost instead, so the loop raises ``Unavailable`` with ``maybe_applied``.
     """
 

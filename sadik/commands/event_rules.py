@@ -346,10 +346,3 @@ COMPOSED: Final = {
     "renamenx": _renamed_in_parts,
 }
 """The event rules of commands that consist of other commands. Each gives buckets, keys and event names."""
-
-
-def event_of_parts(name: str, words: Sequence[bytes]) -> str | None:
-    """``CallOrigin.event`` for the parts of a command."""
-    if name in COMPOSED:
-        return ""
-    return _pop_event(words) if name == "blmpop" else {"blpop": "lpop", "brpop": "rpop"}.get(name)

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from sadik.commands.command import AwaitedHandler, Partial
-from sadik.commands.event_rules import COMPOSED, RULES, CommandEffect, KeyEvent, event_of_parts
+from sadik.commands.event_rules import COMPOSED, RULES, CommandEffect, KeyEvent
 from sadik.commands.values import Failure, Reply
 from sadik.node.coordinator.calls import CallOrigin
 
@@ -93,15 +93,15 @@ def _with_new(effect: CommandEffect, events: list[KeyEvent]) -> list[KeyEvent]:
 async def run_composed(call: Call, handler: AwaitedHandler) -> Reply:
     """Run a command that consists of other commands, whose own events would have other names."""
     session, name = call.session, call.job.command.name
-    if (event := event_of_parts(name, call.arguments)) is None:
+    if name not in COMPOSED:
         return await handler(call)
     origin = session.origin
-    session.origin = replace(origin or CallOrigin(), event=event)
+    session.origin = replace(origin or CallOrigin(), event="")
     try:
         reply = await handler(call)
     finally:
         session.origin = origin
-    if name in COMPOSED and reply != 0 and not isinstance(reply, Failure):
+    if reply != 0 and not isinstance(reply, Failure):
         for one in COMPOSED[name](call):
             call.server.coordinator.events.announce(*one)
     return reply

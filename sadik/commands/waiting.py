@@ -3,6 +3,8 @@
 A client waits at the node that it talks to, in a queue for each of its keys. The node asks the key's
 coordinator once to tell it of elements (``node/elements/watches.py``). The first clients of the queue then
 try their pops. So a waiting client costs only memory, and no other node holds anything for it.
+
+A client with several keys takes an element only from its first key that has one, and only in its turn there.
 """
 
 from __future__ import annotations
@@ -10,9 +12,10 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
 from functools import partial
 from itertools import islice
-from typing import Final, TypeVar
+from typing import Final, Generic, TypeVar
 from weakref import WeakValueDictionary
 
 from sadik.commands.session import CommandError, Session
@@ -27,6 +30,23 @@ _WOKEN_MAX: Final = 128
 _MISSES_FREE: Final = 4
 _PAUSE_S: Final = 0.05
 """The pause after more than ``_MISSES_FREE`` empty pops in a row. The coordinator may be mistaken."""
+_MISSES_MAX: Final = 16
+"""After so many misses a client pops from its first key without its turn, for the same reason."""
+
+
+@dataclass(frozen=True)
+class Pops(Generic[T]):
+    """The further steps of a client that removes the elements that it gets.
+
+    Attributes:
+        of_any: Pops from the first of some keys that has elements, in one step if possible.
+        length: Gives the number of a key's elements.
+        put_back: Takes a key, and the elements of a client that has gone. It gives False if it is refused.
+    """
+
+    of_any: Callable[[list[bytes]], Awaitable[tuple[bytes, Sequence[T]] | None]]
+    length: Callable[[bytes], Awaitable[int]]
+    put_back: Callable[[bytes, Sequence[T]], Awaitable[bool]]
 
 
 class _BlockedClient:
@@ -35,18 +55,23 @@ class _BlockedClient:
     Attributes:
         since_ms: The wall clock at its arrival.
         fails: The wait ends with an error.
-        call: Gets the queue whose key has an element, or None at the end of the wait.
+        turns: The queues whose keys have an element for the client.
+        call: Is set when the client gets a turn, and at the end of the wait.
     """
 
     def __init__(self, since_ms: int) -> None:
         self.since_ms = since_ms
         self.is_over = self.fails = False
-        self.call: asyncio.Future[_WaitQueue | None] = asyncio.get_running_loop().create_future()
+        self.turns: list[_WaitQueue] = []
+        self.call = asyncio.Event()
 
     def end(self) -> None:
         self.is_over = True
-        if not self.call.done():
-            self.call.set_result(None)
+        self.call.set()
+
+    def end_turns(self) -> None:
+        while self.turns:
+            self.turns.pop().called -= 1
 
 
 class _WaitQueue:
@@ -54,7 +79,7 @@ class _WaitQueue:
 
     Attributes:
         watched_ms: The arrival that the coordinator knows of; None if the coordinator has not been asked.
-        called: The number of clients that are trying their pops.
+        called: The number of clients that have a turn.
     """
 
     def __init__(self, place: Watched) -> None:
@@ -102,6 +127,7 @@ class BlockedClients:
         timeout_s: float,
         attempt: Callable[[bytes], Awaitable[Sequence[T]]],
         has_tried: bool = False,
+        pops: Pops[T] | None = None,
     ) -> tuple[bytes, Sequence[T]] | None:
         """Wait until ``attempt`` finds something for a key, and return the key with the result.
 
@@ -113,21 +139,26 @@ class BlockedClients:
             has_tried: The keys have just had no element.
         """
         since_ms, begun_ns = self._clock.wall_ms(), self._clock.monotonic_ns()
-        for place in () if has_tried else places:
-            # A key for which others wait has no element, or the element is theirs.
-            is_empty = place in self._queues and self._queues[place].watched_ms is not None
-            if not is_empty and (found := await attempt(place.key)):
-                return place.key, found
+        # A key for which others wait has no element, or the element is theirs.
+        keys = [] if has_tried else [place.key for place in places if not self._is_watched(place)]
+        found = await (first_of(keys, attempt) if pops is None or len(keys) < 2 else pops.of_any(keys))
+        if found is not None:
+            # A client that has only closed its side still reads this reply.
+            _look_at_client(session)
+            return None if session.is_lost and pops is not None and await pops.put_back(*found) else found
         left_s = timeout_s - (self._clock.monotonic_ns() - begun_ns) / 1e9
         if session.has_ended or (timeout_s and left_s <= 0):
             return None
         waiter = _BlockedClient(since_ms)
         timer = asyncio.get_running_loop().call_later(left_s, waiter.end) if timeout_s else None
         try:
-            return await self._wait(session, waiter, places, attempt)
+            return await self._wait(session, waiter, places, attempt, pops)
         finally:
             if timer is not None:
                 timer.cancel()
+
+    def _is_watched(self, place: Watched) -> bool:
+        return place in self._queues and self._queues[place].watched_ms is not None
 
     async def _wait(
         self,
@@ -135,6 +166,7 @@ class BlockedClients:
         waiter: _BlockedClient,
         places: Sequence[Watched],
         attempt: Callable[[bytes], Awaitable[Sequence[T]]],
+        pops: Pops[T] | None,
     ) -> tuple[bytes, Sequence[T]] | None:
         queues = [self._queues.setdefault(place, _WaitQueue(place)) for place in places]
         for queue in queues:
@@ -146,23 +178,19 @@ class BlockedClients:
         misses = 0
         try:
             while not waiter.is_over:
+                waiter.call.clear()
                 for queue in queues:
                     self._watch(queue)
-                if (called := await waiter.call) is None:
-                    break
-                try:
-                    if session.is_gone is not None and session.is_gone():
-                        session.end(is_lost=True)
-                    # The same transaction may have filled an earlier key, whose call is on its way.
-                    for queue in queues[: queues.index(called) + 1]:
-                        if not session.has_ended and (found := await attempt(queue.place.key)):
-                            return queue.place.key, found
-                finally:
-                    called.called -= 1
-                misses += 1
                 if misses > _MISSES_FREE:
                     await asyncio.sleep(_PAUSE_S)
-                waiter.call = asyncio.get_running_loop().create_future()
+                await waiter.call.wait()
+                length = None if pops is None or misses > _MISSES_MAX else pops.length
+                if (found := await _use_turns(session, waiter, queues, attempt, length)) is not None:
+                    _look_at_client(session)
+                    is_put_back = session.has_ended and pops is not None and await pops.put_back(*found)
+                    return None if is_put_back else found
+                waiter.end_turns()
+                misses += 1
             if waiter.fails:
                 raise CommandError("UNBLOCKED client unblocked via CLIENT UNBLOCK")
             return None
@@ -170,26 +198,71 @@ class BlockedClients:
             self.count -= 1
             self._by_client.pop(session.id, None)
             session.on_end = None
+            waiter.end_turns()
             for queue in queues:
                 del queue.waiters[waiter]
                 self._watch(queue)
 
     def _watch(self, queue: _WaitQueue) -> None:
-        """Tell the coordinator of the oldest client that is free for an element, or that nobody waits."""
+        """Tell the coordinator of the oldest client once all turns are over, or that nobody waits."""
         watches = self._coordinator.watches
         if not queue.waiters:
             del self._queues[queue.place]
             watches.end(queue.place)
             return
-        first = next((one for one in queue.waiters if not one.call.done()), None)
-        if first is not None and not queue.called and queue.watched_ms != first.since_ms:
+        first = next(iter(queue.waiters))
+        if not queue.called and queue.watched_ms != first.since_ms:
             queue.watched_ms = first.since_ms
             watches.begin(queue.place, first.since_ms, partial(self._wake_clients, queue))
 
     def _wake_clients(self, queue: _WaitQueue, elements: int) -> None:
-        """Wake the first idle clients of a queue, so they try their pops."""
+        """Give the first clients of a queue a turn, also those that are busy with another key."""
         queue.watched_ms = None
-        free = (one for one in queue.waiters if not one.call.done())
-        for waiter in list(islice(free, min(elements, _WOKEN_MAX))):
+        for waiter in islice(queue.waiters, min(elements, _WOKEN_MAX)):
             queue.called += 1
-            waiter.call.set_result(queue)
+            waiter.turns.append(queue)
+            waiter.call.set()
+
+
+def _look_at_client(session: Session) -> None:
+    """End the session of an HTTP client that has gone. A connection of a Redis client does that by itself."""
+    if session.is_gone is not None and session.is_gone():
+        session.end(is_lost=True)
+
+
+async def first_of(
+    keys: Sequence[bytes], attempt: Callable[[bytes], Awaitable[Sequence[T]]]
+) -> tuple[bytes, Sequence[T]] | None:
+    """The first key for which ``attempt`` finds something, with the result."""
+    for key in keys:
+        if found := await attempt(key):
+            return key, found
+    return None
+
+
+async def _use_turns(
+    session: Session,
+    waiter: _BlockedClient,
+    queues: list[_WaitQueue],
+    attempt: Callable[[bytes], Awaitable[Sequence[T]]],
+    length: Callable[[bytes], Awaitable[int]] | None,
+) -> tuple[bytes, Sequence[T]] | None:
+    """Try a client's keys in their order, up to the last one at which it has a turn.
+
+    Args:
+        length: If it is given, the client leaves the elements of a key without a turn to older clients.
+    """
+    last = max(map(queues.index, waiter.turns), default=-1)
+    for queue in queues[: last + 1]:
+        # The same transaction may have filled an earlier key, whose turn is still to come.
+        if queue not in waiter.turns and length is not None:
+            if not await length(queue.place.key):
+                continue
+            if queue not in waiter.turns:
+                return None
+        _look_at_client(session)
+        if session.has_ended:
+            return None
+        if found := await attempt(queue.place.key):
+            return queue.place.key, found
+    return None

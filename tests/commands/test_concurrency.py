@@ -221,6 +221,52 @@ def test_a_waiting_client_is_served_from_its_first_key(bucket: str, way: str, or
     play(bucket, story)
 
 
+@pytest.mark.parametrize("kind", ["lists", "sorted sets"])
+@pytest.mark.parametrize("highs", [1, 2, 4])
+def test_workers_at_all_nodes_get_the_jobs_in_the_order_of_redis(bucket: str, kind: str, highs: int) -> None:
+    async def story(nodes: Nodes) -> None:
+        for number in range(3):
+            high, low = f"{{t}}high{number}", f"{{t}}low{number}"
+            jobs = [(high, f"h{at}") for at in range(highs)] + [(low, f"l{at}") for at in range(5 - highs)]
+            pop = (
+                ("BLMPOP", 0, 2, high, low, "LEFT") if kind == "lists" else ("BZMPOP", 0, 2, high, low, "MIN")
+            )
+            workers = [await waiting(nodes, NAMES[(number + at) % 3], *pop) for at in range(5)]
+            pushes = [["RPUSH", *job] if kind == "lists" else ["ZADD", job[0], 1, job[1]] for job in jobs]
+            assert not errors_in(await nodes.caller("n1").run("multi", pushes[highs:] + pushes[:highs]))
+            assert [(await worker.take(within_s=0.2))[0] for worker in workers] == [
+                [key, [job if kind == "lists" else [job, "1"]]] for key, job in jobs
+            ]
+
+    play(bucket, story)
+
+
+def test_a_worker_leaves_its_first_key_to_an_older_one(bucket: str) -> None:
+    async def story(nodes: Nodes) -> None:
+        for number in range(9):
+            high, low = f"{{t}}high{number}", f"{{t}}low{number}"
+            older = await waiting(nodes, NAMES[number % 3], "BLPOP", high, 0)
+            younger = await waiting(nodes, NAMES[number // 3], "BLPOP", high, low, 0)
+            await nodes.caller("n1").run("multi", [["RPUSH", low, "l"], ["RPUSH", high, "h"]])
+            assert await older.take(within_s=0.2) == [[high, "h"]]
+            assert await younger.take(within_s=0.2) == [[low, "l"]]
+
+    play(bucket, story)
+
+
+def test_a_worker_that_comes_beside_a_transaction_gets_its_first_job(bucket: str) -> None:
+    async def story(nodes: Nodes) -> None:
+        for number in range(24):
+            high, low, worker = f"{{t}}high{number}", f"{{t}}low{number}", nodes.caller(NAMES[number % 3])
+            await worker.send(["BLPOP", high, low, 0])
+            await asyncio.sleep(number // 3 / 10_000)
+            pushes = [["RPUSH", low, "l"], ["RPUSH", high, "h"]]
+            await nodes.caller(NAMES[(number + 1) % 3]).run("multi", pushes)
+            assert await worker.take(within_s=0.2) == [[high, "h"]]
+
+    play(bucket, story)
+
+
 @pytest.mark.parametrize("way", ["alone", "pipeline"])
 def test_a_waiting_client_comes_before_a_later_pop(bucket: str, way: str) -> None:
     """The pop is sent as soon as the push is answered, or right behind it."""

@@ -3,14 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
 
-from sadik.commands.call import Call
-from sadik.commands.command import Handler
 from sadik.commands.datatypes import list_positions, ordered
-from sadik.node.elements.loans import Loans
 from sadik.node.replication.interface import REPLICA
-from tests.mutants.mutant import changed_rows, mutant, replaced, wrapped_handlers
+from tests.mutants.mutant import changed_rows, mutant, replaced
 
 
 @mutant("E6", caught_by=("E6", "E8"), profiles=("queues",))
@@ -39,31 +35,9 @@ def positions_have_no_time() -> Iterator[None]:
 
 
 @mutant("E7", caught_by=("E7",), profiles=("queues",))
-def a_pop_takes_a_lent_job() -> Iterator[None]:
-    """A job that is on its way to a waiting client is still in its list, and the next pop gets it, too."""
-    with replaced(Loans, "of", lambda self, digest: ()):
-        yield
-
-
-@mutant("E7", caught_by=("E7",), profiles=("queues",))
 def any_replica_pops() -> Iterator[None]:
     """Each node that holds a list pops from it by itself. So clients of two nodes get the same job."""
     with changed_rows("lpop rpop sadik.pop sadik.lend", need=REPLICA):
-        yield
-
-
-@mutant("E6", caught_by=("E6",), profiles=("queues",))
-def a_lent_job_is_counted_twice() -> Iterator[None]:
-    """Jobs are removed by their number, which is the popped jobs and the lent ones. The removal of a lent job
-    counts that job twice, and takes the next one with it."""
-
-    def trimming(take: Handler, call: Call) -> Any:
-        lent = len(call.transaction.lent(call.records[0]))
-        found = ordered.OrderedCollection(call, call.records[0])
-        found.remove(found.at_end(lent, left=True))
-        return take(call)
-
-    with wrapped_handlers("sadik.take", trimming):
         yield
 
 

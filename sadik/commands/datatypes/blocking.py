@@ -1,10 +1,10 @@
 """Blocking pops, and pops from the first of several keys that has an element.
 
-A client that waits for a list gets its element before the element is removed. So a node that dies in between
-loses no element, and another client gets the element again. In MULTI and in scripts no command waits.
+A client gets an element only after an ordinary pop has removed it, so no element goes to two clients. If the
+client has gone by then, the element is put back. In MULTI and in scripts no command waits.
 
 Each command has a handler that pops without waiting, and a coroutine that tries key after key by other
-commands (``commands/waiting.py``). The coroutine runs if the command has to wait, lends its element, or has
+commands (``commands/waiting.py``). The coroutine runs if the command may wait for a list, has to wait, or has
 keys of several coordinators.
 
 This module is compiled (``blocking.pxd``).
@@ -15,7 +15,6 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
 from functools import partial
 from typing import Any, Final, TypeVar
 
@@ -26,10 +25,11 @@ from sadik.commands.datatypes.list_writes import is_left, move_between
 from sadik.commands.datatypes.ordered import OrderedCollection
 from sadik.commands.datatypes.scores import parse_score
 from sadik.commands.datatypes.sorted_set_ranges import pop_members as pop_part_of_members
+from sadik.commands.error_replies import UNKNOWN, raise_if_error
 from sadik.commands.keyspace.copying import run
-from sadik.commands.replies import encode
-from sadik.commands.session import CommandError
-from sadik.commands.values import NO_ARRAY, NOTHING, Reply
+from sadik.commands.session import CommandError, Session
+from sadik.commands.values import NO_ARRAY, Failure, Reply
+from sadik.commands.waiting import Pops, first_of
 from sadik.errors import Unavailable
 from sadik.kernels import typed
 from sadik.node.elements.watches import Watched
@@ -38,7 +38,7 @@ from sadik.node.replication.interface import ONE_NODE
 T = TypeVar("T")
 
 _PAUSES_S: Final = (0.05, 0.2, 1.0)
-"""The pauses before a step is repeated, if its coordinator has not answered."""
+"""The pauses before a step is repeated, if it was refused for want of nodes."""
 
 
 def _timeout_s(call: Call, text: bytes) -> float:
@@ -77,16 +77,15 @@ async def _first_with_elements(
     kind: int,
     timeout_s: float | None,
     attempt: Callable[[bytes], Awaitable[Sequence[T]]],
+    pops: Pops[T] | None = None,
 ) -> tuple[bytes, Sequence[T]] | None:
     """The first key for which ``attempt`` finds something, with the result. A timeout of None never waits."""
     if timeout_s is not None and call.pipeline.may_wait:
         call.server.coordinator.check_lists()
         places = [Watched(call.session.bucket, key, kind) for key in dict.fromkeys(keys)]
-        return await call.server.waiting.first(call.session, places, timeout_s, attempt, call.job.has_tried)
-    for key in keys:
-        if found := await attempt(key):
-            return key, found
-    return None
+        waiting = call.server.waiting
+        return await waiting.first(call.session, places, timeout_s, attempt, call.job.has_tried, pops)
+    return await first_of(keys, attempt)
 
 
 async def _run_for_elements(call: Call, *arguments: bytes) -> list[bytes]:
@@ -95,16 +94,28 @@ async def _run_for_elements(call: Call, *arguments: bytes) -> list[bytes]:
     return [found] if isinstance(found, bytes) else found or []
 
 
-async def _run_with_retries(call: Call, *arguments: bytes) -> list[bytes]:
-    """Run a repeatable command like ``_run_for_elements``, and retry it if its coordinator is unavailable."""
+async def _run_with_retries(call: Call, *arguments: bytes) -> Any:
+    """Run a command like ``run``. Repeat it if a node is unavailable, and the command has done nothing."""
     for pause_s in _PAUSES_S:
         try:
-            return await _run_for_elements(call, *arguments)
+            return await run(call, *arguments)
         except CommandError as failure:
-            if not str(failure).startswith(Unavailable.code):
+            if not str(failure).startswith(Unavailable.code) or UNKNOWN in str(failure):
                 raise
         await asyncio.sleep(pause_s)
-    return await _run_for_elements(call, *arguments)
+    return await run(call, *arguments)
+
+
+async def _put_back(call: Call, words: list[bytes]) -> bool:
+    """Write the elements of a client that has gone; False if that is refused. Raises if it is unknown."""
+    # The client may have gone because its user has lost the right to write.
+    session = Session.of_node(call.session.bucket, 3, call.session.quorums)
+    session.from_node = False
+    (reply,) = await call.server.executor.execute(session, [words], is_part=True)
+    if isinstance(reply, Failure) and UNKNOWN not in reply.value:
+        return False
+    raise_if_error(reply)
+    return True
 
 
 # Pops that do not wait.
@@ -174,29 +185,23 @@ async def _pop_list(
     shape: Callable[[Sequence[bytes]], Reply],
 ) -> Reply:
     """The key and the elements of the first list that has any."""
-    # A loan may hand an element out twice, which an exact bucket must not do.
-    lends = timeout_s is not None and call.pipeline.may_wait and not call.replication.is_linearizable
+    waits = timeout_s is not None and call.pipeline.may_wait
+    # An exact bucket waits for its next owner by itself.
+    step = partial(_run_with_retries if waits and not call.replication.is_linearizable else run, call)
 
     async def attempt(key: bytes) -> list[bytes]:
-        if lends:
-            return await _run_with_retries(call, b"SADIK.LEND", key, end, b"%d" % count)
-        return await _run_for_elements(call, end[:1] + b"POP", key, b"%d" % count)
+        return await step(end[:1] + b"POP", key, b"%d" % count) or []
 
-    found = await _first_with_elements(call, keys, typed.LIST, timeout_s, attempt)
-    if found is None:
-        return NO_ARRAY
-    key, parts = found
-    if not lends:
-        return [key, shape(parts)]
-    reply: Reply = [key, shape(parts[1::2])]
-    if call.pipeline.send is not None:
-        await call.pipeline.send(encode(reply, call.session.protocol))
-        reply = NOTHING
-    if not call.session.is_lost:
-        # The client has its reply. If the elements stay, they are handed out again when the loan ends.
-        with suppress(CommandError):
-            await _run_with_retries(call, b"SADIK.TAKE", key, *parts[::2])
-    return reply
+    async def pop_any(keys: list[bytes]) -> tuple[bytes, list[bytes]] | None:
+        found = await step(b"LMPOP", b"%d" % len(keys), *keys, end, b"COUNT", b"%d" % count)
+        return (found[0], found[1]) if found else None
+
+    async def put_back(key: bytes, values: Sequence[bytes]) -> bool:
+        return await _put_back(call, [end[:1] + b"PUSH", key, *reversed(values)])
+
+    pops = Pops(pop_any, partial(step, b"LLEN"), put_back)
+    found = await _first_with_elements(call, keys, typed.LIST, timeout_s, attempt, pops)
+    return NO_ARRAY if found is None else [found[0], shape(found[1])]
 
 
 async def pop_one(call: Call, *, end: bytes) -> Reply:
@@ -235,7 +240,16 @@ async def _pop_sorted(
     async def attempt(key: bytes) -> list[tuple[bytes, float]]:
         return [(name, score) for name, score in await run(call, b"ZPOP" + end, key, b"%d" % count)]
 
-    return await _first_with_elements(call, keys, typed.SORTED, timeout_s, attempt)
+    async def pop_any(keys: list[bytes]) -> tuple[bytes, list[tuple[bytes, float]]] | None:
+        found = await run(call, b"ZMPOP", b"%d" % len(keys), *keys, end, b"COUNT", b"%d" % count)
+        return (found[0], [(name, score) for name, score in found[1]]) if found else None
+
+    async def put_back(key: bytes, members: Sequence[tuple[bytes, float]]) -> bool:
+        pairs = [word for name, score in members for word in (repr(score).encode(), name)]
+        return await _put_back(call, [b"ZADD", key, b"NX", *pairs])
+
+    pops = Pops(pop_any, partial(run, call, b"ZCARD"), put_back)
+    return await _first_with_elements(call, keys, typed.SORTED, timeout_s, attempt, pops)
 
 
 async def pop_member(call: Call, *, end: bytes) -> Reply:

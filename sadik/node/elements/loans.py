@@ -1,7 +1,7 @@
-"""Loans: popped list elements on their way to a client. They are hidden until their removal.
+"""Loans: the guards of watched keys (``commands/watching.py``), and list elements that SADIK.LEND hides.
 
-A loan is kept in the memory of the list's coordinator only. If it ends, or the coordinator dies, the next pop
-gets the element. The guard of a watched key is kept like a loan (``commands/watching.py``).
+Only nodes of earlier versions send that command, for their blocking pops. A loan is kept in the memory of the
+key's coordinator only. If it ends, or the coordinator dies, the next pop gets the element.
 """
 
 from __future__ import annotations

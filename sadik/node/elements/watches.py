@@ -2,12 +2,13 @@
 
 A node that waits sends one WATCH to the key's coordinator. The coordinator answers with one WAKE when the
 collection has an element, and at once if it has one already. So no element is missed between a pop that has
-found nothing and the WATCH. The node whose client has waited longest is told first.
+found nothing and the WATCH.
 
 A WAKE promises nothing. A node also wakes itself if the coordinator is lost, or the key gets another one.
 
-A node that was woken sends another WATCH once its clients have tried their pops. Until then the coordinator
-lets other pops of the key wait, because the waiting clients came first.
+The coordinator wakes one node at a time, and begins with the one whose client has waited longest. That node
+sends another WATCH once its clients have tried their pops. Until then the next node waits, and so do other
+pops of the key. Otherwise the nearest client would get the first element, and not the oldest one.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ log = logging.getLogger("sadik.coordinator")
 _ALL_READERS: Final = 1 << 30
 """An entry of a stream counts as this many elements, because all readers get the entry."""
 _HEAD_START_S: Final = 0.25
-"""The longest time for which a pop lets waiting clients go first."""
+"""The longest time for which a pop or a waiting node lets older clients go first."""
 _POLL_NS: Final = 500_000_000
 """The time between two tries of a client if no coordinator can tell it of elements."""
 
@@ -82,8 +83,8 @@ class Watches:
         self._routed_by: tuple[object, object] = None, None
         # As a coordinator, by the token of the key: the nodes that wait, each with its oldest arrival.
         self._watchers: dict[int, dict[Watched, dict[NodeId, int]]] = {}
-        # By token, the nodes that were woken and have not reported since, each with the time of its WAKE.
-        self._woken: dict[int, dict[NodeId, int]] = {}
+        # By token, the nodes that were woken and have not reported since, with the time of each WAKE.
+        self._woken: dict[int, dict[tuple[Watched, NodeId], int]] = {}
         self._deferred_pops: dict[int, asyncio.Future[None]] = {}
         self._changed: dict[int, None] = {}
         self._unsettled: dict[int, None] = {}
@@ -153,6 +154,7 @@ class Watches:
         for token, places in list(self._watchers.items()):
             for place in list(places):
                 self._drop(token, place, node)
+        self._end_turns(lambda woken, at_ns: woken == node)
 
     def on_bucket(self, name: bytes) -> None:
         """Begin the watches of a bucket anew, because its keys may have other digests or coordinators."""
@@ -166,7 +168,7 @@ class Watches:
             self._polled[self._batches.node, place] = None
 
     def on_tick(self, now_ns: int) -> None:
-        """Wake the clients that no write wakes, and look again at elements that nobody has taken."""
+        """Wake the clients that no write wakes, and end the turns of nodes that do not report."""
         view, degraded = self._batches.view, self._batches.health.degraded
         if view is not self._routed_by[0] or degraded is not self._routed_by[1]:
             self._routed_by = view, degraded
@@ -179,9 +181,7 @@ class Watches:
                 self._send(node, Kind.WAKE, place, 1)
         self._changed |= self._unsettled | dict.fromkeys(self._loans.end_overdue(now_ns))
         self._unsettled.clear()
-        for token, nodes in list(self._woken.items()):
-            for node in [node for node, at_ns in nodes.items() if now_ns - at_ns > _HEAD_START_S * 1e9]:
-                self._note_served(token, node)
+        self._end_turns(lambda node, at_ns: node in degraded or now_ns - at_ns > _HEAD_START_S * 1e9)
         self._wake_watchers()
 
     # The coordinator.
@@ -200,18 +200,25 @@ class Watches:
         self._check_soon([token])
         await asyncio.wait([self._deferred_pops[token]], timeout=_HEAD_START_S)
 
-    def _note_served(self, token: int, node: NodeId) -> None:
+    def _note_served(self, token: int, place: Watched, node: NodeId) -> None:
         """Note that the clients of a woken node have tried their pops."""
-        nodes = self._woken.get(token, {})
-        if nodes.pop(node, None) is not None and not nodes:
-            del self._woken[token]
+        turns = self._woken.get(token, {})
+        if turns.pop((place, node), None) is not None:
+            if not turns:
+                del self._woken[token]
             self._check_soon([token])
+
+    def _end_turns(self, is_over: Callable[[NodeId, int], bool]) -> None:
+        """Stop waiting for some woken nodes. ``is_over`` takes a node, and the time of its WAKE."""
+        for token, turns in list(self._woken.items()):
+            for place, node in [turn for turn, at_ns in turns.items() if is_over(turn[1], at_ns)]:
+                self._note_served(token, place, node)
 
     def _register(self, node: NodeId, place: Watched, since_ms: int) -> None:
         named = HashedKey.of(self._vnodes.buckets.get(place.bucket), place.key)
         token, view = token_of(named.digest), self._batches.view
         targets = view.targets(named.bucket.properties.n, place.bucket)
-        self._note_served(token, node)
+        self._note_served(token, place, node)
         if not since_ms:
             self._drop(token, place, node)
         elif view.me not in targets.primaries[view.partition_of(named.digest)]:
@@ -247,17 +254,25 @@ class Watches:
             for place, nodes in list(self._watchers.get(token, {}).items()):
                 if (elements := self._count(place)) is None:
                     self._polled |= {(node, place): None for node in nodes}
-                if elements is None or elements <= 0:
-                    continue
-                # A node that is told may have no client any more, so the others are told a tick later.
-                self._unsettled[token] = None
-                first = sorted(nodes, key=nodes.__getitem__)[:elements]
-                for node in first:
-                    if self._send(node, Kind.WAKE, place, elements - len(first) + 1):
-                        self._drop(token, place, node)
-                        self._woken.setdefault(token, {})[node] = self._batches.now_ns()
+                elif elements > 0:
+                    self._wake_next(token, place, nodes, elements)
             if token in self._deferred_pops and token not in self._woken:
                 self._deferred_pops.pop(token).set_result(None)
+
+    def _wake_next(self, token: int, place: Watched, nodes: dict[NodeId, int], elements: int) -> None:
+        """Wake the node with the oldest client for its share of the elements, or all readers of a stream."""
+        is_for_all = elements >= _ALL_READERS
+        if not is_for_all and any(woken == place for woken, _ in self._woken.get(token, ())):
+            return
+        share = max(elements // len(nodes), 1)
+        for node in sorted(nodes, key=nodes.__getitem__):
+            if not self._send(node, Kind.WAKE, place, share):
+                self._unsettled[token] = None
+                continue
+            self._drop(token, place, node)
+            self._woken.setdefault(token, {})[place, node] = self._batches.now_ns()
+            if not is_for_all:
+                return
 
     def _count(self, place: Watched) -> int | None:
         """The elements that pops can take; one at least if the number is unknown. None asks for polls."""

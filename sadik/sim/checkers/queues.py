@@ -61,8 +61,7 @@ def no_job_comes_twice(oracle: Oracle) -> list[Violation]:
             if one.jobs == other.jobs and oracle.all_connected(one.start_ms, max(one.end_ms, other.end_ms)):
                 text = f"clients {one.client} and {other.client} both got {one.jobs[0].decode()}"
                 found.append(Violation("E7", text, (), queue.key))
-        # A waiting client gets its job before the job is removed, so a fault may leave that job in the queue.
-        popped = {one.jobs[0] for one in queue.takes if one.verb == "pop" and oracle.must_survive(one)}
+        popped = {one.jobs[0] for one in queue.takes if oracle.must_survive(one)}
         for look in queue.finals:
             if back := sorted(popped.intersection(look.jobs)):
                 found.append(Violation("E7", f"{look.node} shows {back[0].decode()} again", (), queue.key))

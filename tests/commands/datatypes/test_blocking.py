@@ -1,12 +1,13 @@
-"""Pops that wait: replies as Redis gives them, and no element is lost with a node."""
+"""Pops that wait: replies as Redis gives them, and no element comes twice."""
 
 from __future__ import annotations
 
 import pytest
 
 from tests.api.resp_harness import decode
-from tests.api.typed_replies import compare, lines_of, needs_redis, replies, words
-from tests.commands.messages import ready
+from tests.api.resp_node import command
+from tests.api.typed_replies import blocked_client, compare, lines_of, needs_redis, replies, words
+from tests.commands.messages import ready, served
 from tests.node.cluster import cluster, run
 
 LINES = """
@@ -35,7 +36,7 @@ def test_a_script_never_waits():
 
 @pytest.mark.parametrize("victim", ["n1", "n2"])
 @pytest.mark.parametrize("after_ms", range(0, 100, 10))
-def test_an_element_reaches_a_client_whenever_a_node_dies(victim, after_ms):
+def test_an_element_comes_once_whenever_a_node_dies(victim, after_ms):
     """The client waits at n1, and n2 coordinates the list. A message takes 10 ms."""
 
     async def story():
@@ -49,8 +50,62 @@ def test_an_element_reaches_a_client_whenever_a_node_dies(victim, after_ms):
             await one.pass_s(after_ms / 1000 + 0.001)
             one.crash(victim)
             got = clients["n1"].replies() if victim == "n1" else await clients["n1"].wait(1)
-            got = got or [await clients["n3"].call(b"BLPOP", key, b"20")]
-            assert decode(got[0]) == [key, b"job"]
+            is_unknown = not got or b"may have been applied" in got[0]
+            await one.pass_s(0.1)
+            again = decode(await clients["n3"].call(b"BLPOP", key, b"3"))
+            if is_unknown:
+                assert again in (None, [key, b"job"])
+            else:
+                assert (decode(got[0]), again) == ([key, b"job"], None)
+
+    run(story())
+
+
+@pytest.mark.parametrize("victim", ["n1", "n2"])
+def test_an_element_that_a_client_has_got_is_removed(victim):
+    """Only the first message of the client's node n1 reaches the coordinator n2. Then one of them dies."""
+
+    async def story():
+        async with cluster(3) as one:
+            clients, (key,) = await served(one), one.keys_of(["n2"])
+            await clients["n3"].call(b"RPUSH", key, b"job", b"next")
+            one.delay = lambda: 0.01
+            clients["n1"].send(command(b"BLPOP", key, b"0"))
+            await one.pass_s(0.015)
+            one.network.cut_one_way("n1", "n2")
+            assert decode((await clients["n1"].wait(1))[0]) == [key, b"job"]
+            one.cut("n1", "n3")
+            one.crash(victim)
+            await one.pass_s(3)
+            if victim == "n2":
+                await one.heal()
+            assert decode(await clients["n3"].call(b"LRANGE", key, b"0", b"-1")) == [b"next"]
+
+    run(story())
+
+
+@pytest.mark.parametrize(
+    ("line", "write", "read", "left"),
+    [
+        ("blpop q 0", "rpush q a b", "lrange q 0 -1", [b"a", b"b"]),
+        ("blmpop 0 2 p q right count 2", "rpush q a b c", "lrange q 0 -1", [b"a", b"b", b"c"]),
+        ("bzpopmin q 0", "zadd q -inf a 2 b", "zrange q 0 -1 withscores", [b"a", b"-inf", b"b", b"2"]),
+    ],
+)
+def test_a_client_that_goes_during_its_pop_costs_no_element(line, write, read, left):
+    async def story():
+        async with cluster(3) as one:
+            clients, (coordinator, near, _) = await served(one), one.preference(b"q")
+            client = await blocked_client(one, near, line)
+            one.delay = lambda: 0.01
+            clients[coordinator].send(command(*words(write)))
+            watches = one.node(coordinator).coordinator.watches
+            await one.wait_until(lambda: not len(watches), "the client is woken")
+            await one.pass_s(0.015)
+            client.shut_writing()
+            await one.pass_s(0.5)
+            assert not any(b"q" in reply for reply in client.replies())
+            assert decode(await one.connect(near).call(*words(read))) == left
 
     run(story())
 
