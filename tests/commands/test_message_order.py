@@ -14,6 +14,8 @@ from sadik.node.quorums.options import DEFAULT
 from tests.commands.nodes import BUCKETS, OK, Caller, Error, Nodes, serving
 from tests.node.cluster import run
 
+pytestmark = pytest.mark.deep
+
 COUNT_UP = "local n = redis.call('INCR', KEYS[1]) redis.call('PUBLISH', 'c', n) return n"
 SAY = "redis.call('INCR', KEYS[1]) return redis.call('PUBLISH', 'c', ARGV[1])"
 
