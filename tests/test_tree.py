@@ -72,6 +72,7 @@ EVENT_LOOP_FILES = (
     "node/backups/restoring.py",
     "node/caches/evictor.py",
     "node/caches/replicas.py",
+    "node/changes/endings.py",
     "node/changes/expiry_checks.py",
     "node/whole_buckets/changes.py",
     "node/whole_buckets/conversions.py",

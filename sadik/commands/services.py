@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Protocol
+from collections.abc import Callable, Collection, Sequence
+from typing import TYPE_CHECKING, Any, Protocol
 
 if TYPE_CHECKING:
     from sadik.commands.command import Command
     from sadik.commands.instruments import RespInstruments
     from sadik.commands.job import Job
     from sadik.commands.lua.script_store import ScriptStore
-    from sadik.commands.publishing import CommitOrder
     from sadik.commands.session import Session
     from sadik.commands.values import Reply
     from sadik.commands.waiting import BlockedClients
@@ -35,10 +34,17 @@ class ForwardingInterface(Protocol):
     async def ask(self, node: NodeId, words: list[bytes], timeout_ms: int, bucket: bytes = b"0") -> Reply: ...
 
 
+class CommitOrderInterface(Protocol):
+    """The method of ``CommitOrder``, which gives an ``OrderedCommit``."""
+
+    def add(self, keys: Collection[bytes], done: Callable[[Any], None]) -> Any: ...
+
+
 class ExecutorInterface(Protocol):
     """The methods of ``Executor`` for commands that consist of other commands."""
 
-    commit_order: CommitOrder
+    @property
+    def commit_order(self) -> CommitOrderInterface: ...
 
     @property
     def admission(self) -> AdmissionInterface: ...

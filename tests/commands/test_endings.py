@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 from tests.commands.nodes import OK, Nodes, serving
-from tests.commands.test_events import heard, subscriber
+from tests.commands.subscribers import heard, subscriber
 from tests.node.cluster import run
 
 Fault = Callable[[Nodes], Awaitable[None]]

@@ -16,12 +16,12 @@ from sadik.node.access.users import Account
 from sadik.node.quorums.options import DEFAULT
 from tests.api.cluster_port import keys_at, slot_cluster
 from tests.api.resp_harness import SERVERS, Redis, decode, encode_words, running_redis
-from tests.commands.nodes import BUCKETS, OK, WAYS, Caller, Error, Nodes, parse, serving
+from tests.commands.nodes import BUCKETS, OK, WAYS, Error, parse, serving
+from tests.commands.subscribers import SETTING, heard, subscriber
 from tests.commands.walk import FORMS, Command, Walk, forms_in
 from tests.node.cluster import run
 from tests.node.processes.stories import arrange
 
-SETTING = "notify-keyspace-events"
 EDGES = """
     SET @s 1 | SET @s 1 | GETEX @s PERSIST | GETEX @s EX 9000 | GETEX @s PERSIST | GETEX @s PXAT 1
     SETBIT @s 1 0 | SETBIT @s 1 0 | SETBIT @s 1 1 | MSET @s 1 @s 2 | INCRBY @s 0 | DEL @s @s | RENAME @s @t
@@ -60,20 +60,6 @@ def port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
         pytest.skip("Redis 8 is not installed")
     with running_redis(str(tmp_path_factory.mktemp("redis")), SERVERS["redis-8"]) as found:
         yield found
-
-
-async def subscriber(nodes: Nodes, letters: str) -> Caller:
-    """Switch events on through the first node, and listen at the last one."""
-    await nodes.pass_messages()
-    assert await nodes.caller("n1")("CONFIG", "SET", SETTING, letters) == OK
-    listener = nodes.caller(nodes.names[-1])
-    await listener("PSUBSCRIBE", "__key*")
-    return listener
-
-
-async def heard(listener: Caller, after_s: float = 0.005) -> list[str]:
-    messages = await listener.drain(after_s)
-    return [f"{channel} {text}".removeprefix("__keyevent@0__:") for _, _, channel, text in messages]
 
 
 def compare(port: int, letters: str, blocks: list[list[Command]], count: int, bucket: str, tag: str) -> None:

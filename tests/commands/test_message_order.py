@@ -195,13 +195,13 @@ def test_the_events_of_concurrent_writes_fit_the_key(seed: int) -> None:
         for key in range(40):
             await callers[0]("SET", key, 0)
             setter, remover = callers[key % 3], callers[(key + 1 + key // 20) % 3]
-            await asyncio.gather(remover("DEL", key), _after(key % 8 / 4000, setter, "SET", key, 1))
+            await asyncio.gather(remover("DEL", key), _after(nodes, key % 8 / 4000, setter, "SET", key, 1))
             last = (await heard(listener, 0.005))[-1]
             assert last == ("set" if await setter("EXISTS", key) else "del"), key
 
     play(story)
 
 
-async def _after(wait_s: float, caller: Caller, *words: Any) -> Any:
-    await asyncio.sleep(wait_s)
+async def _after(nodes: Nodes, wait_s: float, caller: Caller, *words: Any) -> Any:
+    await nodes.pass_s(wait_s)
     return await caller(*words)
