@@ -60,6 +60,9 @@ class Peers:
         self.sent: list[tuple[NodeId, int]] = []
         self._writers = {node: frames.Writer(ROOM) for node in nodes}
 
+    def is_silent(self, node: NodeId) -> bool:
+        return False
+
     def hold(self) -> None: ...
 
     def flush(self) -> None:

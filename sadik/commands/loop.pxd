@@ -21,6 +21,7 @@ cdef int _COORDINATOR
 cdef class TransactionLoop:
     cdef public list runs
     cdef object _server, _coordinator, _now_ns, _bucket, _options, _resume, _replication, _state, _sent
+    cdef object _ordered
     cdef Batches _batches
     cdef Store _store
     cdef int64_t _deadline_ns
@@ -31,7 +32,7 @@ cdef class TransactionLoop:
     cdef list _waiting_loops
     cdef TransactionLoop _next
     cdef Py_ssize_t _ran_max
-    cdef bint _is_renewed, _is_ended, _has_authors, _has_events, _is_update, _has_polled
+    cdef bint _is_renewed, _is_ended, _has_authors, _has_events, _has_messages, _is_update, _has_polled
 
     @cython.locals(pipeline=Pipeline, job=Job, jobs=list, deadline_ns=int64_t)
     cpdef start(self)
@@ -60,4 +61,5 @@ cdef class TransactionLoop:
     cdef _answer(self, Pipeline pipeline, Job job, result)
     @cython.locals(other=TransactionLoop)
     cdef _release(self)
+    cdef _leave_order(self)
     cdef _end(self)

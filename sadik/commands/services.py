@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import TYPE_CHECKING, Protocol
+from collections.abc import Callable, Collection, Sequence
+from typing import TYPE_CHECKING, Any, Protocol
 
 if TYPE_CHECKING:
     from sadik.commands.command import Command
@@ -34,8 +34,17 @@ class ForwardingInterface(Protocol):
     async def ask(self, node: NodeId, words: list[bytes], timeout_ms: int, bucket: bytes = b"0") -> Reply: ...
 
 
+class CommitOrderInterface(Protocol):
+    """The method of ``CommitOrder``, which gives an ``OrderedCommit``."""
+
+    def add(self, keys: Collection[bytes], done: Callable[[Any], None]) -> Any: ...
+
+
 class ExecutorInterface(Protocol):
     """The methods of ``Executor`` for commands that consist of other commands."""
+
+    @property
+    def commit_order(self) -> CommitOrderInterface: ...
 
     @property
     def admission(self) -> AdmissionInterface: ...
@@ -59,7 +68,13 @@ class ExecutorInterface(Protocol):
 
 
 class PubSubInterface(Protocol):
-    """Counts the subscribers for PUBLISH in a script. The message itself waits for the commit."""
+    """The part of ``PubSub`` for scripts and transactions, whose messages wait for the commit."""
+
+    @property
+    def has_listeners(self) -> bool: ...
+
+    @property
+    def before_forward(self) -> Callable[[NodeId], None]: ...
 
     def count_receivers(self, channel: bytes, bucket: bytes, *, is_sharded: bool) -> int: ...
 

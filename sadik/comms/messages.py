@@ -40,7 +40,7 @@ level (``Membership.check_level``).
     6   other placements than balanced; the property resolver; addresses with the scheme of a transport
     7   proofs that deletes may be forgotten; the property evict
     8   consumer groups; fields that expire; notices of changed keys; sharded channels; monitors
-    9   views in heartbeats
+    9   views in heartbeats; numbers of published messages; reports of announced expiries
 """
 
 DATA: Final = 0
@@ -174,6 +174,10 @@ class Kind(IntEnum):
     """Invalidated keys for a client of the receiver; a reply says that the client is gone."""
     SETTINGS = 88
     """The settings of the cluster after a change (``node/cluster_settings.py``)."""
+    NUMBERS = 89
+    """The latest published messages that the sender knows of (``api/resp/pubsub_order.py``)."""
+    ANNOUNCED = 90
+    """Expired and evicted keys whose events the sender has published (``node/changes/endings.py``)."""
 
     CLUSTER_PORT = 96
     """Asks for a node's cluster port, or withdraws the sender's (``api/resp/cluster_port.py``)."""

@@ -24,6 +24,7 @@ from sadik.kernels import versions
 from sadik.members.membership import Membership
 from sadik.members.view import NOBODY, View
 from sadik.node.buckets.registry import BucketProperties
+from sadik.node.changes.endings import Endings
 from sadik.node.changes.events import KeyEvents
 from sadik.node.changes.expiry_checks import ExpiryChecks
 from sadik.node.changes.notices import ChangeNotices
@@ -58,6 +59,7 @@ from sadik.node.whole_buckets.requests import BucketRequests
 from sadik.storage.service import SyncService
 
 TRANSACTIONS_LEVEL: Final = 4
+_ORDER_LEVEL: Final = 9
 NOTICES_LEVEL: Final = 8
 _SETTINGS_MS: Final = 1000
 
@@ -189,7 +191,8 @@ class Coordinator(CommandForwarder):
             config.limits,
         )
         self._expiry_checks = ExpiryChecks(self._quorum_replication, batches.deadline_ns)
-        self.events = KeyEvents(settings, vnodes, routing, lambda: batches.view, self._expiry_checks)
+        endings = Endings(batches, routing, peers, vnodes.clock, self._expiry_checks)
+        self.events = KeyEvents(settings, vnodes, lambda: batches.view, endings)
         self._exact_replication = ExactReplication(
             self.exact, self.exact_records, vnodes, self.loans, config.limits, instruments
         )
@@ -214,7 +217,7 @@ class Coordinator(CommandForwarder):
         )
         self.flush, self.set_properties = self._changes.flush, self._changes.set_properties
         self.remove_bucket = self._changes.remove
-        self.takes_calls = self.takes_transactions = False
+        self.takes_calls = self.takes_transactions = self.keeps_message_order = False
 
     @property
     def view(self) -> View:
@@ -320,6 +323,7 @@ class Coordinator(CommandForwarder):
         self.takes_transactions = self._have_all_level(TRANSACTIONS_LEVEL)
         self.takes_calls = self.takes_transactions or self._have_all_level(LEVEL)
         self._takes_field_expiries = self._have_all_level(FIELDS_LEVEL)
+        self.keeps_message_order = self._have_all_level(_ORDER_LEVEL, told_only=True)
         self.batches.on_level(self.takes_calls)
         self.takeover.on_tick(self.batches.now_ns())
         self.exact.on_tick(self.batches.now_ns())
@@ -328,6 +332,7 @@ class Coordinator(CommandForwarder):
         self._collections.on_tick(self.batches.now_ns())
         self.watches.on_tick(self.batches.now_ns())
         self.notices.on_tick(self.batches.now_ns())
+        self.events.endings.on_tick(self.batches.now_ns(), self.keeps_message_order)
         self.conversions.on_tick(self.batches.now_ns())
         self.settings.suspend(not self._have_all_level(NOTICES_LEVEL, told_only=True))
 
