@@ -60,6 +60,11 @@ class PeerConnection(asyncio.BaseProtocol):
             # uvloop looks the method up here, and never again.
             self._transport.set_protocol(self)
 
+    def on_secured(self) -> None:
+        """The TLS handshake is done, and that of the link begins."""
+        if self._link is not None:
+            self._link.on_step()
+
     def eof_received(self) -> bool:
         return False
 

@@ -89,7 +89,8 @@ class Link:
         up: The handshake is done, and the link is not broken.
         ended: The link is closed, and delivers no more messages.
         resting: The link is an idle bulk link, which neither sends nor expects heartbeats.
-        opened_ns, up_ns: When the connection and the link came up.
+        opened_ns: When the connection came up, or the last step of its handshake was done.
+        up_ns: When the link came up.
     """
 
     __slots__ = (
@@ -106,6 +107,7 @@ class Link:
         "_sent_ns",
         "_taken_bytes",
         "_taken_ns",
+        "_timed_ping",
         "_used",
         "_used_ns",
         "compression",
@@ -156,7 +158,7 @@ class Link:
         self.resting = False
         self.opened_ns = now_ns
         self.up_ns = 0
-        self._pings = 0
+        self._pings = self._timed_ping = 0
         # When the frame was sent whose answer measures the round trip; 0 if no answer is awaited.
         self._asked_ns = 0
         self._pinged_ns = now_ns
@@ -183,6 +185,10 @@ class Link:
         assert isinstance(self._greeting, InboundHandshake), "the dialled side speaks first"
         self._asked_ns = self.opened_ns
         self.wire.write(self._greeting.challenge())
+
+    def on_step(self) -> None:
+        """Restart the handshake's time limit, so that the limit holds for one round trip."""
+        self.opened_ns = self._clock.monotonic_ns()
 
     def set_congested(self, congested: bool) -> None:
         """Note that the wire's queue has risen above its high-water mark, or has drained."""
@@ -316,7 +322,8 @@ class Link:
     def _answer_dialled(self, greeting: OutboundHandshake, message: Frame) -> bool:
         """Answer the side that was dialled; returns True if the link is up."""
         if not greeting.has_greeted and message.kind != Kind.REFUSE:
-            self._asked_ns = self._clock.monotonic_ns()
+            self.on_step()
+            self._asked_ns = self.opened_ns
             self.wire.write(greeting.on_challenge(message))
             return False
         answer = greeting.on_answer(message)
@@ -339,7 +346,7 @@ class Link:
             if message.kind == Kind.PING:
                 pongs.append(frames.encode(Kind.PONG, message.request, ()))
             elif message.kind == Kind.PONG:
-                if message.request == self._pings and self._asked_ns:
+                if self._timed_ping <= message.request <= self._pings and self._asked_ns:
                     self._measure_round_trip(self._clock.monotonic_ns())
             elif message.kind <= frames.CONTROL_KINDS_MAX:
                 raise ProtocolError(f"a message of kind {message.kind} on a link that is up")
@@ -360,7 +367,10 @@ class Link:
 
     def _ping(self, now_ns: int) -> None:
         self._pings += 1
-        self._asked_ns = self._pinged_ns = now_ns
+        self._pinged_ns = now_ns
+        if not self._asked_ns:
+            # On a slow link further heartbeats leave before the answer comes.
+            self._asked_ns, self._timed_ping = now_ns, self._pings
         self._send_heartbeats([frames.encode(Kind.PING, self._pings, ())])
         self._frames_out = self.counters.frames_out
         self._sent_ns = now_ns

@@ -154,8 +154,10 @@ class StreamLinks(Links):
             contexts.nodes if host is None else contexts.dialling,
             host=host,
             notice=_PLAIN_REFUSED,
+            handshake_s=self._timeout_ms / 1000,
             # A peer without TLS waits for a CHALLENGE. It must get the notice before its own time-out.
-            handshake_s=self._timeout_ms / 2000,
+            silence_s=self._timeout_ms / 2000,
+            on_secured=connection.on_secured,
         )
 
     async def _dial(self, dial: Dial, attempt: int) -> None:

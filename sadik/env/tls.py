@@ -10,6 +10,7 @@ connections and on their time also hold during the handshake.
 from __future__ import annotations
 
 import asyncio
+import math
 import ssl
 from collections.abc import Callable
 from contextlib import suppress
@@ -57,6 +58,8 @@ class TlsStream(asyncio.Transport, asyncio.Protocol):
         host: The dialled host, which the other side's certificate has to name; None if this side was dialled.
         notice: An error message in the upper protocol, for clients that speak no TLS. A silent client gets
             it, too, because it may be waiting for a greeting.
+        silence_s: The time after which a silent client gets the notice, if that is before ``handshake_s``.
+        on_secured: Called when the handshake is done.
 
     Attributes:
         socket: The transport below, which carries the encrypted bytes.
@@ -70,6 +73,8 @@ class TlsStream(asyncio.Transport, asyncio.Protocol):
         host: str | None = None,
         notice: bytes = b"",
         handshake_s: float = HANDSHAKE_S,
+        silence_s: float = math.inf,
+        on_secured: Callable[[], None] = lambda: None,
     ) -> None:
         super().__init__()
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
@@ -78,6 +83,8 @@ class TlsStream(asyncio.Transport, asyncio.Protocol):
         )
         self._notice = notice
         self._handshake_s = handshake_s
+        self._silence_s = min(silence_s, handshake_s) if host is None else handshake_s
+        self._on_secured = on_secured
         self._timer: asyncio.TimerHandle | None = None
         self._is_silent = True
         # The writes that wait for the handshake (None once it is over), and the close that follows them.
@@ -95,7 +102,7 @@ class TlsStream(asyncio.Transport, asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.socket = cast("asyncio.Transport", transport)
-        self._timer = asyncio.get_running_loop().call_later(self._handshake_s, self._on_handshake_timeout)
+        self._timer = asyncio.get_running_loop().call_later(self._silence_s, self._on_handshake_timeout)
         if not self._tls.server_side:
             self._shake_hands()
         self._above.connection_made(self)
@@ -143,6 +150,7 @@ class TlsStream(asyncio.Transport, asyncio.Protocol):
             self._give_up(reason_of(error), self._outgoing.read())
             return False
         self._cancel_timer()
+        self._on_secured()
         early, self._early_writes = self._early_writes or [], None
         self._flush()
         self.write(b"".join(early))
@@ -153,6 +161,9 @@ class TlsStream(asyncio.Transport, asyncio.Protocol):
     def _on_handshake_timeout(self) -> None:
         if self._is_silent and self._tls.server_side:
             self._give_up(_NO_TLS, self._notice)
+        elif (left_s := self._handshake_s - self._silence_s) > 0:
+            self._silence_s = self._handshake_s
+            self._timer = asyncio.get_running_loop().call_later(left_s, self._on_handshake_timeout)
         else:
             self._give_up("the TLS handshake took too long")
 
