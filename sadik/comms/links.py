@@ -34,6 +34,7 @@ from sadik.comms.handshake import GreetedPeer, InboundHandshake, OutboundHandsha
 from sadik.comms.link import SILENT, LaneCounters, Link, Wire
 from sadik.comms.mailbox import Outbox
 from sadik.comms.messages import BULK, DATA, LANES, LINKED, MYSELF, NOT_ADMITTED, Refuse
+from sadik.comms.time_limits import TimeLimits
 from sadik.comms.transport import Identity, LinkStatistics, PortStatistics
 from sadik.config import ClusterConfig
 from sadik.env.backoff import Backoff, jittered_ns
@@ -88,6 +89,7 @@ class Links(ABC):
     Attributes:
         identity: This node in handshakes.
         outbox: Sends messages on the links that are up.
+        limits: Gives the time that slow links add to waits.
         tick_ns: Time between two calls of ``tick``.
     """
 
@@ -105,6 +107,7 @@ class Links(ABC):
         self.identity = identity
         self._up: tuple[dict[NodeId, Link], ...] = tuple({} for _ in LANES)
         self.outbox = Outbox(self._up, payload_bytes_max, config.peer_queue_bytes_max)
+        self.limits = TimeLimits(self._up[DATA])
         self.payload_bytes_max = payload_bytes_max
         self._keys = keys_of(secret, old_secret)
         self._clock = clock

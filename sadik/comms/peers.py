@@ -2,7 +2,8 @@
 
 On the data path one call of a handler gets all messages of one kind that a turn of the event loop has brought
 (``on_batch``). Any other request is a *call*, which has a time limit and a reply of its own. A call and its
-answer end by callbacks (``ask``, ``serve_later``), or as coroutines (``call``, ``serve``).
+answer end by callbacks (``ask``, ``serve_later``), or as coroutines (``call``, ``serve``). A slow link adds
+its round trips to the limit (``time_limits.py``).
 
 Nothing is retried. A call ends with the peer's reply, with the peer's error, or with ``Unavailable``, which
 says whether the request may have been carried out.
@@ -86,6 +87,7 @@ class Peers:
         admission: Gives the reason why a node that shakes hands is not let in, or ``""``.
         is_checked: Tells whether records may be copied to or from a linked node. Only gossip shows that
             neither of the two runs on an old copy of its disk.
+        limits: Gives the time that slow links add to waits.
         inbox: Messages that links have brought since the last turn.
         next_request: Gives an id that no other request of this run has: a positive uint64.
         send, hold, flush, postpone: Methods of ``Outbox``. They queue messages, and let them leave together.
@@ -104,6 +106,7 @@ class Peers:
         self.hold = links.outbox.hold
         self.flush = links.outbox.flush
         self.postpone = partial(links.outbox.postpone, self._loop.call_soon)
+        self.limits = links.limits
         self._links = links
         self._calls_max = calls_max
         # Replies to an earlier run of this node must not pass for replies to this one.
@@ -174,24 +177,42 @@ class Peers:
             raise ValueError(f"kind {kind} has a handler already")
 
     async def call(
-        self, node: NodeId, kind: int, payload: bytes, *, timeout_ms: int, lane: int = DATA
+        self,
+        node: NodeId,
+        kind: int,
+        payload: bytes,
+        *,
+        timeout_ms: int,
+        lane: int = DATA,
+        round_trips: int = 1,
     ) -> bytes:
         """Ask a node; returns the payload of its reply.
 
+        Args:
+            timeout_ms: The limit on fast links.
+            round_trips: Those that the answer needs, with any that the node makes for it. With 0 the limit
+                stays as given, as the rest of a deadline must.
         Raises:
             Overloaded, Unavailable: Nothing was sent (``maybe_applied`` False), or the link was lost or the
                 time was up after sending (True).
             SadikError: The node's answer instead of a reply, as the class it had there.
         """
         ended: asyncio.Future[bytes] = self._loop.create_future()
-        request = self.ask(node, kind, payload, timeout_ms, partial(settle, ended), lane)
+        request = self.ask(node, kind, payload, timeout_ms, partial(settle, ended), lane, round_trips)
         try:
             return await ended
         finally:
             self._waiting.pop(request, None)
 
     def ask(
-        self, node: NodeId, kind: int, payload: bytes, timeout_ms: int, done: Answer, lane: int = DATA
+        self,
+        node: NodeId,
+        kind: int,
+        payload: bytes,
+        timeout_ms: int,
+        done: Answer,
+        lane: int = DATA,
+        round_trips: int = 1,
     ) -> int:
         """Begin a call, and return its request id. ``done`` gets the result, never before this returns.
 
@@ -204,6 +225,8 @@ class Peers:
         except SadikError:
             self._failed += 1
             raise
+        if round_trips:
+            timeout_ms += self.limits.extra_ms_to(node, round_trips)
         due_s = self._loop.time() + timeout_ms / 1000
         self._waiting[request] = _PendingCall(node, lane, kind, timeout_ms, due_s, done)
         if due_s < self._timer_s:
@@ -282,6 +305,7 @@ class Peers:
 
     def on_link_up(self, peer: Identity) -> None:
         """The data lane to a node can be used."""
+        self.limits.refresh()
         for on_up, _ in self._watchers:
             on_up(peer)
 
