@@ -147,7 +147,9 @@ class Forwarding:
 
     def _send(self, node: NodeId, runs: list[Run]) -> None:
         timeout_ms = max(self._timeout_ms, _LENGTHY_MS) if _is_lengthy(runs[0][1]) else self._timeout_ms
-        timeout_ms = runs[0][1][0].options.timeout_ms or timeout_ms
+        timeout_ms = (
+            runs[0][1][0].options.timeout_ms or timeout_ms + self._coordinator.limits.request_extra_ms
+        )
         done = partial(self._on_replies, node, runs, self._now_ns() + timeout_ms * 500_000)
         try:
             self._request(node, self._clients_of(runs), timeout_ms, self._fingerprints_of(node, runs), done)
@@ -324,6 +326,7 @@ class Forwarding:
 
     async def ask(self, node: NodeId, words: list[bytes], timeout_ms: int, bucket: bytes = b"0") -> Reply:
         """The reply of a given node to a command. Raises the errors of ``ReplyCallback``."""
+        timeout_ms += self._coordinator.limits.request_extra_ms
         clients = [CallsOfClient(bucket, 3, [words])]
         replies: list[Reply] = await result_of(partial(self._request, node, clients, timeout_ms, ()))
         return replies[0]

@@ -360,9 +360,7 @@ class Node:
 
     def _connect_collector(self) -> None:
         batches, reviver = self.coordinator.batches, self.collector.reviver
-        self.collector.confirmer = ExpiryConfirmer(
-            batches, self.vnodes, self.config.limits.request_timeout_ms
-        )
+        self.collector.confirmer = ExpiryConfirmer(batches, self.vnodes)
         reviver.share = lambda item: share(self.peers, self._primaries_of(*item[:2]), item)
         self.vnodes.on_ended = reviver.on_ended
         self.vnodes.on_gap = self.exchange.note_gap

@@ -134,6 +134,10 @@ class Batches:
         timeout_ms = self._timeout_ms if options is None or options.timeout_ms is None else options.timeout_ms
         return self.now_ns() + timeout_ms * 1_000_000
 
+    def set_timeout(self, timeout_ms: int) -> None:
+        """Change the time limit of requests that bring none."""
+        self._timeout_ms = timeout_ms
+
     def overload(self) -> Overloaded | None:
         """The refusal of new requests while too many wait for other nodes."""
         if self.quorums.bytes_held <= self._bytes_max:

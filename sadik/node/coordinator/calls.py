@@ -244,7 +244,8 @@ class CommandForwarder:
         left_ms = max(-((self.batches.now_ns() - deadline_ns) // 1_000_000), 1)
         done = partial(self._on_answer, message, deadline_ns)
         try:
-            self._peers.ask(node, kind, payload(self.batches.view.layout.mark, left_ms), left_ms, done)
+            request = payload(self.batches.view.layout.mark, left_ms)
+            self._peers.ask(node, kind, request, left_ms, done, round_trips=0)
         except Exception as failure:  # noqa: BLE001  The sender of the message gets the error.
             asyncio.get_running_loop().call_soon(done, failure)
 

@@ -171,7 +171,8 @@ class Coordinator(CommandForwarder):
         self.evicted = instruments.evicted
         self.loans = Loans(self.batches.now_ns, 2 * config.limits.request_timeout_ms)
         self.watches = Watches(self.batches, routing, vnodes, peers, self.loans)
-        self.peers, self.settings = peers, settings
+        self.peers, self.settings, self.limits = peers, settings, peers.limits
+        self._timeout_ms = config.limits.request_timeout_ms
         self.notices = ChangeNotices(node, vnodes, peers)
         self.loans.on_overdue = self.notices.report_gaps
         peers.serve(Kind.SETTINGS, lambda peer, payload: bytes((settings.merge(payload),)))
@@ -205,7 +206,7 @@ class Coordinator(CommandForwarder):
         )
         self.one_coordinator = OneCoordinator(node, lambda: batches.view, vnodes.buckets, self.pauses)
         self.conversions = Conversions(
-            node, lambda: batches.view, vnodes, self.pauses, self._whole, self.exact_records, peers.is_up
+            node, lambda: batches.view, vnodes, self.pauses, self._whole, self.exact_records, peers
         )
         self._changes = BucketChanges(
             lambda: batches.view, vnodes, sync, self._whole, self.exact_records, self.pauses, self.conversions
@@ -312,6 +313,10 @@ class Coordinator(CommandForwarder):
 
     def _tick(self) -> None:
         self._ticker = asyncio.get_running_loop().call_later(TICK_MS / 1000, self._tick)
+        self.limits.refresh()
+        timeout_ms = self._timeout_ms + self.limits.request_extra_ms
+        self.batches.set_timeout(timeout_ms)
+        self.loans.set_length(2 * timeout_ms)
         self.health.look()
         self.takes_transactions = self._have_all_level(TRANSACTIONS_LEVEL)
         self.takes_calls = self.takes_transactions or self._have_all_level(LEVEL)

@@ -39,6 +39,10 @@ class Loans:
     def is_empty(self) -> bool:
         return not self._lent
 
+    def set_length(self, length_ms: int) -> None:
+        """Change the duration of later loans. A shorter loan may last until the earlier ones have ended."""
+        self._length_ns = length_ms * 1_000_000
+
     def of(self, digest: bytes) -> Collection[bytes]:
         """The positions that are lent of the list with this digest."""
         return self._lent.get(token_of(digest), ()) if self._lent else ()

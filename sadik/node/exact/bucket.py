@@ -91,6 +91,7 @@ class ExactBucket:
         self.name = hard_state.bucket.name
         self.me = me
         self.sessions = sessions
+        self.limits = sessions.peers.limits
         self.clock = clock
         self.members = members
         self.timeout_ns = timeout_ms * 1_000_000

@@ -18,6 +18,7 @@ from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from typing import Final, NamedTuple, Protocol
 
+from sadik.comms.time_limits import TimeLimits
 from sadik.env.awaiting import result_of, woken
 from sadik.errors import Unavailable
 from sadik.ids import NodeId
@@ -45,6 +46,7 @@ class Candidate(Protocol):
     run: int
     hard_state: HardState
     sessions: ReplicaSessions
+    limits: TimeLimits
     timeout_ns: int
     wanted: list[tuple[NodeId, ...]]
     degraded: Collection[NodeId]
@@ -109,7 +111,7 @@ async def poll_replicas(
             if not session.send(Ask(bucket.name, partitions, ballot)):
                 waiting.discard(session.node)
         if waiting and not is_enough():
-            await woken(is_over, ANSWER_S)
+            await woken(is_over, ANSWER_S + bucket.limits.extra_ms() / 1000)
     finally:
         for session in sessions:
             session.forget()
@@ -266,7 +268,8 @@ class Election:
 
         session = self._bucket.sessions.begin(source, lambda message: None)
         try:
-            async with asyncio.timeout(max(ANSWER_S, self._bucket.timeout_ns / 1e9)):
+            timeout_s = max(ANSWER_S, self._bucket.timeout_ns / 1e9) + self._bucket.limits.extra_ms() / 1000
+            async with asyncio.timeout(timeout_s):
                 answer: Message = await result_of(start)
         except TimeoutError:
             answer = End("it does not answer")

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Sequence
 from typing import Final, NamedTuple, Protocol
 
+from sadik.comms.time_limits import TimeLimits
 from sadik.env.entropy import Entropy, random_uint64
 from sadik.ids import NodeId
 from sadik.node.exact import voting
@@ -32,6 +33,7 @@ class ElectionHost(Protocol):
 
     me: NodeId
     hard_state: HardState
+    limits: TimeLimits
     wanted: list[tuple[NodeId, ...]]
     degraded: Collection[NodeId]
 
@@ -85,7 +87,7 @@ class ElectionSchedule:
 
     def yield_to_candidate(self, partitions: Iterable[int], now_ns: int) -> None:
         """Leave some partitions to another candidate for a while."""
-        self.free(partitions, now_ns + _YIELD_NS)
+        self.free(partitions, now_ns + _YIELD_NS + self._bucket.limits.extra_ns(2))
 
     def on_failed(self, partitions: Collection[int], now_ns: int) -> None:
         """Back off after an election that has not won some partitions."""
@@ -98,7 +100,7 @@ class ElectionSchedule:
         bucket, hard_state = self._bucket, self._bucket.hard_state
         now: list[int] = []
         cut_off: list[int] = []
-        next_ns = NEVER_NS
+        next_ns, rank_ns = NEVER_NS, RANK_NS + bucket.limits.extra_ns()
         ranks: dict[object, int | None] = {}
         for partition in [one for one, role in enumerate(bucket.roles) if role is None]:
             kind = bucket.wanted[partition], hard_state.cursors[partition], hard_state.conditions[partition]
@@ -109,7 +111,7 @@ class ElectionSchedule:
             elif rank == _CUT_OFF:
                 cut_off.append(partition)
             else:
-                at_ns = max(self._since_ns, self._free_ns[partition]) + rank * RANK_NS
+                at_ns = max(self._since_ns, self._free_ns[partition]) + rank * rank_ns
                 if partition in self.ownerless:
                     at_ns = max(at_ns, self._backoff_ns)
                 if at_ns <= now_ns:

@@ -264,7 +264,8 @@ class ExactRecords:
         left_ms = max(1, (deadline_ns - self._now_ns()) // 1_000_000)
         payload = encode(msgspec.structs.replace(request, timeout_ms=left_ms))
         try:
-            return decoded(await self._peers.call(place, Kind.OWNER, payload, timeout_ms=left_ms), OwnerReply)
+            call = self._peers.call(place, Kind.OWNER, payload, timeout_ms=left_ms, round_trips=0)
+            return decoded(await call, OwnerReply)
         except Unavailable as error:
             # A late ``Clear`` would delete keys that were written after the flush was acknowledged.
             if not error.maybe_applied or isinstance(request, Clear):

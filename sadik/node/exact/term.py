@@ -19,6 +19,7 @@ from functools import partial
 from typing import Final, NamedTuple, Protocol
 
 from sadik.comms.messages import encode
+from sadik.comms.time_limits import TimeLimits
 from sadik.env.clock import Clock
 from sadik.errors import QuorumMissed, StorageError, Unavailable
 from sadik.ids import NodeId, stamp_at
@@ -62,6 +63,7 @@ class TermHost(Protocol):
     hard_state: HardState
     sessions: ReplicaSessions
     clock: Clock
+    limits: TimeLimits
     timeout_ns: int
     due_ns: int
     soon: Callable[[Callable[[], None]], object]
@@ -420,10 +422,11 @@ class Term(DotSource):
             error = self._quorum_error("the time is over")
             for waiter in overdue:
                 _tell(waiter.done, error)
+        extra_ns = self._host.limits.extra_ns()
         for follower in self._followers.values():
             if follower.session is not None and follower.answered < self._round:
                 follower.silent_ns = follower.silent_ns or now_ns
-                if now_ns - follower.silent_ns > max(self._host.timeout_ns, NO_MAJORITY_NS):
+                if now_ns - follower.silent_ns > max(self._host.timeout_ns, NO_MAJORITY_NS) + extra_ns:
                     self._drop(follower, "the follower has been silent for too long")
         if self.is_closed:
             return
@@ -435,12 +438,13 @@ class Term(DotSource):
         ]
         if self.is_open or is_majority(self.cursor.voters, [*self._up_to_date_voters(), *copying]):
             self._majority_seen_ns = now_ns
-        elif now_ns - self._majority_seen_ns > NO_MAJORITY_NS:
+        elif now_ns - self._majority_seen_ns > NO_MAJORITY_NS + extra_ns:
             self.close("no majority follows")
         if self.is_open and self._confirmed >= self._voters_round:
             are_steady = not self._change_voters()
             # The first replica may fail to win its election. Then the partitions work most of the time.
-            may_retire = now_ns - self._begun_ns > NO_MAJORITY_NS or self._host.me not in self.wanted
+            may_retire = now_ns - self._begun_ns > NO_MAJORITY_NS + 2 * extra_ns
+            may_retire = may_retire or self._host.me not in self.wanted
             if may_retire and self._has_successor(degraded):
                 self.retire()
             elif may_retire and are_steady and not (self._waiters or self._is_due):
@@ -492,7 +496,7 @@ class Term(DotSource):
             return
         self.is_retiring = True
         self._update_open()
-        deadline_ns = self._host.clock.monotonic_ns() + NO_MAJORITY_NS
+        deadline_ns = self._host.clock.monotonic_ns() + NO_MAJORITY_NS + self._host.limits.extra_ns()
         self.confirm(lambda error: self.close("the owner retires", is_clean=error is None), deadline_ns)
 
     def close(self, reason: str, *, is_clean: bool = False) -> None:

@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final
 
 from sadik.errors import SadikError
 from sadik.kernels import batch as columns
@@ -26,8 +25,6 @@ from sadik.storage.engine import Entry
 Confirmed = Callable[[list[bytes], list[bytes]], None]
 """Gets the digests of the keys that this replica now knows as well as the others do, and the other ones."""
 
-_NS_PER_MS: Final = 1_000_000
-
 
 class ExpiryConfirmer:
     """Reads the records of keys from all primaries that are up, and merges the answers into this replica.
@@ -35,10 +32,9 @@ class ExpiryConfirmer:
     These primaries must be a majority. A mere quorum would miss an EXPIRE that is still on a slow link.
     """
 
-    def __init__(self, batches: Batches, vnodes: Vnodes, timeout_ms: int) -> None:
+    def __init__(self, batches: Batches, vnodes: Vnodes) -> None:
         self._batches = batches
         self._vnodes = vnodes
-        self._timeout_ms = timeout_ms
 
     @property
     def is_needed(self) -> bool:
@@ -59,7 +55,7 @@ class ExpiryConfirmer:
                 unreachable.append(entry.digest)
         if unreachable:
             done([], unreachable)
-        deadline_ns = self._batches.now_ns() + self._timeout_ms * _NS_PER_MS
+        deadline_ns = self._batches.deadline_ns()
         for (_, live), group in groups.items():
             self._batches.updates.read(
                 [self._vnodes.record_of(key, b"", base=b"") for key in group],

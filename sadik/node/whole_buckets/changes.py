@@ -9,7 +9,6 @@ from typing import Final
 import msgspec
 
 from sadik.causality.resolvers import load_resolver
-from sadik.env.awaiting import until
 from sadik.errors import InvalidRequest, LimitReached, SadikError, Unavailable
 from sadik.members.copies import Copies, sites_of
 from sadik.members.view import View, order_by
@@ -31,8 +30,6 @@ from sadik.storage.service import SyncService
 
 LEVEL: Final = 3
 """Feature level of nodes that know ``updates``, updates in a batch, CALLS, lists and exact buckets."""
-_MOVE_MS: Final = 10_000
-"""A conversion waits this long for the move that another N has begun."""
 
 
 class BucketChanges:
@@ -145,7 +142,7 @@ class BucketChanges:
         if not is_same and (known.stored or await self._whole.count(bucket)):
             await self.resize(bucket, known.properties.n, properties.n)
             if converts:
-                await until(lambda: self._view().layout.is_settled, _MOVE_MS)
+                await self._conversions.wait_for_move()
         if converts:
             await self._conversions.run(bucket, properties)
         else:

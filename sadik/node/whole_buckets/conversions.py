@@ -19,6 +19,7 @@ from typing import Any, Final, NamedTuple, NoReturn, TypeAlias
 import msgspec
 from msgspec.structs import replace
 
+from sadik.comms.peers import Peers
 from sadik.env.awaiting import until
 from sadik.errors import InvalidRequest, SadikError, StorageError, Unavailable
 from sadik.ids import NodeId
@@ -56,7 +57,11 @@ CopyKeys: TypeAlias = Callable[[BucketCopy], Awaitable[None]]
 _RETRY_NS: Final = 1_000_000_000
 _HINTS_ROUNDS: Final = 40
 _HINTS_PAUSE_S: Final = 0.25
+_MOVE_MS: Final = 10_000
+_MOVE_ROUND_TRIPS: Final = 20
 _OPEN_MS: Final = 10_000
+_OPEN_ROUND_TRIPS: Final = 12
+"""Enough for two elections, because the first one may fail."""
 
 
 def _no_server(*arguments: object) -> NoReturn:
@@ -66,8 +71,6 @@ def _no_server(*arguments: object) -> NoReturn:
 class Conversions:
     """Drives conversions, and takes them up again after a failure.
 
-    Args:
-        is_up: Tells whether another node can be reached.
     Attributes:
         copy_keys: The executor of commands sets it.
         members: Gives all nodes of the cluster that have not left for good.
@@ -82,7 +85,7 @@ class Conversions:
         pauses: WritePauses,
         whole: BucketRequests,
         exact: ExactRecords,
-        is_up: Callable[[NodeId], bool],
+        peers: Peers,
     ) -> None:
         self.copy_keys: CopyKeys = _no_server
         self.members: Callable[[], set[NodeId]] = lambda: {*view().nodes}
@@ -93,7 +96,7 @@ class Conversions:
         self._pauses = pauses
         self._whole = whole
         self._exact = exact
-        self._is_up = is_up
+        self._is_up, self._limits = peers.is_up, peers.limits
         self._tasks: dict[bytes, asyncio.Task[None]] = {}
         self._unfinished = {name: None for name, one in self._buckets.by_name.items() if one.conversion}
         self._retry_ns = 0
@@ -128,6 +131,12 @@ class Conversions:
         if task.cancelled():
             raise Unavailable("another node has changed the bucket at the same time", maybe_applied=True)
         task.result()
+
+    async def wait_for_move(self) -> None:
+        """Wait some time for the move that another N has begun, because no keys are copied during it."""
+        await until(
+            lambda: self._view().layout.is_settled, _MOVE_MS + self._limits.extra_ms(_MOVE_ROUND_TRIPS)
+        )
 
     async def remove_unused(self, spare: bytes) -> None:
         """Remove a spare bucket that no conversion uses. Raises ``Unavailable``."""
@@ -264,7 +273,8 @@ class Conversions:
             buckets.set_properties(name, lenient if own.has_records else target, stamp())
         await self._tell(name, own)
         if target is not None and target.consistent:
-            await self._exact.wait_until_open(name, RequestOptions(timeout_ms=_OPEN_MS))
+            open_ms = _OPEN_MS + self._limits.extra_ms(_OPEN_ROUND_TRIPS)
+            await self._exact.wait_until_open(name, RequestOptions(timeout_ms=open_ms))
         if target is not None and own.has_records:
             await self._copy(name, own, spare_of(name), name)
             if lenient != target:
@@ -272,7 +282,7 @@ class Conversions:
 
     async def _copy(self, name: bytes, own: Conversion, source: bytes, destination: bytes) -> None:
         """Copy all keys, and have them on the disks."""
-        if not await until(lambda: self._view().layout.is_settled, 1000):
+        if not await until(lambda: self._view().layout.is_settled, 1000 + self._limits.extra_ms(2)):
             raise InvalidRequest("the data of the last layout is still moving, as `sadik moves` shows")
         layout, before = self._view().layout.mark, await self._tell(name, own)
         pages, target = partial(self._whole.listing.all_keys, source), own.properties
