@@ -70,10 +70,12 @@ class Services(Protocol):
     coordinator: Coordinator
     limits: RespConfig
     value_bytes_max: int
-    underway_ms: int
     instruments: RespInstruments
     waiting: BlockedClients
     scripts: ScriptStore
+
+    @property
+    def underway_ms(self) -> int: ...
 
     @property
     def executor(self) -> ExecutorInterface: ...

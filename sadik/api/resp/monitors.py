@@ -104,8 +104,9 @@ class Monitors:
         sees_all = session.user.may(Right.OPERATE) and session.bucket in DATABASES
         self._monitors[session.id] = _Monitor(None if sees_all else session.bucket, bool(session.cluster))
         self._update()
-        if self._scope_tasks:
-            await asyncio.wait(self._scope_tasks.values(), timeout=_TELL_MS / 1000)
+        if self._peers is not None and self._scope_tasks:
+            timeout_ms = _TELL_MS + self._peers.limits.extra_ms()
+            await asyncio.wait(self._scope_tasks.values(), timeout=timeout_ms / 1000)
         self._flush()
         session.is_monitor = True
 

@@ -157,16 +157,17 @@ class PubSub:
         return not all(task.done() for task in self._listen_tasks.values())
 
     async def until_told(self, before_message: Callable[[], None] = lambda: None) -> None:
-        """Wait until all linked nodes have answered LISTEN, for at most ``_LISTEN_MS``.
+        """Wait until all linked nodes have answered LISTEN, for ``_LISTEN_MS`` and a round trip at most.
 
         Args:
             before_message: Is called before each delivery meanwhile.
         """
-        if not self._listen_tasks:
+        if self._peers is None or not self._listen_tasks:
             return
+        timeout_ms = _LISTEN_MS + self._peers.limits.extra_ms()
         self._unconfirmed.append(before_message)
         try:
-            await asyncio.wait(self._listen_tasks.values(), timeout=_LISTEN_MS / 1000)
+            await asyncio.wait(self._listen_tasks.values(), timeout=timeout_ms / 1000)
         finally:
             self._unconfirmed.remove(before_message)
 

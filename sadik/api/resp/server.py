@@ -59,7 +59,6 @@ class RespServer:
         logins: Tells who a client is.
         settings: CONFIG names and values: inert ones can be set, real ones are shown.
         limits: The configuration of connections.
-        underway_ms: A write whose stamp is older has ended, whichever node has coordinated it.
         waiting: The clients that wait for an element.
         cluster: The port for clients of Redis Cluster.
         pubsub: Channels and their subscribers.
@@ -88,7 +87,7 @@ class RespServer:
         self.settings = information.settings(config)
         self.limits = config.resp
         self.value_bytes_max = config.limits.value_bytes_max
-        self.underway_ms = config.limits.request_timeout_ms + config.limits.clock_offset_max_ms
+        self._underway_ms = config.limits.request_timeout_ms + config.limits.clock_offset_max_ms
         self.instruments = instruments
         self.logins = logins
         logins.users.watchers.append(self._on_user)
@@ -119,6 +118,11 @@ class RespServer:
         self._ticker: asyncio.TimerHandle | None = None
         self._emptied = asyncio.Event()
         self._stopping = False
+
+    @property
+    def underway_ms(self) -> int:
+        """A write whose stamp is older has ended, whichever node has coordinated it."""
+        return self._underway_ms + self.coordinator.limits.request_extra_ms
 
     # Start and stop.
 

@@ -165,7 +165,7 @@ class TrackingTable:
         tracker.is_broken = tracker.is_marked = False
         session.origin = CallOrigin(session.id) if noloop else None
         self._use(tracker, session.bucket)
-        await until(self._coordinator.notices.is_confirmed, FOLLOW_MS)
+        await until(self._coordinator.notices.is_confirmed, FOLLOW_MS + self._coordinator.limits.extra_ms())
         tracker.prefixes = prefixes
 
     def stop(self, session: Session) -> None:
