@@ -148,7 +148,7 @@ class Client:
                 self._end(call, connection)
             return calls
         for call, pending in [(call, connection.ask(_encoded(call.words))) for call in calls]:
-            self._end(call, await wait_for_reply(connection, pending, _PATIENCE_BEATS * trial.plan.beat_s))
+            self._end(call, await wait_for_reply(connection, pending, trial.patience_s(_PATIENCE_BEATS)))
         return calls
 
     async def subscribe(self, pattern: str, node: str) -> Call:
@@ -157,7 +157,7 @@ class Client:
         reply: object = await self._connect(node, True)
         if isinstance(connection := reply, Connection):
             pending = connection.ask(_encoded(call.words) + _encoded(["PING"]))
-            reply = await wait_for_reply(connection, pending, _PATIENCE_BEATS * self._trial.plan.beat_s)
+            reply = await wait_for_reply(connection, pending, self._trial.patience_s(_PATIENCE_BEATS))
         self._end(call, reply)
         return call
 
@@ -230,7 +230,7 @@ async def over_http(
         *([f"Authorization: Bearer {token}"] if token else []),
     ]
     request = "\r\n".join([*head, "", ""]).encode() + content
-    received = await send_request(trial.ports[node].http, request, beats * trial.plan.beat_s)
+    received = await send_request(trial.ports[node].http, request, trial.patience_s(beats))
     if isinstance(received, Lost):
         return Response(0, received.reason.encode())
     try:

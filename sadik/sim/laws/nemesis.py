@@ -294,6 +294,7 @@ class Nemesis:
         paths = [*zip(names, names[::-1], strict=True)] if rng.random() < 0.6 else self._around(names[0])
         round_trip_ms = rng.choice(_ROUND_TRIPS_MS)
         self._trial.note(f"a round trip takes {round_trip_ms} ms on {paths}")
+        self._trial.slowest_ms = max(self._trial.slowest_ms, round_trip_ms)
         for path in paths:
             self._machines.delay(*path, round_trip_ms / 2)
         await self._trial.wait(rng.uniform(2, 6))

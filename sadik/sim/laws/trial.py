@@ -8,6 +8,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
+from sadik.comms.time_limits import REQUEST_ROUND_TRIPS, extra_ms_for
 from sadik.settings import Address
 from sadik.sim.laws.plan import SECRET, TrialPlan
 from sadik.sim.laws.verdict import Finding, Law, Verdict
@@ -60,6 +61,7 @@ class Trial:
         sloppy: The periods in which two quorums of a plain bucket may have no replica in common, because a
             fallback may answer, or a replica has lost its data.
         ever_plain: The buckets that have been plain at any time.
+        slowest_ms: The longest round trip that any link has had.
     """
 
     def __init__(
@@ -71,9 +73,14 @@ class Trial:
         self.secret = SECRET if plan.has_users else None
         self.ports: dict[str, Ports] = {}
         self.is_over = False
+        self.slowest_ms = plan.link_ms
         self.troubled, self.sloppy = Periods(), Periods()
         self.ever_plain = {one.name for one in plan.buckets if not one.properties.get("consistent")}
         self.verdict = Verdict(plan.seed)
+
+    def patience_s(self, beats: float) -> float:
+        """A client's time for a reply. Slow links add to it as they add to the time limits of nodes."""
+        return beats * self.plan.beat_s + extra_ms_for(self.slowest_ms, REQUEST_ROUND_TRIPS) / 1000
 
     async def wait(self, beats: float) -> None:
         """Let a multiple of ``TrialPlan.beat_s`` pass."""
