@@ -257,7 +257,8 @@ class EvictionProtocol:
             self._drains_begun += 1
             # A read may still repair other replicas with the value that it has found.
             flying = self._coordinator.batches.quorums.flying
-            if not await until(partial({*flying}.isdisjoint, flying), _TIMEOUT_MS):
+            timeout_ms = _TIMEOUT_MS + self._peers.limits.request_extra_ms
+            if not await until(partial({*flying}.isdisjoint, flying), timeout_ms):
                 raise Unavailable(f"the requests of node {self._me} do not end")
             self._check_hints()
             await wait_all([self._call(node, Probe(), lane) for node in self._others() for lane in LANES])

@@ -31,7 +31,7 @@ from sadik.node.quorums.sizes import QuorumSizes, replies_needed
 log = logging.getLogger("sadik.coordinator")
 
 _PATIENCE_NS: Final = 500_000_000
-"""After this long without an answer the comparison by parts begins. Its error names the silent nodes."""
+"""After this long and a round trip the comparison by parts begins. Its error names the silent nodes."""
 _SKEW_MS: Final = 1000
 """The assumed bound on the skew between the clocks of two nodes."""
 _ITEM_BYTES_MAX: Final = 256 * 1024
@@ -141,7 +141,7 @@ class CollectionComparer:
         self._vnodes = vnodes
         self._cache = vnodes.collection_cache
         self._peers = peers
-        # By request: the node, its comparisons, and the time at which the patience ends.
+        # By request: the node, its comparisons, and the time at which they were sent.
         self._asked: dict[int, tuple[NodeId, list[CollectionComparison], int]] = {}
         self._view: View | None = None
         self._known: dict[tuple[Targets, int, int], OtherReplicas] = {}
@@ -215,7 +215,7 @@ class CollectionComparer:
                 )
             )
         if self._peers.send(node, Kind.NEWS, request, (encode(DeltaRequests(tuple(questions))),)):
-            self._asked[request] = node, asked, self._vnodes.clock.monotonic_ns() + _PATIENCE_NS
+            self._asked[request] = node, asked, self._vnodes.clock.monotonic_ns()
         else:
             self._give_up(asked)
 
@@ -235,7 +235,12 @@ class CollectionComparer:
             self._count(one, False)
 
     def on_tick(self, now_ns: int) -> None:
-        self._lose([request for request, (_, _, due_ns) in self._asked.items() if due_ns <= now_ns])
+        extra_ms_to, overdue = self._peers.limits.extra_ms_to, []
+        for request, (node, _, sent_ns) in self._asked.items():
+            late_ns = now_ns - sent_ns - _PATIENCE_NS
+            if late_ns >= 0 and late_ns >= extra_ms_to(node) * 1_000_000:
+                overdue.append(request)
+        self._lose(overdue)
 
     def _on_link_down(self, node: NodeId, reason: str) -> None:
         self._lose([request for request, (other, _, _) in self._asked.items() if other == node])

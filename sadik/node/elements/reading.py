@@ -295,7 +295,9 @@ class CollectionReader:
     # One other replica.
 
     async def _ask(self, node: NodeId, request: CollectionRequest, timeout_ms: int) -> CollectionReply:
-        payload = await self._peers.call(node, Kind.MEMBERS, encode(request), timeout_ms=timeout_ms)
+        payload = await self._peers.call(
+            node, Kind.MEMBERS, encode(request), timeout_ms=timeout_ms, round_trips=0
+        )
         return decoded(payload, CollectionReply)
 
     async def _compare(

@@ -143,7 +143,9 @@ class ProofParticipant:
             try:
                 if node == self._members.me:
                     return await self._answer(request)
-                call = self._peers.call(node, Kind.PROOF, encode(request), timeout_ms=TIMEOUT_MS, lane=lane)
+                call = self._peers.call(
+                    node, Kind.PROOF, encode(request), timeout_ms=TIMEOUT_MS, lane=lane, round_trips=3
+                )
                 return decoded(await call, ProofReply)
             except SadikError as error:
                 return error

@@ -239,7 +239,7 @@ class Administration:
         if name not in present:
             raise InvalidRequest(f"node {name} is no member of the cluster")
         members = [one for one in self._members.members() if one["node"] in present]
-        down, behind = absences(members, overview)
+        down, behind = absences(members, overview, self._peers.limits.extra_ms())
         not_voting = non_voters(overview)
         layout = self._members.view.layout
         buckets = {bucket: kind for kind, bucket in self._buckets.samples().items()}

@@ -31,13 +31,14 @@ _REPORT_AGE_MAX_MS: Final = 3000
 
 
 def absences(
-    members: Iterable[Mapping[str, Any]], overview: Mapping[str, Any]
+    members: Iterable[Mapping[str, Any]], overview: Mapping[str, Any], extra_ms: int = 0
 ) -> tuple[dict[NodeId, str], dict[NodeId, str]]:
     """Nodes that take no part in quorums, and those that lack acknowledged writes, each with the reason.
 
     Args:
         members: The present state of each process.
         overview: The document of ``/v1/overview``.
+        extra_ms: The time that slow links add to the age of its reports.
     """
     down: dict[NodeId, str] = {}
     behind: dict[NodeId, str] = {}
@@ -58,7 +59,7 @@ def absences(
             behind[name] = f"{name} is being sent what it has missed"
         elif not report["repair"].get("complete", True):
             behind[name] = f"{name} has lost data, which the other replicas are bringing back"
-        elif overview["time_ms"] - member["since_ms"] < _REPORT_AGE_MAX_MS:
+        elif overview["time_ms"] - member["since_ms"] < _REPORT_AGE_MAX_MS + extra_ms:
             # Other nodes may have stored hints for it after their reports.
             behind[name] = f"{name} was away until a moment ago"
     return down, behind

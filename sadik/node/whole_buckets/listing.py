@@ -21,6 +21,7 @@ import numpy.typing as npt
 
 from sadik.comms.messages import Kind, decoded, encode
 from sadik.comms.peers import Peers
+from sadik.comms.time_limits import REQUEST_ROUND_TRIPS
 from sadik.env.awaiting import result_of
 from sadik.errors import InvalidRequest, ProtocolError, Unavailable
 from sadik.ids import NodeId
@@ -280,7 +281,9 @@ class BucketLister:
         return _Round(chosen, following, following == end, gaps)
 
     async def _ask(self, node: NodeId, request: ScanRequest) -> _NodeList:
-        payload = await self._peers.call(node, Kind.SCAN, encode(request), timeout_ms=self._timeout_ms)
+        payload = await self._peers.call(
+            node, Kind.SCAN, encode(request), timeout_ms=self._timeout_ms, round_trips=REQUEST_ROUND_TRIPS
+        )
         reply = decoded(payload, ScanReply)
         if reply.last and not request.after < reply.last <= request.stop:
             raise ProtocolError(f"node {node} lists keys up to {reply.last.hex()}, which was not asked for")
@@ -368,7 +371,7 @@ class BucketLister:
                 raise Unavailable("the owner of an exact partition cannot read a record; nothing was read")
             found |= keys
             ends += [end] if end else []
-        deadline_ns = self._batches.now_ns() + self._timeout_ms * 1_000_000
+        deadline_ns = self._batches.deadline_ns()
         try:
             await asyncio.gather(*(result_of(partial(one.confirm, deadline_ns=deadline_ns)) for one in terms))
         except Unavailable as error:

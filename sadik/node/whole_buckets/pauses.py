@@ -32,6 +32,8 @@ _HOLD_MS: Final = 250
 """A hold waits this long for the requests under way. One of them may be waiting for the hold itself."""
 _LEASE_MS: Final = 1000
 """A hold ends by itself after this time, because the node that has asked for it may die."""
+_HOLD_ROUND_TRIPS: Final = 2
+"""The round trips of a request under way, which slow links add to both times."""
 
 
 class WritePauses:
@@ -58,12 +60,16 @@ class WritePauses:
         self._peers = peers
         self._hints = hints
         self._loans = loans
-        # Loans last longest, for twice the time limit of a request.
-        self._drain_ms = 3 * timeout_ms
+        self._timeout_ms = timeout_ms
         self._leases: dict[bytes, asyncio.TimerHandle] = {}
         self._changed: dict[bytes, asyncio.Event] = {}
         self._writers: set[object] = set()
         peers.serve(Kind.PAUSE, self._serve)
+
+    @property
+    def _drain_ms(self) -> int:
+        """The time in which all requests end. Loans last longest, for twice the time limit of a request."""
+        return 3 * (self._timeout_ms + self._peers.limits.request_extra_ms)
 
     def stop(self) -> None:
         for lease in self._leases.values():
@@ -110,7 +116,7 @@ class WritePauses:
     # For the node that changes a bucket.
 
     async def hold(self, name: bytes, nodes: Collection[NodeId]) -> None:
-        """Pause a bucket until the next ``tell``, for a second at most. Commands that have begun go on.
+        """Pause a bucket until the next ``tell``, or the end of its lease. Commands that have begun go on.
 
         Raises:
             Unavailable: A node does not answer. The other nodes have answered.
@@ -140,7 +146,9 @@ class WritePauses:
         if node == self._batches.node:
             return await self._answer(request)
         timeout_ms = 2 * self._drain_ms if self._buckets.get(request.bucket).is_converted else _LEASE_MS // 2
-        payload = await self._peers.call(node, Kind.PAUSE, encode(request), timeout_ms=timeout_ms)
+        payload = await self._peers.call(
+            node, Kind.PAUSE, encode(request), timeout_ms=timeout_ms, round_trips=1 + _HOLD_ROUND_TRIPS
+        )
         reply = decoded(payload, PauseReply)
         self._buckets.merge(reply.facts)
         return reply
@@ -157,7 +165,7 @@ class WritePauses:
             buckets.merge(request.facts)
         self._set_hold(name, is_held=request.holds)
         if request.holds:
-            await self._drain(_HOLD_MS)
+            await self._drain(_HOLD_MS + self._peers.limits.extra_ms(_HOLD_ROUND_TRIPS))
         elif bucket.is_converted:
             if self.on_told is not None:
                 await self.on_told(name)
@@ -178,7 +186,9 @@ class WritePauses:
             lease.cancel()
         if is_held:
             end = lambda: self._set_hold(name, is_held=False)  # noqa: E731
-            self._leases[name] = asyncio.get_running_loop().call_later(_LEASE_MS / 1000, end)
+            # The asker waits for the slowest node's answer, and then sends its next message.
+            lease_ms = _LEASE_MS + self._peers.limits.extra_ms(_HOLD_ROUND_TRIPS + 2)
+            self._leases[name] = asyncio.get_running_loop().call_later(lease_ms / 1000, end)
         self._buckets.hold(name, is_held=is_held)
         self.on_bucket(name)
 

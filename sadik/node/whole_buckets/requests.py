@@ -157,20 +157,21 @@ class BucketRequests:
         highest, ahead = _split_at_limit(await self._highest_stamp(bucket), self._vnodes.hybrid.limit())
         limits: dict[NodeId, tuple[int, int]] = {}
         for node in others:
+            asked_ns = self._vnodes.clock.monotonic_ns()
             try:
                 reply = await self._ask(node, Kind.TRUNCATE, TruncateRequest(bucket), TruncateReply)
             except SadikError as error:
                 text = f"node {node} does not say how high its stamps are: {error}; {NOTHING_DONE}"
                 raise Unavailable(text) from error
-            limits[node] = reply.limit or STAMP_MAX, self._vnodes.clock.monotonic_ns()
+            limits[node] = reply.limit or STAMP_MAX, asked_ns
             found = _split_at_limit(reply.stamp, limits[node][0])
             highest, ahead = max(highest, found[0]), max(ahead, found[1])
         stamp = self._vnodes.stamp_above(highest)
         now_ns = self._vnodes.clock.monotonic_ns()
-        for node, (limit, told_ns) in limits.items():
+        for node, (limit, asked_ns) in limits.items():
             # Gossip would spread the flush to this node, and the node could not write until its clock has
             # reached the stamp.
-            if stamp > limit + stamp_at((now_ns - told_ns) // 1_000_000 + 1):
+            if stamp > limit + stamp_at((now_ns - asked_ns) // 1_000_000 + 1):
                 raise Unavailable(
                     f"the clocks of node {self._batches.node} and node {node} are too far apart; "
                     f"{NOTHING_DONE}"

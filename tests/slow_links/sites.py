@@ -1,0 +1,162 @@
+"""Whole nodes with the shipped settings in virtual time, whose links all have one round trip.
+
+Clients and disks take no time. So the time of a request, divided by the round trip, is its count.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import random
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
+from itertools import permutations
+from typing import Any, NamedTuple, TypeVar
+
+import msgspec
+
+from sadik.client.connection import Lost
+from sadik.client.replies import encode
+from sadik.settings import Address
+from sadik.sim.cluster import SimCluster, without_logs
+from sadik.sim.http_client import parse_response, send_request
+from sadik.sim.loop import Process, VirtualLoop, run
+from sadik.sim.node import HTTP_PORT
+from sadik.sim.path import Weather
+from sadik.sim.shape import shipped
+from sadik.sim.trace import EventLog
+from tests.commands.nodes import Error, parse
+
+ROUND_TRIPS_MS = (2, 200, 1500)
+PATIENCE_S = 600.0
+
+T = TypeVar("T")
+Words = Sequence[bytes | str]
+
+
+class Connection:
+    """A client of one node."""
+
+    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self._reader, self._writer = reader, writer
+        self._received = bytearray()
+
+    def send(self, words: Words) -> None:
+        self._writer.write(encode([word.encode() if isinstance(word, str) else word for word in words]))
+
+    async def take(self) -> Any:
+        """The next reply or message."""
+        while True:
+            try:
+                reply, end = parse(self._received)
+            except EOFError:
+                piece = await asyncio.wait_for(self._reader.read(1 << 20), PATIENCE_S)
+                if not piece:
+                    return Error("the node has closed the connection")
+                self._received += piece
+            else:
+                del self._received[:end]
+                return reply
+
+    async def __call__(self, *words: bytes | str) -> Any:
+        self.send(words)
+        return await self.take()
+
+    def close(self) -> None:
+        self._writer.close()
+
+
+class Response(NamedTuple):
+    status: int
+    body: bytes
+
+    @property
+    def document(self) -> Any:
+        return msgspec.json.decode(self.body)
+
+
+class Sites:
+    """A cluster whose nodes are a given round trip apart."""
+
+    def __init__(self, cluster: SimCluster, round_trip_ms: float) -> None:
+        self.cluster, self.loop = cluster, cluster.loop
+        self.names = list(cluster.nodes)
+        self.connections: list[Connection] = []
+        self.set_round_trip(round_trip_ms)
+
+    def set_round_trip(self, round_trip_ms: float) -> None:
+        self.round_trip_s = round_trip_ms / 1000
+        for one, other in permutations(self.cluster.nodes.values(), 2):
+            self.cluster.network.path(one.host, other.host).draw_s = lambda: self.round_trip_s / 2
+
+    async def connect(self, name: str) -> Connection:
+        address = self.cluster.nodes[name].address
+        connection = Connection(*await asyncio.open_connection(address.host, address.port))
+        self.connections.append(connection)
+        return connection
+
+    async def request(
+        self, name: str, method: str, path: str, body: bytes = b"", kind: str = "json"
+    ) -> Response:
+        """Send an HTTP request with the rights of the operator."""
+        secret = self.cluster.shape.secret
+        head = [
+            f"{method} {path} HTTP/1.1",
+            "Host: localhost",
+            "Connection: close",
+            f"Content-Type: application/{kind}",
+            f"Content-Length: {len(body)}",
+            *([f"Authorization: Bearer {secret.decode()}"] if secret else []),
+        ]
+        address = Address(self.cluster.nodes[name].host, HTTP_PORT)
+        received = await send_request(address, "\r\n".join([*head, "", ""]).encode() + body, PATIENCE_S)
+        assert not isinstance(received, Lost), received
+        response = parse_response(received)
+        return Response(response.status, response.read())
+
+    async def counted(self, work: Awaitable[T]) -> tuple[T, float]:
+        """The result of some work, and the round trips that it has taken."""
+        begun_s = self.loop.time()
+        result = await work
+        return result, round((self.loop.time() - begun_s) / self.round_trip_s, 1)
+
+    async def rest(self, round_trips: float = 2) -> None:
+        await asyncio.sleep(round_trips * self.round_trip_s)
+
+    async def until(self, condition: Callable[[], bool], what: str) -> None:
+        await self.cluster.wait_until(condition, what, PATIENCE_S)
+
+
+def at_distance(round_trip_ms: float, story: Callable[[Sites], Awaitable[T]], **shape: Any) -> T:
+    """Found a cluster of three nodes over such links, and run a story on it."""
+    loop = VirtualLoop(random.Random(0))
+    failures: list[object] = []
+    loop.set_exception_handler(lambda _, context: failures.append(context))
+    trace = EventLog(loop.time)
+    trace.stop()
+    cluster = SimCluster(
+        replace(shipped(), **{"nodes": 3, "slots": True, **shape}),
+        loop,
+        trace,
+        "sites",
+        weather=Weather(latency_s=0, bytes_per_s=math.inf, torn=0),
+        sync_s=0,
+        with_http=True,
+        watched=False,
+    )
+    sites = Sites(cluster, round_trip_ms)
+
+    async def whole() -> T:
+        await cluster.form()
+        # Gossip brings the feature levels, and a tick applies them.
+        await asyncio.sleep(3 + 4 * sites.round_trip_s)
+        try:
+            return await loop.spawn(Process("clients", "127.9.0.1"), story(sites))
+        finally:
+            for connection in sites.connections:
+                connection.close()
+
+    with without_logs():
+        result = run(whole(), lambda: loop)
+    assert not failures, failures
+    return result

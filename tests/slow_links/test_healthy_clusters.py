@@ -1,0 +1,96 @@
+"""A healthy cluster works however far apart its nodes are, because its time limits grow with the links."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from tests.commands.nodes import OK, Error
+from tests.slow_links.sites import Sites, at_distance
+
+
+def test_a_pop_gets_its_job_at_every_node() -> None:
+    async def story(sites: Sites) -> None:
+        for name in sites.names:
+            client = await sites.connect(name)
+            assert await client("RPUSH", "q", "a", "b") == 2
+            assert [await client("LPOP", "q") for _ in range(3)] == ["a", "b", None]
+
+    at_distance(1500, story)
+
+
+@pytest.mark.parametrize("round_trip_ms", [600, 1500])
+def test_a_whole_collection_is_read_in_one_round_trip(round_trip_ms: int) -> None:
+    async def story(sites: Sites) -> None:
+        client = await sites.connect("n1")
+        assert await client("HSET", "h", "f", "v") == 1
+        await sites.rest()
+        assert await sites.counted(client("HGETALL", "h")) == (["f", "v"], 1)
+
+    at_distance(round_trip_ms, story)
+
+
+@pytest.mark.parametrize("round_trip_ms", [550, 1500])
+@pytest.mark.parametrize("keys", [0, 1])
+def test_a_bucket_becomes_exact(round_trip_ms: int, keys: int) -> None:
+    async def story(sites: Sites) -> None:
+        client = await sites.connect("n1")
+        if keys:
+            assert await client("SET", "n", "1") == OK
+        reply = await client("SADIK.BUCKET", "SET", '{"consistent": true}')
+        assert not isinstance(reply, Error), reply
+        assert await (await sites.connect("n2"))("INCR", "n") == keys + 1
+
+    at_distance(round_trip_ms, story)
+
+
+def test_an_exact_bucket_gets_new_owners() -> None:
+    async def story(sites: Sites) -> None:
+        client = await sites.connect("n1")
+        assert not isinstance(await client("SADIK.BUCKET", "SET", '{"consistent": true}'), Error)
+        await sites.rest()
+        sites.cluster.nodes["n3"].kill()
+        await sites.rest(1)
+        for number in range(16):
+            client.send(["INCR", f"n{number}"])
+        assert [await client.take() for _ in range(16)] == [1] * 16
+
+    at_distance(1500, story)
+
+
+def test_the_limits_follow_links_that_become_slow() -> None:
+    async def story(sites: Sites) -> None:
+        # In steps, because a node that is silent for the peer timeout counts as down.
+        for round_trip_ms in (700, 1500):
+            sites.set_round_trip(round_trip_ms)
+            await asyncio.sleep(10)
+        for name in sites.names:
+            client = await sites.connect(name)
+            assert await client("RPUSH", "q", "a") == 1
+            assert await client("LPOP", "q") == "a"
+
+    at_distance(2, story)
+
+
+def test_the_time_limit_of_a_request_stays_as_given() -> None:
+    async def story(sites: Sites) -> None:
+        for name in sites.names:
+            client = await sites.connect(name)
+            for command in (["SADIK.GET", "k"], ["SADIK.PUT", "k", "", "v"]):
+                reply, round_trips = await sites.counted(client(*command, "TIMEOUT_MS", "300"))
+                assert isinstance(reply, Error), reply
+                assert round_trips == 0.2
+
+    at_distance(1500, story)
+
+
+def test_a_message_reaches_a_subscription_that_is_confirmed() -> None:
+    async def story(sites: Sites) -> None:
+        subscriber, publisher = await sites.connect("n1"), await sites.connect("n2")
+        confirmation, round_trips = await sites.counted(subscriber("SUBSCRIBE", "news"))
+        assert (confirmation, round_trips) == (["subscribe", "news", 1], 1)
+        await publisher("PUBLISH", "news", "first")
+        assert await subscriber.take() == ["message", "news", "first"]
+
+    at_distance(1500, story)
