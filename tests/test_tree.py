@@ -59,6 +59,7 @@ EVENT_LOOP_FILES = (
     "env/ports.py",
     "env/tls.py",
     "comms/connection.py",
+    "comms/endpoint.py",
     "comms/peers.py",
     "comms/streams.py",
     "comms/tcp.py",

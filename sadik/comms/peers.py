@@ -87,6 +87,7 @@ class Peers:
         admission: Gives the reason why a node that shakes hands is not let in, or ``""``.
         is_checked: Tells whether records may be copied to or from a linked node. Only gossip shows that
             neither of the two runs on an old copy of its disk.
+        node: This node.
         limits: Gives the time that slow links add to waits.
         inbox: Messages that links have brought since the last turn.
         next_request: Gives an id that no other request of this run has: a positive uint64.
@@ -106,7 +107,7 @@ class Peers:
         self.hold = links.outbox.hold
         self.flush = links.outbox.flush
         self.postpone = partial(links.outbox.postpone, self._loop.call_soon)
-        self.limits = links.limits
+        self.node, self.limits = links.identity.node, links.limits
         self._links = links
         self._calls_max = calls_max
         # Replies to an earlier run of this node must not pass for replies to this one.

@@ -1,0 +1,151 @@
+"""Typed calls between nodes: a kind of message with its request, its reply, its handler and its time limit.
+
+This node is asked like any other, so no user needs a second way for its own answer.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from typing import Generic, TypeVar, cast
+
+import msgspec
+
+from sadik.comms.messages import DATA, Kind, decoded
+from sadik.comms.peers import Peers
+from sadik.errors import SadikError
+from sadik.ids import NodeId
+
+Request = TypeVar("Request")
+Reply = TypeVar("Reply")
+_Value = TypeVar("_Value")
+
+
+class Endpoint(Generic[Request, Reply]):
+    """Makes and answers the calls of one kind. A message of the type ``NoneType`` has no bytes.
+
+    Args:
+        handler: Takes the sender and the request. The caller gets its result, or its ``SadikError``.
+        timeout_ms: The limit of a call on fast links.
+        round_trips: As in ``Peers.call``.
+    """
+
+    def __init__(
+        self,
+        peers: Peers,
+        kind: Kind,
+        request: type[Request],
+        reply: type[Reply],
+        handler: Callable[[NodeId, Request], Reply | Awaitable[Reply]],
+        *,
+        timeout_ms: int,
+        round_trips: int = 1,
+    ) -> None:
+        self._peers = peers
+        self._kind = kind
+        self._request, self._reply = request, reply
+        self._handler, self._is_coroutine = handler, inspect.iscoroutinefunction(handler)
+        self._timeout_ms, self._round_trips = timeout_ms, round_trips
+        peers.serve(kind, self._serve)
+
+    async def call(
+        self, node: NodeId, request: Request, *, timeout_ms: int | None = None, lane: int = DATA
+    ) -> Reply:
+        """The reply of a node. This node's own answer has no time limit.
+
+        Args:
+            timeout_ms: The limit on fast links, if it is not the usual one.
+        Raises:
+            SadikError: As ``Peers.call``, or ``ProtocolError`` if the reply cannot be read.
+        """
+        payload = _bytes_of(request)
+        if node == self._peers.node:
+            answer = self._serve(node, payload)
+        else:
+            answer = self._peers.call(
+                node,
+                self._kind,
+                payload,
+                timeout_ms=timeout_ms or self._timeout_ms,
+                lane=lane,
+                round_trips=self._round_trips,
+            )
+        return _value_of(answer if isinstance(answer, bytes) else await answer, self._reply)
+
+    def begin(self, node: NodeId, request: Request, done: Callable[[Exception | None], None]) -> None:
+        """Send a request to another node, without a task. ``done`` gets the error or None, maybe at once."""
+
+        def on_answer(outcome: bytes | Exception) -> None:
+            done(outcome if isinstance(outcome, Exception) else None)
+
+        try:
+            self._peers.ask(
+                node, self._kind, _bytes_of(request), self._timeout_ms, on_answer, DATA, self._round_trips
+            )
+        except SadikError as error:
+            done(error)
+
+    async def ask_all(
+        self, nodes: Iterable[NodeId], request: Request, *, timeout_ms: int | None = None, lane: int = DATA
+    ) -> dict[NodeId, Reply | SadikError]:
+        """Ask some nodes at the same time. Returns the reply or the error of each, in the given order."""
+        return await self.ask_each(dict.fromkeys(nodes, request), timeout_ms=timeout_ms, lane=lane)
+
+    async def ask_each(
+        self, requests: Mapping[NodeId, Request], *, timeout_ms: int | None = None, lane: int = DATA
+    ) -> dict[NodeId, Reply | SadikError]:
+        """Like ``ask_all``, with a request for each node."""
+
+        async def outcome_of(node: NodeId) -> Reply | SadikError:
+            try:
+                return await self.call(node, requests[node], timeout_ms=timeout_ms, lane=lane)
+            except SadikError as error:
+                return error
+
+        return dict(zip(requests, await asyncio.gather(*map(outcome_of, requests)), strict=True))
+
+    def _serve(self, sender: NodeId, payload: bytes) -> bytes | Awaitable[bytes]:
+        request = _value_of(payload, self._request)
+        if self._is_coroutine:
+            return self._serve_later(sender, request)
+        reply = self._handler(sender, request)
+        return _bytes_later(reply) if isinstance(reply, Awaitable) else _bytes_of(reply)
+
+    async def _serve_later(self, sender: NodeId, request: Request) -> bytes:
+        """Call a coroutine function only once its task runs. A stop may cancel the task before that."""
+        return await _bytes_later(cast("Awaitable[Reply]", self._handler(sender, request)))
+
+
+def replies_in(outcomes: Mapping[NodeId, Reply | SadikError]) -> dict[NodeId, Reply]:
+    """The replies, without the nodes that have failed."""
+    return {node: one for node, one in outcomes.items() if not isinstance(one, SadikError)}
+
+
+def all_replies(
+    outcomes: Mapping[NodeId, Reply | SadikError],
+    explain: Callable[[NodeId, SadikError], SadikError] | None = None,
+) -> dict[NodeId, Reply]:
+    """The replies of all nodes.
+
+    Raises:
+        SadikError: The error of the first node that has failed, or what ``explain`` makes of it.
+    """
+    for node, outcome in outcomes.items():
+        if isinstance(outcome, SadikError):
+            if explain is None:
+                raise outcome
+            raise explain(node, outcome) from outcome
+    return replies_in(outcomes)
+
+
+def _bytes_of(value: object) -> bytes:
+    return b"" if value is None else msgspec.msgpack.encode(value)
+
+
+async def _bytes_later(value: Awaitable[object]) -> bytes:
+    return _bytes_of(await value)
+
+
+def _value_of(payload: bytes, kind: type[_Value]) -> _Value:
+    return cast("_Value", None) if kind is type(None) else decoded(payload, kind)
