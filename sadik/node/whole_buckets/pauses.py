@@ -11,7 +11,8 @@ from collections.abc import Awaitable, Callable, Collection, Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from sadik.comms.messages import Kind, decoded, encode
+from sadik.comms.endpoint import Endpoint, all_replies, replies_in
+from sadik.comms.messages import Kind
 from sadik.comms.peers import Peers
 from sadik.env.awaiting import until
 from sadik.errors import SadikError, Unavailable
@@ -64,7 +65,15 @@ class WritePauses:
         self._leases: dict[bytes, asyncio.TimerHandle] = {}
         self._changed: dict[bytes, asyncio.Event] = {}
         self._writers: set[object] = set()
-        peers.serve(Kind.PAUSE, self._serve)
+        self._endpoint = Endpoint(
+            peers,
+            Kind.PAUSE,
+            PauseRequest,
+            PauseReply,
+            self._answer,
+            timeout_ms=_LEASE_MS // 2,
+            round_trips=1 + _HOLD_ROUND_TRIPS,
+        )
 
     @property
     def _drain_ms(self) -> int:
@@ -132,33 +141,16 @@ class WritePauses:
         return await self._ask_all(nodes, PauseRequest(name, self._buckets.export([name])))
 
     async def _ask_all(self, nodes: Collection[NodeId], request: PauseRequest) -> dict[NodeId, PauseReply]:
-        ordered, replies = sorted(nodes), {}
-        outcomes = await asyncio.gather(*(self._ask(one, request) for one in ordered), return_exceptions=True)
-        for node, outcome in zip(ordered, outcomes, strict=True):
-            if isinstance(outcome, SadikError):
-                raise Unavailable(f"node {node} does not confirm: {str(outcome).partition(';')[0]}")
-            if isinstance(outcome, BaseException):
-                raise outcome
-            replies[node] = outcome
-        return replies
-
-    async def _ask(self, node: NodeId, request: PauseRequest) -> PauseReply:
-        if node == self._batches.node:
-            return await self._answer(request)
-        timeout_ms = 2 * self._drain_ms if self._buckets.get(request.bucket).is_converted else _LEASE_MS // 2
-        payload = await self._peers.call(
-            node, Kind.PAUSE, encode(request), timeout_ms=timeout_ms, round_trips=1 + _HOLD_ROUND_TRIPS
-        )
-        reply = decoded(payload, PauseReply)
-        self._buckets.merge(reply.facts)
-        return reply
+        timeout_ms = 2 * self._drain_ms if self._buckets.get(request.bucket).is_converted else None
+        outcomes = await self._endpoint.ask_all(sorted(nodes), request, timeout_ms=timeout_ms)
+        for node, reply in replies_in(outcomes).items():
+            if node != self._batches.node:
+                self._buckets.merge(reply.facts)
+        return all_replies(outcomes, _unconfirmed)
 
     # For all nodes.
 
-    async def _serve(self, peer: NodeId, payload: bytes) -> bytes:
-        return encode(await self._answer(decoded(payload, PauseRequest)))
-
-    async def _answer(self, request: PauseRequest) -> PauseReply:
+    async def _answer(self, sender: NodeId, request: PauseRequest) -> PauseReply:
         name, buckets, engine = request.bucket, self._buckets, self._vnodes.engine
         bucket = buckets.for_merge(name)
         if request.facts:
@@ -205,6 +197,10 @@ class WritePauses:
             ),
             timeout_ms,
         )
+
+
+def _unconfirmed(node: NodeId, error: SadikError) -> Unavailable:
+    return Unavailable(f"node {node} does not confirm: {str(error).partition(';')[0]}")
 
 
 def being_converted(name: bytes) -> Unavailable:
