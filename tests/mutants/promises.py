@@ -13,7 +13,6 @@ from typing import Any
 import msgspec
 
 from sadik.commands.datatypes.strings import always_blind
-from sadik.comms.messages import Kind
 from sadik.errors import CorruptRecord, Overloaded
 from sadik.ids import stamp_at
 from sadik.kernels import batch as columns
@@ -199,14 +198,12 @@ def deletes_are_forgotten_while_a_node_is_away() -> Iterator[None]:
 def a_flush_is_answered_before_others_have_it() -> Iterator[None]:
     """FLUSHDB answers when its own node has flushed. Gossip brings the flush to the others, which show the
     flushed values until then."""
-    ask = BucketRequests._ask
 
-    async def unheard(self: BucketRequests, node: Any, kind: Kind, request: Any, reply: Any) -> Any:
-        is_order = kind == Kind.TRUNCATE and request.stamp
-        return None if is_order else await ask(self, node, kind, request, reply)
+    async def unheard(self: BucketRequests, nodes: Any, order: Any) -> None:
+        pass
 
     with (
-        replaced(BucketRequests, "_ask", unheard),
+        replaced(BucketRequests, "_order_flush", unheard),
         replaced(Membership, "local_change", Membership._apply_changes),
     ):
         yield

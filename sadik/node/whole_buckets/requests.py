@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import asyncio
 from itertools import chain
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
 from sadik.causality.clock import STAMP_MAX
-from sadik.comms.messages import Kind, decoded, encode
+from sadik.comms.endpoint import Endpoint, all_replies, replies_in
+from sadik.comms.messages import Kind
 from sadik.comms.peers import Peers
 from sadik.env.entropy import Entropy
 from sadik.errors import SadikError, Unavailable
@@ -54,8 +55,6 @@ _COLLECTIONS: Final = {
 }
 NOTHING_DONE: Final = "nothing was done"
 
-_Reply = TypeVar("_Reply", bound=msgspec.Struct)
-
 
 def _split_at_limit(stamp: int, limit: int) -> tuple[int, int]:
     """A node's greatest stamp as (stamp, 0), or as (0, stamp) if an earlier clock wrote it too far ahead."""
@@ -85,19 +84,19 @@ class BucketRequests:
         self._vnodes = vnodes
         self._buckets = vnodes.buckets
         self._sync = sync
-        self._peers = peers
         self._hints = hints
         self._exact = exact.buckets
-        self._timeout_ms = timeout_ms
         listing = self.listing = BucketLister(batches, vnodes, exact, peers, timeout_ms)
         self.random_key = KeySampler(listing, vnodes.buckets, lambda: batches.view, entropy).random_key
-        peers.serve(Kind.COUNT, self._serve_count)
-        peers.serve(Kind.EXPLAIN, self._serve_explain)
-        peers.serve(Kind.TRUNCATE, self._serve_truncate)
-
-    async def _ask(self, node: NodeId, kind: Kind, request: msgspec.Struct, reply: type[_Reply]) -> _Reply:
-        payload = await self._peers.call(node, kind, encode(request), timeout_ms=self._timeout_ms)
-        return decoded(payload, reply)
+        self._counts = Endpoint(
+            peers, Kind.COUNT, CountRequest, CountReply, self._count_here, timeout_ms=timeout_ms
+        )
+        self._explanations = Endpoint(
+            peers, Kind.EXPLAIN, ExplainRequest, ExplainReply, self._explain_here, timeout_ms=timeout_ms
+        )
+        self._truncations = Endpoint(
+            peers, Kind.TRUNCATE, TruncateRequest, TruncateReply, self._truncate_here, timeout_ms=timeout_ms
+        )
 
     async def count(self, bucket: bytes) -> int:
         """The approximate number of keys in a bucket.
@@ -113,14 +112,9 @@ class BucketRequests:
         targets, holders = view.targets(found.properties.n, bucket), view.holders
         if found.properties.together:
             holders = targets.primaries[view.partition_of(digest_in_bucket(found, b""))].tolist()
-        asked = [
-            self._ask(view.nodes[number], Kind.COUNT, CountRequest(bucket), CountReply)
-            for number in holders
-            if number != view.me and view.up[number]
-        ]
-        counts = [reply.keys for reply in await asyncio.gather(*asked)]
-        if view.me in holders:
-            counts.append(self.keys_here(bucket))
+        live = [view.nodes[number] for number in holders if number == view.me or view.up[number]]
+        replies = all_replies(await self._counts.ask_all(live, CountRequest(bucket)))
+        counts = [reply.keys for reply in replies.values()]
         if not counts:
             raise Unavailable("no node of the layout can be reached")
         if targets.n == len(holders):
@@ -132,8 +126,8 @@ class BucketRequests:
         found = self._buckets.get(bucket)
         return self._vnodes.engine.count(found.space) if found.stored else 0
 
-    async def _serve_count(self, peer: NodeId, payload: bytes) -> bytes:
-        return encode(CountReply(self.keys_here(decoded(payload, CountRequest).bucket)))
+    def _count_here(self, sender: NodeId, request: CountRequest) -> CountReply:
+        return CountReply(self.keys_here(request.bucket))
 
     # FLUSHDB.
 
@@ -155,20 +149,17 @@ class BucketRequests:
             node for node, up in zip(view.nodes, view.up, strict=True) if up and node != self._batches.node
         ]
         highest, ahead = _split_at_limit(await self._highest_stamp(bucket), self._vnodes.hybrid.limit())
-        limits: dict[NodeId, tuple[int, int]] = {}
-        for node in others:
-            asked_ns = self._vnodes.clock.monotonic_ns()
-            try:
-                reply = await self._ask(node, Kind.TRUNCATE, TruncateRequest(bucket), TruncateReply)
-            except SadikError as error:
-                text = f"node {node} does not say how high its stamps are: {error}; {NOTHING_DONE}"
-                raise Unavailable(text) from error
-            limits[node] = reply.limit or STAMP_MAX, asked_ns
-            found = _split_at_limit(reply.stamp, limits[node][0])
+        asked_ns = self._vnodes.clock.monotonic_ns()
+        replies = all_replies(
+            await self._truncations.ask_all(others, TruncateRequest(bucket)), _stamps_unknown
+        )
+        limits = {node: reply.limit or STAMP_MAX for node, reply in replies.items()}
+        for node, reply in replies.items():
+            found = _split_at_limit(reply.stamp, limits[node])
             highest, ahead = max(highest, found[0]), max(ahead, found[1])
         stamp = self._vnodes.stamp_above(highest)
         now_ns = self._vnodes.clock.monotonic_ns()
-        for node, (limit, asked_ns) in limits.items():
+        for node, limit in limits.items():
             # Gossip would spread the flush to this node, and the node could not write until its clock has
             # reached the stamp.
             if stamp > limit + stamp_at((now_ns - asked_ns) // 1_000_000 + 1):
@@ -180,15 +171,11 @@ class BucketRequests:
             stamp = max(stamp, ahead + 1)
         ticket = self._buckets.truncate(bucket, stamp)
         self._vnodes.ticket_last = ticket
-        for node in others:
-            try:
-                await self._ask(node, Kind.TRUNCATE, TruncateRequest(bucket, stamp), TruncateReply)
-            except SadikError as error:
-                raise Unavailable(
-                    f"node {node} did not confirm the flush: {error}; it is done elsewhere, and spreads",
-                    maybe_applied=True,
-                ) from error
+        await self._order_flush(others, TruncateRequest(bucket, stamp))
         await self._sync.durable(ticket)
+
+    async def _order_flush(self, nodes: list[NodeId], order: TruncateRequest) -> None:
+        all_replies(await self._truncations.ask_all(nodes, order), _flush_unconfirmed)
 
     async def _highest_stamp(self, bucket: bytes) -> int:
         """An upper bound of the stamps that this node has in a bucket."""
@@ -203,14 +190,11 @@ class BucketRequests:
             return max(vnodes.hybrid.last, greatest)
         return max(vnodes.hybrid.last, self._buckets.get(bucket).newest)
 
-    async def _serve_truncate(self, peer: NodeId, payload: bytes) -> bytes:
-        request = decoded(payload, TruncateRequest)
+    async def _truncate_here(self, sender: NodeId, request: TruncateRequest) -> TruncateReply:
         if request.facts:
             self._buckets.merge(request.facts)
         if not request.stamp:
-            return encode(
-                TruncateReply(await self._highest_stamp(request.bucket), self._vnodes.hybrid.limit())
-            )
+            return TruncateReply(await self._highest_stamp(request.bucket), self._vnodes.hybrid.limit())
         # Later writes of this node must have higher stamps, or the flush would hide them. A stamp beyond the
         # clock's limit holds for this bucket alone.
         if request.stamp <= self._vnodes.hybrid.limit():
@@ -219,7 +203,7 @@ class BucketRequests:
         if ticket:
             self._vnodes.ticket_last = ticket
             await self._sync.durable(ticket)
-        return encode(TruncateReply(request.stamp))
+        return TruncateReply(request.stamp)
 
     # Explain.
 
@@ -242,11 +226,11 @@ class BucketRequests:
                 roles.setdefault(node, "fallback")
         quorum_sizes = quorum_sizes_of(found.properties, RequestOptions(), targets.n)
         request = ExplainRequest(bucket, key)
-        replicas = [await self._replica(node, role, request) for node, role in roles.items()]
+        replicas = await self._replicas(roles, request)
         ownership = None
         if found.is_exact:
             former = [node for node in nodes_of(_ownership(replicas).voters) if node not in roles]
-            replicas += [await self._replica(node, "former", request) for node in former]
+            replicas += await self._replicas(dict.fromkeys(former, "former"), request)
             ownership = _ownership(replicas)
         return KeyExplanation(
             bucket=bucket,
@@ -261,22 +245,34 @@ class BucketRequests:
             exact=ownership,
         )
 
-    async def _replica(self, node: NodeId, role: str, request: ExplainRequest) -> ReplicaView:
+    async def _replicas(self, roles: dict[NodeId, str], request: ExplainRequest) -> list[ReplicaView]:
+        """What each of some nodes has of a key. A node that does not answer counts as down."""
         view = self._batches.view
-        up = view.up[view.nodes.index(node)] if node in view.nodes else self._peers.is_up(node)
-        reply = ExplainReply("unknown", [], 0, 0)
-        if node == self._batches.node:
-            up, reply = True, self._explain_here(request)
-        elif up:
-            try:
-                reply = await self._ask(node, Kind.EXPLAIN, request, ExplainReply)
-            except SadikError:
-                up = False
-        return ReplicaView(
-            node, role, up, reply.state, reply.entries, reply.siblings, reply.size, reply.holds, reply.exact
+        down = {node for node, is_up in zip(view.nodes, view.up, strict=True) if not is_up} - {
+            self._batches.node
+        }
+        replies = replies_in(
+            await self._explanations.ask_all([one for one in roles if one not in down], request)
         )
+        found = []
+        for node, role in roles.items():
+            one = replies.get(node, ExplainReply("unknown", [], 0, 0))
+            found.append(
+                ReplicaView(
+                    node,
+                    role,
+                    node in replies,
+                    one.state,
+                    one.entries,
+                    one.siblings,
+                    one.size,
+                    one.holds,
+                    one.exact,
+                )
+            )
+        return found
 
-    def _explain_here(self, request: ExplainRequest) -> ExplainReply:
+    def _explain_here(self, sender: NodeId, request: ExplainRequest) -> ExplainReply:
         reply = self._explain_record(request)
         if (exact := self._exact.get(request.bucket)) is None:
             return reply
@@ -297,8 +293,14 @@ class BucketRequests:
             return ExplainReply("hinted", versions.context(kept), len(siblings), len(kept))
         return ExplainReply("absent", [], 0, 0)
 
-    async def _serve_explain(self, peer: NodeId, payload: bytes) -> bytes:
-        return encode(self._explain_here(decoded(payload, ExplainRequest)))
+
+def _stamps_unknown(node: NodeId, error: SadikError) -> Unavailable:
+    return Unavailable(f"node {node} does not say how high its stamps are: {error}; {NOTHING_DONE}")
+
+
+def _flush_unconfirmed(node: NodeId, error: SadikError) -> Unavailable:
+    text = f"node {node} did not confirm the flush: {error}; it is done elsewhere, and spreads"
+    return Unavailable(text, maybe_applied=True)
 
 
 def _ownership(replicas: list[ReplicaView]) -> PartitionOwnership:
