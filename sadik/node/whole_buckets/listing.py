@@ -19,7 +19,8 @@ import msgspec
 import numpy as np
 import numpy.typing as npt
 
-from sadik.comms.messages import Kind, decoded, encode
+from sadik.comms.endpoint import Endpoint
+from sadik.comms.messages import Kind
 from sadik.comms.peers import Peers
 from sadik.comms.time_limits import REQUEST_ROUND_TRIPS
 from sadik.env.awaiting import result_of
@@ -106,9 +107,16 @@ class BucketLister:
         self._batches = batches
         self._vnodes = vnodes
         self._buckets = vnodes.buckets
-        self._peers = peers
-        self._timeout_ms = timeout_ms
-        peers.serve(Kind.SCAN, self._serve)
+        # The receiver may have to ask the owners of exact partitions.
+        self._endpoint = Endpoint(
+            peers,
+            Kind.SCAN,
+            ScanRequest,
+            ScanReply,
+            self._answer,
+            timeout_ms=timeout_ms,
+            round_trips=REQUEST_ROUND_TRIPS,
+        )
 
     async def page(
         self,
@@ -281,10 +289,7 @@ class BucketLister:
         return _Round(chosen, following, following == end, gaps)
 
     async def _ask(self, node: NodeId, request: ScanRequest) -> _NodeList:
-        payload = await self._peers.call(
-            node, Kind.SCAN, encode(request), timeout_ms=self._timeout_ms, round_trips=REQUEST_ROUND_TRIPS
-        )
-        reply = decoded(payload, ScanReply)
+        reply = await self._endpoint.call(node, request)
         if reply.last and not request.after < reply.last <= request.stop:
             raise ProtocolError(f"node {node} lists keys up to {reply.last.hex()}, which was not asked for")
         bucket = self._buckets.get(request.bucket)
@@ -407,14 +412,13 @@ class BucketLister:
             if last > request.after:
                 yield max(after, request.after), min(last, request.stop)
 
-    async def _serve(self, peer: NodeId, payload: bytes) -> bytes:
-        request = decoded(payload, ScanRequest)
+    async def _answer(self, sender: NodeId, request: ScanRequest) -> ScanReply:
         if len(request.after) not in (0, DIGEST_BYTES) or len(request.stop) != DIGEST_BYTES:
             raise ProtocolError("a scan without a range")
         if request.count < 1:
             raise ProtocolError(f"a scan of {request.count} keys")
         found, last, gaps = await self._list_local(request)
-        return encode(ScanReply(list(found.values()), last, gaps))
+        return ScanReply(list(found.values()), last, gaps)
 
 
 def _keys_with_values(bucket: Bucket, page: Sequence[Entry]) -> Found:
