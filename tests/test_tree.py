@@ -96,7 +96,6 @@ EVENT_LOOP_FILES = (
     "node/moves/copy_source.py",
     "node/moves/copying.py",
     "node/moves/moves.py",
-    "node/moves/overview.py",
     "node/node.py",
     "node/pace.py",
     "node/processes/local_processes.py",

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Mapping
 from typing import Any, Final
 
-import msgspec
-
-from sadik.comms.messages import Kind, Packed, decoded, encode
+from sadik.comms.endpoint import Endpoint, replies_in
+from sadik.comms.messages import Kind, Packed
 from sadik.comms.peers import Peers
-from sadik.errors import SadikError, Unavailable
+from sadik.errors import Unavailable
 from sadik.ids import NodeId
 from sadik.members.layout import STEP_NAMES
 from sadik.members.membership import Membership
@@ -34,22 +32,20 @@ class MoveOverview:
     def __init__(self, *, members: Membership, moves: MoveService, peers: Peers, timeout_ms: int) -> None:
         self._members = members
         self._moves = moves
-        self._peers = peers
-        self._timeout_ms = timeout_ms
         self._bytes_per_second = _ASSUMED_BYTES_PER_SECOND
-        peers.serve(Kind.MOVES, self._answer)
+        self._endpoint = Endpoint(
+            peers, Kind.MOVES, MovesRequest, MoveStatistics, self._answer, timeout_ms=timeout_ms
+        )
 
-    def _answer(self, sender: NodeId, payload: bytes) -> bytes:
-        request = decoded(payload, MovesRequest)
+    def _answer(self, sender: NodeId, request: MovesRequest) -> MoveStatistics:
         if request.bytes_per_second_max is not None:
             self._moves.limit(request.bytes_per_second_max)
-        return msgspec.msgpack.encode(self._moves.statistics())
+        return self._moves.statistics()
 
     async def parts(self) -> list[MoveStatistics]:
         """The statistics of all nodes that answer, including this one."""
         nodes = sorted({*self._members.view.nodes, self._members.me})
-        answers = await asyncio.gather(*(self._part_of(node, MovesRequest()) for node in nodes))
-        return [part for part in answers if part is not None]
+        return list(replies_in(await self._endpoint.ask_all(nodes, MovesRequest())).values())
 
     async def document(self) -> dict[str, Any]:
         """The JSON document of the current or last move, with an entry for each node."""
@@ -75,8 +71,8 @@ class MoveOverview:
     async def _ask(self, request: MovesRequest) -> dict[str, Any]:
         # A node that has left the layout may still be cleaning up.
         nodes = sorted(self._members.present())
-        answers = await asyncio.gather(*(self._part_of(node, request) for node in nodes))
-        return self.document_of(dict(zip(nodes, answers, strict=True)))
+        parts = replies_in(await self._endpoint.ask_all(nodes, request))
+        return self.document_of({node: parts.get(node) for node in nodes})
 
     def document_of(self, answers: Mapping[NodeId, MoveStatistics | None]) -> dict[str, Any]:
         """Make the JSON document of a move from the nodes' answers. None stands for a silent node."""
@@ -111,16 +107,6 @@ class MoveOverview:
                 ]
             ),
         }
-
-    async def _part_of(self, node: NodeId, request: MovesRequest) -> MoveStatistics | None:
-        payload = encode(request)
-        if node == self._members.me:
-            return decoded(self._answer(node, payload), MoveStatistics)
-        try:
-            reply = await self._peers.call(node, Kind.MOVES, payload, timeout_ms=self._timeout_ms)
-            return decoded(reply, MoveStatistics)
-        except SadikError:
-            return None
 
 
 def _shown(part: MoveStatistics) -> dict[str, Any]:
