@@ -19,6 +19,7 @@ import logging
 from collections.abc import Mapping
 from typing import Final
 
+from sadik.comms.endpoint import all_replies
 from sadik.env.awaiting import end
 from sadik.errors import SadikError, Unavailable
 from sadik.ids import NodeId, stamp_at
@@ -135,12 +136,7 @@ class ProofLeader:
             await self._wait(self.pause_s / _POLLS_PER_PAUSE, f"node {node} {replies[node].waits}")
 
     async def _ask(self, requests: Mapping[NodeId, ProofRequest]) -> Replies:
-        replies: Replies = {}
-        for node, outcome in (await self._participant.ask(requests)).items():
-            if isinstance(outcome, SadikError):
-                raise outcome
-            replies[node] = outcome
-        return replies
+        return all_replies(await self._participant.endpoint.ask_each(requests))
 
     async def _wait(self, seconds: float, reason: str) -> None:
         self.waits = reason

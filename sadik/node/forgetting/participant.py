@@ -12,7 +12,8 @@ from typing import Final
 
 import numpy as np
 
-from sadik.comms.messages import DATA, LANES, Kind, decoded, encode
+from sadik.comms.endpoint import Endpoint, replies_in
+from sadik.comms.messages import LANES, Kind
 from sadik.comms.peers import Peers
 from sadik.errors import InvalidRequest, SadikError
 from sadik.ids import NodeId, stamp_ms
@@ -57,7 +58,6 @@ class ProofParticipant:
         self.evicted: dict[bytes, int] = {}
         self._members = members
         self._record = members.proofs
-        self._peers = peers
         self._vnodes = vnodes
         self._hints = hints
         self._exchange = exchange
@@ -68,7 +68,16 @@ class ProofParticipant:
         self._suspensions = self._losses = 0
         self._earlier: set[object] = set()
         members.subscribe(lambda view: self.suspend())
-        peers.serve(Kind.PROOF, self._on_call)
+        # The step DRAIN asks all nodes on each lane.
+        self.endpoint = Endpoint(
+            peers,
+            Kind.PROOF,
+            ProofRequest,
+            ProofReply,
+            self._answer,
+            timeout_ms=TIMEOUT_MS,
+            round_trips=1 + len(LANES),
+        )
 
     def suspend(self) -> None:
         """Stop removing tombstones until a new proof is complete."""
@@ -131,34 +140,11 @@ class ProofParticipant:
     async def _suspend_all(self) -> dict[NodeId, ProofReply]:
         """Suspend the members that can be reached. A broken link has suspended the others."""
         nodes = [self._members.me, *self._members.linked()]
-        outcomes = await self.ask(dict.fromkeys(nodes, ProofRequest(ProofStep.SUSPEND)))
-        return {node: reply for node, reply in outcomes.items() if isinstance(reply, ProofReply)}
+        return replies_in(await self.endpoint.ask_all(nodes, ProofRequest(ProofStep.SUSPEND)))
 
-    async def ask(
-        self, requests: Mapping[NodeId, ProofRequest], lane: int = DATA
-    ) -> dict[NodeId, ProofReply | SadikError]:
-        """The reply or the error of each of some members, which may include this one."""
-
-        async def ask_one(node: NodeId, request: ProofRequest) -> ProofReply | SadikError:
-            try:
-                if node == self._members.me:
-                    return await self._answer(request)
-                call = self._peers.call(
-                    node, Kind.PROOF, encode(request), timeout_ms=TIMEOUT_MS, lane=lane, round_trips=3
-                )
-                return decoded(await call, ProofReply)
-            except SadikError as error:
-                return error
-
-        outcomes = await asyncio.gather(*(ask_one(*one) for one in requests.items()))
-        return dict(zip(requests, outcomes, strict=True))
-
-    async def _on_call(self, sender: NodeId, payload: bytes) -> bytes:
-        if sender not in self._members.linked():
+    async def _answer(self, sender: NodeId, request: ProofRequest) -> ProofReply:
+        if sender != self._members.me and sender not in self._members.linked():
             raise InvalidRequest(f"node {sender} is not a member here")
-        return encode(await self._answer(decoded(payload, ProofRequest)))
-
-    async def _answer(self, request: ProofRequest) -> ProofReply:
         waits = ""
         if request.step == ProofStep.SUSPEND:
             self.suspend()
@@ -214,7 +200,7 @@ class ProofParticipant:
             # A link keeps the order of messages, so a reply shows that all earlier ones have arrived.
             others = sorted(self._members.present() - {self._members.me})
             for lane in LANES:
-                outcomes = await self.ask(dict.fromkeys(others, ProofRequest(ProofStep.REPORT)), lane)
+                outcomes = await self.endpoint.ask_all(others, ProofRequest(ProofStep.REPORT), lane=lane)
                 if silent := [node for node, one in outcomes.items() if isinstance(one, SadikError)]:
                     return f"cannot reach node {silent[0]}"
         return f"has hints for node {min(self._hints.waiting)}" if self._hints.waiting else ""
