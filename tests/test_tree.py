@@ -98,7 +98,6 @@ EVENT_LOOP_FILES = (
     "node/moves/moves.py",
     "node/node.py",
     "node/pace.py",
-    "node/processes/local_processes.py",
     "node/repair/exchange_rounds.py",
     "node/repair/pushes.py",
     "node/repair/hint_replay.py",

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import asyncio
 import inspect
 from collections.abc import Callable
 from typing import Any
 
-import msgspec
-
-from sadik.comms.messages import Kind, Packed, decoded, encode
+from sadik.comms.endpoint import Endpoint, all_replies, replies_in
+from sadik.comms.messages import Kind, Packed
 from sadik.comms.peers import Peers
-from sadik.errors import InvalidRequest, SadikError, Unavailable
+from sadik.comms.time_limits import REQUEST_ROUND_TRIPS
+from sadik.errors import InvalidRequest, Unavailable
 from sadik.ids import NodeId, node_of, process_number
 from sadik.members.membership import Membership
 
@@ -38,7 +37,16 @@ class LocalProcesses:
         self._peers = peers
         self._timeout_ms = timeout_ms
         self._handlers: dict[str, Callable[..., Any]] = {}
-        peers.serve(Kind.PROCESS, self._answer)
+        # The first process asks other nodes for a commit: for their votes, and then by gossip.
+        self._endpoint: Endpoint[ProcessRequest, tuple[Any]] = Endpoint(
+            peers,
+            Kind.PROCESS,
+            ProcessRequest,
+            tuple[Any],
+            self._answer,
+            timeout_ms=timeout_ms,
+            round_trips=REQUEST_ROUND_TRIPS,
+        )
 
     def names(self) -> list[NodeId]:
         """The other processes that are members, by number."""
@@ -66,18 +74,13 @@ class LocalProcesses:
         if down := [other for other in names if not self._peers.is_up(other)]:
             raise Unavailable(f"process {', '.join(down)} of this node is down")
         order = ProcessRequest(name, arguments)
-        results = await asyncio.gather(*(self._call(one, order, wait_ms) for one in names))
-        for result in results:
-            if isinstance(result, SadikError):
-                raise result
-        return results
+        outcomes = await self._endpoint.ask_all(names, order, timeout_ms=self._timeout_ms + wait_ms)
+        return [result for (result,) in all_replies(outcomes).values()]
 
     async def ask_live(self, name: str, *arguments: object) -> list[Any]:
         """Like ``ask``, but leaves out the processes that do not answer."""
-        results = await asyncio.gather(
-            *(self._call(one, ProcessRequest(name, arguments), 0) for one in self.names())
-        )
-        return [result for result in results if not isinstance(result, SadikError)]
+        outcomes = await self._endpoint.ask_all(self.names(), ProcessRequest(name, arguments))
+        return [result for (result,) in replies_in(outcomes).values()]
 
     async def at_first(self, name: str, *arguments: object, wait_ms: int = 0) -> Any:
         """Let the first process carry out an order, or this one while the first is down; returns the result.
@@ -85,28 +88,15 @@ class LocalProcesses:
         Raises:
             SadikError: The error of the order, or of the link.
         """
-        first = node_of(self.me)
+        first, order = node_of(self.me), ProcessRequest(name, arguments)
         if first == self.me or not self._peers.is_up(first):
-            return await self._carry_out(ProcessRequest(name, arguments))
-        result = await self._call(first, ProcessRequest(name, arguments), wait_ms)
-        if isinstance(result, SadikError):
-            raise result
-        return result
+            return await self._carry_out(order)
+        return (await self._endpoint.call(first, order, timeout_ms=self._timeout_ms + wait_ms))[0]
 
-    async def _call(self, other: NodeId, order: ProcessRequest, wait_ms: int) -> Any:
-        """The result of one process, or its error."""
-        try:
-            timeout_ms = self._timeout_ms + wait_ms
-            reply = await self._peers.call(other, Kind.PROCESS, encode(order), timeout_ms=timeout_ms)
-            return decoded(reply, tuple[Any])[0]
-        except SadikError as error:
-            return error
-
-    async def _answer(self, sender: NodeId, payload: bytes) -> bytes:
-        order = decoded(payload, ProcessRequest)
+    async def _answer(self, sender: NodeId, order: ProcessRequest) -> tuple[Any]:
         if node_of(sender) != node_of(self.me) or order.name not in self._handlers:
             raise InvalidRequest(f"{self.me} takes no order {order.name[:40]!r} from {sender}")
-        return msgspec.msgpack.encode([await self._carry_out(order)])
+        return (await self._carry_out(order),)
 
     async def _carry_out(self, order: ProcessRequest) -> Any:
         result = self._handlers[order.name](*order.arguments)
