@@ -13,10 +13,13 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
+from types import NoneType
 from typing import Final
 
-from sadik.comms.messages import DATA, LANES, Kind, decoded, encode
+from sadik.comms.endpoint import Endpoint, all_replies
+from sadik.comms.messages import LANES, Kind, decoded, encode
 from sadik.comms.peers import Peers
+from sadik.comms.time_limits import REQUEST_ROUND_TRIPS
 from sadik.comms.transport import Frame
 from sadik.env.awaiting import until
 from sadik.errors import SadikError, Unavailable
@@ -84,7 +87,16 @@ class EvictionProtocol:
         }
         coordinator.vnodes.backdating.evicted = self._stamps[_SETTLED]
         self._from_disk = [bucket for bucket in self._buckets.caches.values() if self.bytes_of(bucket)]
-        peers.serve(Kind.EVICT, self._serve)
+        # Settle waits for the requests under way, and then probes all nodes.
+        self._endpoint = Endpoint(
+            peers,
+            Kind.EVICT,
+            EvictRequest,
+            NoneType,
+            self._answer,
+            timeout_ms=_TIMEOUT_MS,
+            round_trips=2 + REQUEST_ROUND_TRIPS,
+        )
         peers.on_batch(Kind.CACHE, self._on_notices)
         peers.watch(lambda peer: self._tell_past([peer.node]), self._on_link_down)
 
@@ -127,22 +139,19 @@ class EvictionProtocol:
             self.tombstones.add_lot(self._me, lot, bucket, items)
             self._lots[lot] = {self._me, *others}, view.number
         for node, theirs in others.items():
-            payload = encode(EvictRequest(Bury(bucket.name, lot, [items[at] for at in theirs.tolist()])))
+            request = EvictRequest(Bury(bucket.name, lot, [items[at] for at in theirs.tolist()]))
             self._unanswered += 1
-            try:
-                self._peers.ask(node, Kind.EVICT, payload, _TIMEOUT_MS, partial(self._on_answer, lot, node))
-            except SadikError as error:
-                self._on_answer(lot, node, error)
+            self._endpoint.begin(node, request, partial(self._on_answer, lot, node))
         try:
             await self._sweep(bucket, items)
         finally:
             if lot in self._lots:
                 self._lots[lot][0].discard(self._me)
 
-    def _on_answer(self, lot: int, node: NodeId, outcome: bytes | Exception) -> None:
+    def _on_answer(self, lot: int, node: NodeId, error: Exception | None) -> None:
         self._unanswered -= 1
-        if lot in self._lots and isinstance(outcome, Exception):
-            self._fail([lot], outcome)
+        if lot in self._lots and error is not None:
+            self._fail([lot], error)
         elif lot in self._lots:
             self._lots[lot][0].discard(node)
         self._on_change()
@@ -154,9 +163,7 @@ class EvictionProtocol:
         try:
             order = Settle(view.layout.mark, self._coordinator.vnodes.stamp_above(0))
             if not view.holds_alone:
-                await wait_all(
-                    [self._settle_here(order), *(self._call(one, order) for one in self._others())]
-                )
+                all_replies(await self._endpoint.ask_all([self._me, *self._others()], EvictRequest(order)))
             # A replica that has restarted since its answer may have lost the tombstones.
             sound = [lot for lot, number in lots.items() if number == self._coordinator.view.number]
             self._end([lot for lot in lots if lot not in sound], 0)
@@ -188,11 +195,6 @@ class EvictionProtocol:
     def _others(self) -> list[NodeId]:
         return sorted({*self._coordinator.view.nodes, *self._coordinator.linked_members()} - {self._me})
 
-    def _call(self, node: NodeId, order: Settle | Probe, lane: int = DATA) -> Awaitable[bytes]:
-        return self._peers.call(
-            node, Kind.EVICT, encode(EvictRequest(order)), timeout_ms=_TIMEOUT_MS, lane=lane
-        )
-
     def tell(self, node: NodeId, news: Forget | Used | Past) -> None:
         """Send a notice. It may be lost with its link."""
         self._peers.send(node, Kind.CACHE, self._peers.next_request(), (encode(Notice(news)),))
@@ -211,26 +213,26 @@ class EvictionProtocol:
 
     # For all nodes.
 
-    def _serve(self, peer: NodeId, payload: bytes) -> bytes | Awaitable[bytes]:
-        match order := decoded(payload, EvictRequest).order:
+    def _answer(self, peer: NodeId, request: EvictRequest) -> Awaitable[None] | None:
+        match order := request.order:
             case Bury():
                 return self._bury_here(peer, order)
             case Settle():
                 return self._settle_here(order)
             case Probe():
                 self._check_hints()
-        return b""
+        return None
 
-    def _bury_here(self, peer: NodeId, order: Bury) -> bytes | Awaitable[bytes]:
+    def _bury_here(self, peer: NodeId, order: Bury) -> Awaitable[None] | None:
         bucket = self._buckets.for_merge(order.bucket)
         if len(self.tombstones.store(bucket, order.items)) < len(order.items):
             raise Unavailable(f"node {self._me} refuses some tombstones")
         self.on_buried(peer, order)
         if order.lot:
             self.tombstones.add_lot(peer, order.lot, bucket, order.items)
-        return self._sweep(bucket, order.items) if self._engine.count_bytes(bucket.space | ELEMENTS) else b""
+        return self._sweep(bucket, order.items) if self._engine.count_bytes(bucket.space | ELEMENTS) else None
 
-    async def _sweep(self, bucket: Bucket, items: Sequence[Item]) -> bytes:
+    async def _sweep(self, bucket: Bucket, items: Sequence[Item]) -> None:
         self.sweeping.append(bucket.name)
         try:
             for _ in self.tombstones.sweep(bucket, items):
@@ -238,15 +240,13 @@ class EvictionProtocol:
         finally:
             self.sweeping.remove(bucket.name)
             self._on_change()
-        return b""
 
-    async def _settle_here(self, order: Settle) -> bytes:
+    async def _settle_here(self, order: Settle) -> None:
         coordinator = self._coordinator
         if order.layout != coordinator.view.layout.mark or not self.are_all_replicas_up:
             raise Unavailable(f"node {self._me} does not see all nodes, or data moves")
         ticket = max(self._record(_SETTLED, order.stamp), coordinator.vnodes.ticket_last)
         await wait_all([coordinator.sync.secure(ticket), self._drain()])
-        return b""
 
     async def _drain(self) -> None:
         """Wait until all values that this node has sent have arrived. Concurrent callers share one wait."""
@@ -261,7 +261,11 @@ class EvictionProtocol:
             if not await until(partial({*flying}.isdisjoint, flying), timeout_ms):
                 raise Unavailable(f"the requests of node {self._me} do not end")
             self._check_hints()
-            await wait_all([self._call(node, Probe(), lane) for node in self._others() for lane in LANES])
+            probes = [
+                self._endpoint.ask_all(self._others(), EvictRequest(Probe()), lane=lane) for lane in LANES
+            ]
+            for outcomes in await wait_all(probes):
+                all_replies(outcomes)
             self._drain_done = self._drains_begun
 
     def _check_hints(self) -> None:
