@@ -13,6 +13,7 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Sequence
+from types import NoneType
 from typing import Annotated, Any, Final, Literal
 
 import msgspec
@@ -20,6 +21,7 @@ import numpy as np
 import numpy.typing as npt
 
 from sadik.api.overview.recent import CounterSampler
+from sadik.comms.endpoint import Endpoint
 from sadik.comms.messages import Kind, Message, Packed, decoded, encode
 from sadik.comms.transport import Frame
 from sadik.env.clock import Clock
@@ -98,7 +100,9 @@ class RecentHistory:
         self._attempts = 0
         self._asking: asyncio.Task[None] | None = None
         node.peers.on_batch(Kind.STEP, self._on_steps)
-        node.peers.serve(Kind.HISTORY, lambda sender, payload: encode(self._hour()))
+        self._endpoint = Endpoint(
+            node.peers, Kind.HISTORY, NoneType, Hour, lambda sender, _: self._hour(), timeout_ms=_TIMEOUT_MS
+        )
 
     def stop(self) -> None:
         if self._asking is not None:
@@ -211,14 +215,12 @@ class RecentHistory:
         return Hour(np.column_stack((self._numbers, self._rows))[known].tolist(), list(self._marks))
 
     async def _ask(self, others: Sequence[NodeId]) -> None:
-        for node in others[:_ASKED_MAX]:
-            try:
-                reply = await self._node.peers.call(node, Kind.HISTORY, b"", timeout_ms=_TIMEOUT_MS)
-                self._merge_history(decoded(reply, Hour))
-            except SadikError as error:
+        for node, outcome in (await self._endpoint.ask_all(others[:_ASKED_MAX], None)).items():
+            if isinstance(outcome, SadikError):
                 # The node is stopping, or has an earlier version.
-                log.debug("node %s tells nothing of the last hour: %s", node, error)
+                log.debug("node %s tells nothing of the last hour: %s", node, outcome)
             else:
+                self._merge_history(outcome)
                 self._attempts = _ATTEMPTS_MAX
         self._asking = None
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
+from types import NoneType
 from typing import Any, Final
 
 import msgspec
@@ -24,7 +25,8 @@ from sadik.api.overview.summary import Predictions, exact_buckets, report_docume
 from sadik.api.overview.troubles import TroubleLimits, troubles
 from sadik.api.overview.whole_reports import whole_entries
 from sadik.api.resp.cluster_port import ClusterPort
-from sadik.comms.messages import Kind, decoded
+from sadik.comms.endpoint import Endpoint
+from sadik.comms.messages import Kind
 from sadik.env.clock import Clock
 from sadik.errors import ProtocolError, SadikError
 from sadik.ids import NodeId, node_of
@@ -34,7 +36,7 @@ from sadik.node.node import Node
 
 SHARED_NS: Final = 1_000_000_000
 TIMEOUT_MS: Final = 1000
-"""A node that takes longer counts as not answering, so it cannot stall the dashboard."""
+"""On a fast link a node that takes longer counts as not answering, so it cannot stall the dashboard."""
 
 
 class OverviewReply(msgspec.Struct, frozen=True, array_like=True):
@@ -86,11 +88,13 @@ class OverviewService:
         self._sampler.on_look = self.history.look
         node.administration.history = self.history.document
         self._started_ms = clock.wall_ms()
-        self._own_report = (-SHARED_NS, b"")
+        self._own_report: tuple[int, NodeReport] | None = None
         self._cached: tuple[int, dict[str, Any]] = (-SHARED_NS, {})
         self._refresh_task: asyncio.Task[dict[str, Any]] | None = None
         self._predictions = Predictions(clock)
-        node.peers.serve(Kind.OVERVIEW, lambda sender, payload: self._answer())
+        self._endpoint = Endpoint(
+            node.peers, Kind.OVERVIEW, NoneType, OverviewReply, self._answer, timeout_ms=TIMEOUT_MS
+        )
 
     def start(self) -> None:
         self._sampler.start()
@@ -175,9 +179,9 @@ class OverviewService:
             **({"together": [one.document() for one in together]} if together else {}),
         }
 
-    def _answer(self) -> bytes:
+    def _answer(self, sender: NodeId, request: None) -> OverviewReply:
         now_ns = self._clock.monotonic_ns()
-        if now_ns - self._own_report[0] >= SHARED_NS:
+        if self._own_report is None or now_ns - self._own_report[0] >= SHARED_NS:
             made = report(
                 self._node,
                 self._sampler,
@@ -187,18 +191,14 @@ class OverviewService:
                 cluster_port=self._cluster_port,
                 certificate_ends_ms=self._certificate_ends_ms(),
             )
-            self._own_report = (now_ns, msgspec.msgpack.encode(made))
-        return msgspec.msgpack.encode((self._clock.wall_ms(), msgspec.Raw(self._own_report[1])))
+            self._own_report = (now_ns, made)
+        return OverviewReply(self._clock.wall_ms(), self._own_report[1])
 
     async def _ask(self, node: NodeId) -> tuple[int, NodeReport] | _MissingReport:
         """Fetch a node's report, with the lead of its clock in milliseconds."""
         asked_ms = self._clock.wall_ms()
         try:
-            if node == self._node.members.me:
-                payload = self._answer()
-            else:
-                payload = await self._node.peers.call(node, Kind.OVERVIEW, b"", timeout_ms=TIMEOUT_MS)
-            answer = decoded(payload, OverviewReply)
+            answer = await self._endpoint.call(node, None)
         except ProtocolError as error:
             return _MissingReport(f"node {node} sent no report: {error}")
         except SadikError as error:
