@@ -15,7 +15,8 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
-from sadik.comms.messages import BULK, Kind, Packed, Unsigned, decoded, encode
+from sadik.comms.endpoint import Endpoint
+from sadik.comms.messages import BULK, Kind, Packed, Unsigned
 from sadik.comms.peers import Peers
 from sadik.errors import (
     CorruptRecord,
@@ -124,13 +125,15 @@ class CollectionReader:
         self._vnodes = vnodes
         self._hints = hints
         self._buckets = vnodes.buckets
-        self._peers = peers
         self._tasks: set[asyncio.Task[None]] = set()
         self._comparison = CollectionComparer(vnodes, peers)
         self.on_tick, self.replicas = self._comparison.on_tick, self._comparison.replicas
         self._loading: dict[bytes, asyncio.Future[None]] = {}
         self._room = asyncio.Semaphore(_CONCURRENT_MAX)
-        peers.serve(Kind.MEMBERS, self._serve)
+        # Each call gets the rest of its request's time.
+        self._endpoint = Endpoint(
+            peers, Kind.MEMBERS, CollectionRequest, CollectionReply, self._serve, timeout_ms=1, round_trips=0
+        )
 
     def stop(self) -> None:
         """Cancel the reads under way, because their clients are gone."""
@@ -294,19 +297,15 @@ class CollectionReader:
 
     # One other replica.
 
-    async def _ask(self, node: NodeId, request: CollectionRequest, timeout_ms: int) -> CollectionReply:
-        payload = await self._peers.call(
-            node, Kind.MEMBERS, encode(request), timeout_ms=timeout_ms, round_trips=0
-        )
-        return decoded(payload, CollectionReply)
-
     async def _compare(
         self, node: NodeId, named: HashedKey, local: LocalCopy, timeout_ms: int, is_primary: bool
     ) -> bool:
         """Exchange the differing elements with another replica; False if the replica knows a later floor."""
         found = local.shown
         place = (named.bucket.name, named.key, found.kind, found.floor)
-        reply = await self._ask(node, CollectionRequest(*place, found.fingerprint), timeout_ms)
+        reply = await self._endpoint.call(
+            node, CollectionRequest(*place, found.fingerprint), timeout_ms=timeout_ms
+        )
         if reply.floor > found.floor:
             return False
         if reply.fingerprints and not await self._exchange_parts(
@@ -340,7 +339,7 @@ class CollectionReader:
                 fingerprints += packed(found.prints(reply.bits, parts[count]))
                 count += 1
             request = CollectionRequest(*place, 0, reply.bits, tuple(parts[:count]), fingerprints)
-            part = await self._ask(node, request, timeout_ms)
+            part = await self._endpoint.call(node, request, timeout_ms=timeout_ms)
             if part.floor > found.floor:
                 return False
             if part.taken < 1:
@@ -380,27 +379,26 @@ class CollectionReader:
 
     # Other nodes' questions.
 
-    async def _serve(self, peer: NodeId, payload: bytes) -> bytes:
-        request = decoded(payload, CollectionRequest)
+    async def _serve(self, peer: NodeId, request: CollectionRequest) -> CollectionReply:
         bucket = self._buckets.get(request.bucket)
         named = HashedKey.of(bucket, request.key)
         (record,) = self._vnodes.records([(bucket, request.key)]).values()
         if record.readable and record.view.bottom > request.floor:
-            return encode(CollectionReply(record.view.bottom))
+            return CollectionReply(record.view.bottom)
         local = await self._local_copy(named, request.kind, request.floor)
         found = local.shown
         if not found.is_whole:
             raise CorruptRecord("a record of this collection cannot be read")
         if request.parts:
-            return encode(self._answer(named, local, request))
+            return self._answer(named, local, request)
         cached = self._vnodes.collection_cache.get(named.digest)
         place = (
             (0, 0) if cached is None or cached.collection is not found else (cached.incarnation, found.mark())
         )
         if found.fingerprint == request.fingerprint:
-            return encode(CollectionReply(0, 0, b"", *place))
+            return CollectionReply(0, 0, b"", *place)
         bits = min(_BITS_MAX, (len(found) // _PART_ELEMENTS).bit_length())
-        return encode(CollectionReply(0, bits, bytes(found.fingerprints(bits)), *place))
+        return CollectionReply(0, bits, bytes(found.fingerprints(bits)), *place)
 
     def _answer(self, named: HashedKey, local: LocalCopy, request: CollectionRequest) -> CollectionReply:
         """This node's sets of elements that differ, in as many parts as one reply takes."""
