@@ -6,9 +6,8 @@ This node is asked like any other, so no user needs a second way for its own ans
 from __future__ import annotations
 
 import asyncio
-import inspect
-from collections.abc import Awaitable, Callable, Iterable, Mapping
-from typing import Generic, TypeVar, cast
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
+from typing import Any, Generic, TypeVar, cast
 
 import msgspec
 
@@ -37,7 +36,7 @@ class Endpoint(Generic[Request, Reply]):
         kind: Kind,
         request: type[Request],
         reply: type[Reply],
-        handler: Callable[[NodeId, Request], Reply | Awaitable[Reply]],
+        handler: Callable[[NodeId, Request], Reply | Coroutine[Any, Any, Reply]],
         *,
         timeout_ms: int,
         round_trips: int = 1,
@@ -45,7 +44,7 @@ class Endpoint(Generic[Request, Reply]):
         self._peers = peers
         self._kind = kind
         self._request, self._reply = request, reply
-        self._handler, self._is_coroutine = handler, inspect.iscoroutinefunction(handler)
+        self._handler = handler
         self._timeout_ms, self._round_trips = timeout_ms, round_trips
         peers.serve(kind, self._serve)
 
@@ -106,15 +105,13 @@ class Endpoint(Generic[Request, Reply]):
         return dict(zip(requests, await asyncio.gather(*map(outcome_of, requests)), strict=True))
 
     def _serve(self, sender: NodeId, payload: bytes) -> bytes | Awaitable[bytes]:
-        request = _value_of(payload, self._request)
-        if self._is_coroutine:
-            return self._serve_later(sender, request)
-        reply = self._handler(sender, request)
-        return _bytes_later(reply) if isinstance(reply, Awaitable) else _bytes_of(reply)
-
-    async def _serve_later(self, sender: NodeId, request: Request) -> bytes:
-        """Call a coroutine function only once its task runs. A stop may cancel the task before that."""
-        return await _bytes_later(cast("Awaitable[Reply]", self._handler(sender, request)))
+        reply = self._handler(sender, _value_of(payload, self._request))
+        if not asyncio.iscoroutine(reply):
+            return _bytes_of(reply)
+        task = asyncio.ensure_future(_bytes_later(reply))
+        # A stop may cancel the task before it has awaited the handler.
+        task.add_done_callback(lambda _: reply.close())
+        return task
 
 
 def replies_in(outcomes: Mapping[NodeId, Reply | SadikError]) -> dict[NodeId, Reply]:

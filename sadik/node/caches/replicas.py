@@ -11,10 +11,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from functools import partial
 from types import NoneType
-from typing import Final
+from typing import Any, Final
 
 from sadik.comms.endpoint import Endpoint, all_replies
 from sadik.comms.messages import LANES, Kind, decoded, encode
@@ -213,7 +213,7 @@ class EvictionProtocol:
 
     # For all nodes.
 
-    def _answer(self, peer: NodeId, request: EvictRequest) -> Awaitable[None] | None:
+    def _answer(self, peer: NodeId, request: EvictRequest) -> Coroutine[Any, Any, None] | None:
         match order := request.order:
             case Bury():
                 return self._bury_here(peer, order)
@@ -223,7 +223,7 @@ class EvictionProtocol:
                 self._check_hints()
         return None
 
-    def _bury_here(self, peer: NodeId, order: Bury) -> Awaitable[None] | None:
+    def _bury_here(self, peer: NodeId, order: Bury) -> Coroutine[Any, Any, None] | None:
         bucket = self._buckets.for_merge(order.bucket)
         if len(self.tombstones.store(bucket, order.items)) < len(order.items):
             raise Unavailable(f"node {self._me} refuses some tombstones")
