@@ -181,6 +181,10 @@ class Gossip:
         told = received.wall_ms, received.is_degraded, received.proofs
         return GossipResult(tuple(changed), tuple(rejected), not differing, is_news, *told)
 
+    def has_same(self, node: NodeId, table: SharedTable) -> bool:
+        """Whether a node's last message has shown that it has all of a table."""
+        return node in self._known and self._known[node].digests.get(table.name) == table.summary.digest()
+
     def check_level(self, nodes: Iterable[NodeId], level: int, what: str) -> None:
         """Raise ``Unavailable`` unless all given nodes have a feature level (``messages.LEVEL``).
 

@@ -240,8 +240,10 @@ class Membership:
             raise InvalidRequest(f"the data of node {self.me} is still being copied to others")
         self._own.depart()
         self._apply_changes()
-        told = await asyncio.gather(*(self._gossip_with(it, timeout_ms=timeout_ms) for it in self._others()))
-        if not any(told):
+        others = self._others()
+        told = await asyncio.gather(*(self._gossip_with(node, timeout_ms=timeout_ms) for node in others))
+        # A node that knows of the departure closes its link, maybe before the other tables are equal.
+        if not any(told) and not any(self._gossip.has_same(node, self._table) for node in others):
             raise Unavailable("no other node could be told that this one leaves", maybe_applied=True)
 
     # The layout.
