@@ -29,6 +29,7 @@ from tests.commands.nodes import Error, parse
 
 ROUND_TRIPS_MS = (2, 200, 1500)
 PATIENCE_S = 600.0
+_CLUSTER_PORT = 7390
 
 T = TypeVar("T")
 Words = Sequence[bytes | str]
@@ -83,15 +84,20 @@ class Sites:
         self.names = list(cluster.nodes)
         self.connections: list[Connection] = []
         self.set_round_trip(round_trip_ms)
+        for node in cluster.nodes.values():
+            node.config = replace(
+                node.config, resp=replace(node.config.resp, cluster=Address(node.host, _CLUSTER_PORT))
+            )
 
     def set_round_trip(self, round_trip_ms: float) -> None:
         self.round_trip_s = round_trip_ms / 1000
         for one, other in permutations(self.cluster.nodes.values(), 2):
             self.cluster.network.path(one.host, other.host).draw_s = lambda: self.round_trip_s / 2
 
-    async def connect(self, name: str) -> Connection:
+    async def connect(self, name: str, *, as_cluster: bool = False) -> Connection:
         address = self.cluster.nodes[name].address
-        connection = Connection(*await asyncio.open_connection(address.host, address.port))
+        port = _CLUSTER_PORT if as_cluster else address.port
+        connection = Connection(*await asyncio.open_connection(address.host, port))
         self.connections.append(connection)
         return connection
 
