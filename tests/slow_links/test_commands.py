@@ -116,6 +116,8 @@ REFUSED = {
 """The commands whose right reply is an error here, with a part of its text."""
 
 _OF_CLUSTER_CLIENTS = ("CLUSTER", "ASKING", "READONLY", "READWRITE")
+_TURNS_S = 0.004
+"""A node may wait this long for further clients before it begins a turn."""
 _SPACING_S = 0.050007
 """Examples overlap in time. They begin at odd times, so that no two of them share a message."""
 _WORDS = {
@@ -167,7 +169,8 @@ async def fault_of(sites: Sites, client: Connection, words: list[bytes], most: i
     refusal = REFUSED.get(name_of(words))
     if isinstance(reply, Error) != bool(refusal) or (refusal and refusal not in reply.text):
         return f"{reply!r:.200}"
-    return f"{round_trips} round trips, not {most}" if round(round_trips) > most else ""
+    is_late = round(round_trips - _TURNS_S / sites.round_trip_s) > most
+    return f"{round_trips} round trips, not {most}" if is_late else ""
 
 
 async def send_all(client: Connection, commands: list[list[bytes]]) -> None:
