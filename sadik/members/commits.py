@@ -8,8 +8,7 @@ from collections.abc import Callable, Coroutine, Iterable
 from functools import partial
 from typing import Any, TypeVar
 
-from sadik.comms.endpoint import Endpoint
-from sadik.comms.messages import Kind
+from sadik.comms.messages import Kind, decoded, encode
 from sadik.comms.peers import Peers
 from sadik.env.clock import Clock
 from sadik.errors import InvalidRequest, QuorumMissed, SadikError, StorageError, Unavailable
@@ -35,7 +34,6 @@ class Commits:
         spread: Keeps the state of the layout and tells others of it.
         tell: Brings the state to one node; returns False if the node does not answer.
         is_stored: This node has stored the state for its next start.
-        is_member: Tells whether a linked node is a member.
     """
 
     def __init__(
@@ -49,19 +47,15 @@ class Commits:
         spread: Callable[[], None],
         tell: Callable[[NodeId], Coroutine[Any, Any, bool]],
         is_stored: Callable[[], bool],
-        is_member: Callable[[NodeId], bool],
     ) -> None:
         self._me = me
         self._state = state
         self._may_found = may_found
-        self._is_member = is_member
+        self._peers = peers
         self._spread = spread
         self._tell = tell
         self._is_stored = is_stored
         self._voter = LayoutVoter(state, clock)
-        self._endpoint = Endpoint(
-            peers, Kind.VOTE, VoteRequest, VoteAnswer, self._answer, timeout_ms=CALL_TIMEOUT_MS
-        )
 
     async def commit(self, plan: LayoutPlan, force: bool = False) -> Layout:
         """Make the plan's layout the cluster's, once a majority of the current layout's nodes agrees.
@@ -178,18 +172,20 @@ class Commits:
             raise Unavailable(f"{text} still take its place", maybe_applied=True)
 
     async def _ask(self, node: NodeId, request: VoteRequest) -> str:
+        if node == self._me:
+            return self._voter.vote(node, request.version, request.base)
         try:
-            return (await self._endpoint.call(node, request)).reason
+            answer = await self._peers.call(node, Kind.VOTE, encode(request), timeout_ms=CALL_TIMEOUT_MS)
+            return decoded(answer, VoteAnswer).reason
         except SadikError as error:
             return str(error)
 
-    def _answer(self, sender: NodeId, request: VoteRequest) -> VoteAnswer:
-        if sender != self._me:
-            if not self._is_member(sender):
-                raise InvalidRequest(f"node {sender} is not a member here")
-            if self._state.merge(request.layout):
-                self._spread()
-        return VoteAnswer(self._voter.vote(sender, request.version, request.base))
+    def answer(self, sender: NodeId, payload: bytes) -> bytes:
+        """Vote on another node's commit. Raises ProtocolError."""
+        request = decoded(payload, VoteRequest)
+        if self._state.merge(request.layout):
+            self._spread()
+        return encode(VoteAnswer(self._voter.vote(sender, request.version, request.base)))
 
 
 async def _gather_staggered(calls: Iterable[Coroutine[Any, Any, _Result]]) -> list[_Result]:

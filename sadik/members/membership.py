@@ -172,7 +172,6 @@ class Membership:
             spread=self.local_change,
             tell=self._gossip_with,
             is_stored=lambda: self._persistence.has_layout,
-            is_member=lambda node: node in self._links,
         )
         self._preferences = PreferenceBuilder(self.state.layout, compute, self._update_view)
         self.view = View(1, self.state.layout, self.me, ())
@@ -182,6 +181,7 @@ class Membership:
         peers.watch(self._on_up, self._on_down)
         peers.serve(Kind.GOSSIP, self._on_gossip)
         peers.serve(Kind.JOIN, self._on_join)
+        peers.serve(Kind.VOTE, self._on_vote)
 
     @property
     def fault(self) -> str:
@@ -479,6 +479,11 @@ class Membership:
                 layout=self.state.export(),
             )
         )
+
+    def _on_vote(self, sender: NodeId, payload: bytes) -> bytes:
+        if sender not in self._links:
+            raise InvalidRequest(f"node {sender} is not a member here")
+        return self.commits.answer(sender, payload)
 
     # Rounds.
 
