@@ -92,7 +92,8 @@ class Link:
         up: The handshake is done, and the link is not broken.
         ended: The link is closed, and delivers no more messages.
         resting: The link is an idle bulk link, which neither sends nor expects heartbeats.
-        opened_ns, up_ns: When the connection and the link came up.
+        opened_ns: When the connection came up, or the last step of its handshake was done.
+        up_ns: When the link came up.
         silence: Tells whether the peer owes an answer, once the link is up.
     """
 
@@ -190,6 +191,10 @@ class Link:
         assert isinstance(self._greeting, InboundHandshake), "the dialled side speaks first"
         self._asked_ns = self.opened_ns
         self.wire.write(self._greeting.challenge())
+
+    def on_step(self) -> None:
+        """Restart the handshake's time limit, so that the limit holds for one round trip."""
+        self.opened_ns = self._clock.monotonic_ns()
 
     def set_congested(self, congested: bool) -> None:
         """Note that the wire's queue has risen above its high-water mark, or has drained."""
@@ -335,7 +340,8 @@ class Link:
     def _answer_dialled(self, greeting: OutboundHandshake, message: Frame) -> bool:
         """Answer the side that was dialled; returns True if the link is up."""
         if not greeting.has_greeted and message.kind != Kind.REFUSE:
-            self._asked_ns = self._clock.monotonic_ns()
+            self.on_step()
+            self._asked_ns = self.opened_ns
             self.wire.write(greeting.on_challenge(message))
             return False
         answer = greeting.on_answer(message)

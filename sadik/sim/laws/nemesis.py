@@ -314,6 +314,7 @@ class Nemesis:
         self._trial.note(f"a round trip takes {round_trip_ms} ms on {paths}")
         if round_trip_ms >= _BREAKING_MS:
             self._note_split()
+        self._trial.slowest_ms = max(self._trial.slowest_ms, round_trip_ms)
         for path in paths:
             self._machines.delay(*path, round_trip_ms / 2)
         await self._trial.wait(rng.uniform(2, 6))
