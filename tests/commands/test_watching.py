@@ -11,6 +11,7 @@ from tests.api.resp_harness import decode
 from tests.api.resp_node import OK, command
 from tests.api.typed_replies import compare, lines_of, needs_redis, words
 from tests.commands.messages import served
+from tests.commands.nodes import serving
 from tests.node.cluster import cluster, run
 
 LINES = """
@@ -71,5 +72,26 @@ def test_clients_at_all_nodes_lose_no_increment_that_they_make_by_get_and_set():
 
             await asyncio.gather(*(count(one.connect(name)) for name in one.names * 2))
             assert decode(await first.call(b"GET", b"n")) == b"36"
+
+    run(story())
+
+
+@pytest.mark.parametrize("entry", ["n2", "n3"])
+def test_exec_is_one_step_at_a_node_that_has_started_while_a_member_is_down(entry):
+    async def story():
+        async with serving(4, "plain") as nodes:
+            await nodes.kill("n1")
+            await nodes.kill(entry)
+            await nodes.restart(entry)
+            nodes.delay = lambda: 0.01
+            program, administrator = nodes.caller(entry), nodes.caller("n4")
+            for step, key in enumerate(nodes.keys_of(["n2"], 24)):
+                await administrator("SET", key, "old")
+                await program("WATCH", key)
+                await program.send(["MULTI"], ["SET", key, "stale"], ["EXEC"])
+                await nodes.pass_s(0.005 * step)
+                await administrator("SET", key, "new")
+                await program.take(3)
+                assert await administrator("GET", key) == "new"
 
     run(story())

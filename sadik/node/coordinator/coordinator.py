@@ -18,7 +18,7 @@ from sadik.comms.messages import Kind
 from sadik.comms.peers import Peers
 from sadik.config import NodeConfig
 from sadik.env.entropy import Entropy
-from sadik.errors import InvalidRequest, Unavailable
+from sadik.errors import InvalidContext, InvalidRequest, Unavailable
 from sadik.ids import NodeId
 from sadik.kernels import versions
 from sadik.members.membership import Membership
@@ -87,8 +87,8 @@ class Coordinator(CommandForwarder):
         scan, count, random_key, explain, keys_here: Methods of ``BucketRequests``.
         flush, set_properties, remove_bucket: Methods of ``BucketChanges``.
         pauses, one_coordinator, conversions: They change the routing or placement of a bucket.
-        takes_calls: All members take several commands in one message.
-        takes_transactions: All members run any commands of a message in their order, and MULTI as one step.
+        takes_calls: All known versions take several commands in one message.
+        takes_transactions: They run any commands of a message in their order, and MULTI as one step.
     """
 
     def __init__(
@@ -299,6 +299,7 @@ class Coordinator(CommandForwarder):
 
     def on_view(self, view: View) -> None:
         """The layout, or who is up, has changed."""
+        self._note_versions()
         self.batches.on_view(view)
         self.exact.on_view(view)
         self.has_others = not view.alone
@@ -313,10 +314,8 @@ class Coordinator(CommandForwarder):
     def _tick(self) -> None:
         self._ticker = asyncio.get_running_loop().call_later(TICK_MS / 1000, self._tick)
         self.health.look()
-        self.takes_transactions = self._have_all_level(TRANSACTIONS_LEVEL)
-        self.takes_calls = self.takes_transactions or self._have_all_level(LEVEL)
+        self._note_versions()
         self._takes_field_expiries = self._have_all_level(FIELDS_LEVEL)
-        self.batches.on_level(self.takes_calls)
         self.exact.on_tick(self.batches.now_ns(), self.health.degraded)
         self.batches.on_tick(self.batches.now_ns())
         self._forwards.on_tick()
@@ -325,6 +324,16 @@ class Coordinator(CommandForwarder):
         self.notices.on_tick(self.batches.now_ns())
         self.conversions.on_tick(self.batches.now_ns())
         self.settings.suspend(not self._have_all_level(NOTICES_LEVEL, told_only=True))
+
+    def _note_versions(self) -> None:
+        """Choose the form of forwarded commands.
+
+        A member that has not told its version does not count, or one that is down would cost transactions
+        their isolation. It gets no command before it has told.
+        """
+        self.takes_transactions = self._have_all_level(TRANSACTIONS_LEVEL, told_only=True)
+        self.takes_calls = self.takes_transactions or self._have_all_level(LEVEL, told_only=True)
+        self.batches.on_level(self.takes_calls)
 
     def _have_all_level(self, level: int, *, told_only: bool = False) -> bool:
         try:
@@ -339,8 +348,8 @@ class Coordinator(CommandForwarder):
             self._check_told_level(FIELDS_LEVEL, "fields that expire")
 
     def takes_dumps(self) -> bool:
-        """Whether all members know the commands of ``commands/keyspace/dumps.py``."""
-        return self._have_all_level(PAUSES_LEVEL)
+        """Whether all known versions have the commands of ``commands/keyspace/dumps.py``."""
+        return self._have_all_level(PAUSES_LEVEL, told_only=True)
 
     def check_transfers(self) -> None:
         """Raise ``Unavailable`` if a member has told of a version that keeps each key in its database."""
@@ -402,6 +411,10 @@ class Coordinator(CommandForwarder):
         flush, so the client's write is not hidden.
         """
         entries, floor = decode_whole(context, record.digest, self._context_key)
+        bucket = self._buckets.get(record.bucket)
+        if entries and (last := bucket.conversion) and last.target and floor < last.stamp <= bucket.floor:
+            # The conversion has written the values anew, so the context would replace none of them.
+            raise InvalidContext("the context is older than the conversion of its bucket; read the key again")
         if is_flush(floor):
             record.floor = max(record.floor, floor)
         return entries

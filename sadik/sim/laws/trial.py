@@ -94,9 +94,9 @@ class Trial:
         """Whether a request to a bucket may have been served without a majority of its key's primaries."""
         return bucket in self.ever_plain and self.split.meets(start_ms, end_ms)
 
-    def report(self, law: Law, text: str, bucket: str = "") -> None:
-        """Record a breach. Law 4 fails the trial only in a bucket that has always been exact."""
-        is_counted = law is Law.NO_TRAP or (law is Law.ORDER and bucket in self.ever_plain)
+    def report(self, law: Law, text: str, bucket: str = "", *, of_events: bool = False) -> None:
+        """Record a breach. Law 4 fails the trial only for updates in a bucket that was never plain."""
+        is_counted = law is Law.NO_TRAP or (law is Law.ORDER and (of_events or bucket in self.ever_plain))
         findings = self.verdict.counted if is_counted else self.verdict.violations
         if sum(one.law is law for one in findings) < _FINDINGS_MAX:
             findings.append(Finding(law, text))

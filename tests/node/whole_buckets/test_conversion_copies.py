@@ -21,8 +21,9 @@ async def siblings(caller, key):
     ("seed", "count", "properties"),
     [(102, 3, {"together": True}), (119, 4, {"consistent": True}), (124, 4, {"slots": False})],
 )
-def test_a_driver_that_has_just_started_keeps_all_keys(seed, count, properties):
-    """Such a driver does not know the versions of the other nodes, so they answer it in RESP."""
+@pytest.mark.parametrize("is_in_resp", [False, True])
+def test_a_driver_that_has_just_started_keeps_all_keys(seed, count, properties, is_in_resp):
+    """The other nodes answer it in RESP if it has heard of an early version."""
 
     async def story():
         async with serving(count, "plain", seed) as nodes:
@@ -30,9 +31,12 @@ def test_a_driver_that_has_just_started_keeps_all_keys(seed, count, properties):
             await nodes.kill("n1")
             await nodes.restart("n1")
             driver = nodes.node("n1").coordinator
+            if is_in_resp:
+                driver._note_versions = lambda: None
+                driver.takes_calls = driver.takes_transactions = False
             with mock.patch.object(driver, "forward_command", wraps=driver.forward_command) as in_resp:
                 shown = await set_properties(nodes.caller("n1"), **properties)
-            assert b"SADIK.DUMP" in [call.args[3][0] for call in in_resp.call_args_list]
+            assert (b"SADIK.DUMP" in [call.args[3][0] for call in in_resp.call_args_list]) == is_in_resp
             assert {name: shown.get(name, False) for name in properties} == properties
             assert await contents(nodes.caller("n2")) == before
 
@@ -54,7 +58,7 @@ def test_a_node_that_starts_during_a_copy_costs_no_key(is_second_copy):
                 nodes.cut("n4", "n2")
                 # A node that misses the driver for a second would call the first copy off.
                 (await nodes.open("n4")).coordinator.conversions.on_tick = lambda now_ns: None
-                await nodes.wait_until(lambda: not driver.takes_calls, "the driver hears of n4 from others")
+                await nodes.wait_until(lambda: "n4" in driver.present_members(), "the driver hears of n4")
             await copy_keys(copy)
             await nodes.heal()
 
@@ -208,7 +212,6 @@ def test_move_works_at_a_node_that_has_just_started():
             await nodes.kill("n1")
             await nodes.restart("n1")
             caller = nodes.caller("n1")
-            assert not nodes.node("n1").coordinator.takes_calls
             assert await caller.pipeline([["MOVE", key, 1] for key in (*keys, "none")]) == [1] * 8 + [0]
             assert (await caller.pipeline([["SELECT", 1], ["MGET", *keys]]))[1] == keys
 
@@ -254,5 +257,25 @@ def test_a_collection_whose_head_and_elements_are_on_different_replicas_is_kept(
                 vnodes.remove([one for one in entries if (one.digest == head) == (name == "n3")])
             assert (await set_properties(caller, together=True))["together"]
             assert await caller("SMEMBERS", "set") == ["m"]
+
+    run(story())
+
+
+@pytest.mark.parametrize("words", [["SADIK.PUT", "new"], ["SADIK.DEL"]])
+@pytest.mark.parametrize("properties", [{"slots": False, "tags": True}, {"together": True}])
+def test_a_context_from_before_a_conversion_is_refused(properties, words):
+    """A key without braces keeps its digest when its bucket gets tags."""
+
+    async def story():
+        async with serving(3, "plain") as nodes:
+            caller, (name, *value) = nodes.caller("n1"), words
+            await set_properties(caller, slots=False)
+            context = await caller("SADIK.PUT", "k", "", "old")
+            await set_properties(caller, **properties)
+            refusal = await caller(name, "k", context, *value)
+            assert isinstance(refusal, Error)
+            assert "context" in refusal.text
+            await caller(name, "k", (await caller("SADIK.GET", "k"))[0], *value)
+            assert await siblings(caller, "k") == value
 
     run(story())
