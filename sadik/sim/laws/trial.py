@@ -106,14 +106,15 @@ class Trial:
         """Whether the acknowledged updates of some time must have one order."""
         return bucket not in self._anywhere and not self.is_split(bucket, start_ms, end_ms)
 
-    def report(self, law: Law, text: str, bucket: str = "", *, must_hold: bool = False) -> None:
+    def report(self, law: Law, text: str, bucket: str = "", *, must_hold: bool | None = None) -> None:
         """Record a breach.
 
         Args:
-            must_hold: Law 4 fails the trial even in a plain bucket. Without it, the breach follows from a
-                split, a sloppy read or an unknown outcome, and is only counted.
+            must_hold: Whether law 4 fails the trial. By default it does only in a bucket that was never
+                plain, because the breach may follow from a split, a sloppy read or an unknown outcome.
         """
-        is_counted = law is Law.NO_TRAP or (law is Law.ORDER and bucket in self.ever_plain and not must_hold)
+        must_hold = bucket not in self.ever_plain if must_hold is None else must_hold
+        is_counted = law is Law.NO_TRAP or (law is Law.ORDER and not must_hold)
         findings = self.verdict.counted if is_counted else self.verdict.violations
         if sum(one.law is law for one in findings) < _FINDINGS_MAX:
             findings.append(Finding(law, text))

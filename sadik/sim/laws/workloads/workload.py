@@ -95,6 +95,7 @@ class Workload(ABC):
         """Report updates that have missed each other. Acknowledged ones may do so only in a split."""
         times = min(call.start_ms for call in calls), max(call.end_ms for call in calls)
         must_hold = all(call.done for call in calls) and self.trial.must_order(self.bucket, *times)
+        must_hold |= self.bucket not in self.trial.ever_plain
         text = f"{self.bucket} {self.name}: {text}: {', and '.join(map(str, calls))}"
         self.trial.report(Law.ORDER, text, self.bucket, must_hold=must_hold)
 
