@@ -19,6 +19,8 @@ from sadik.sim.checkers.oracle import Oracle, Violation
 from sadik.sim.exact import model
 from sadik.sim.exact.steps import ExactRequest
 
+_COMPARISONS_MAX: Final = 30_000_000
+"""The search also gives up after this many comparisons of guesses. Many unknown increments need more."""
 POINTS_MAX: Final = 30_000
 """The search gives up after so many points."""
 _GUESS_COSTS: Final = 4
@@ -87,9 +89,12 @@ def search(requests: Sequence[ExactRequest], skew_ms: float, points_max: int = P
     heap: list[tuple[int, int, int, int, State]] = [(0, 0, 0, 0, ())]
     serial, everything = count(1), (1 << len(answered)) - 1
     best: tuple[int, State] = 0, ()
+    comparisons = 0
 
     def add(placed: int, guessed: int, state: State) -> None:
+        nonlocal comparisons
         known = tried.setdefault((placed, state), [])
+        comparisons += len(known)
         # A point with fewer guesses can do all that this one can.
         if not any(one & guessed == one for one in known):
             known.append(guessed)
@@ -97,7 +102,7 @@ def search(requests: Sequence[ExactRequest], skew_ms: float, points_max: int = P
             heapq.heappush(heap, (cost, -next(serial), placed, guessed, state))
 
     for _ in range(points_max):
-        if not heap:
+        if not heap or comparisons > _COMPARISONS_MAX:
             break
         _, _, placed, guessed, state = heapq.heappop(heap)
         if placed == everything:
