@@ -22,7 +22,7 @@ from typing import Any, ClassVar, Final, Literal, get_args
 from sadik.errors import InvalidRequest
 from sadik.ids import PROCESSES_MAX, NodeId, process_name
 from sadik.parts import ENGINES, HASHES, PLACEMENTS, TRANSPORTS
-from sadik.settings import NAME_PATTERN, TCP, Address, Component, Setting, setting, settings_of
+from sadik.settings import NAME_PATTERN, NAMES_PATTERN, TCP, Address, Component, Setting, setting, settings_of
 
 __all__ = [
     "CLUSTER_DEFAULT",
@@ -89,6 +89,19 @@ class RespConfig(Component):
     )
     cluster_is_optional: bool = False
     """True if ``cluster`` is only the default. The node then starts even if that port is taken."""
+    sentinel_names: str = setting(
+        "mymaster",
+        "text",
+        "Names of the master that clients of Redis Sentinel ask for, with commas between them. The nodes "
+        "with a name choose its master among themselves.",
+        pattern=NAMES_PATTERN,
+    )
+    sentinel_advertise: Address | None = setting(
+        None,
+        "address",
+        "Address at which clients of Redis Sentinel reach this node, if a container or a proxy maps the "
+        "port. Default: that of --resp, with the host of --advertise in the place of 0.0.0.0.",
+    )
     connections_max: int = setting(
         10_000,
         "count",
@@ -785,13 +798,16 @@ class NodeConfig(Component):
             )
         if self.advertise is not None and (self.advertise.is_everywhere or not self.advertise.is_settled):
             raise InvalidRequest(f"advertise {self.advertise} is no address that other nodes can connect to")
-        if (told := self.resp.cluster_advertise) is not None:
-            if told.is_everywhere or not told.port:
+        for name, told in (
+            ("sentinel", self.resp.sentinel_advertise),
+            ("cluster", self.resp.cluster_advertise),
+        ):
+            if told is not None and (told.is_everywhere or not told.port):
                 raise InvalidRequest(
-                    f"resp_cluster_advertise {told} is no address that clients can connect to"
+                    f"resp_{name}_advertise {told} is no address that clients can connect to"
                 )
-            if self.resp.cluster is None:
-                raise InvalidRequest(f"resp_cluster_advertise {told} leads to no port: give --resp-cluster")
+        if (told := self.resp.cluster_advertise) is not None and self.resp.cluster is None:
+            raise InvalidRequest(f"resp_cluster_advertise {told} leads to no port: give --resp-cluster")
 
     @property
     def listeners(self) -> dict[str, Address]:

@@ -26,7 +26,12 @@ TCP: Final = "tcp"
 """The transport of an address without a scheme."""
 
 NAME_PATTERN: Final = r"[A-Za-z0-9._-]{1,64}"
-_PATTERNS: Final = {NAME_PATTERN: "1 to 64 letters from A to Z, digits, dots, hyphens and underscores"}
+NAMES_PATTERN: Final = rf"{NAME_PATTERN}(,{NAME_PATTERN}){{0,15}}"
+_NAME_TEXT: Final = "1 to 64 letters from A to Z, digits, dots, hyphens and underscores"
+_PATTERNS: Final = {
+    NAME_PATTERN: _NAME_TEXT,
+    NAMES_PATTERN: f"{_NAME_TEXT}; or up to 16 of such, with commas",
+}
 
 Kind = Literal[
     "address",

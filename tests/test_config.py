@@ -107,6 +107,9 @@ def test_signs_of_life_are_sent_within_the_time_out():
         ({"advertise": Address("0.0.0.0", 7381)}, "advertise 0.0.0.0:7381 is no address"),
         ({"advertise": Address("10.0.0.1", 0)}, "advertise 10.0.0.1:0 is no address"),
         ({"resp_cluster_advertise": Address("::", 7001)}, "resp_cluster_advertise [::]:7001 is no address"),
+        ({"resp_sentinel_advertise": Address("::", 7001)}, "resp_sentinel_advertise [::]:7001 is no address"),
+        ({"resp_sentinel_names": "my master"}, "resp_sentinel_names must be text of"),
+        ({"resp_sentinel_names": "jobs,"}, "resp_sentinel_names must be text of"),
         ({"resp_cluster_advertise": Address("a", 0)}, "resp_cluster_advertise a:0 is no address"),
         (
             {"resp_cluster_advertise": Address("a", 7001), "resp": Address("127.0.0.1", 7379)},

@@ -379,6 +379,7 @@ async def assemble(
     resp.pubsub.connect(node.peers)
     resp.monitors.connect(node.peers, partial(node.members.check_level, told_only=True))
     resp.cluster.connect(node.identity.cluster_id, node.peers, node.transport.statistics)
+    resp.sentinel.connect(node.identity.cluster_id, node.peers)
     # Requests of HTTP and of other nodes are commands, too, so the executor ends after all of them.
     cleanup.push_async_callback(resp.executor.stop)
     cleanup.push_async_callback(node.hand_over.finish)
@@ -437,6 +438,7 @@ async def assemble(
     quotas.start()
     cleanup.push_async_callback(node.hand_over.begin)
     cleanup.push_async_callback(resp.cluster.withdraw)
+    cleanup.push_async_callback(resp.sentinel.withdraw)
     probe_address = http.probe_address if http is not None else None
     return Serving(
         node, registry, resp, resp_address, http_address, peer_address, probe_address, cluster_address, http

@@ -53,7 +53,15 @@ STOP_TIMEOUT_S: Final = 15.0
 """The time for a clean stop. It exceeds a node's wait for running requests (--drain-timeout-ms)."""
 _POLL_S: Final = 0.1
 
-_PER_NODE_OPTIONS: Final = ("node_id", "resp", "http", "peer", "resp_cluster", "resp_cluster_advertise")
+_PER_NODE_OPTIONS: Final = (
+    "node_id",
+    "resp",
+    "http",
+    "peer",
+    "resp_cluster",
+    "resp_cluster_advertise",
+    "resp_sentinel_advertise",
+)
 """Options that the demo gives each node itself."""
 
 

@@ -17,6 +17,9 @@ CLUSTER_COMMANDS: Final = frozenset((b"cluster", b"readonly", b"readwrite", b"as
 NO_CLUSTER: Final = "ERR This instance has cluster support disabled"
 """The error for cluster commands on the standalone port. It is Redis' text, which clients know."""
 
+_SENTINEL_CHANNELS: Final = frozenset(b"+switch-master +sentinel +reboot +slave +sdown -sdown".split())
+"""Channels whose messages make clients of Redis Sentinel connect to an address, with their password."""
+
 _ECHOED_MAX: Final = 128
 """Characters that an error repeats of a command's name, and of all its arguments."""
 
@@ -36,6 +39,10 @@ _NAMES_BY_REASON: Final = {
         cluster|addslotsrange cluster|bumpepoch cluster|delslots cluster|delslotsrange cluster|failover
         cluster|flushslots cluster|forget cluster|meet cluster|replicate cluster|reset cluster|saveconfig
         cluster|set-config-epoch cluster|setslot""",
+    "the nodes choose the master by themselves, and `--resp-sentinel-names` names it": """ sentinel|failover
+        sentinel|monitor sentinel|remove sentinel|reset sentinel|set sentinel|config sentinel|flushconfig""",
+    "a node works with no Sentinel of Redis": """ sentinel|is-master-down-by-addr sentinel|info-cache
+        sentinel|pending-scripts sentinel|simulate-failure sentinel|debug""",
     "no modules": "module",
     "no debugging of a running node": "debug lolwut pfdebug pfselftest script|debug",
     "no notice of maintenance": "client|maint_notifications",
@@ -75,6 +82,13 @@ def refusal(arguments: Sequence[bytes]) -> CommandError | None:
     if reason is None and len(arguments) > 1:
         reason = _REFUSALS.get(name + b"|" + arguments[1].lower())
     return None if reason is None else CommandError(reason)
+
+
+def publish_refusal(arguments: Sequence[bytes]) -> CommandError | None:
+    """The error of a PUBLISH on a channel of Sentinel; None for any other PUBLISH, and for SPUBLISH."""
+    if arguments[1] not in _SENTINEL_CHANNELS or arguments[0].lower() != b"publish":
+        return None
+    return CommandError(f"ERR only nodes publish on {as_text(arguments[1])}: clients of Sentinel trust it")
 
 
 def unknown_command_error(commands: Mapping[bytes, Command], arguments: Sequence[bytes]) -> CommandError:

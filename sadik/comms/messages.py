@@ -172,6 +172,8 @@ class Kind(IntEnum):
 
     CLUSTER_PORT = 96
     """Asks for a node's cluster port, or withdraws the sender's (``api/resp/cluster_port.py``)."""
+    SENTINEL = 97
+    """The sender's address and masters for clients of Redis Sentinel (``api/resp/sentinel.py``)."""
 
     ERROR = 127
     """Answers a request of any kind that has failed (``ErrorMessage``)."""

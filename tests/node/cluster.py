@@ -401,6 +401,7 @@ class Cluster:
     async def terminate(self, name: str, grace_s: float = 1.0) -> None:
         """The end after SIGTERM, in the order of ``api/process.py``."""
         node, server = self.node(name), self.server(name)
+        await server.sentinel.withdraw()
         await server.cluster.withdraw()
         await node.hand_over.begin()
         await server.drain(grace_s)

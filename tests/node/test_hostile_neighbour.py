@@ -86,6 +86,8 @@ class Talk:
             assert life.server is not None
             life.server.pubsub.connect(life.node.peers)
             life.server.monitors.connect(life.node.peers, life.node.members.check_level)
+            life.server.sentinel.connect(life.node.identity.cluster_id, life.node.peers)
+            life.server.sentinel.open(6000 + int(name[1:]))
             Quotas(life.node, Registry())
             one.connect(name).send(command(b"SUBSCRIBE", b"channel"))
             # Database 0 must keep its batches.
@@ -154,6 +156,7 @@ class Talk:
                 (b"DBSIZE",),
                 (b"SCAN", b"0"),
                 (b"PUBLISH", b"channel", b"text"),
+                (b"SENTINEL", b"MASTERS"),
             ),
             k=8,
         ):

@@ -23,6 +23,7 @@ from sadik.api.resp.connection import RespConnection
 from sadik.api.resp.input_barrier import InputBarrier
 from sadik.api.resp.monitors import Monitors
 from sadik.api.resp.pubsub import PubSub
+from sadik.api.resp.sentinel import Sentinel
 from sadik.api.resp.tracking import TrackingTable
 from sadik.client.replies import ErrorReply
 from sadik.commands.executor import Executor
@@ -62,6 +63,7 @@ class RespServer:
         underway_ms: A write whose stamp is older has ended, whichever node has coordinated it.
         waiting: The clients that wait for an element.
         cluster: The port for clients of Redis Cluster.
+        sentinel: The masters that clients of Redis Sentinel are told.
         pubsub: Channels and their subscribers.
         monitors: The clients that see the commands of others.
         saved_ms: The time of the last SAVE, or of the start.
@@ -115,6 +117,8 @@ class RespServer:
         self.events.publish = self.pubsub.publish_event
         coordinator.settings.watchers.append(self._on_settings)
         self.cluster = ClusterPort(coordinator, clock)
+        self.sentinel = Sentinel(coordinator, config, clock, self._connections, self.pubsub)
+        self._has_shared_port = bool(config.process)
         self._listeners: list[Listener] = []
         self._ticker: asyncio.TimerHandle | None = None
         self._emptied = asyncio.Event()
@@ -127,6 +131,8 @@ class RespServer:
         bound = await self._listen(lambda: RespConnection(self), self.limits.listen)
         self._ticker = asyncio.get_running_loop().call_later(_TICK_S, self._tick)
         self._facts.resp_port = bound.port
+        if not self._has_shared_port:
+            self.sentinel.open(bound.port)
         return bound
 
     async def start_cluster(self, address: Address) -> Address:
@@ -145,6 +151,7 @@ class RespServer:
         self._listeners.append(Listener(lambda: RespConnection(self), self._certificates, _TLS_REQUIRED))
         await self._listeners[-1].share(port)
         self._facts.resp_port = port.address.port
+        self.sentinel.open(port.address.port)
 
     async def stop(self, grace_s: float) -> None:
         """Drain the connections, and then cancel the commands that still run."""
@@ -160,6 +167,7 @@ class RespServer:
         for listener in self._listeners:
             listener.close()
         self.cluster.stop()
+        self.sentinel.stop()
         if self._ticker is not None:
             self._ticker.cancel()
         for connection in list(self._connections.values()):

@@ -23,6 +23,7 @@ from sadik.commands.lua.interpreter import LOGGER
 from sadik.commands.lua.script_store import ScriptStore
 from sadik.commands.monitor_text import note_call
 from sadik.commands.session import CommandError
+from sadik.commands.unsupported import publish_refusal
 from sadik.commands.values import Failure, Reply, plain, size_of
 from sadik.errors import Misrouted, SadikError
 from sadik.node.data.records import Record
@@ -276,6 +277,8 @@ class ScriptRun:
                 )
             return reply
         if name in PUBLISHES:
+            if (refused := publish_refusal(own.arguments)) is not None:
+                return refusal(refused)
             self._check_kept(own.arguments)
             self._later.append(own.arguments)
             channel, bucket = own.arguments[1], self._session.bucket

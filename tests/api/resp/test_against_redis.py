@@ -371,7 +371,8 @@ def test_rows_agree_on_arity_and_key_positions(redis: Redis) -> None:
     rows = [row for command in COMMANDS.values() for row in (command, *command.subcommands)]
     compared = 0
     for row in rows:
-        if row.name in newer or row.group == "sadik" or row.since >= "7.4.0":
+        # Redis has SENTINEL only while it runs as a Sentinel.
+        if row.name in newer or row.group in ("sadik", "sentinel") or row.since >= "7.4.0":
             continue
         reply = redis("COMMAND", "INFO", row.name)
         lines = reply.split(b"\r\n")

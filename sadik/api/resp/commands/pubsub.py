@@ -16,6 +16,7 @@ from sadik.commands.containers import container
 from sadik.commands.glob import matcher
 from sadik.commands.replies import push
 from sadik.commands.session import CommandError, Session
+from sadik.commands.unsupported import publish_refusal
 from sadik.commands.values import Encoded, Failure, Reply, plain
 from sadik.ids import NodeId
 from sadik.node.access.rights import Right
@@ -28,6 +29,8 @@ def publish(call: Call, is_sharded: bool = False) -> Reply:
     _, channel, message = call.arguments
     _check_channels([channel])
     check_value_bytes(call.server, len(message))
+    if (refused := publish_refusal(call.arguments)) is not None:
+        raise refused
     session = call.session
     return server_of(call).pubsub.publish(channel, message, session.bucket, session.id, is_sharded=is_sharded)
 

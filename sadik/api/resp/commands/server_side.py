@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from sadik.api.resp.cluster_port import ClusterPort
     from sadik.api.resp.monitors import Monitors
     from sadik.api.resp.pubsub import PubSub
+    from sadik.api.resp.sentinel import Sentinel
     from sadik.api.resp.slot_map import SlotMap
     from sadik.api.resp.tracking import TrackingTable
     from sadik.ids import NodeId
@@ -30,6 +31,7 @@ class ServerSide(Services, Protocol):
     logins: Logins
     tracking: TrackingTable
     pubsub: PubSub
+    sentinel: Sentinel
 
     @property
     def password_required(self) -> bool: ...

@@ -1,0 +1,335 @@
+"""A node as a Redis Sentinel: it learns the addresses of the others, and announces each switch of the master.
+
+Nothing runs until a client asks one of the nodes. From then on each node keeps the others told of its address
+and its choices. ``sentinel_election.py`` has the rules of a choice.
+
+A loopback address leads to the right node only on its own machine. So nodes that listen on loopback choose
+among those of their machine.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from sadik.api.resp.cluster_port import machine_of
+from sadik.api.resp.sentinel_election import Candidate, Choice, Election
+from sadik.api.resp.slot_map import id_of
+from sadik.commands.glob import matcher
+from sadik.commands.replies import push
+from sadik.commands.session import Session
+from sadik.comms.messages import Kind, Packed, decoded, encode
+from sadik.comms.peers import Peers
+from sadik.comms.transport import Identity
+from sadik.config import NodeConfig
+from sadik.env.awaiting import until
+from sadik.env.clock import Clock
+from sadik.errors import InvalidRequest, SadikError
+from sadik.ids import NodeId, node_of
+from sadik.kernels import quorum
+from sadik.node.coordinator.coordinator import Coordinator
+from sadik.node.quorums.sizes import quorum_sizes_of
+from sadik.settings import Address
+
+if TYPE_CHECKING:
+    from sadik.api.resp.connection import RespConnection
+    from sadik.api.resp.pubsub import PubSub
+
+log = logging.getLogger("sadik.resp")
+
+_TICK_S: Final = 0.05
+_WITHDRAW_MS: Final = 500
+_DATABASE: Final = b"0"
+"""The bucket whose quorums a node must reach to take clients."""
+
+
+class _State(Packed, frozen=True):
+    """The payload of SENTINEL.
+
+    Attributes:
+        address: Where clients reach the sender. Empty while it takes none.
+        local_to: The sender's machine, if only clients on that machine reach the address.
+        choices: The sender's names, each with its master.
+    """
+
+    address: str = ""
+    local_to: str | None = None
+    choices: dict[str, Choice | None] = {}  # noqa: RUF012  msgspec copies the default.
+
+
+def address_for(session: Session, address: str) -> Address:
+    """An address as one client needs it. The host that the client has reached replaces a wildcard."""
+    found = Address.parse(address)
+    if not (found.is_everywhere and session.local_address):
+        return found
+    host = session.local_address.rpartition(":")[0].strip("[]").removeprefix("::ffff:")
+    return Address(host, found.port)
+
+
+class Sentinel:
+    """Knows the master of each of this node's names.
+
+    Args:
+        connections: The open connections of the server, by the ids of their sessions.
+    """
+
+    def __init__(
+        self,
+        coordinator: Coordinator,
+        config: NodeConfig,
+        clock: Clock,
+        connections: Mapping[int, RespConnection],
+        pubsub: PubSub,
+    ) -> None:
+        self._coordinator = coordinator
+        self._config = config
+        self._clock = clock
+        self._connections = connections
+        self._pubsub = pubsub
+        self._me = coordinator.node_id
+        self._elections = {name: Election(self._me) for name in config.resp.sentinel_names.split(",")}
+        self._peer = config.advertise or config.peer
+        is_local = config.resp.sentinel_advertise is None and config.resp.listen.is_loopback
+        self._local_to = machine_of(self._peer) if is_local else None
+        self._address = ""
+        self._cluster_id = ""
+        self._peers: Peers | None = None
+        self._told: dict[NodeId, bytes] = {}
+        """The linked nodes, each with the state that it has confirmed."""
+        self._telling: set[NodeId] = set()
+        self._states: dict[NodeId, _State] = {}
+        self._announced: dict[str, Choice] = {}
+        self._ticker: asyncio.TimerHandle | None = None
+        self._is_informed = False
+        self._is_stopped = False
+        self._cut_off_ns: int | None = None
+        self._release_after_ns = config.peers.peer_timeout_ms * 1_000_000
+        self._has_released = False
+
+    # Start and stop.
+
+    def connect(self, cluster_id: str, peers: Peers) -> None:
+        """Exchange states with the other nodes. Call this before there are any links."""
+        self._cluster_id, self._peers = cluster_id, peers
+        peers.serve(Kind.SENTINEL, self._on_state)
+        peers.watch(self._on_link_up, self._on_link_down)
+
+    def open(self, port: int) -> None:
+        """Offer this node as a master, because it now takes clients on a port."""
+        # The host stays as it was given, because a certificate may have a name and no address.
+        listener = self._config.resp.listen
+        host = self._peer.host if listener.is_everywhere and machine_of(self._peer) else listener.host
+        self._address = str(self._config.resp.sentinel_advertise or Address(host, port))
+
+    async def withdraw(self) -> None:
+        """Send the clients to another node before this one stops. A node that hangs gets only a moment."""
+        self._address = ""
+        if self._ticker is not None:
+            self._update()
+            await until(self._has_handed_over, _WITHDRAW_MS)
+
+    def _has_handed_over(self) -> bool:
+        me = node_of(self._me)
+        return not self._telling and not any(
+            choice.node == me and self.candidates(name).keys() - {me}
+            for name, choice in self._announced.items()
+        )
+
+    def stop(self) -> None:
+        self._is_stopped = True
+        if self._ticker is not None:
+            self._ticker.cancel()
+            self._ticker = None
+
+    # For commands.
+
+    @property
+    def names(self) -> list[str]:
+        return list(self._elections)
+
+    async def consult(self) -> None:
+        """Bring the choices up to date. The first question waits one round trip for the other nodes."""
+        self._start()
+        self._update()
+        if not self._is_informed:
+            timeout_ms = self._config.limits.request_timeout_ms
+            await until(lambda: self._is_informed or not self.has_quorum(), timeout_ms)
+
+    def master(self, name: str) -> Choice | None:
+        """The master of a name. None if this node cannot tell, so that the client asks another one."""
+        return self._elections[name].choice if self.has_quorum() else None
+
+    def candidates(self, name: str) -> dict[NodeId, Candidate]:
+        """The nodes of the layout that have a name and take clients, by this node's knowledge."""
+        view, degraded = self._coordinator.view, self._coordinator.health.degraded
+        processes = dict(zip(view.nodes, view.up, strict=True))
+        unwell = {node_of(one) for one, is_up in processes.items() if not is_up or one in degraded}
+        addresses = {process: state.address for process, state in self._voters(name)}
+        addresses[self._me] = self._address
+        return {
+            node_of(process): Candidate(address, node_of(process) not in unwell)
+            for process, address in sorted(addresses.items())
+            if address and processes.get(process)
+        }
+
+    def has_quorum(self) -> bool:
+        """Whether this node reaches enough nodes to serve database 0."""
+        coordinator = self._coordinator
+        return coordinator.was_ready() and coordinator.view.live_node_count >= self.nodes_needed()
+
+    def nodes_needed(self) -> int:
+        """The number of live nodes that the quorums of database 0 need."""
+        properties = self._coordinator.properties(_DATABASE)
+        if properties.consistent:
+            return self.node_count() // 2 + 1
+        n = self._coordinator.effective_n(_DATABASE)
+        sizes = quorum_sizes_of(properties, None, n)
+        return max(1, *(n // 2 + 1 if size == quorum.EACH else size for size in sizes))
+
+    def node_count(self) -> int:
+        """The number of nodes in the layout, whether they are up or down."""
+        return len({*map(node_of, self._coordinator.view.nodes)})
+
+    def id_of(self, node: str) -> str:
+        """The id of a node. All its processes have the same one."""
+        return id_of(self._cluster_id, node_of(node))
+
+    # Choices.
+
+    def _start(self) -> None:
+        if self._ticker is None and not self._is_stopped:
+            self._ticker = asyncio.get_running_loop().call_later(_TICK_S, self._tick)
+
+    def _tick(self) -> None:
+        self._ticker = asyncio.get_running_loop().call_later(_TICK_S, self._tick)
+        self._update()
+
+    def _update(self) -> None:
+        """Decide, and tell the other nodes and the subscribers what has changed."""
+        if self._ticker is None:
+            return
+        now_ns, has_quorum = self._clock.monotonic_ns(), self.has_quorum()
+        unheard = self._told.keys() - self._states.keys() - self._coordinator.health.degraded
+        may_decide = has_quorum and not unheard
+        self._is_informed |= may_decide
+        for name, election in self._elections.items():
+            if may_decide:
+                others = {process: state.choices[name] for process, state in self._voters(name)}
+                election.decide(self.candidates(name), others, now_ns)
+            if election.choice is not None:
+                self._announce(name, election.choice)
+        self._tell_others(self._address if has_quorum else "")
+        self._release_clients(has_quorum, now_ns)
+
+    def _voters(self, name: str) -> Iterator[tuple[NodeId, _State]]:
+        """The other processes that have a name and take clients."""
+        return (
+            (process, state)
+            for process, state in self._states.items()
+            if state.address and name in state.choices
+        )
+
+    def _release_clients(self, has_quorum: bool, now_ns: int) -> None:
+        """Close the connections of a master that is cut off, once. Most clients ask anew only after that.
+
+        The wait lets a node that has only stood still find its links again.
+        """
+        me = node_of(self._me)
+        if has_quorum or all(choice.node != me for choice in self._announced.values()):
+            self._cut_off_ns, self._has_released = None, False
+        elif self._cut_off_ns is None:
+            self._cut_off_ns = now_ns
+        elif not self._has_released and now_ns - self._cut_off_ns >= self._release_after_ns:
+            self._has_released = True
+            log.warning("this node reaches too few nodes, and closes its clients' connections for Sentinel")
+            for connection in list(self._connections.values()):
+                if connection.session.cluster is None:
+                    connection.close_after_replies()
+
+    # Subscribers.
+
+    def _announce(self, name: str, master: Choice) -> None:
+        old = self._announced.get(name, master)
+        self._announced[name] = master
+        if old.address == master.address:
+            return
+        log.info(
+            "clients of Sentinel go from node %s to node %s for the name %s", old.node, master.node, name
+        )
+        # node-redis listens only to the first of these channels.
+        self._publish(b"+sdown", f"master {name}", old.address)
+        self._publish(b"+switch-master", name, old.address, master.address)
+
+    def _publish(self, channel: bytes, start: str, *addresses: str) -> None:
+        """Send a message to the subscribers at this node. Each node announces a switch by itself."""
+        pubsub = self._pubsub
+        audiences = [([b"message"], pubsub.channels.get(channel, {}))]
+        audiences += [
+            ([b"pmessage", pattern], sessions)
+            for pattern, sessions in pubsub.patterns.items()
+            if matcher(pattern)(channel)
+        ]
+        for head, sessions in audiences:
+            for session in sessions.values():
+                places = (address_for(session, address) for address in addresses)
+                text = " ".join([start, *(f"{one.host} {one.port}" for one in places)])
+                if not (connection := self._connections[session.id]).closing:
+                    connection.push(push([*head, channel, text.encode()], session.protocol))
+
+    # Other nodes.
+
+    def _tell_others(self, address: str) -> None:
+        """Send this node's state to each node that lacks it. The next tick repeats a call that has failed."""
+        if self._peers is None:
+            return
+        choices = {name: election.choice for name, election in self._elections.items()}
+        payload = encode(_State(address, self._local_to, choices))
+        timeout_ms = self._config.limits.request_timeout_ms
+        for node, told in self._told.items():
+            if told != payload and node not in self._telling:
+                with suppress(SadikError):
+                    done = partial(self._on_told, node, payload)
+                    self._peers.ask(node, Kind.SENTINEL, payload, timeout_ms, done)
+                    self._telling.add(node)
+
+    def _on_told(self, node: NodeId, payload: bytes, outcome: bytes | Exception) -> None:
+        self._telling.discard(node)
+        if node in self._told and isinstance(outcome, bytes | InvalidRequest):
+            self._told[node] = payload
+            if isinstance(outcome, InvalidRequest):
+                # A node of an earlier version is no Sentinel.
+                self._states.setdefault(node, _State())
+            self._update()
+
+    def _on_state(self, node: NodeId, payload: bytes) -> bytes:
+        state = decoded(payload, _State)
+        choices = {name: choice for name, choice in state.choices.items() if choice is not None}
+        if state.address:
+            Address.parse(state.address)
+        for choice in choices.values():
+            Address.parse(choice.address)
+        if node not in self._told:
+            return b""
+        if state.local_to != self._local_to:
+            state, choices = _State(), {}
+        self._states[node] = state
+        for name in choices.keys() & self._elections.keys():
+            self._elections[name].learn(choices[name], self._clock.monotonic_ns())
+        self._start()
+        self._update()
+        return b""
+
+    def _on_link_up(self, identity: Identity) -> None:
+        # A node without an identity record has another cluster id, and may only ask to join.
+        if identity.cluster_id == self._cluster_id:
+            self._told[identity.node] = b""
+            self._update()
+
+    def _on_link_down(self, node: NodeId, reason: str) -> None:
+        self._told.pop(node, None)
+        self._states.pop(node, None)
+        self._update()

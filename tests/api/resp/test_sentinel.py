@@ -1,0 +1,402 @@
+"""Nodes answer the questions of Redis Sentinel's clients, and agree on a master that serves."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Collection, Mapping
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from sadik.api.resp import sentinel_election
+from sadik.config import RespConfig
+from sadik.node.buckets.registry import BucketProperties
+from sadik.node.node import Node
+from sadik.settings import Address
+from tests.commands.nodes import OK, Caller, Error, Status
+from tests.node.cluster import Cluster, run
+
+NAME = "mymaster"
+HOUR_MS = 3_600_000
+SETTLE_S = 1.0
+HOLD_S = 1.5
+
+
+@pytest.fixture(autouse=True)
+def short_hold(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The heartbeats of ten virtual seconds take long."""
+    monkeypatch.setattr(sentinel_election, "HOLD_NS", int(HOLD_S * 1e9))
+
+
+def port_of(name: str) -> int:
+    return 6000 + int(name[1:])
+
+
+def switch(old: str, new: str, name: str = NAME) -> list[str]:
+    return ["message", "+switch-master", f"{name} 127.0.0.1 {port_of(old)} 127.0.0.1 {port_of(new)}"]
+
+
+def fields_of(reply: list[str]) -> dict[str, str]:
+    return dict(zip(reply[::2], reply[1::2], strict=True))
+
+
+class Sentinels(Cluster):
+    """A cluster whose nodes are Sentinels, apart from those in ``earlier``."""
+
+    earlier: Collection[str] = ()
+
+    async def open(self, name: str, **options: Any) -> Node:
+        node = await super().open(name, **options)
+        server = self.lives[name].server = self._serve(self.lives[name])
+        server.pubsub.connect(node.peers)
+        if name not in self.earlier:
+            server.sentinel.connect(node.identity.cluster_id, node.peers)
+            server.sentinel.open(port_of(name))
+        return node
+
+    def crash(self, name: str) -> Any:
+        self.server(name).sentinel.stop()
+        return super().crash(name)
+
+    def caller(self, name: str) -> Caller:
+        return Caller(self, name)  # type: ignore[arg-type]
+
+    async def address_at(self, node: str, name: str = NAME) -> list[str] | None:
+        return await self.caller(node)("SENTINEL", "GET-MASTER-ADDR-BY-NAME", name)
+
+    async def masters(self, *nodes: str, name: str = NAME) -> list[str | None]:
+        """The master that each node names; by default all nodes that run are asked."""
+        found = [await self.address_at(node, name) for node in nodes or sorted(self.lives)]
+        return [address and f"n{int(address[1]) - 6000}" for address in found]
+
+    async def subscriber(self, node: str) -> Caller:
+        client = self.caller(node)
+        assert await client("SUBSCRIBE", "+switch-master") == ["subscribe", "+switch-master", 1]
+        return client
+
+
+@asynccontextmanager
+async def sentinels(
+    count: int,
+    *,
+    earlier: Collection[str] = (),
+    resp: Mapping[str, RespConfig] | None = None,
+    advertised: Mapping[str, Address] | None = None,
+    **options: Any,
+) -> AsyncIterator[Sentinels]:
+    one = Sentinels(count, engine="log", **options)
+    one.earlier = earlier
+    for name, config in one.configs.items():
+        own = {"resp": (resp or {}).get(name, config.resp), "advertise": (advertised or {}).get(name)}
+        one.configs[name] = replace(config, insecure=True, **own)
+    await one.start()
+    await one.wait_until(
+        lambda: not any(life.node.coordinator.health.degraded for life in one.lives.values())
+    )
+    yield one
+    await one.close()
+
+
+@pytest.mark.parametrize("protocol", [2, 3])
+def test_first_answers_have_all_that_clients_read(protocol: int) -> None:
+    async def story() -> None:
+        async with sentinels(3) as one:
+            client = one.caller("n2")
+            await client("HELLO", protocol)
+            others = list(map(fields_of, await client("SENTINEL", "SENTINELS", NAME)))
+            ids = [await one.caller(name)("SENTINEL", "MYID") for name in one.names]
+            assert [(it["ip"], it["port"], it["flags"], it["runid"]) for it in others] == [
+                ("127.0.0.1", "6001", "sentinel", ids[0]),
+                ("127.0.0.1", "6003", "sentinel", ids[2]),
+            ]
+            assert [len(text) for text in set(ids)] == [40] * 3
+            master = await client("sentinel", "master", NAME)
+            assert await client("SENTINEL", "MASTERS") == [master]
+            assert fields_of(master) == {
+                "name": NAME,
+                "ip": "127.0.0.1",
+                "port": "6001",
+                "runid": ids[0],
+                "flags": "master",
+                "role-reported": "master",
+                "config-epoch": "1",
+                "num-slaves": "0",
+                "num-other-sentinels": "2",
+                "quorum": "2",
+                "sadik-node": "n1",
+            }
+            assert await client("SENTINEL", "GET-MASTER-ADDR-BY-NAME", NAME) == ["127.0.0.1", "6001"]
+            assert await client("SENTINEL", "REPLICAS", NAME) == []
+            assert await client("SENTINEL", "SLAVES", NAME) == []
+            assert await client("ROLE") == ["master", 0, []]
+            assert (await client("SENTINEL", "CKQUORUM", NAME)).text.startswith("OK 3 usable Sentinels")
+
+    run(story())
+
+
+def test_forms_of_the_two_protocols() -> None:
+    async def story() -> None:
+        async with sentinels(1) as one:
+            client = one.connect("n1")
+            assert (await client.call(b"SENTINEL", b"MASTERS")).startswith(b"*1\r\n*22\r\n$4\r\nname\r\n")
+            assert await client.call(b"SENTINEL", b"GET-MASTER-ADDR-BY-NAME", b"other") == b"*-1\r\n"
+            await client.call(b"HELLO", b"3")
+            assert (await client.call(b"SENTINEL", b"MASTERS")).startswith(b"*1\r\n%11\r\n$4\r\nname\r\n")
+            assert await client.call(b"SENTINEL", b"GET-MASTER-ADDR-BY-NAME", b"other") == b"_\r\n"
+
+    run(story())
+
+
+def test_errors_name_their_causes() -> None:
+    async def story() -> None:
+        async with sentinels(1) as one:
+            client = one.caller("n1")
+            for word in ("MASTER", "REPLICAS", "SLAVES", "SENTINELS", "CKQUORUM"):
+                assert await client("SENTINEL", word, b"\xffother") == Error(
+                    "ERR No such master with that name: --resp-sentinel-names of this node is mymaster"
+                )
+            assert "nodes choose the master" in (await client("SENTINEL", "FAILOVER", NAME)).text
+            assert "wrong number of arguments" in (await client("SENTINEL", "MASTER")).text
+            assert (await client("SENTINEL", "CKQUORUM", NAME)).text.startswith("NOQUORUM 1 usable")
+            assert Status("MASTERS") in await client("SENTINEL", "HELP")
+
+    run(story())
+
+
+def test_strangers_learn_no_address() -> None:
+    async def story() -> None:
+        async with sentinels(1, secret=b"sixteen bytes or more") as one:
+            client = one.caller("n1")
+            for words in (["SENTINEL", "MASTERS"], ["SUBSCRIBE", "+switch-master"]):
+                assert (await client(*words)).text.startswith("NOAUTH")
+            assert await client("AUTH", "sixteen bytes or more") == OK
+            assert len(await client("SENTINEL", "MASTERS")) == 1
+
+    run(story())
+
+
+@pytest.mark.parametrize("way", ["alone", "multi", "eval"])
+def test_no_client_can_announce_a_master(way: str) -> None:
+    """The subscribers would send their passwords to the address in the message."""
+
+    async def story() -> None:
+        async with sentinels(2) as one:
+            listeners = [await one.subscriber(name) for name in one.names]
+            commands = [["SET", "k", "v"], ["publish", "+switch-master", f"{NAME} a 1 b 2"]]
+            _, reply = await one.caller("n1").run(way, commands, ["k"])
+            assert "only nodes publish on +switch-master" in reply.text
+            assert [await client.drain(SETTLE_S) for client in listeners] == [[], []]
+
+    run(story())
+
+
+@pytest.mark.parametrize("fault", ["killed", "silent", "stopped", "degraded"])
+def test_master_changes_once_and_stays_after_the_return(fault: str) -> None:
+    async def story() -> None:
+        async with sentinels(3) as one:
+            assert await one.masters() == ["n1"] * 3
+            listeners = [await one.subscriber(name) for name in ("n2", "n3")]
+            match fault:
+                case "killed":
+                    one.crash("n1")
+                case "silent":
+                    one.cut("n1")
+                case "stopped":
+                    await one.terminate("n1")
+                case "degraded":
+                    one.lives["n1"].clock.offset_ms = HOUR_MS
+            assert [await client.take(within_s=1) for client in listeners] == [[switch("n1", "n2")]] * 2
+            assert await one.masters("n2", "n3") == ["n2"] * 2
+            if "n1" in one.lives:
+                one.lives["n1"].clock.offset_ms = 0
+                await one.heal()
+            else:
+                await one.restart("n1")
+            assert await one.masters() == ["n2"] * 3
+            await one.pass_s(HOLD_S)
+            assert [await client.drain(SETTLE_S) for client in listeners] == [[], []]
+
+    run(story())
+
+
+def test_node_that_stops_tells_its_own_subscribers() -> None:
+    async def story() -> None:
+        async with sentinels(3) as one:
+            await one.masters()
+            client = one.caller("n1")
+            await client("HELLO", 3)
+            await client("PSUBSCRIBE", "*")
+            await one.terminate("n1")
+            assert await client.drain() == [
+                ["pmessage", "*", "+sdown", f"master {NAME} 127.0.0.1 6001"],
+                ["pmessage", "*", *switch("n1", "n2")[1:]],
+            ]
+
+    run(story())
+
+
+def test_cluster_without_such_clients_announces_nothing() -> None:
+    async def story() -> None:
+        async with sentinels(3) as one:
+            client = one.caller("n2")
+            await client("PSUBSCRIBE", "*")
+            one.crash("n1")
+            assert await client.drain(SETTLE_S) == []
+            assert await one.masters() == ["n2"] * 2
+
+    run(story())
+
+
+def test_faults_of_other_nodes_leave_the_master() -> None:
+    async def story() -> None:
+        async with sentinels(3) as one:
+            await one.masters()
+            client = await one.subscriber("n1")
+            for name in ("n2", "n3"):
+                one.crash(name)
+                await one.restart(name)
+                await one.isolate(name)
+                await one.heal()
+            assert await client.drain(SETTLE_S) == []
+            assert await one.masters() == ["n1"] * 3
+
+    run(story())
+
+
+def test_nodes_agree_although_one_link_is_broken() -> None:
+    async def story() -> None:
+        async with sentinels(3) as one:
+            await one.masters()
+            client = await one.subscriber("n3")
+            await one.isolate("n1", "n2")
+            await client.drain(SETTLE_S)
+            assert len({*await one.masters()}) == 1
+            assert await client.drain(HOLD_S + SETTLE_S) == []
+
+    run(story())
+
+
+def test_new_master_is_held_while_degraded_but_not_when_dead() -> None:
+    async def story() -> None:
+        async with sentinels(5) as one:
+            await one.masters()
+            client = await one.subscriber("n5")
+            one.crash("n1")
+            assert await client.take() == [switch("n1", "n2")]
+            one.lives["n2"].clock.offset_ms = HOUR_MS
+            assert await client.drain(HOLD_S - 0.5) == []
+            assert await client.take(within_s=2) == [switch("n2", "n3")]
+            one.crash("n3")
+            assert await client.take(within_s=1) == [switch("n3", "n4")]
+
+    run(story())
+
+
+def test_master_that_is_cut_off_sends_its_clients_away() -> None:
+    async def story() -> None:
+        async with sentinels(3) as one:
+            await one.masters()
+            client = one.connect("n1")
+            await one.isolate("n1")
+            assert not client.transport.is_closing()
+            await one.wait_until(client.transport.is_closing, "the connection is closed")
+            assert await one.masters() == [None, "n2", "n2"]
+            operator = one.caller("n1")
+            assert await operator("SENTINEL", "MASTERS") == []
+            await one.pass_s(SETTLE_S)
+            assert (await operator("SENTINEL", "MASTER", NAME)).text.startswith("NOQUORUM")
+            assert (await one.caller("n2")("SENTINEL", "CKQUORUM", NAME)).text.startswith("NOQUORUM 2 usable")
+
+    run(story())
+
+
+def test_last_node_is_the_master_if_its_quorums_are_one() -> None:
+    async def story() -> None:
+        async with sentinels(2) as one:
+            await one.node("n1").coordinator.set_properties(b"0", BucketProperties(r=1, w=1))
+            assert await one.masters() == ["n1"] * 2
+            await one.pass_s(SETTLE_S)
+            one.crash("n1")
+            await one.pass_s(SETTLE_S)
+            assert await one.masters() == ["n2"]
+
+    run(story())
+
+
+def test_both_sides_of_a_split_have_a_master_and_agree_afterwards() -> None:
+    async def story() -> None:
+        async with sentinels(5) as one:
+            await one.masters()
+            for name in ("n1", "n2"):
+                one.cut(name, "n3", "n4", "n5")
+            await one.pass_s(SETTLE_S)
+            assert await one.masters() == ["n1", "n1", "n3", "n3", "n3"]
+            await one.heal()
+            await one.pass_s(SETTLE_S)
+            assert await one.masters() == ["n3"] * 5
+
+    run(story())
+
+
+def test_each_name_has_a_master_among_its_nodes() -> None:
+    async def story() -> None:
+        east, west = RespConfig(sentinel_names="all,east"), RespConfig(sentinel_names="west,all")
+        async with sentinels(4, resp={"n1": east, "n2": east, "n3": west, "n4": west}) as one:
+            assert await one.masters(name="all") == ["n1"] * 4
+            assert await one.masters(name="west") == [None, None, "n3", "n3"]
+            assert await one.masters() == [None] * 4
+            client = await one.subscriber("n4")
+            one.crash("n3")
+            assert await client.drain(SETTLE_S) == [switch("n3", "n4", "west")]
+
+    run(story())
+
+
+def test_nodes_of_an_earlier_version_and_spare_nodes_are_never_named() -> None:
+    async def story() -> None:
+        async with sentinels(4, earlier=["n1"], spares=1) as one:
+            assert await one.masters("n4", "n3", "n2") == ["n2"] * 3
+            others = await one.caller("n2")("SENTINEL", "SENTINELS", NAME)
+            assert [fields_of(other)["sadik-node"] for other in others] == ["n3"]
+
+    run(story())
+
+
+def test_first_answer_waits_for_slow_links() -> None:
+    async def story() -> None:
+        async with sentinels(3, peers={"peer_timeout_ms": 5000}, limits={"request_timeout_ms": 5000}) as one:
+            one.delay = lambda: 0.75
+            assert await asyncio.gather(*map(one.address_at, one.names)) == [["127.0.0.1", "6001"]] * 3
+
+    run(story())
+
+
+@pytest.mark.parametrize(
+    ("resp", "peer", "expected"),
+    [
+        (RespConfig(listen=Address("db1", 0)), None, ["db1", "6001"]),
+        (RespConfig(listen=Address("fd00::1", 0)), None, ["fd00::1", "6001"]),
+        (RespConfig(listen=Address("0.0.0.0", 0)), Address("db1", 7000), ["db1", "6001"]),
+        (RespConfig(listen=Address("0.0.0.0", 0)), None, ["127.0.0.1", "6001"]),
+        (RespConfig(sentinel_advertise=Address("proxy", 16379)), None, ["proxy", "16379"]),
+    ],
+)
+def test_address_leads_the_client_to_the_node(
+    resp: RespConfig, peer: Address | None, expected: list[str]
+) -> None:
+    async def story() -> None:
+        async with sentinels(1, resp={"n1": resp}, advertised={"n1": peer} if peer else {}) as one:
+            assert await one.address_at("n1") == expected
+
+    run(story())
+
+
+def test_loopback_address_is_not_told_to_clients_of_other_machines() -> None:
+    async def story() -> None:
+        public = {name: RespConfig(listen=Address(name, 0)) for name in ("n2", "n3")}
+        async with sentinels(3, resp=public) as one:
+            assert await one.masters() == ["n1", "n2", "n2"]
+
+    run(story())
