@@ -24,6 +24,8 @@ if TYPE_CHECKING:
 
 _CHANNEL_BYTES_MAX: Final = 65535
 _WORD: Final = b"publish"
+_SENTINEL_CHANNELS: Final = frozenset(b"+switch-master +sentinel +reboot +slave +sdown -sdown".split())
+"""Channels whose messages make clients of Redis Sentinel connect to an address, with their password."""
 
 
 def check_channels(channels: Iterable[bytes]) -> None:
@@ -32,8 +34,11 @@ def check_channels(channels: Iterable[bytes]) -> None:
 
 
 def check_message(server: Services, arguments: Sequence[bytes]) -> None:
-    """Raise the error of a PUBLISH whose channel or message is too long."""
-    check_channels([arguments[1]])
+    """Raise the error of a PUBLISH whose channel or message is too long, or which would mislead clients."""
+    channel = arguments[1]
+    if channel in _SENTINEL_CHANNELS and server.pubsub.serves_sentinel and arguments[0].lower() == _WORD:
+        raise CommandError(f"ERR only nodes publish on {channel.decode()}: clients of Sentinel trust it")
+    check_channels([channel])
     check_value_bytes(server, len(arguments[2]))
 
 

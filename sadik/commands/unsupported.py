@@ -36,6 +36,10 @@ _NAMES_BY_REASON: Final = {
         cluster|addslotsrange cluster|bumpepoch cluster|delslots cluster|delslotsrange cluster|failover
         cluster|flushslots cluster|forget cluster|meet cluster|replicate cluster|reset cluster|saveconfig
         cluster|set-config-epoch cluster|setslot""",
+    "the nodes choose the master by themselves, and `--resp-sentinel-names` names it": """ sentinel|failover
+        sentinel|monitor sentinel|remove sentinel|reset sentinel|set sentinel|config sentinel|flushconfig""",
+    "a node works with no Sentinel of Redis": """ sentinel|is-master-down-by-addr sentinel|info-cache
+        sentinel|pending-scripts sentinel|simulate-failure sentinel|debug""",
     "no modules": "module",
     "no debugging of a running node": "debug lolwut pfdebug pfselftest script|debug",
     "no notice of maintenance": "client|maint_notifications",

@@ -101,6 +101,7 @@ class PubSub:
         listening: Other nodes that want messages: all that have subscribers, and some that had.
         publishers: Session id -> the number of its messages that wait for their delivery here.
         is_first: Tells whether a node is the first to publish the event of an expired or evicted key.
+        serves_sentinel: A client has asked a node for the master, so Sentinel's channels are reserved.
     """
 
     def __init__(
@@ -118,7 +119,7 @@ class PubSub:
         self._name, self._node = name, node_of(name)
         self._order = order or MessageOrder(name)
         self.before_forward = self._order.tell
-        self._has_untold_events = False
+        self._has_untold_events = self.serves_sentinel = False
         self.is_first: Callable[[NodeId, EventId], bool] = lambda node, event: True
         self.after_input = after_input
         self._subscribers: set[int] = set()

@@ -22,6 +22,7 @@ from sadik.commands.job import Job
 from sadik.commands.lua.interpreter import LOGGER
 from sadik.commands.lua.script_store import ScriptStore
 from sadik.commands.monitor_text import note_call
+from sadik.commands.publishing import check_message
 from sadik.commands.session import CommandError
 from sadik.commands.values import Failure, Reply, plain, size_of
 from sadik.errors import Misrouted, SadikError
@@ -276,6 +277,10 @@ class ScriptRun:
                 )
             return reply
         if name in PUBLISHES:
+            try:
+                check_message(call.server, own.arguments)
+            except CommandError as error:
+                return refusal(error)
             self._check_kept(own.arguments)
             self._later.append(own.arguments)
             channel, bucket = own.arguments[1], self._session.bucket
