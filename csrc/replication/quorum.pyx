@@ -15,7 +15,7 @@ from libc.string cimport memcpy, memset
 from buffers cimport PyBuffer_Release, acquire
 from replica_sets cimport (
     IN_ALL, IN_NEXT, IN_NEXT_PRIMARIES, IN_PRIMARIES, MOST_SITES, NOBODY, OF_EACH_SITE, PLAIN_SETS, Replies, Sites,
-    farthest_asked, has, has_pair, is_short, need_primaries, own_copy, set_needs,
+    farthest_asked, has, has_pair, is_short, live_primaries, need_primaries, own_copy, set_needs,
 )
 from sadik.kernels.native.batch cimport (
     AGAIN_STATUS, AT_ASKING, AT_END, AT_HERE, AT_HERE_BLIND, AT_OTHER, AT_STAND_IN, FAILED_STATUS, NOTHING_STATUS, WRITE_BITS, Batch,
@@ -368,7 +368,7 @@ cdef class Tally:
         cdef int farthest, nodes = 0
         cdef int32_t* slots
         cdef Table table
-        cdef bint write, own
+        cdef bint write, own, is_spare
         cdef list found
         self.batch.check()
         if self.asked:
@@ -439,8 +439,11 @@ cdef class Tally:
                             else:
                                 self.add(slots, nodes, TO_HINT, asked[j], owners[j], sets, i)
                         else:
+                            is_spare = table.sites.of[asked[j]] > farthest
+                            if asked[j] != owners[j] and table.sites.count == 1:
+                                is_spare = 0 < self.replies[i * self.sets].need <= live_primaries(owners, asked, table.n)
                             self.add(
-                                slots, nodes, TO_READ if table.sites.of[asked[j]] <= farthest else TO_SPARE, asked[j],
+                                slots, nodes, TO_SPARE if is_spare else TO_READ, asked[j],
                                 -1 if asked[j] == owners[j] else owners[j], sets, i,
                             )
                     for j in range(next_n):

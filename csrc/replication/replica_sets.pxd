@@ -82,15 +82,20 @@ cdef inline void set_needs(
             replies[2 * next].need = 1
 
 
+cdef inline int live_primaries(const uint16_t* owners, const uint16_t* asked, Py_ssize_t n) noexcept nogil:
+    cdef Py_ssize_t j
+    cdef int count = 0
+    for j in range(n):
+        count += asked[j] != NOBODY and asked[j] == owners[j]
+    return count
+
+
 cdef inline void need_primaries(
     Replies* replies, int next, const uint16_t* owners, const uint16_t* asked, Py_ssize_t n
 ) noexcept nogil:
     """Let no fallback count for a majority while a majority of the primaries is up. Two such quorums always meet."""
-    cdef Py_ssize_t j
-    cdef int primaries = 0, majority = <int>(n // 2 + 1)
-    for j in range(n):
-        primaries += asked[j] != NOBODY and asked[j] == owners[j]
-    if majority <= primaries < n:
+    cdef int majority = <int>(n // 2 + 1)
+    if majority <= live_primaries(owners, asked, n) < n:
         replies[2 * next + 1].need = <int8_t>max(replies[2 * next + 1].need, min(replies[2 * next].need, majority))
 
 

@@ -90,6 +90,8 @@ _GARBAGE_SHARE = 0.02
 _EXPIRED_IDLE_S = 1.0
 _EXPIRED_SHARE_MIN = 0.5
 """The least share of time for expiry under load. It must keep up with the writes of clients."""
+_CATCH_UP_SHARE = 0.1
+"""The most time for each job that follows a start or an outage, while clients send requests."""
 _TREES_IDLE_S = 1.0
 _EXPIRY_IDLE_S = 60.0
 READ_BYTES_MAX = 16 * 1024 * 1024
@@ -278,7 +280,7 @@ class Node:
             local_sets=self.vnodes.sets,
             primaries_of=self._primaries_of,
             clock=clock,
-            pace=Pace(self.admission),
+            pace=Pace(self.admission, busy_share_max=_CATCH_UP_SHARE),
         )
         holdings = ExchangeStore(
             engine,
@@ -528,10 +530,17 @@ class Node:
                     )
                 )
         slow_pace = Pace(self.admission, share_min=_GARBAGE_SHARE, share_max=_GARBAGE_SHARE)
+        walk_pace = Pace(self.admission, share_min=_CATCH_UP_SHARE, busy_share_max=_CATCH_UP_SHARE)
         for name, step, idle_s, pace in (
             ("collection", self.collect, _GARBAGE_IDLE_S, slow_pace),
             ("expiry", self._expire, _EXPIRED_IDLE_S, Pace(self.admission, share_min=_EXPIRED_SHARE_MIN)),
-            ("Merkle trees", self._build_trees, _TREES_IDLE_S, Pace(self.admission)),
+            (
+                "Merkle trees",
+                self._build_trees,
+                _TREES_IDLE_S,
+                Pace(self.admission, busy_share_max=_CATCH_UP_SHARE),
+            ),
+            ("first walk", self._walk_first, _EXPIRED_IDLE_S, walk_pace),
             ("hint expiry", self.hints.expire, _EXPIRY_IDLE_S, Pace(self.admission)),
         ):
             self.background.start(BackgroundJob(name, step, idle_s, pace))
@@ -658,6 +667,10 @@ class Node:
     def _expire(self) -> bool:
         self._set_horizon()
         return self.collector.expire()
+
+    def _walk_first(self) -> bool:
+        self._set_horizon()
+        return self.collector.walk_first()
 
     def _requests(self) -> float:
         """The number of client operations that this node has coordinated, or served as a replica."""

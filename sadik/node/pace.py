@@ -17,6 +17,8 @@ _HALF_SHARE_LAG_NS: Final = 200_000
 """The mean lag of the event loop at which background work gets half of the time."""
 _LAG_MAX_NS: Final = 39 * _HALF_SHARE_LAG_NS
 """The cap on one sample of lag. So a stall is soon forgotten, and the share is a fortieth at least."""
+_BUSY_NS: Final = 100_000_000
+"""A node counts as busy for this long after a request."""
 _SAMPLE_WEIGHT: Final = 1 / 16
 """The weight of the newest sample in the moving average of the lag."""
 _CREDIT_NS: Final = 100_000_000
@@ -44,6 +46,12 @@ class AdmissionController:
         self._requests = requests
         self._seen = 0.0
         self._lag_ns = 0.0
+        self._busy_until_ns = 0
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a request has come a moment ago."""
+        return self.clock.monotonic_ns() < self._busy_until_ns
 
     async def sleep(self, for_ns: int) -> None:
         """Sleep, let the event loop do all ready work, and update the share from the lag."""
@@ -55,6 +63,8 @@ class AdmissionController:
         await asyncio.sleep(0)
         before, self._seen = self._seen, self._requests()
         lag_ns = self.clock.monotonic_ns() - due_ns - (self.worked_ns - worked_ns)
+        if self._seen != before:
+            self._busy_until_ns = self.clock.monotonic_ns() + _BUSY_NS
         lag_ns = min(max(lag_ns, 0), _LAG_MAX_NS) if self._seen != before else 0
         self._lag_ns += (lag_ns - self._lag_ns) * _SAMPLE_WEIGHT
         self.share = _HALF_SHARE_LAG_NS / (_HALF_SHARE_LAG_NS + self._lag_ns)
@@ -66,6 +76,7 @@ class Pace:
     Args:
         share_min, share_max: Bounds of the share, for work that must keep up with clients, and for work that
             nobody waits for.
+        busy_share_max: The bound while requests come. The lag misses other processes that wait for the core.
         bytes_per_second_max: As ``limit`` takes it.
     Attributes:
         bytes_per_second_max: The limit in force; 0: none.
@@ -77,11 +88,13 @@ class Pace:
         *,
         share_min: float = 0.0,
         share_max: float = 1.0,
+        busy_share_max: float = 1.0,
         bytes_per_second_max: int = 0,
     ) -> None:
         self._controller = controller
         self._share_min = share_min
         self._share_max = share_max
+        self._busy_share_max = min(share_max, busy_share_max)
         self.bytes_per_second_max = bytes_per_second_max
         self._due_ns = 0
 
@@ -93,7 +106,8 @@ class Pace:
     def count(self, worked_ns: int, bytes_moved: int = 0) -> None:
         """Record some work and the bytes that it has moved. Both lengthen the next rest."""
         self._controller.worked_ns += worked_ns
-        took_ns = worked_ns / min(self._share_max, max(self._share_min, self._controller.share))
+        share_max = self._busy_share_max if self._controller.is_busy else self._share_max
+        took_ns = worked_ns / min(share_max, max(self._share_min, self._controller.share))
         if self.bytes_per_second_max:
             took_ns = max(took_ns, bytes_moved * 1e9 / self.bytes_per_second_max)
         rested_ns = self._controller.clock.monotonic_ns() - worked_ns - _CREDIT_NS

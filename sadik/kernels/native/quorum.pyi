@@ -24,7 +24,10 @@ MISSING: Final[int]
 DISK: Final[int]
 """The coordinator's own disk must sync the writes."""
 SPARE: Final[int]
-"""The node gets these reads only if a replica in a nearer site does not answer."""
+"""The node gets these reads only if another replica does not answer.
+
+It is in a far site. Or it is a fallback in a cluster of one site, and enough primaries are up.
+"""
 
 # The origins of a batch.
 CLIENT: Final[int]

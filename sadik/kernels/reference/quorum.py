@@ -273,6 +273,9 @@ class Tally:
             is_primary = node == owner
             sets = self._with_site(sets | (sets << 1) * is_primary, table, owner, node)
             what = READ if table.site[node] <= farthest else SPARE
+            if not is_primary and max(table.site, default=0) == 0:
+                live = sum(one == other != _NOBODY for one, other in now)
+                what = SPARE if 0 < count.need[0] <= live else READ
             if write:
                 what = WRITE if is_primary else HINT
             shares.append((what, node, -1 if is_primary else owner, sets))

@@ -103,7 +103,7 @@ class FallbackCoordinator(DotSource):
         because that actor has minted the hints.
         """
         record.dot_source, self.horizon = self, self._vnodes.horizon
-        if self._hints.has_sets and (
+        if self._hints.may_have_sets(record.digest) and (
             kept := self._hints.sets_for([record.digest], self._vnodes.read_bytes_max)[0]
         ):
             merged = versions.merge(record.stored, kept)
@@ -112,7 +112,9 @@ class FallbackCoordinator(DotSource):
 
     def is_involved(self, batch: columns.Batch) -> bool:
         """Whether hints, or keys of which this node is no replica, may affect a routed batch of reads."""
-        return self._hints.has_sets or batch.places.count(columns.HERE) < batch.count
+        if batch.places.count(columns.HERE) < batch.count:
+            return True
+        return self._hints.has_sets and self._hints.may_have_sets(batch.digests[: 16 * batch.count])
 
     def held(self, batch: columns.Batch) -> ReadBatch:
         """Read this node's sets of the keys, merged with its hints.

@@ -3,8 +3,8 @@
 Kernels do the work for each operation. Here is one step for each node that is asked.
 
 - *Send*: each node gets one message with the sets to store, and one with the reads to compare. Reads ask
-  other sites only if nearer sites have too few replicas, or these do not answer. A primary that is down, or
-  does not take a set, gets a hint.
+  other sites and fallbacks only if the near primaries are too few, or do not answer. A primary that is down,
+  or does not take a set, gets a hint.
 - *Count* and *answer*: a run of operations is answered once all of it is decided. A batch ends when each of
   its requests is answered or given up (``unanswered.py``).
 
@@ -14,6 +14,7 @@ This module is compiled (``quorum_tracker.pxd``).
 from __future__ import annotations
 
 import logging
+from array import array
 from collections.abc import Sequence
 from functools import partial
 from typing import Final
@@ -339,10 +340,9 @@ class QuorumTracker:
             refusals.leave_to_others(flight.batch, index, self.routes, node)
         if not misrouted or flight.is_part:
             return index
-        again = np.array(misrouted, np.int32)
-        self.misrouted.append((flight, again.tobytes()))
+        self.misrouted.append((flight, array("i", misrouted).tobytes()))
         flight.open += 1
-        return np.setdiff1d(np.frombuffer(index, np.int32), again).tobytes()
+        return array("i", sorted({*memoryview(index).cast("i").tolist()}.difference(misrouted))).tobytes()
 
     def settle(self, request: ReplicaRequest, good: bytes | None) -> None:
         """Count the answer of a node, or of the local disk.

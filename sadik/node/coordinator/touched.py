@@ -56,5 +56,6 @@ class TouchedKeys:
         """Those of some keys that may have been touched since a node has last agreed."""
         if node not in self._since:
             return b"" if node in self._agreeing else keys
-        asked = np.frombuffer(keys, np.uint64, len(keys) // 8)
-        return asked[np.isin(asked, np.frombuffer(self._keys[self._since[node] :], np.uint64))].tobytes()
+        asked = set(np.frombuffer(keys, np.uint64, len(keys) // 8).tolist())
+        touched = np.frombuffer(self._keys[self._since[node] :], np.uint64).tolist()
+        return np.array(sorted(asked.intersection(touched)), np.uint64).tobytes()

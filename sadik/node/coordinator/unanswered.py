@@ -6,6 +6,8 @@ from here. Forwarded writes fail, and their outcome is unknown.
 
 from __future__ import annotations
 
+from collections.abc import Collection
+from itertools import takewhile
 from typing import TYPE_CHECKING
 
 import numpy as np
@@ -65,6 +67,17 @@ class UnansweredRequests:
         """Give up the requests of batches that have reached their deadline."""
         for number, request in list(self._asked.items()):
             if request.flight.deadline_ns <= now_ns and number in self._asked:
+                self._lose(number, "it did not answer in time")
+
+    def lose_needless(self, nodes: Collection[NodeId], before_ns: int) -> None:
+        """Give up the old requests to some silent replicas, if their batches have their quorums.
+
+        Otherwise they would pile up until the link closes, and all become hints in one turn.
+        """
+        old = takewhile(lambda pair: pair[1].sent_ns < before_ns, self._asked.items())
+        for number, request in list(old):
+            is_needless = request.what != quorum.FORWARD and not request.flight.tally.waiting
+            if is_needless and request.node in nodes and number in self._asked:
                 self._lose(number, "it did not answer in time")
 
     def _lose(self, number: int, reason: str, *, sent: bool = True) -> None:

@@ -155,7 +155,7 @@ class ReplicaService:
             self._on_malformed_reads(messages, error)
             return
         self._reads_served.value += count
-        if self._hints.has_sets:
+        if self._hints.may_have_sets(digests):
             compared = compare_with_hints(self._vnodes, self._hints, digests, fingerprints)
         else:
             compared = self._vnodes.compare(count, digests, fingerprints)

@@ -124,6 +124,7 @@ class CollectionReader:
         self._batches = batches
         self._vnodes = vnodes
         self._hints = hints
+        self._peers = peers
         self._buckets = vnodes.buckets
         self._tasks: set[asyncio.Task[None]] = set()
         self._comparison = CollectionComparer(vnodes, peers)
@@ -163,7 +164,7 @@ class CollectionReader:
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
 
-        if not self._hints.has_sets:
+        if not (self._hints.has_sets and self._hints.may_have_sets(b"".join([one[0] for one in wanted]))):
             return self._comparison.compare(self._batches.view, bucket, wanted, quorum_sizes, done, by_parts)
         for reference in wanted:
             by_parts(reference)
@@ -198,7 +199,7 @@ class CollectionReader:
             shown = kernel.CollectionIndex(named.name, kind, floor, amounts.add_up, named.bucket.hasher)
             shown.is_whole = True
         local = LocalCopy(shown, is_replica, {})
-        if self._hints.has_sets:
+        if self._hints.may_have_sets(named.digest):
             local.apart.update(self._hints.elements(named.digest))
             for key, (name, _) in local.apart.items():
                 shown.put(key, name, self._sets(local, [key])[key][1])

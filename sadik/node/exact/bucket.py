@@ -118,7 +118,7 @@ class ExactBucket:
         self._avoided: dict[NodeId, dict[int, int]] = {}
         self._places: tuple[list[PartitionRoute], list[PartitionRoute]] | None = None
         self._election_ns = self._chores_ns = 0
-        self._is_queued = self._has_resigned = False
+        self._is_queued = self._has_resigned = self._is_asked = False
         self._tasks: set[asyncio.Task[None]] = set()
         self._cleanup: asyncio.Task[None] | None = None
 
@@ -143,6 +143,13 @@ class ExactBucket:
         for term in list(self.terms) if self.me in suspected else ():
             term.retire()
 
+    def has_owners(self) -> bool:
+        """Whether this node follows an owner in each of its partitions that the other replicas can own."""
+        vacant = {self.wanted[one] for one, role in enumerate(self.roles) if not isinstance(role, Following)}
+        return not any(
+            self.me in wanted and 2 * (sum(map(self.is_up, wanted)) - 1) > len(wanted) for wanted in vacant
+        )
+
     def is_up(self, node: NodeId) -> bool:
         return node == self.me or self.sessions.peers.is_up(node)
 
@@ -156,10 +163,23 @@ class ExactBucket:
                 follows, so no request runs in a circle.
         """
         if self._places is None:
-            known: list[PartitionRoute] = [_place_of(role) for role in self.roles]
-            guessed = [place or self._guess_route(partition) for partition, place in enumerate(known)]
-            self._places = guessed, known
+            by_role = {role: _place_of(role) for role in dict.fromkeys(self.roles)}
+            known = list(map(by_role.__getitem__, self.roles))
+            self._places, self._is_asked = (self._with_guesses(known), known), True
         return self._places[is_passed]
+
+    def _with_guesses(self, known: list[PartitionRoute]) -> list[PartitionRoute]:
+        """Guess the unknown routes. Most partitions with the same replicas get the same guess."""
+        special, guessed = set(self._via).union(*self._avoided.values()), known.copy()
+        by_replicas: dict[tuple[NodeId, ...], NodeId | None] = {}
+        for partition in [one for one, place in enumerate(known) if place is None]:
+            if partition in special:
+                guessed[partition] = self._guess_route(partition)
+            elif self.roles[partition] is None:
+                if (wanted := self.wanted[partition]) not in by_replicas:
+                    by_replicas[wanted] = self._guess_route(partition)
+                guessed[partition] = by_replicas[wanted]
+        return guessed
 
     def _guess_route(self, partition: int) -> NodeId | None:
         if (node := self._via.get(partition)) and self._serves(node):
@@ -179,8 +199,9 @@ class ExactBucket:
 
     def pass_by(self, partition: int, node: NodeId | None) -> None:
         """Send the requests of a partition to a replica that knows the owner, or to none."""
-        self._via[partition] = node
-        self.on_change()
+        if self._via.get(partition) != node:
+            self._via[partition] = node
+            self.on_change()
 
     def shortage(self, partition: int) -> QuorumMissed | None:
         """The refusal of a request if this node reaches too few replicas to expect an owner."""
@@ -207,10 +228,11 @@ class ExactBucket:
 
     # Changes of roles.
 
-    def on_change(self) -> None:
-        """A role, a link or the layout has changed."""
-        if self._places is not None:
-            self._places = None
+    def on_change(self, *, may_help: bool = True) -> None:
+        """A role, a link or the layout has changed. If that ``may_help``, waiting requests try again."""
+        self._places = None
+        if may_help and self._is_asked:
+            self._is_asked = False
             self._on_places()
         self._election_ns = self.due_ns = 0
         if self._chores_ns == NEVER_NS:
@@ -232,11 +254,13 @@ class ExactBucket:
         targets = view.targets(self.hard_state.bucket.properties.n, self.name)
         if view.layout.step == COPYING:
             targets = targets.also or targets
-        self.wanted = [tuple([view.nodes[number] for number in row]) for row in targets.primaries.tolist()]
+        rows = list(map(tuple, targets.primaries.tolist()))
+        names = {row: tuple([view.nodes[number] for number in row]) for row in dict.fromkeys(rows)}
+        self.wanted = list(map(names.__getitem__, rows))
         self._is_settled = view.layout.is_settled
         self._down = {node for node, is_up in zip(view.nodes, view.up, strict=True) if not is_up}
         for term in list(self.terms):
-            now = {(self.wanted[one][:1], frozenset(self.wanted[one])) for one in term.partitions}
+            now = {(one[:1], frozenset(one)) for one in set(map(self.wanted.__getitem__, term.partitions))}
             if now != {(term.wanted[:1], frozenset(term.wanted))}:
                 term.retire()
         # The links of the replicas that come first may have come just now.
@@ -251,7 +275,7 @@ class ExactBucket:
             self._schedule.ownerless.difference_update(partitions)
             for partition in partitions:
                 self._via.pop(partition, None)
-        self.on_change()
+        self.on_change(may_help=isinstance(role, Following))
 
     def _release(self, partitions: Iterable[int], reason: str, *, is_outbid: bool = False) -> None:
         """End this node's roles in some partitions. A term ends in all of its partitions."""
@@ -355,6 +379,22 @@ class ExactBucket:
             owner,
         )
 
+    def copies_of(self, partitions: Sequence[int]) -> list[Copy]:
+        """``copy_of`` for many partitions. Those of one term differ only in their last change."""
+        hard_state, copies = self.hard_state, []
+        changed, known = hard_state.changed.tolist(), dict[object, Copy]()
+        for one in partitions:
+            state = (
+                self.roles[one],
+                hard_state.cursors[one],
+                hard_state.promised[one],
+                hard_state.conditions[one],
+            )
+            if (copy := known.get(state)) is None:
+                copy = known[state] = self.copy_of(one)
+            copies.append(tuple.__new__(Copy, (*copy[:4], changed[one], copy[5])))
+        return copies
+
     def on_new(self, session: ReplicaSession, message: Message) -> None:
         """Answer the first message of a session. Raises a ``SadikError`` to refuse it."""
         if isinstance(message, Ask):
@@ -378,7 +418,7 @@ class ExactBucket:
         outbid = [one for one in partitions if self.hard_state.promised[one] < ballot]
         self.hard_state.promise(outbid, ballot)
         self._release(outbid, "another replica has a higher ballot", is_outbid=True)
-        self.on_change()
+        self.on_change(may_help=False)
         self._schedule.yield_to_candidate(outbid, self.clock.monotonic_ns())
 
     def _answer(self, session: ReplicaSession, message: Ask) -> None:
@@ -388,7 +428,7 @@ class ExactBucket:
         if self.hard_state.note_opened(message.opened):
             self.on_change()
         self.hard_state.save()
-        answer = Copies([self.copy_of(partition) for partition in message.partitions], self.hard_state.opened)
+        answer = Copies(self.copies_of(message.partitions), self.hard_state.opened)
         self.hard_state.when_durable(partial(_send, session, answer))
 
     def _follow(self, session: ReplicaSession, join: Join) -> None:

@@ -59,7 +59,7 @@ class Candidate(Protocol):
 
     def save(self) -> None: ...
 
-    def copy_of(self, partition: int) -> Copy: ...
+    def copies_of(self, partitions: Sequence[int]) -> list[Copy]: ...
 
     def pass_by(self, partition: int, node: NodeId | None) -> None: ...
 
@@ -161,14 +161,15 @@ class Election:
         """Filter some partitions for those in which this election is still under way."""
         return [one for one in partitions if self._bucket.roles[one] is self]
 
-    def _own_copies(self, partitions: Collection[int]) -> Answers:
-        return {one: {self._me: self._bucket.copy_of(one)} for one in partitions}
+    def _own_copies(self, partitions: Sequence[int]) -> Answers:
+        copies = self._bucket.copies_of(partitions)
+        return {one: {self._me: copy} for one, copy in zip(partitions, copies, strict=True)}
 
     async def _pre_vote(self) -> Answers:
         """Ask the replicas, then the voters that they name, then all members if no other is down."""
         bucket, answers = self._bucket, self._own_copies(self.partitions)
         while not self._is_known(answers):
-            named = {node for one in answers for node in bucket.wanted[one]}
+            named = {node for wanted in set(map(bucket.wanted.__getitem__, answers)) for node in wanted}
             positions = {copy.position for copies in answers.values() for copy in copies.values()}
             named.update(node for position in positions for node in voting.nodes_of(position.voters))
             if named <= self._asked and all(map(bucket.is_up, bucket.members())):
@@ -187,16 +188,14 @@ class Election:
 
     def _may_own(self, partition: int, copies: dict[NodeId, Copy]) -> bool:
         """Whether to take a ballot. If another replica has an owner, requests go by way of that replica."""
-        busy = next((node for node, copy in copies.items() if copy.owner), None)
+        busy = next(iter([node for node, copy in copies.items() if copy.owner]), None)
         self._bucket.pass_by(partition, busy)
         choice = None if busy else self._choose(partition, copies)
         if choice is None:
             return False
         # A voter has the records already. A new replica would have to copy them all while requests wait.
-        return (
-            any(Voter(self._me, self._hard_state.incarnation) in one for one in choice.voters)
-            or choice.is_salvaged
-        )
+        me = self._me, self._hard_state.incarnation
+        return me in choice.voters[0] or me in choice.voters[-1] or choice.is_salvaged
 
     def _choose(self, partition: int, copies: dict[NodeId, Copy]) -> _ChosenCopy | None:
         if source := voting.source_of(copies, self._me):

@@ -8,6 +8,7 @@ records, and the whole table is stored only when owners change.
 from __future__ import annotations
 
 import struct
+from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
@@ -181,9 +182,10 @@ class HardState:
         return b"%b:%d" % (self._name, cursor.slot)
 
     def _table(self) -> bytes:
-        rows: dict[tuple[Ballot, TermCursor, int], list[int]] = {}
-        for partition, state in enumerate(zip(self.promised, self.cursors, self.conditions, strict=True)):
-            rows.setdefault(state, []).append(partition)
+        rows: defaultdict[tuple[Ballot, TermCursor, int], list[int]] = defaultdict(list)
+        states = zip(self.promised, self.cursors, self.conditions, strict=True)
+        # This runs some ten times in each takeover, so the loop is left to the built-in functions.
+        deque(map(list.append, map(rows.__getitem__, states), range(len(self.cursors))), 0)
         cursors = dict.fromkeys(cursor for _, cursor, _ in rows)
         table = _StateTable(
             self.incarnation,
@@ -207,7 +209,8 @@ class HardState:
 
     def promise(self, partitions: Iterable[int], ballot: Ballot) -> None:
         for partition in partitions:
-            self.promised[partition] = max(self.promised[partition], ballot)
+            if self.promised[partition] < ballot:
+                self.promised[partition] = ballot
             self.emptied.discard(partition)
         self._is_saved = False
 

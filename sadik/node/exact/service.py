@@ -180,6 +180,10 @@ class ExactService:
     def has_terms(self) -> bool:
         return any(bucket.terms for bucket in self.buckets.values())
 
+    @property
+    def has_other_owners(self) -> bool:
+        return all(bucket.has_owners() for bucket in self.buckets.values())
+
     async def stop(self) -> None:
         self._is_running = False
         tasks = [task for bucket in self.buckets.values() for task in bucket.stop()]

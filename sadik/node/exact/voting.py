@@ -12,6 +12,7 @@ Ousterhout, 2014) for the change of voters. Different here: replicas keep no log
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
+from functools import lru_cache
 from typing import Final, NamedTuple
 
 from sadik.ids import NodeId
@@ -91,12 +92,19 @@ def source_of(copies: Mapping[NodeId, Copy], me: NodeId, worst: int = SOUND) -> 
     Args:
         worst: The worst condition that the copy may have.
     """
-    able = [node for node, copy in copies.items() if copy.condition >= worst]
+    states = [(node, one.incarnation, one.position, one.condition >= worst) for node, one in copies.items()]
+    return _source_among(tuple(states), me)
+
+
+@lru_cache(maxsize=256)
+def _source_among(states: tuple[tuple[NodeId, int, Position, bool], ...], me: NodeId) -> NodeId | None:
+    """The partitions of one term have the same states, so an election asks the same hundreds of times."""
+    able = {node: position for node, _, position, is_able in states if is_able}
     if not able:
         return None
-    source = max(able, key=lambda node: (copies[node].position, node == me))
-    best = copies[source].position
-    agreed = [Voter(node, copy.incarnation) for node, copy in copies.items() if copy.position <= best]
+    source = max(able, key=lambda node: (able[node], node == me))
+    best = able[source]
+    agreed = [Voter(node, incarnation) for node, incarnation, position, _ in states if position <= best]
     return source if is_majority(best.voters, agreed) else None
 
 

@@ -229,6 +229,10 @@ class Collector:
         self._schedule(unsettled, now_ms)
         return True
 
+    def walk_first(self) -> bool:
+        """Do a ``step`` of the first round. Keys of earlier runs have no deadlines until it has read them."""
+        return self._is_first_round and self.step()
+
     def expire(self) -> bool:
         """Remove some expired values, hidden elements and old tombstones; False if none is left.
 
@@ -250,8 +254,7 @@ class Collector:
             if len(self._hidden) < _ENDED_MAX + _PAGE_KEYS:
                 has_worked |= self._tombstones.step(now_ms)
             if not has_worked:
-                # Keys of earlier runs have no deadlines until the first round has read them.
-                return self._is_first_round and self.step()
+                return False
             if (now_ns := self._clock.monotonic_ns()) >= until_ns:
                 break
         self._paused_ns = now_ns

@@ -5,8 +5,9 @@
 1. The node begins no further loans, and waits for the end of those that it has. Only its memory has them.
 2. It counts itself as degraded, and so steps aside (``node/takeover``).
 
-``finish`` comes before the node closes its links. The node gives up the exact partitions that it still owns.
-Then each other node takes this one out of its view, and answers when none of its requests waits for this one.
+``finish`` comes before the node closes its links. The node gives up the exact partitions that it still owns,
+and waits for their next owners. Then each other node takes this one out of its view, and answers when none of
+its requests waits for this one.
 
 Each wait has a time limit, because another node may hang.
 """
@@ -71,6 +72,8 @@ class HandOver:
         exact = self._coordinator.exact
         exact.resign()
         await until(lambda: not exact.has_terms, self._finish_ms)
+        # Elections keep the other nodes busy, so their quorums need this node most now.
+        await until(lambda: exact.has_other_owners, self._step_ms)
         await asyncio.gather(*map(self._sign_off, self._members.linked()))
 
     async def _sign_off(self, node: NodeId) -> None:

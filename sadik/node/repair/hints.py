@@ -41,6 +41,7 @@ RECORD_BYTES: Final = 48
 """The bytes that a hint takes beside its name and value."""
 _READ_BYTES_MAX: Final = 16 * 1024 * 1024
 _PAGE_HINTS: Final = 256
+_PREFIXES: Final = 1 << 16
 
 Ending = Literal["delivered", "expired", "dropped"]
 
@@ -108,6 +109,10 @@ class _HintOwner(OwnerRange):
                     self.taken[packed[at : at + DIGEST_BYTES]] = True
 
 
+def _prefixes_of(digests: Buffer) -> memoryview:
+    return memoryview(bytes(digests)).cast("H")[:: DIGEST_BYTES // 2]
+
+
 class HintStore:
     """Stores this node's hints in an engine of their own. The caller opens, syncs and maintains it.
 
@@ -140,6 +145,8 @@ class HintStore:
             # Directories of earlier versions have totals there.
             engine.remove(bytes(DIGEST_BYTES))
         self._find_owners()
+        # By the first two bytes of a digest, whether a hint may have a set. A partition shares no prefix.
+        self._prefixes = bytearray((self.has_sets,)) * _PREFIXES
         self._stored = sum(map(self._count, self._owners.values()))
         self._ended: dict[Ending, int] = {"delivered": 0, "expired": 0, "dropped": 0}
 
@@ -254,6 +261,10 @@ class HintStore:
         if changed:
             records = [(place, name, hints[place].encode()) for place, name in changed.items()]
             self._take_room(sum(RECORD_BYTES + len(name) + len(value) for _, name, value in records))
+            if not self.has_sets:
+                self._prefixes = bytearray(_PREFIXES)
+            for place in changed:
+                self._prefixes[_prefixes_of(hints[place].digest)[0]] = True
             # A hint without a set, in the place of an unreadable one, may count among those with a set.
             self._ticket = self._engine.put_many(records, owner.set_space)
             self._note_added(owner, len(hints) - present, len(found) - present)
@@ -358,6 +369,13 @@ class HintStore:
         """Whether some hint has a version set, so that reads must consult the hints, too."""
         owners = self._owners.values()
         return bool(owners) and any(self._engine.count(owner.set_space) for owner in owners)
+
+    def may_have_sets(self, digests: Buffer) -> bool:
+        """Whether a hint may have a set of one of some keys, or of their elements; 16 bytes a key.
+
+        A fallback thus reads the keys of its own partitions as fast as before the outage.
+        """
+        return self.has_sets and any(map(self._prefixes.__getitem__, _prefixes_of(digests)))
 
     @property
     def losses(self) -> int:

@@ -184,18 +184,21 @@ class QuorumReplication:
     def fingerprints_of(
         self, bucket: Bucket, keys: list[bytes], options: RequestOptions, node: NodeId
     ) -> list[KeyFingerprint]:
-        if self._hints.has_sets:
-            # Hints count in the answer to a question, and fingerprints leave them out.
-            return []
         if self._batches.routes.earlier or self._batches.touched.is_recording:
             # An update of a key's earlier coordinator may still be on its way.
             return []
-        return fingerprints.fingerprints_of(
+        found = fingerprints.fingerprints_of(
             self._vnodes, bucket, keys, self._other_replicas(bucket, options), node
         )
+        if self._hints.has_sets:
+            # Hints count in the answer to a question, and fingerprints leave them out.
+            return [one for one in found if not self._hints.may_have_sets(one.digest)]
+        return found
 
     def confirm(self, transaction: Transaction, options: RequestOptions, sent: SentFingerprints) -> None:
-        if sent.layout == self._batches.routes.tag and not self._hints.has_sets:
+        if self._hints.has_sets and self._hints.may_have_sets(b"".join(sent.by_digest)):
+            return
+        if sent.layout == self._batches.routes.tag:
             fingerprints.confirm(transaction, self._other_replicas(transaction.bucket, options), sent)
 
     def _other_replicas(self, bucket: Bucket, options: RequestOptions) -> OtherReplicas:

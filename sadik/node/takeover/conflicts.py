@@ -12,8 +12,6 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Final
 
-import numpy as np
-
 from sadik.comms.messages import Kind, decoded, encode
 from sadik.comms.peers import Peers
 from sadik.errors import SadikError, Unavailable
@@ -73,7 +71,7 @@ class EarlierUpdates:
         keys = keys_of(flight.batch)
         timeout_ms = max((self._batches.deadline_ns() - self._batches.now_ns()) // 1_000_000, 1)
         for node, index in self._rivals(flight, routes).items():
-            request = ConflictsRequest(np.unique(keys[index]).tobytes(), routes.view.layout.mark)
+            request = ConflictsRequest(keys[index].tobytes(), routes.view.layout.mark)
             self._checked[flight] += 1
             done = partial(self._on_answer, flight, node, index)
             try:

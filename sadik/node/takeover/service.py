@@ -107,6 +107,7 @@ class Takeover:
         self._held: list[_Held] = []
         self._poller: asyncio.TimerHandle | None = None
         self._ticked_ns = self._changed_ns = self._now_ns()
+        self._woke_ns = self._ticked_ns - self._timeout_ns
         self._is_leaving = self._is_quiet = self._is_updating = self._is_stale = self._is_stopped = False
         links.take_view, self._health.on_change = self._on_told, self._update
         exact.on_places = self._release
@@ -166,11 +167,18 @@ class Takeover:
             self._update()
 
     def on_tick(self, now_ns: int) -> None:
-        if now_ns - self._ticked_ns > _TICK_NS + self._patience_ns:
-            self._absence.note_unwell(now_ns)
+        self._note_stall(now_ns)
         self._ticked_ns = now_ns
         self._batches.awake_until_ns = now_ns + _TICK_NS + self._patience_ns // 4
         self._look(now_ns)
+        if self._overdue:
+            self._batches.quorums.unanswered.lose_needless(self._overdue, now_ns - self._timeout_ns // 5)
+
+    def _note_stall(self, now_ns: int) -> None:
+        """Note that the next tick is late, because this process has stood still."""
+        if now_ns - self._ticked_ns > _TICK_NS + self._patience_ns:
+            self._woke_ns = now_ns
+            self._absence.note_unwell(now_ns)
 
     def _poll_soon(self) -> None:
         if self._poller is None and not self._is_stopped:
@@ -326,9 +334,11 @@ class Takeover:
         suspects = [one for one in self._overdue if one in up]
         # The links of a node that starts or wakes come and go one by one, while all other nodes are well.
         is_in, last = not self.is_passed_over, agreement.choice.view
+        self._note_stall(now_ns)
+        is_sure = is_in and now_ns - self._woke_ns > self._timeout_ns
         for node in down:
             was_up = node in last.nodes and last.up[last.nodes.index(node)]
-            if (is_in and was_up) or not any(node in agreement.told[one].reached for one in up):
+            if (is_sure and was_up) or not any(node in agreement.told[one].reached for one in up):
                 suspects.append(node)
         awaited = [*down, *(agreement.lagging() if agreement.earlier and is_in else ())]
         self._awaited = {node: self._awaited.get(node, now_ns) for node in awaited}
