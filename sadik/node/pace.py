@@ -17,7 +17,7 @@ _HALF_SHARE_LAG_NS: Final = 200_000
 """The mean lag of the event loop at which background work gets half of the time."""
 _LAG_MAX_NS: Final = 39 * _HALF_SHARE_LAG_NS
 """The cap on one sample of lag. So a stall is soon forgotten, and the share is a fortieth at least."""
-_BUSY_NS: Final = 100_000_000
+_BUSY_NS: Final = 250_000_000
 """A node counts as busy for this long after a request."""
 _SAMPLE_WEIGHT: Final = 1 / 16
 """The weight of the newest sample in the moving average of the lag."""
@@ -46,12 +46,15 @@ class AdmissionController:
         self._requests = requests
         self._seen = 0.0
         self._lag_ns = 0.0
+        self._busy_seen = -1.0
         self._busy_until_ns = 0
 
-    @property
     def is_busy(self) -> bool:
-        """Whether a request has come a moment ago."""
-        return self.clock.monotonic_ns() < self._busy_until_ns
+        """Whether this or a recent call has found new requests. A node that has just started expects some."""
+        now_ns, before, self._busy_seen = self.clock.monotonic_ns(), self._busy_seen, self._requests()
+        if self._busy_seen != before:
+            self._busy_until_ns = now_ns + _BUSY_NS
+        return now_ns < self._busy_until_ns
 
     async def sleep(self, for_ns: int) -> None:
         """Sleep, let the event loop do all ready work, and update the share from the lag."""
@@ -63,8 +66,6 @@ class AdmissionController:
         await asyncio.sleep(0)
         before, self._seen = self._seen, self._requests()
         lag_ns = self.clock.monotonic_ns() - due_ns - (self.worked_ns - worked_ns)
-        if self._seen != before:
-            self._busy_until_ns = self.clock.monotonic_ns() + _BUSY_NS
         lag_ns = min(max(lag_ns, 0), _LAG_MAX_NS) if self._seen != before else 0
         self._lag_ns += (lag_ns - self._lag_ns) * _SAMPLE_WEIGHT
         self.share = _HALF_SHARE_LAG_NS / (_HALF_SHARE_LAG_NS + self._lag_ns)
@@ -106,7 +107,8 @@ class Pace:
     def count(self, worked_ns: int, bytes_moved: int = 0) -> None:
         """Record some work and the bytes that it has moved. Both lengthen the next rest."""
         self._controller.worked_ns += worked_ns
-        share_max = self._busy_share_max if self._controller.is_busy else self._share_max
+        is_bound = self._busy_share_max < self._share_max and self._controller.is_busy()
+        share_max = self._busy_share_max if is_bound else self._share_max
         took_ns = worked_ns / min(share_max, max(self._share_min, self._controller.share))
         if self.bytes_per_second_max:
             took_ns = max(took_ns, bytes_moved * 1e9 / self.bytes_per_second_max)

@@ -313,11 +313,13 @@ class HintReplay:
     async def _send(self, delivery: _HintDelivery, parcel: list[tuple[Hint, bytes]]) -> list[Hint]:
         """Send version sets, and return the hints that all of their recipients have stored."""
         groups: dict[tuple[NodeId, ...], list[tuple[Hint, bytes]]] = {}
+        began_ns = self._clock.monotonic_ns()
         for hint, one in parcel:
             # The layout or the bucket's N may have changed. If the owner is no replica any more, the key's
             # primaries get the hint.
             nodes = tuple(self._primaries_of(hint.digest, hint.name))
             groups.setdefault((delivery.owner,) if delivery.owner in nodes else nodes, []).append((hint, one))
+        self._pace.count(self._clock.monotonic_ns() - began_ns)
         taken: list[Hint] = []
         for nodes, left in groups.items():
             for node in nodes:
