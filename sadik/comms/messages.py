@@ -138,6 +138,8 @@ class Kind(IntEnum):
     """
     PROCESS = 56
     """An operator's command for a process of the same node (``node/processes/local_processes.py``)."""
+    CLOCK = 59
+    """Asks for the receiver's latest stamp (``node/elements/clocks.py``)."""
     PAUSE = 60
     """Pauses the writes to a bucket, or tells its facts (``node/whole_buckets/pauses.py``)."""
     EVICT = 61

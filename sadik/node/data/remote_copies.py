@@ -6,6 +6,7 @@ This module is compiled (``remote_copies.pxd``).
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 
 from sadik.comms.messages import Packed, Unsigned
 from sadik.errors import SadikError
@@ -15,6 +16,8 @@ from sadik.node.data.items import Digest, HashedKey
 
 CollectionRef = tuple[bytes, int, int]
 """A collection: the digest of its key, its kind, and the floor of its elements."""
+CLOCKS: Final = -1
+"""In the place of a kind: the replicas are asked only for their clocks."""
 
 
 class Unread(Exception):

@@ -26,7 +26,7 @@ from sadik.node.buckets.registry import Bucket
 from sadik.node.data import amounts
 from sadik.node.data.items import HashedKey
 from sadik.node.data.records import Record, RecordOwner
-from sadik.node.data.remote_copies import CollectionRef, RemoteCopies, Unloaded, Unread
+from sadik.node.data.remote_copies import CLOCKS, CollectionRef, RemoteCopies, Unloaded, Unread
 from sadik.node.data.stamps import GAP
 from sadik.node.data.vnode import Vnodes
 from sadik.node.elements.loans import Loans
@@ -458,9 +458,10 @@ class Transaction(RecordOwner):
         owner.delete()
 
     def learn_stamps(self, owner: Record) -> None:
-        """Compare a small collection with the other replicas, before a write that ends it by a stamp.
+        """Ask the other replicas of a collection for their stamps, before a write that ends it by a stamp.
 
-        A fast clock may have stamped an element that this node lacks. The write is then stamped above it.
+        A fast clock may have stamped an element that this node lacks. The write is then stamped above it. A
+        small collection is compared, which mostly needs no further message.
         """
         if self.asks and not owner.is_foreign and _kind_of(owner):
             cached = self.index.get(owner.digest)
@@ -468,6 +469,11 @@ class Transaction(RecordOwner):
                 # A collection that cannot be read can still be deleted.
                 with suppress(Unloaded, Unread, LimitReached):
                     self._show(owner)
+                    return
+            if (
+                reference := (owner.digest, CLOCKS, 0)
+            ) not in self.copies.compared and not self.bucket.is_exact:
+                self.uncompared[reference] = owner
 
     def has_hidden(self, owner: Record, kind: int) -> bool:
         """Whether this node stores elements of a key that its present kind hides (``RecordOwner``)."""

@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Final, NamedTuple
 
 import numpy as np
@@ -35,8 +36,9 @@ from sadik.node.coordinator.read_repair import repair_own
 from sadik.node.data import amounts
 from sadik.node.data.items import READ_REPAIR, CollectionKind, HashedKey, Item, encode_items
 from sadik.node.data.records import Record
-from sadik.node.data.remote_copies import CollectionRef
+from sadik.node.data.remote_copies import CLOCKS, CollectionRef
 from sadik.node.data.vnode import Vnodes
+from sadik.node.elements.clocks import ReplicaClocks
 from sadik.node.elements.comparison import CollectionComparer, is_element
 from sadik.node.quorums.sizes import QuorumSizes, replies_needed
 from sadik.node.repair.hints import HintStore
@@ -128,6 +130,7 @@ class CollectionReader:
         self._buckets = vnodes.buckets
         self._tasks: set[asyncio.Task[None]] = set()
         self._comparison = CollectionComparer(vnodes, peers)
+        self._clocks = ReplicaClocks(vnodes.hybrid, peers)
         self.on_tick, self.replicas = self._comparison.on_tick, self._comparison.replicas
         self._loading: dict[bytes, asyncio.Future[None]] = {}
         self._room = asyncio.Semaphore(_CONCURRENT_MAX)
@@ -155,6 +158,9 @@ class CollectionReader:
             The digests of the keys that get such a request, which compares the key's record, too.
         """
 
+        if any(reference[1] == CLOCKS for reference in wanted):
+            wanted = self._learn_clocks(bucket, wanted, quorum_sizes, deadline_ns, done)
+
         def by_parts(reference: CollectionRef) -> None:
             owner = wanted[reference]
             named = HashedKey(bucket, owner.key, owner.name, owner.digest)
@@ -169,6 +175,21 @@ class CollectionReader:
         for reference in wanted:
             by_parts(reference)
         return set()
+
+    def _learn_clocks(
+        self,
+        bucket: Bucket,
+        wanted: Mapping[CollectionRef, Record],
+        quorum_sizes: QuorumSizes,
+        deadline_ns: int,
+        done: Compared,
+    ) -> dict[CollectionRef, Record]:
+        """Ask the questions for clocks, and return the others."""
+        replicas = self.replicas(self._batches.view, bucket, quorum_sizes)
+        timeout_ms = max(1, (deadline_ns - self._batches.now_ns()) // 1_000_000)
+        for reference in [one for one in wanted if one[1] == CLOCKS]:
+            self._clocks.learn(replicas.of(reference[0]), timeout_ms, partial(done, reference, False))
+        return {reference: owner for reference, owner in wanted.items() if reference[1] != CLOCKS}
 
     async def _by_parts(
         self,

@@ -26,7 +26,13 @@ from sadik.node.coordinator.routing import Routing
 from sadik.node.coordinator.updates import News
 from sadik.node.data.items import digest_in_bucket
 from sadik.node.data.records import Record
-from sadik.node.data.remote_copies import CollectionRef, KeyFingerprint, RemoteCopies, SentFingerprints
+from sadik.node.data.remote_copies import (
+    CLOCKS,
+    CollectionRef,
+    KeyFingerprint,
+    RemoteCopies,
+    SentFingerprints,
+)
 from sadik.node.data.transaction import Transaction
 from sadik.node.data.vnode import Vnodes
 from sadik.node.elements.comparison import OtherReplicas
@@ -340,7 +346,7 @@ class PendingReads:
             copies.asked.discard(reference[0])
         else:
             copies.compared.add(reference)
-            if found is True or found is False:
+            if (found is True or found is False) and reference[1] != CLOCKS:
                 copies.asked.add(reference[0])
             elif isinstance(found, LocalCopy):
                 copies.collections[reference[0]] = found.shown

@@ -6,12 +6,14 @@ import logging
 import os
 import random
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
+from functools import partial
 from typing import Any, Final
 
 from sadik.api import logins
 from sadik.api.overview import report
+from sadik.errors import StorageError
 from sadik.settings import Address
 from sadik.sim.cluster import FORMED_S, SimCluster, formed_disks
 from sadik.sim.faults import CrashPoint
@@ -62,6 +64,12 @@ class SimulatedBackup:
                     engines.append(LogEngine.open(f"{DIRECTORY}/{log}", files=files, partitions=16))
                     stack.callback(engines[-1].close)
             yield found
+
+
+def _collect(node: SimNode) -> None:
+    # The node's own job, too, tries again later after an error of the disk.
+    with suppress(StorageError):
+        node.node.collect()
 
 
 class SimulatedMachines:
@@ -145,7 +153,7 @@ class SimulatedMachines:
         for name, node in self._nodes.items():
             node.clock.offset_ms += passed_ms
             # The collector's own timer would miss most of these hours.
-            self._post(name, lambda node=node: node.node.collect())  # type: ignore[misc]
+            self._post(name, partial(_collect, node))
 
     def fill_memory(self, name: str, share: float) -> None:
         def measure() -> None:

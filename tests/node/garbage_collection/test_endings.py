@@ -274,6 +274,23 @@ def test_the_time_to_live_of_a_bucket_ends_what_a_fast_clock_has_stamped_after_i
 # Elements beside a delete.
 
 
+@pytest.mark.parametrize("size", [3, 3000])
+def test_a_delete_ends_an_acknowledged_element_of_a_fast_clock_that_its_coordinator_lacks(size: int) -> None:
+    async def story() -> None:
+        async with serving(3, "plain") as nodes:
+            (key,) = nodes.keys_of(["n1"])
+            await nodes.caller("n1")("HSET", key, *(word for i in range(size) for word in (i, i)))
+            await nodes.pass_s(1)
+            slow_link(nodes, "n1", "n2", 0.03)
+            nodes.lives["n2"].clock.offset_ms = 400
+            assert await nodes.caller("n2")("HSET", key, "fast", 1) == 1
+            assert await nodes.caller("n1")("DEL", key) == 1
+            await nodes.pass_s(1)
+            assert await nodes.caller("n3")("HGETALL", key) in ([], {})
+
+    run(story())
+
+
 async def add_beside_delete(kind: str, end: str, look: str) -> None:
     async with serving(3, "plain") as nodes:
         keys = [key.decode() for key in nodes.keys_of(["n1"], 6)]
