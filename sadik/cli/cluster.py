@@ -51,7 +51,8 @@ def members(session: CliSession) -> None:
 
     The state says whether the asked node reaches a member: alive, suspect (silent for a moment), dead (silent
     for 30 seconds) or left. A dead node stays a member until you remove it. A node that lacks some of its
-    processes is suspect, and --wide shows each process.
+    processes is suspect, and --wide shows each process. A line below the table names each node that is up
+    and passed over as a coordinator, with the reason.
     """
     document = session.remote.get("/v1/members")
     session.show(document, *tables.members(document, SystemClock().wall_ms(), wide=session.wide))

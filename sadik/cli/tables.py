@@ -87,6 +87,9 @@ def members(document: Document, now_ms: int, *, wide: bool = False) -> list[Rend
             command = f"replace {node} NEW" if member.get("in_layout") else f"remove {node}"
             text = f"{node} is dead: start it again, or, if it is lost, `sadik {command}`"
             advice.append(Text(text, style="yellow"))
+        elif reason := member.get("passed_over"):
+            text = f"{shown(member.get('node'))} is passed over, so others coordinate its keys: {reason}"
+            advice.append(Text(text, style="yellow"))
     return [rows, *advice]
 
 

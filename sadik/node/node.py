@@ -341,6 +341,7 @@ class Node:
             pace=self.moves_pace,
             oldest_view=self.coordinator.batches.oldest_view,
             sync_layout=self._sync_layout,
+            passed_over=self.coordinator.takeover.reasons,
             live_bytes=lambda: engine.statistics().live_bytes,
             clock=clock,
             stored=stored,
@@ -368,6 +369,7 @@ class Node:
             exchange=self.exchange,
             wait_hints=self.replay.wait,
             sync_layout=self._sync_layout,
+            passed_over=self.coordinator.takeover.reasons,
             timeout_ms=config.limits.request_timeout_ms,
         )
         self.members.subscribe(self._on_view)

@@ -120,7 +120,7 @@ class OverviewService:
 
     async def document(self) -> dict[str, Any]:
         """Make a new overview from the current reports of all members."""
-        members = [one for one in self._node.members.members() if one["state"] != "left"]
+        members = [one for one in self._node.administration.member_entries() if one["state"] != "left"]
         names = [NodeId(one["node"]) for one in members]
         answers = dict(zip(names, await asyncio.gather(*map(self._ask, names)), strict=True))
         found = {name: one for name, one in answers.items() if not isinstance(one, _MissingReport)}

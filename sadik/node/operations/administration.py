@@ -65,9 +65,11 @@ class Administration:
         overview: MoveOverview,
         wait_hints: Callable[[float], Awaitable[bool]],
         sync_layout: Callable[[], Awaitable[None]],
+        passed_over: Callable[[], Mapping[NodeId, str]],
         timeout_ms: int,
     ) -> None:
         self._members = members
+        self._passed_over = passed_over
         self._about = about
         self._peers = peers
         self._buckets = buckets
@@ -86,7 +88,15 @@ class Administration:
 
     def members(self) -> dict[str, Any]:
         """All members that this node knows of."""
-        return {"members": whole_nodes.members(self._members.members())}
+        return {"members": whole_nodes.members(self.member_entries())}
+
+    def member_entries(self) -> list[dict[str, Any]]:
+        """An entry for each process of the cluster. One that is up and passed over has the reason."""
+        reasons, entries = self._passed_over(), [dict(one) for one in self._members.members()]
+        for one in entries:
+            if one["state"] == "alive" and one["node"] in reasons:
+                one["passed_over"] = reasons[one["node"]]
+        return entries
 
     def layout(self) -> dict[str, Any]:
         """The layout and its staged changes."""

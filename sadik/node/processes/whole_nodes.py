@@ -57,10 +57,12 @@ def members(entries: Parts) -> list[Document]:
             (one for one in present if "shared_resp" in one), key=lambda one: one["state"] != "alive"
         )
         shared = {name: one[f"shared_{name}"] for one in telling[:1] for name in ("resp", "http")}
+        reasons = [one["passed_over"] for one in present if "passed_over" in one]
         found.append(
             {
                 **present[0],
                 **shared,
+                **({"passed_over": reasons[0]} if reasons else {}),
                 "node": node,
                 "state": present[0]["state"] if len(states) == 1 else "suspect",
                 "in_layout": any(one["in_layout"] for one in present),

@@ -47,6 +47,22 @@ ACTS: Final = {
 }
 """The weight of each kind of act. ``Nemesis`` has a method of the same name."""
 
+_MUTING: Final = frozenset(
+    [
+        "kill_all",
+        "pause",
+        "power_cut",
+        "disk_fault",
+        "wipe",
+        "old_copy",
+        "full_memory",
+        "lonely_start",
+        "night",
+        "convert",
+        "restore",
+    ]
+)
+"""The acts that open ``Trial.muted``. So does each cut of a link."""
 _LOSING_FAULTS: Final = ("flip", "sync_failed")
 _ROUND_TRIPS_MS: Final = (20, 100, 200, 200, 600, 1500)
 _BREAKING_MS: Final = 600
@@ -108,7 +124,7 @@ class Nemesis:
             return False
         trial.note("the cluster has recovered")
         self._loser = ""
-        for periods in (trial.troubled, trial.sloppy, trial.split):
+        for periods in (trial.troubled, trial.sloppy, trial.split, trial.muted):
             periods.close(trial.now_ms())
         return True
 
@@ -146,6 +162,8 @@ class Nemesis:
         trial.troubled.open(trial.now_ms())
         if self._has_fallbacks:
             trial.sloppy.open(trial.now_ms())
+        if act.kind in _MUTING:
+            trial.muted.open(trial.now_ms())
         trial.note(f"begin: {act.kind}")
         if await getattr(self, act.kind)(random.Random(act.seed)) is not False:
             trial.verdict.counts[f"acts {act.kind}"] += 1
@@ -174,6 +192,7 @@ class Nemesis:
 
     def _note_split(self) -> None:
         """Some node may reach too few primaries of a key. That harms only if fallbacks take their places."""
+        self._trial.muted.open(self._trial.now_ms())
         if self._has_fallbacks:
             self._trial.split.open(self._trial.now_ms())
 

@@ -62,6 +62,8 @@ class Trial:
             fallback may answer, or a replica has lost its data.
         split: The periods in which even an update may miss another one, because fallbacks may answer for most
             of a key's primaries, or a replica has lost its data.
+        muted: The periods in which a subscriber may miss an event, or get it twice. Its node may be cut off,
+            no replica may be left that knows of the event, or a bucket is copied.
         ever_plain: The buckets that have been plain at any time.
         slowest_ms: The longest round trip that any link has had.
     """
@@ -77,6 +79,7 @@ class Trial:
         self.is_over = False
         self.slowest_ms = plan.link_ms
         self.troubled, self.sloppy, self.split = Periods(), Periods(), Periods()
+        self.muted = Periods()
         self.ever_plain = {one.name for one in plan.buckets if not one.properties.get("consistent")}
         self._anywhere = {one.name for one in plan.buckets if one.properties.get("updates") == "anywhere"}
         self.verdict = Verdict(plan.seed)

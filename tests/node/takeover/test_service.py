@@ -62,6 +62,8 @@ def test_a_request_for_a_silent_coordinator_waits_a_tenth_of_a_second(bucket, si
             assert await client("INCR", second) == 2
             assert nodes.loop.time() - begun < 0.12
             assert nodes.node("n2").coordinator.status()["passed_over"] == {"n1": "it does not answer"}
+            shown = nodes.node("n2").administration.members()["members"]
+            assert [one.get("passed_over") for one in shown[:2]] == ["it does not answer", None]
             assert "may have been applied" in (await unlucky.take())[0].text
 
     run(story())

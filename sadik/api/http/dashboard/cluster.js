@@ -208,6 +208,7 @@ function nameOf(one) {
   return [
     one.http ? h("a", { href: pageOf(one), title: "The cluster as this node sees it" }, one.node) : one.node,
     stateLabel(one, one.in_layout ? "" : ", spare"),
+    one.passed_over ? h("div", { class: "note" }, `passed over: ${one.passed_over}`) : null,
   ];
 }
 
