@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, Generic, TypeVar
 
 import msgspec
 
@@ -145,4 +145,4 @@ async def _bytes_later(value: Awaitable[object]) -> bytes:
 
 
 def _value_of(payload: bytes, kind: type[_Value]) -> _Value:
-    return cast("_Value", None) if kind is type(None) else decoded(payload, kind)
+    return None if kind is type(None) else decoded(payload, kind)

@@ -341,7 +341,6 @@ class Node:
             pace=self.moves_pace,
             oldest_view=self.coordinator.batches.oldest_view,
             sync_layout=self._sync_layout,
-            passed_over=self.coordinator.takeover.reasons,
             live_bytes=lambda: engine.statistics().live_bytes,
             clock=clock,
             stored=stored,
