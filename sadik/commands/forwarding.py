@@ -52,7 +52,7 @@ from sadik.ids import NodeId
 from sadik.node.coordinator.calls import TICK_MS, CallsOfClient, WriteRequest
 from sadik.node.data.remote_copies import KeyFingerprint, SentFingerprints
 from sadik.node.quorums.options import DEFAULT, RequestOptions
-from sadik.node.replication.interface import THIS_NODE
+from sadik.node.replication.interface import REPLICA, THIS_NODE
 
 _NODE_COMMANDS: Final = {row.word.upper(): row for row in (native.WRITE, watching.MARK, *dumps.ROWS)}
 """Commands that only nodes send."""
@@ -303,7 +303,9 @@ class Forwarding:
         bucket = coordinator.vnodes.buckets.get(pipeline.bucket)
         try:
             return any(
-                replication.route(bucket, job.written[0], job.need, job.options, False) != node
+                coordinator.holder(bucket.name, job.written[0], None, pipeline.refusers) != node
+                if job.need == REPLICA
+                else replication.route(bucket, job.written[0], job.need, job.options, False) != node
                 for job, _ in writes
             )
         except Misrouted:

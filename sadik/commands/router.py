@@ -181,7 +181,9 @@ class Router:
             # Only their common coordinator is sure to hold all of the keys.
             need = _COORDINATOR
         node = self._route(bucket, key, need, job.options, pipeline.is_sent)
-        if job.context and not replication.is_linearizable:
+        if pipeline.refusers and need == _REPLICA and not replication.is_linearizable:
+            node = self._coordinator.holder(bucket.name, key, job.context, pipeline.refusers)
+        elif job.context and not replication.is_linearizable:
             node = self._coordinator.holder(bucket.name, key, job.context)
         if is_transaction and node is not None and not self._coordinator.takes_transactions:
             # An earlier version runs a transaction as one step only in an exact bucket, without scripts.

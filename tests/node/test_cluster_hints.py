@@ -152,7 +152,7 @@ def test_a_hint_does_not_hide_that_the_record_beside_it_is_unreadable() -> None:
                 )
             for name in (first, second):
                 one.put(name, b"k", b"")
-            await one.get(first, b"k", r=2)
+            await one.read(first, b"k", options=RequestOptions(r=3))
             await one.wait_until(lambda: one.values(first, b"k") == one.values(second, b"k") == [b"v"])
 
     run(story())

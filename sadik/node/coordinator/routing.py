@@ -212,7 +212,9 @@ class Routing:
         targets, leader, _ = choice.rule(found)
         return None if leader is None else _node_in(choice.view, choice.coordinators(targets), found, key)
 
-    def holder(self, bucket: bytes, key: bytes, context: bytes | None = None) -> NodeId | None:
+    def holder(
+        self, bucket: bytes, key: bytes, context: bytes | None = None, refusers: Collection[NodeId] = ()
+    ) -> NodeId | None:
         """A node that holds a key, for reads and for writes that need no old value.
 
         None stands for this node, and is also given if no node can be reached.
@@ -220,6 +222,7 @@ class Routing:
         Args:
             context: The context of a write. It names the replica that answered the read fastest, and that
                 replica is preferred (Dynamo 5).
+            refusers: Nodes that have refused the write. They are avoided.
         """
         routes, found = self._routes(), self._buckets.get(bucket)
         view = routes.view
@@ -230,7 +233,8 @@ class Routing:
         partition = view.partition_of(HashedKey.of(found, key).digest)
         targets = view.targets(found.properties.n, bucket)
         live = [number for number in targets.primaries[partition].tolist() if view.up[number]]
-        live = [number for number in live if view.nodes[number] not in routes.avoided] or live
+        for unfit in (refusers, routes.avoided):
+            live = [number for number in live if view.nodes[number] not in unfit] or live
         hint = decode_hint(context) if context else None
         fastest = [number for number in live if hint is not None and node_hint(view.nodes[number]) == hint]
         if not fastest and view.me in live:

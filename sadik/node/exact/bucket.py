@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -288,13 +287,11 @@ class ExactBucket:
             elif role is not None:
                 self._set_role([partition], None)
 
-    def begin_term(
-        self, bases: dict[int, Position], position: Position, *, is_salvaged: bool, is_part: bool
-    ) -> None:
+    def begin_term(self, bases: dict[int, Position], position: Position, *, is_salvaged: bool) -> None:
         self._counts.takeovers += len(bases)
         self._counts.salvaged += len(bases) * is_salvaged
         wanted = self.wanted[min(bases)]
-        self.add_term(Term(self, bases, position, wanted, is_salvaged=is_salvaged, is_part=is_part))
+        self.add_term(Term(self, bases, position, wanted, is_salvaged=is_salvaged))
 
     def add_term(self, term: Term) -> None:
         """Begin a term. Raises ``StorageError``, and has closed the term then."""
@@ -500,16 +497,17 @@ class ExactBucket:
     def _reunite_terms(self) -> bool:
         """End the parts of divided terms once all have opened, so that an election makes them one again.
 
-        Each term costs messages of its own. Returns whether parts are left.
+        Each term costs messages of its own. Partitions that came back from several owners are such parts,
+        too. Returns whether parts are left.
         """
-        parts = [term for term in self.terms if term.is_part]
+        kinds: dict[object, list[Term]] = {}
+        for term in self.terms:
+            kinds.setdefault((term.wanted[0], frozenset(term.wanted), term.cursor.voters), []).append(term)
+        parts = [term for terms in kinds.values() if len(terms) > 1 for term in terms]
         if self.elections or not all(term.is_complete() for term in parts):
             return bool(parts)
-        kinds = Counter(term.wanted[0] for term in parts)
         for term in parts:
-            term.is_part = False
-            if kinds[term.wanted[0]] > 1:
-                term.retire()
+            term.retire()
         return False
 
     def _end_avoidance(self, now_ns: int) -> bool:

@@ -63,9 +63,7 @@ class Candidate(Protocol):
 
     def pass_by(self, partition: int, node: NodeId | None) -> None: ...
 
-    def begin_term(
-        self, bases: dict[int, Position], position: Position, *, is_salvaged: bool, is_part: bool
-    ) -> None: ...
+    def begin_term(self, bases: dict[int, Position], position: Position, *, is_salvaged: bool) -> None: ...
 
 
 class _ChosenCopy(NamedTuple):
@@ -228,8 +226,8 @@ class Election:
                 transfers += [one._replace(copying=one.copying.split()) for one in transfers]
             if is_late or (pages > PATIENCE_PAGES and not transfer.copying.left):
                 left = {one for other in transfers for one in other.copying.left}
-                self._begin({one: choices[one] for one in choices.keys() - left}, is_part=True)
-        self._begin(choices, is_part=False)
+                self._begin({one: choices[one] for one in choices.keys() - left})
+        self._begin(choices)
 
     def _copying(self, copies: dict[int, Copy], *, is_salvaged: bool) -> CopyReceiver:
         """Prepare to take over the copies of another replica, with their positions."""
@@ -280,7 +278,7 @@ class Election:
             )
         return answer
 
-    def _begin(self, choices: dict[int, _ChosenCopy], *, is_part: bool) -> None:
+    def _begin(self, choices: dict[int, _ChosenCopy]) -> None:
         """Begin one term for all partitions that have the same voters and the same replicas."""
         assert self.ballot is not None
         groups: dict[tuple[object, ...], dict[int, Position]] = {}
@@ -296,7 +294,7 @@ class Election:
                 # No other copy may pass for the same as this one.
                 self._hard_state.changed[list(bases)] = stamp
             position = Position(self.ballot, stamp, first.voters)
-            self._bucket.begin_term(bases, position, is_salvaged=first.is_salvaged, is_part=is_part)
+            self._bucket.begin_term(bases, position, is_salvaged=first.is_salvaged)
 
     def _note_losses(self, bases: dict[int, Position]) -> None:
         name = self._bucket.name.decode(errors="replace")

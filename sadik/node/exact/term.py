@@ -118,7 +118,6 @@ class Term(DotSource):
         bases: The position from which each partition goes on.
         position: The first position of the term.
         is_salvaged: The copy may lack records, because a majority has lost data.
-        is_part: A long copy has parted these partitions from others with the same replicas.
         patience: The pages that followers may copy before a term that is not open is divided.
 
     Attributes:
@@ -135,14 +134,12 @@ class Term(DotSource):
         wanted: tuple[NodeId, ...],
         *,
         is_salvaged: bool,
-        is_part: bool,
         patience: int = PATIENCE_PAGES,
     ) -> None:
         super().__init__(EXACT_ACTOR, 0)
         self.partitions = sorted(bases)
         self.wanted = wanted
         self.is_salvaged = is_salvaged
-        self.is_part = is_part
         self.is_open = self.is_idle = self.is_retiring = self.is_closed = False
         self.hard_state = host.hard_state
         self.cursor = self.hard_state.new_cursor(position, self.partitions[0])
@@ -338,7 +335,6 @@ class Term(DotSource):
                 position,
                 self.wanted,
                 is_salvaged=self.is_salvaged,
-                is_part=True,
                 patience=2 * self._patience,
             )
             for group in groups

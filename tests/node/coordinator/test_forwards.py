@@ -131,11 +131,10 @@ def test_a_read_does_not_wait_for_one_primary_that_stands_still() -> None:
             assert one.loop.time() - began_s < 0.3
             # Nor for one that nobody has been measured with yet, though a little longer.
             assert await one.connect(entry).call(b"GET", KEY) == bulk(b"v")
-            # What follows a write on its connection must see it, so it waits with it.
+            # A write for a node that is known to be silent goes to another one, and the next read sees it.
             client.send(command(b"SET", KEY, b"w") + command(b"GET", KEY))
             *_, write, read = await client.wait(len(client.replies()) + 2)
-            assert b"may have been applied" in write
-            assert b"nothing was read" in read
+            assert (write, read) == (OK, bulk(b"w"))
 
     run(story())
 

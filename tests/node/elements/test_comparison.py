@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine, Sequence
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -31,6 +32,7 @@ class Wire:
         self.distort: Callable[[bytes], bytes | None] = lambda payload: payload
         self.down: Callable[[NodeId, str], None] = lambda node, reason: None
         self.sent = 0
+        self.limits = SimpleNamespace(extra_ms_to=lambda node: 0)
 
     def on_batch(self, kind: int, handler: Callable[[list[tuple[NodeId, Frame]]], None]) -> None:
         self.handlers[int(kind)] = handler

@@ -65,14 +65,16 @@ def test_a_candidate_that_is_behind_copies_before_it_serves():
 def test_a_replica_that_cannot_reach_the_owner_goes_by_way_of_another_one():
     async def story():
         async with exact_cluster(3) as one:
-            owner, second, _ = replicas_of(one, b"k")
-            ballot = bucket_at(one, owner).hard_state.promised[partition_of(one, b"k")]
+            owner, second, third = replicas_of(one, b"k")
             await one.isolate(owner, second)
+            # Both ends of the link are passed over, so the owner changes once.
+            await one.pass_s(6)
             assert await until_served(one, second, "GET", "k") == b"$-1\r\n"
+            ballot = bucket_at(one, third).hard_state.promised[partition_of(one, b"k")]
             for number, words in enumerate(["INCR k", "INCRBYFLOAT k 1"] * 10, 1):
                 assert (await call(one, second, *words.split())).split()[-1].lstrip(b":") == b"%d" % number
                 await one.pass_s(0.3)
-            assert bucket_at(one, owner).hard_state.promised[partition_of(one, b"k")] == ballot
+            assert bucket_at(one, third).hard_state.promised[partition_of(one, b"k")] == ballot
 
     run(story())
 

@@ -7,7 +7,7 @@ import pytest
 from sadik.node.exact.following import Following
 from tests.api.resp_node import OK, bulk, command
 from tests.node.cluster import run
-from tests.node.exact.stories import at_rest, bucket_at, call, exact_cluster, replicas_of
+from tests.node.exact.stories import at_rest, bucket_at, call, exact_cluster, partition_of, replicas_of
 
 NOT_RUN = b"*-1\r\n"
 
@@ -44,7 +44,7 @@ def test_a_connection_that_watches_keys_reads_no_old_copy(read, asked, monkeypat
             await write(one, owner, "new")
             if asked == "no replica":
                 # Its requests now go by way of the replica that is behind.
-                await one.isolate(stranger, owner)
+                bucket_at(one, stranger).pass_by(partition_of(one, b"k"), behind)
             client = await fast_client(one, stranger if asked == "no replica" else behind)
             assert bulk(b"old") in await client.call(*words)
             assert await client.call(b"WATCH", b"k", b"{k}h") == OK

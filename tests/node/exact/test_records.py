@@ -18,6 +18,7 @@ from tests.node.exact.stories import (
     partition_of,
     replicas_of,
     term_of,
+    until_served,
 )
 
 
@@ -85,7 +86,7 @@ def test_a_copy_stores_no_value_that_is_not_confirmed():
             await one.pass_s(0.01)
             assert (await call(one, owner, "COPY", "k", other)).startswith(b"-UNAVAILABLE")
             assert UNKNOWN in await lost
-            assert await call(one, owner, "GET", other) == b"$-1\r\n"
+            assert await until_served(one, owner, "GET", other) == b"$-1\r\n"
 
     run(story())
 

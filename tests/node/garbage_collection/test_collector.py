@@ -139,7 +139,7 @@ def test_what_was_there_at_the_start_expires_as_well() -> None:
         put(vnodes, b"%d" % number, b"x", NOON + 1000 * (1 + number % 2))
     vnodes.deadlines = deadlines.Deadlines()
     collector = Collector(vnodes, wall, HORIZON_MS)
-    while collector.expire():
+    while collector.walk_first():
         pass
     wall.now_ms = NOON + 1000 + GRACE_MS
     while collector.expire():

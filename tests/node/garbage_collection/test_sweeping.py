@@ -50,7 +50,8 @@ class Replica:
 
     def settle(self) -> None:
         self.wall.now_ms += 2 * GRACE_MS
-        assert not all(self.collector.expire() for _ in range(100)), "the collector never rests"
+        steps = (self.collector.expire() or self.collector.walk_first() for _ in range(100))
+        assert not all(steps), "the collector never rests"
 
     def prove(self) -> None:
         self.wall.now_ms += 1
