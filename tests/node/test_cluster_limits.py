@@ -26,7 +26,7 @@ def test_an_update_has_one_deadline_and_not_one_for_its_read_and_one_for_its_wri
     """The others answer the read in time, and then not any more."""
 
     async def story() -> None:
-        peers = {"peer_timeout_ms": 30_000, "heartbeat_interval_ms": 1000}
+        peers = {"peer_timeout_ms": 30_000, "heartbeat_interval_ms": 1000, "takeover_ms": 10_000}
         async with cluster(3, peers=peers) as one:
             client = one.connect("n1")
             assert await client.call(b"APPEND", KEY, b"v") == b":1\r\n"
@@ -56,7 +56,7 @@ def test_what_was_read_too_late_is_not_written() -> None:
             record.put(b"w", -1)
             now_ns = one.node("n1").clock.monotonic_ns()
             refusals = coordinator.batches.updates.commit(
-                [record], RequestOptions(), now_ns, lambda failures: None
+                [record], RequestOptions(), now_ns, lambda failures: None, False
             )
             assert "nothing was done" in str(refusals)
             assert one.values("n1", KEY) == [b"v"]

@@ -10,6 +10,7 @@ from typing import Final
 
 STARTS: Final = "it has started, and catches up"
 SUSPECTED: Final = "another node had no answer from it"
+OVERLOADED: Final = "too many of its requests wait for other nodes"
 
 _FIRST_PATIENCES: Final = 10
 """The first while, in multiples of ``--takeover-ms``."""

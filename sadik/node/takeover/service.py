@@ -29,7 +29,7 @@ from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.routing import Choice, Mode, Routes, mode_of
 from sadik.node.exact.service import ExactService
 from sadik.node.repair.hints import HintStore
-from sadik.node.takeover.absence import SUSPECTED, Absence
+from sadik.node.takeover.absence import OVERLOADED, SUSPECTED, Absence
 from sadik.node.takeover.agreement import Agreement, Change, merged, passing_over
 from sadik.node.takeover.conflicts import EarlierUpdates
 from sadik.node.takeover.messages import Terms, ToldView
@@ -170,6 +170,7 @@ class Takeover:
         self._note_stall(now_ns)
         self._ticked_ns = now_ns
         self._batches.awake_until_ns = now_ns + _TICK_NS + self._patience_ns // 4
+        self._is_quiet &= self._batches.overload() is None
         self._look(now_ns)
         if self._overdue:
             self._batches.quorums.unanswered.lose_needless(self._overdue, now_ns - self._timeout_ns // 5)
@@ -299,7 +300,7 @@ class Takeover:
                 text = "is passed over" if terms.is_passed_over(node) else "coordinates its keys again"
                 log.info("node %s %s", node, text, extra={"subject": node})
         if self.is_passed_over and not before.is_passed_over(self._me):
-            self._absence.begin(self._health.reason or SUSPECTED, now_ns)
+            self._absence.begin(self._own_reason or SUSPECTED, now_ns)
 
     def _doubt(self, is_told: bool) -> None:
         """Apply the third rule. Replies that have come before the news still count."""
@@ -376,6 +377,11 @@ class Takeover:
     # This node.
 
     @property
+    def _own_reason(self) -> str:
+        """The reason why this node should step aside, or ``""``."""
+        return self._health.reason or (OVERLOADED if self._batches.overload() else "")
+
+    @property
     def _is_degraded(self) -> bool:
         """A stopping node ends its updates first, because an earlier version takes them over at once."""
         return self._health.trouble is not None or (
@@ -383,7 +389,7 @@ class Takeover:
         )
 
     def _step_aside_or_return(self, now_ns: int) -> None:
-        is_unwell, epoch = bool(self._health.reason), self._heard.get(self._me, 0)
+        is_unwell, epoch = bool(self._own_reason), self._heard.get(self._me, 0)
         if epoch % 2 == 0:
             wants_out = is_unwell and not self._view.alone
             if wants_out and not self._is_leaving:
@@ -429,8 +435,8 @@ class Takeover:
 
     def _tell(self) -> None:
         terms = self._agreement.terms
-        reason = (self._health.reason or self._absence.reason) if self.is_passed_over else ""
-        if self._told is not None and self._told.reason and self._health.reason and self._told.is_degraded:
+        reason = (self._own_reason or self._absence.reason) if self.is_passed_over else ""
+        if self._told is not None and self._told.reason and self._own_reason and self._told.is_degraded:
             # The text of a trouble may have a figure that changes at each look.
             reason = self._told.reason
         told = ToldView(
