@@ -1,9 +1,11 @@
-"""Draws the rates of several servers as bars, in SVG."""
+"""Draws the plots of RESULTS.md, in SVG."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import math
+from collections.abc import Iterator, Mapping, Sequence
 from html import escape
+from statistics import median
 
 Rates = dict[str, dict[str, float]]
 """Requests a second, by load and server. Sadik is the first server of each load."""
@@ -38,7 +40,50 @@ def draw(panels: dict[str, Rates]) -> str:
             shapes.append(label(x, y, f"{load}, {title}", bold=True))
             shapes += bars(x, y + ROW_HEIGHT, rates[load], rate_max)
         y += len(servers) * ROW_HEIGHT
-    width, height = MARGIN + len(panels) * PANEL_WIDTH, y + MARGIN
+    return page(MARGIN + len(panels) * PANEL_WIDTH, y + MARGIN, shapes)
+
+
+def draw_latencies(
+    panels: Mapping[str, Sequence[tuple[float, float, bool]]], fault_s: tuple[float, float], late_s: float
+) -> str:
+    """A panel for each store, with the median of each tenth of a second, and a dot for each late request.
+
+    Args:
+        panels: For each request, the time at which it was due, its latency, and whether it has failed.
+    """
+    top, bottom, width = 62, 262, PANEL_WIDTH - 70
+
+    def y_of(took_s: float) -> float:
+        return bottom - (bottom - top) * min(max(math.log10(took_s * 1e4) / 5, 0), 1)
+
+    legend = (
+        "One node stands still (grey). Line: median latency. Dots: late requests, red if they have failed."
+    )
+    shapes = [label(MARGIN, MARGIN + 8, legend)]
+    for column, (name, requests) in enumerate(panels.items()):
+        left, scale = MARGIN + 50 + column * PANEL_WIDTH, width / requests[-1][0]
+        failed = sum(has_failed for _, _, has_failed in requests)
+        shapes.append(
+            label(left, top - 10, f"{name}: {failed} of {len(requests):,} requests fail", bold=True)
+        )
+        first, last = (left + one * scale for one in fault_s)
+        shapes.append(f'<path d="M{first:.0f} {top}H{last:.0f}V{bottom}H{first:.0f}z" fill="#eef0f2"/>')
+        for took_s, words in ((0.001, "1 ms"), (0.01, "10 ms"), (0.1, "100 ms"), (1, "1 s"), (10, "10 s")):
+            shapes.append(label(left - 50, y_of(took_s) + 4, words))
+            shapes.append(f'<path d="M{left} {y_of(took_s):.0f}h{width}" stroke="{OTHER_COLOUR}"/>')
+        shapes += [label(left + s * scale, bottom + 16, f"{s} s") for s in range(0, int(requests[-1][0]), 2)]
+        tenths: dict[int, list[float]] = {}
+        for due_s, took_s, has_failed in requests:
+            tenths.setdefault(int(due_s * 10), []).append(took_s)
+            if has_failed or took_s > late_s:
+                place = f'cx="{left + due_s * scale:.0f}" cy="{y_of(took_s):.0f}"'
+                shapes.append(f'<circle {place} r="2" fill="{"#d55e00" if has_failed else "#1f2328"}"/>')
+        points = (f"{left + at / 10 * scale:.0f},{y_of(median(some)):.0f}" for at, some in tenths.items())
+        shapes.append(f'<polyline points="{" ".join(points)}" fill="none" stroke="{SADIK_COLOUR}"/>')
+    return page(MARGIN + max(2, len(panels)) * PANEL_WIDTH, bottom + 2 * MARGIN, list(dict.fromkeys(shapes)))
+
+
+def page(width: int, height: int, shapes: Sequence[str]) -> str:
     start = (
         f'<svg xmlns="http://www.w3.org/2000/svg" width="{width}" height="{height}" '
         f'viewBox="0 0 {width} {height}" font-family="sans-serif" font-size="13" fill="#1f2328">'
