@@ -495,8 +495,8 @@ class ClusterConfig(Component):
     hint_bytes_max: int = setting(
         GIB,
         "bytes",
-        "Maximum size of the hints for nodes that are down. When they are full, writes that need a hint are "
-        "refused.",
+        "Maximum size of the hints for nodes that are down. When they are full, writes go on, and an "
+        "exchange refills the node after its return.",
         low=MIB,
         high=1 << 44,
     )

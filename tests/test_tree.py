@@ -540,13 +540,14 @@ def test_nothing_is_left_for_later():
 def test_tests_never_sleep_and_hope():
     """A sleep is a race lost slowly. Only a loop may sleep, between two looks at what it waits for.
 
-    In ``tests/sim`` and ``tests/network.py`` time is a number, and sleeping is how it goes on. The nemesis of
-    real processes sleeps for as long as its faults last.
+    In ``tests/sim``, ``tests/slow_links`` and ``tests/network.py`` time is a number, and sleeping is how it
+    goes on. The nemesis of real processes sleeps for as long as its faults last.
     """
     findings = []
     for path in sorted((ROOT / "tests").rglob("*.py")):
         if (
             path.is_relative_to(ROOT / "tests" / "sim")
+            or path.is_relative_to(ROOT / "tests" / "slow_links")
             or path.name == "nemesis.py"
             or path == ROOT / "tests/network.py"
         ):

@@ -75,7 +75,7 @@ def campaign(
     """Check the six laws with new seeds.
 
     Each seed draws a cluster, some applications, faults, and the work of operators. Fails (1) if a seed
-    breaks law 1, 2, 3 or 6. Breaches of laws 4 and 5 are counted.
+    breaks law 1, 2, 3, 4 or 6. Breaches of law 5 are counted, and so are those of law 4 in a split.
     """
     from sadik.sim.laws.campaign import Summary, verdicts
 
@@ -149,7 +149,7 @@ def _report(summary: Summary, first_seed: int) -> str:
     lines = count_lines(summary.counts)
     for law, (seed, text) in sorted(summary.examples.items()):
         lines.append(
-            f"law {law} is not kept yet: {counted(summary.counted[law], 'seed')}, such as {seed}: {text}"
+            f"law {law} gives way in {counted(summary.counted[law], 'seed')}, such as {seed}: {text}"
         )
     outcome = f"{len(summary.failed)} failed" if summary.failed else "no violation"
     seeds = f"{counted(summary.seeds, 'seed')} from {first_seed}"

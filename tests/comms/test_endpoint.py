@@ -35,7 +35,9 @@ async def stop(two: PeerPair) -> None:
 
 def test_all_nodes_are_asked_at_once_and_this_one_is_among_them() -> None:
     async def double(sender: NodeId, request: Number) -> Number:
-        await asyncio.sleep(1)
+        answered = asyncio.Event()
+        asyncio.get_running_loop().call_later(1, answered.set)
+        await answered.wait()
         if request.value < 0:
             raise InvalidRequest(f"{sender} sends a negative number")
         return Number(2 * request.value)

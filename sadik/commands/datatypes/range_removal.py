@@ -89,7 +89,7 @@ def _is_only_writer(call: Call, collection: kernel.CollectionIndex) -> bool:
         return True
     coordinator, properties = call.server.coordinator, call.transaction.bucket.properties
     return collection.kind != typed.SORTED and not (
-        are_updates_anywhere(properties) or coordinator.health.degraded
+        are_updates_anywhere(properties) or coordinator.health.troubled
     )
 
 

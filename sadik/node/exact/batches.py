@@ -13,7 +13,7 @@ from functools import partial
 from itertools import pairwise
 from typing import Final
 
-from sadik.errors import Misrouted, SadikError, StorageError, Unavailable
+from sadik.errors import Misrouted, QuorumMissed, SadikError, StorageError, Unavailable
 from sadik.kernels import batch as columns
 from sadik.kernels import packets, quorum, replica, resp, versions
 from sadik.members.view import View
@@ -23,12 +23,12 @@ from sadik.node.coordinator.refusals import encode_failures
 from sadik.node.data.items import Item
 from sadik.node.data.store import BatchSpan
 from sadik.node.data.vnode import Vnodes
-from sadik.node.exact import expiry
+from sadik.node.exact import expiry, voting
 from sadik.node.exact.bucket import ExactBucket, PartitionRoute
 from sadik.node.exact.hard_state import STAMP_LIMIT
 from sadik.node.exact.service import ExactService
 from sadik.node.exact.term import OWNER_CHANGED, Term, outcome_of
-from sadik.node.exact.voting import SOUND
+from sadik.node.exact.voting import INCOMPLETE, SOUND
 from sadik.node.instruments import CoordinatorInstruments
 from sadik.node.quorums.options import ANY_ORDER
 from sadik.storage.engine import ReadBatch
@@ -41,9 +41,33 @@ _TIMES_LEFT: Final = frozenset(1 << 8 | resp.PLAIN.index(name) for name in ("ttl
 """TTL and PTTL in the column ``commands``."""
 
 
+def _shortage(bucket: ExactBucket, partition: int) -> QuorumMissed | None:
+    """The refusal of a request if this node reaches too few replicas to expect an owner."""
+    cursor = bucket.hard_state.cursors[partition]
+    is_voter = (
+        bucket.me in voting.nodes_of(cursor.voters) and bucket.hard_state.conditions[partition] > INCOMPLETE
+    )
+    sets = (
+        [[voter.node for voter in one] for one in cursor.voters] if is_voter else [bucket.wanted[partition]]
+    )
+    for nodes in sets:
+        # An only replica that stops has no successor, so its requests must not wait for one.
+        is_last = bucket.has_resigned and len(sets) == 1 and list(nodes) == [bucket.me]
+        down = [node for node in nodes if is_last or not bucket.is_up(node)]
+        needed = len(nodes) // 2 + 1
+        if len(nodes) - len(down) < needed:
+            return QuorumMissed(
+                f"{len(nodes) - len(down)} of {needed} replicas of the exact partition can be reached; "
+                "nothing was done",
+                required=needed,
+                reasons=tuple((str(node), "down") for node in down),
+            )
+    return None
+
+
 def no_owner(bucket: ExactBucket, partition: int) -> Unavailable:
     """The refusal of a request that no owner can take now."""
-    if (shortage := bucket.shortage(partition)) is not None:
+    if (shortage := _shortage(bucket, partition)) is not None:
         return shortage
     text = f"partition {partition} of the exact bucket has no owner now"
     # A partition without a sound copy waits for all members, also for those without data.

@@ -18,11 +18,10 @@ from typing import Final
 
 from sadik.env.clock import Clock
 from sadik.env.entropy import Entropy, random_uint64
-from sadik.errors import ProtocolError, QuorumMissed, SadikError, StorageError, Unavailable
+from sadik.errors import ProtocolError, SadikError, StorageError, Unavailable
 from sadik.ids import NodeId
 from sadik.members.layout import COPYING
 from sadik.members.view import View
-from sadik.node.exact import voting
 from sadik.node.exact.cleanup import remove_spare_copies, spare_copies
 from sadik.node.exact.copying import UnreadableSource, differences
 from sadik.node.exact.election import Election
@@ -33,7 +32,7 @@ from sadik.node.exact.messages import Ask, Compare, Copies, Differences, Join, M
 from sadik.node.exact.openings import OpenedPartitions
 from sadik.node.exact.sessions import ReplicaSession, ReplicaSessions
 from sadik.node.exact.term import Term
-from sadik.node.exact.voting import DOUBTED, INCOMPLETE, SOUND, Ballot, Copy, Position
+from sadik.node.exact.voting import DOUBTED, SOUND, Ballot, Copy, Position
 
 log = logging.getLogger("sadik.exact")
 
@@ -70,6 +69,7 @@ class ExactBucket:
         terms: The terms that are not closed.
         elections: The elections under way.
         degraded: The nodes that should own no partition.
+        has_resigned: This node owns no partition any more, because it stops.
         due_ns: The bucket needs no tick before this time.
     """
 
@@ -117,7 +117,7 @@ class ExactBucket:
         self._avoided: dict[NodeId, dict[int, int]] = {}
         self._places: tuple[list[PartitionRoute], list[PartitionRoute]] | None = None
         self._election_ns = self._chores_ns = 0
-        self._is_queued = self._has_resigned = self._is_asked = False
+        self._is_queued = self.has_resigned = self._is_asked = False
         self._tasks: set[asyncio.Task[None]] = set()
         self._cleanup: asyncio.Task[None] | None = None
 
@@ -130,7 +130,7 @@ class ExactBucket:
 
     def resign(self) -> None:
         """Own no partition from now on. The terms end once their requests are confirmed."""
-        self._has_resigned = True
+        self.has_resigned = True
         self._set_role([one for one, role in enumerate(self.roles) if isinstance(role, Election)], None)
         for term in list(self.terms):
             term.retire()
@@ -201,29 +201,6 @@ class ExactBucket:
         if self._via.get(partition) != node:
             self._via[partition] = node
             self.on_change()
-
-    def shortage(self, partition: int) -> QuorumMissed | None:
-        """The refusal of a request if this node reaches too few replicas to expect an owner."""
-        cursor = self.hard_state.cursors[partition]
-        is_voter = (
-            self.me in voting.nodes_of(cursor.voters) and self.hard_state.conditions[partition] > INCOMPLETE
-        )
-        sets = (
-            [[voter.node for voter in one] for one in cursor.voters] if is_voter else [self.wanted[partition]]
-        )
-        for nodes in sets:
-            # An only replica that stops has no successor, so its requests must not wait for one.
-            is_last = self._has_resigned and len(sets) == 1 and list(nodes) == [self.me]
-            down = [node for node in nodes if is_last or not self.is_up(node)]
-            needed = len(nodes) // 2 + 1
-            if len(nodes) - len(down) < needed:
-                return QuorumMissed(
-                    f"{len(nodes) - len(down)} of {needed} replicas of the exact partition can be reached; "
-                    "nothing was done",
-                    required=needed,
-                    reasons=tuple((str(node), "down") for node in down),
-                )
-        return None
 
     # Changes of roles.
 
@@ -524,7 +501,7 @@ class ExactBucket:
 
     def _elect(self, now_ns: int) -> None:
         """Hold an election for the partitions in which it is this node's turn."""
-        if self._has_resigned:
+        if self.has_resigned:
             self._election_ns = NEVER_NS
             return
         if self._is_queued:

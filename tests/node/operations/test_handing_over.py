@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
 from itertools import count
 from typing import Any
 
@@ -12,45 +11,9 @@ import pytest
 from sadik.comms.messages import Kind
 from tests.commands.nodes import OK, Caller, Error, Nodes, serving
 from tests.node.cluster import run
-
-Step = Callable[[Caller, bytes], Awaitable[list[Any]]]
-"""Does some updates of a key, and gives the numbers that they have drawn, or their errors."""
+from tests.node.drawing import STEPS, Step, alone, check_each_once, in_a_script
 
 _ELEMENTS = 3000
-_COUNT_UP = "local n = (redis.call('GET', KEYS[1]) or 0) + 1 redis.call('SET', KEYS[1], tostring(n)) return n"
-
-
-def alone(name: str, *words: Any) -> Step:
-    return lambda client, key: client.pipeline([[name, key, *words]])
-
-
-async def in_a_pipeline(client: Caller, key: bytes) -> list[Any]:
-    return await client.pipeline([["RPUSH", key, "x"]] * 3)
-
-
-async def in_a_script(client: Caller, key: bytes) -> list[Any]:
-    return [await client("EVAL", _COUNT_UP, 1, key)]
-
-
-async def in_a_transaction(client: Caller, key: bytes) -> list[Any]:
-    return await client.run("multi", [["INCR", key]] * 2)
-
-
-async def waiting(client: Caller, key: bytes) -> list[Any]:
-    reply = await client("BLPOP", key, 1)
-    return [reply[1] if isinstance(reply, list) else reply]
-
-
-STEPS: dict[str, Step] = {
-    "incr": alone("INCR"),
-    "hincrby": alone("HINCRBY", "field", 1),
-    "append": alone("APPEND", "x"),
-    "lpop": alone("LPOP"),
-    "blpop": waiting,
-    "pipeline": in_a_pipeline,
-    "script": in_a_script,
-    "multi": in_a_transaction,
-}
 
 
 async def drawn_over_a_stop(nodes: Nodes, step: Step, key: bytes, names: list[str]) -> list[Any]:
@@ -70,11 +33,6 @@ async def drawn_over_a_stop(nodes: Nodes, step: Step, key: bytes, names: list[st
     is_over = True
     await asyncio.gather(*workers)
     return drawn
-
-
-def check_each_once(drawn: list[Any]) -> None:
-    assert [one for one in drawn if isinstance(one, Error)] == []
-    assert sorted(map(int, drawn)) == list(range(1, len(drawn) + 1))
 
 
 @pytest.mark.parametrize(("size", "seed"), [(3, 1), (5, 2)])

@@ -11,7 +11,7 @@ import pytest
 
 from tests.commands.nodes import Error, Nodes, serving
 from tests.node.cluster import run
-from tests.node.operations.test_handing_over import STEPS, check_each_once
+from tests.node.drawing import STEPS, check_each_once
 
 UPDATES = [kind for kind in STEPS if not kind.endswith("pop")]
 
