@@ -132,7 +132,7 @@ def _own_id(call: Call, name: bytes) -> bytes:
     """
     coordinator = call.server.coordinator
     view, properties = coordinator.view, call.transaction.bucket.properties
-    if all(view.up) and not (coordinator.health.degraded or are_updates_anywhere(properties)):
+    if all(view.up) and not (coordinator.health.troubled or are_updates_anywhere(properties)):
         return name
     # The ranges go to the nodes in turn. The first one is left to a coordinator that suspects nothing.
     number = int.from_bytes(name[8:ID_BYTES]) // _SEQUENCES_OF_NODE
