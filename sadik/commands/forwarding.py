@@ -47,7 +47,7 @@ from sadik.comms.messages import decoded
 from sadik.comms.peers import Answer
 from sadik.config import LimitsConfig
 from sadik.env.awaiting import result_of, settle
-from sadik.errors import Misrouted, ProtocolError, SadikError, Unavailable
+from sadik.errors import ProtocolError, SadikError, Unavailable
 from sadik.ids import NodeId
 from sadik.node.coordinator.calls import TICK_MS, CallsOfClient, WriteRequest
 from sadik.node.data.remote_copies import KeyFingerprint, SentFingerprints
@@ -295,21 +295,14 @@ class Forwarding:
             # All other replicas are degraded, too.
             return False
         pipeline.refusers += (node,)
-        if node not in routes.avoided and coordinator.takeover.has_earlier_version:
-            # The gossip that calls such a node degraded comes after its refusal.
-            deadline_ns = self._now_ns() + TICK_MS * 1_000_000
+        keys = [job.written[0] for job, _ in writes]
+        if all(coordinator.holder(pipeline.bucket, key, None, pipeline.refusers) == node for key in keys):
+            return False
+        if node not in routes.avoided and any(job.need != REPLICA for job, _ in writes):
+            # Updates go elsewhere once the node has stepped aside. It does that after its own have ended.
+            deadline_ns = self._now_ns() + 2 * TICK_MS * 1_000_000
             jobs[0].wait = partial(coordinator.takeover.next_routes, routes, deadline_ns)
-            return True
-        bucket = coordinator.vnodes.buckets.get(pipeline.bucket)
-        try:
-            return any(
-                coordinator.holder(bucket.name, job.written[0], None, pipeline.refusers) != node
-                if job.need == REPLICA
-                else replication.route(bucket, job.written[0], job.need, job.options, False) != node
-                for job, _ in writes
-            )
-        except Misrouted:
-            return True
+        return True
 
     def _request(
         self,

@@ -19,7 +19,7 @@ KINDS: Final = frozenset(
         *("BADCONTEXT", "BUSY", "CLOCK", "CONDITION", "CORRUPT", "CROSSSLOT", "ERR", "EXECABORT", "INTERNAL"),
         *("INVALIDOBJ", "LIMIT", "LOADING", "MOVED", "NOAUTH", "NOPERM", "NOPROTO", "NOSCRIPT", "NOTBUSY"),
         *("OOM", "QUOTA", "STORAGE", "THROTTLED", "UNAVAILABLE", "WRONGPASS", "WRONGTYPE"),
-        *("BUSYGROUP", "BUSYKEY", "NOGROUP", "UNBLOCKED"),
+        *("BUSYGROUP", "BUSYKEY", "NOGROUP", "NOQUORUM", "UNBLOCKED"),
     ]
 )
 """The error codes that nodes give."""

@@ -95,9 +95,10 @@ def test_the_messages_of_a_pipeline_have_its_order(bucket: str) -> None:
 def test_no_message_overtakes_one_of_its_connection_on_a_slow_link(first: str, second: str) -> None:
     async def story(nodes: Nodes) -> None:
         listener, caller = await subscriber(nodes, "n4"), nodes.caller("n1")
+        keys = {name: key_at(nodes, name) for name in (first, second)}
         nodes.network.cut_one_way(first, "n4")
-        for name in (first, second):
-            assert isinstance(await caller("EVAL", SAY, 1, key_at(nodes, name), name), int)
+        for name, key in keys.items():
+            assert isinstance(await caller("EVAL", SAY, 1, key, name), int)
         nodes.network.heal()
         assert await heard(listener) == [first, second]
 

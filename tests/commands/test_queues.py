@@ -208,7 +208,7 @@ def test_each_command_gets_the_error_of_the_key():
 
 def test_commands_that_come_during_a_comparison_keep_their_order():
     async def story():
-        async with cluster(3) as one:
+        async with cluster(3, peers={"takeover_ms": 10_000}) as one:
             first, (key,) = (await served(one))["n1"], one.keys_of(["n1"])
             for _ in range(2):
                 await first.call(b"RPUSH", key, b"v")

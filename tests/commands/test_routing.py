@@ -130,8 +130,8 @@ def test_failure_on_the_way_says_what_may_have_happened(failure: Exception, repl
     play(story)
 
 
-def test_forwarded_command_runs_here_and_goes_no_further() -> None:
-    """Two nodes with different views must not send a command to and fro."""
+def test_forwarded_command_goes_further_only_as_an_update_to_its_coordinator() -> None:
+    """An update at another node would break the order of its key."""
 
     async def story(scene: Scene) -> None:
         one, client, forwarded, _, far, third = scene
@@ -143,7 +143,7 @@ def test_forwarded_command_runs_here_and_goes_no_further() -> None:
             b"-ERR unknown command 'NONSENSE', with args beginning with: \r\n"
         )
         assert (await run_command(b"3", 2, [b"APPEND", far])).startswith(b"-ERR wrong number")
-        assert forwarded.sent == []
+        assert [(one.node, one.words[0]) for one in forwarded.sent] == [("n2", b"append"), ("n3", b"GETDEL")]
         assert await client.call(b"SELECT", b"3") == OK
         assert await client.call(b"MGET", far, third) == array([bulk(b"1"), bulk(b"2")])
 
