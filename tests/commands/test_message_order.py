@@ -24,6 +24,7 @@ def play(story: Callable[[Nodes], Awaitable[None]], bucket: str = "plain", size:
     async def whole() -> None:
         async with serving(size, bucket) as nodes:
             await nodes.pass_messages()
+            await nodes.wait_until(nodes.are_all_in)
             await story(nodes)
 
     run(whole())

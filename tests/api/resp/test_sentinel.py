@@ -275,6 +275,9 @@ def test_nodes_agree_although_one_link_is_broken() -> None:
             await one.isolate("n1", "n2")
             await client.drain(SETTLE_S)
             assert len({*await one.masters()}) == 1
+            # Both ends of the link are passed over, so the third node stays the master.
+            await client.drain(HOLD_S)
+            assert await one.masters() == ["n3"] * 3
             assert await client.drain(HOLD_S + SETTLE_S) == []
 
     run(story())
