@@ -27,11 +27,13 @@ def server_imports() -> Iterator[None]:
     """Exempt the modules that are imported in this block from Python's garbage collector.
 
     Nodes do not use aiohttp's client, which takes several MB with the system's certificates. So it is
-    imported only if a plugged-in part asks for it.
+    imported only if a plugged-in part asks for it. The first scrape imports Prometheus' formats, which
+    bring an HTTP server and client of their own.
     """
     gc.disable()
     try:
         _import_lazily("aiohttp", _AIOHTTP_CLIENT)
+        _import_lazily("prometheus_client", ("exposition",))
         yield
     finally:
         gc.freeze()

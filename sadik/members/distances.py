@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import pairwise
-from statistics import median
 from typing import Final
 
 from sadik.comms.transport import LinkStatistics
@@ -44,3 +43,9 @@ def nearest_first(
     ):
         return tuple(before)
     return tuple(sorted(sites, key=lambda site: (distance[site], site)))
+
+
+def median(values: list[float]) -> float:
+    """The median of one or more values. The module ``statistics`` would cost each node 0.2 MB."""
+    ordered = sorted(values)
+    return (ordered[(len(ordered) - 1) // 2] + ordered[len(ordered) // 2]) / 2

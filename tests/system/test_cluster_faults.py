@@ -376,6 +376,9 @@ def zone_dies_under_load(
     left = [node for node in cluster.nodes if node.zone != zone]
     with Load(left, zone.encode(), connections=2, depth=depth, rate=rate) as load:
         load.wait_for(300)
+        # The nodes die together. Otherwise each death would fail the requests of its own moment.
+        for node in lost:
+            node.pause()
         for node in lost:
             node.kill()
         dead_s = time.monotonic()

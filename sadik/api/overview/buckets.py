@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from statistics import mean
 from typing import Any, Final, NamedTuple
 from urllib.parse import quote
 
@@ -68,7 +67,7 @@ def _outgrows(shares: Mapping[NodeId, BucketShare], reports: Mapping[NodeId, Nod
     for node, report in reports.items():
         if node_of(node) not in holders:
             others[node_of(node)] = others.get(node_of(node), 0) + report.status["stored_bytes"]
-    if size >= LARGE_BYTES and others and size > 2 * mean(others.values()):
+    if size >= LARGE_BYTES and others and size > 2 * sum(others.values()) / len(others):
         return "it is more than twice as large as all data of an average other node"
     return ""
 

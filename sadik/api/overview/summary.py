@@ -6,7 +6,6 @@ import math
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import zip_longest
-from statistics import median
 from typing import Any, Final
 from urllib.parse import quote
 
@@ -17,6 +16,7 @@ from sadik.api.overview.report import NodeReport
 from sadik.commands.client_errors import CLUSTER, cause_of
 from sadik.env.clock import Clock
 from sadik.ids import NodeId
+from sadik.members.distances import median
 from sadik.metrics.instruments import SECONDS
 from sadik.node.exact.report import without_majority
 from sadik.node.instruments import REPLICA_SECONDS
