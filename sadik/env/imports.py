@@ -67,10 +67,10 @@ def _import_lazily(name: str, modules: Sequence[str]) -> None:
     own_lookup = names.get("__getattr__")
 
     def look_up(key: str) -> object:
-        if key in homes:
-            return getattr(import_module(homes[key]), key)
         if key in modules:
             return import_module(f"{name}.{key}")
+        if key in homes:
+            return getattr(import_module(homes[key]), key)
         if own_lookup is None:
             raise AttributeError(f"module {name!r} has no attribute {key!r}")
         return own_lookup(key)

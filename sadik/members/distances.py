@@ -45,7 +45,7 @@ def nearest_first(
     return tuple(sorted(sites, key=lambda site: (distance[site], site)))
 
 
-def median(values: list[float]) -> float:
+def median(values: Iterable[float]) -> float:
     """The median of one or more values. The module ``statistics`` would cost each node 0.2 MB."""
     ordered = sorted(values)
     return (ordered[(len(ordered) - 1) // 2] + ordered[len(ordered) // 2]) / 2
