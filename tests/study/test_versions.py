@@ -9,10 +9,10 @@ from sadik.study import Options, versions
 
 def test_writers_that_meet_leave_versions_and_a_split_leaves_more(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(versions, "CARTS", (20, 200))
-    monkeypatch.setattr(versions, "SIMULATED_MAX", 1000)
+    monkeypatch.setattr(versions, "SIMULATED_MAX", 400)
     monkeypatch.setattr(versions, "PER_S", 20)
     monkeypatch.setattr(versions, "SPLIT_S", 8)
-    table = versions.run(Options(effort=0.05, repetitions=1))
+    table = versions.run(Options(effort=0.125, repetitions=1))
     for row in table.rows:
         assert sum(row[2:7]) == pytest.approx(1)
     few, many, _, many_split = table.column("several")
