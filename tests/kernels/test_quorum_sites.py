@@ -43,7 +43,7 @@ def test_twins_count_sites_alike_beside_stand_ins() -> None:
             by_site=(0, 0, 0),
             me=up[0],
             source=quorum.CLIENT,
-            full=False,
+            are_updates=rng.random() < 0.5,
             pending=rng.random() < 0.5,
             rng=rng,
         )
