@@ -10,7 +10,7 @@ from __future__ import annotations
 from array import array
 from collections.abc import Callable
 from functools import partial
-from itertools import pairwise
+from itertools import pairwise, repeat
 from typing import Final
 
 from sadik.errors import Misrouted, QuorumMissed, SadikError, StorageError, Unavailable
@@ -24,8 +24,9 @@ from sadik.node.data.items import Item
 from sadik.node.data.store import BatchSpan
 from sadik.node.data.vnode import Vnodes
 from sadik.node.exact import expiry, voting
-from sadik.node.exact.bucket import ExactBucket, PartitionRoute
+from sadik.node.exact.bucket import ExactBucket
 from sadik.node.exact.hard_state import STAMP_LIMIT
+from sadik.node.exact.places import PartitionRoute
 from sadik.node.exact.service import ExactService
 from sadik.node.exact.term import OWNER_CHANGED, Term, outcome_of
 from sadik.node.exact.voting import INCOMPLETE, SOUND
@@ -123,7 +124,7 @@ class ExactBatches:
         if known is None or known[0] is not places or known[1] is not view:
             here = len(view.nodes)
             numbers: dict[PartitionRoute, int] = {node: number for number, node in enumerate(view.nodes)}
-            owners = array("H", [numbers.get(place, here) for place in places])
+            owners = array("H", map(numbers.get, places, repeat(here)))
             table = quorum.Table(1, -1, here + 1, view.partition_bits, owners, owners, owners)
             known = self._tables[name, is_passed] = places, view, table
         return known[2]

@@ -30,6 +30,7 @@ from sadik.node.exact.following import Following
 from sadik.node.exact.hard_state import HardState
 from sadik.node.exact.messages import Ask, Compare, Copies, Differences, Join, Message, NoOwner
 from sadik.node.exact.openings import OpenedPartitions
+from sadik.node.exact.places import PartitionRoute, Places
 from sadik.node.exact.sessions import ReplicaSession, ReplicaSessions
 from sadik.node.exact.term import Term
 from sadik.node.exact.voting import DOUBTED, SOUND, Ballot, Copy, Position
@@ -38,11 +39,6 @@ log = logging.getLogger("sadik.exact")
 
 _CHORES_NS: Final = 2_000_000_000
 """The time between two rounds of the work that no request waits for, while there is any."""
-_AVOID_NS: Final = 3_000_000_000
-"""A replica that has found no owner is avoided for this long. It says so again with its chores."""
-
-PartitionRoute = Term | NodeId | None
-"""The route of a partition's requests: an open term of this node, another node, or none yet."""
 
 
 @dataclass(slots=True)
@@ -110,12 +106,8 @@ class ExactBucket:
         self._openings = OpenedPartitions(self)
         self._followings: list[Following] = []
         self._is_settled = False
-        self._down: set[NodeId] = set()
-        # By partition, a replica that knows the owner.
-        self._via: dict[int, NodeId | None] = {}
-        # By replica: until when it is avoided in each partition.
-        self._avoided: dict[NodeId, dict[int, int]] = {}
-        self._places: tuple[list[PartitionRoute], list[PartitionRoute]] | None = None
+        self._places = Places(self)
+        self._replicas: tuple[Sequence[NodeId], bytes] | None = None
         self._election_ns = self._chores_ns = 0
         self._is_queued = self.has_resigned = self._is_asked = False
         self._tasks: set[asyncio.Task[None]] = set()
@@ -143,7 +135,7 @@ class ExactBucket:
             term.retire()
 
     def has_owners(self) -> bool:
-        """Whether this node follows an owner in each of its partitions that the other replicas can own."""
+        """Whether other nodes own this replica's partitions. Those without a live majority do not count."""
         vacant = {self.wanted[one] for one, role in enumerate(self.roles) if not isinstance(role, Following)}
         return not any(
             self.me in wanted and 2 * (sum(map(self.is_up, wanted)) - 1) > len(wanted) for wanted in vacant
@@ -161,64 +153,32 @@ class ExactBucket:
             is_passed: The request comes from another node. It goes on only to an owner that this node
                 follows, so no request runs in a circle.
         """
-        if self._places is None:
-            by_role = {role: _place_of(role) for role in dict.fromkeys(self.roles)}
-            known = list(map(by_role.__getitem__, self.roles))
-            self._places, self._is_asked = (self._with_guesses(known), known), True
-        return self._places[is_passed]
-
-    def _with_guesses(self, known: list[PartitionRoute]) -> list[PartitionRoute]:
-        """Guess the unknown routes. Most partitions with the same replicas get the same guess."""
-        special, guessed = set(self._via).union(*self._avoided.values()), known.copy()
-        by_replicas: dict[tuple[NodeId, ...], NodeId | None] = {}
-        for partition in [one for one, place in enumerate(known) if place is None]:
-            if partition in special:
-                guessed[partition] = self._guess_route(partition)
-            elif self.roles[partition] is None:
-                if (wanted := self.wanted[partition]) not in by_replicas:
-                    by_replicas[wanted] = self._guess_route(partition)
-                guessed[partition] = by_replicas[wanted]
-        return guessed
-
-    def _guess_route(self, partition: int) -> NodeId | None:
-        if (node := self._via.get(partition)) and self._serves(node):
-            return node
-        if self.me in self.wanted[partition] or self.roles[partition] is not None:
-            return None
-        serving = filter(self._serves, self.wanted[partition])
-        return min(
-            serving,
-            key=lambda node: (partition in self._avoided.get(node, ()), node in self.degraded),
-            default=None,
-        )
-
-    def _serves(self, node: NodeId) -> bool:
-        """Whether a node serves requests. A node with an empty disk has links before it does."""
-        return self.is_up(node) and node not in self._down
+        self._is_asked = True
+        return self._places.current(is_passed)
 
     def pass_by(self, partition: int, node: NodeId | None) -> None:
         """Send the requests of a partition to a replica that knows the owner, or to none."""
-        if self._via.get(partition) != node:
-            self._via[partition] = node
+        if self._places.pass_by([partition], node):
             self.on_change()
 
     # Changes of roles.
 
-    def on_change(self, *, may_help: bool = True) -> None:
-        """A role, a link or the layout has changed. If that ``may_help``, waiting requests try again."""
-        self._places = None
+    def on_change(self, partitions: Iterable[int] = (), *, may_help: bool = True) -> None:
+        """A link or the role in some partitions has changed. If that ``may_help``, waiting requests retry."""
+        self._places.on_change(partitions)
         if may_help and self._is_asked:
             self._is_asked = False
             self._on_places()
-        self._election_ns = self.due_ns = 0
+        self.due_ns = 0
         if self._chores_ns == NEVER_NS:
             self._chores_ns = self.clock.monotonic_ns() + _CHORES_NS
 
     def on_news(self) -> None:
         """A link, the layout or the health of a node has changed."""
         for term in self.terms:
-            term.wake()
+            term.on_news()
         self._schedule.on_news()
+        self._election_ns = 0
         self.on_change()
 
     def on_link(self, node: NodeId) -> None:
@@ -230,28 +190,40 @@ class ExactBucket:
         targets = view.targets(self.hard_state.bucket.properties.n, self.name)
         if view.layout.step == COPYING:
             targets = targets.also or targets
-        rows = list(map(tuple, targets.primaries.tolist()))
-        names = {row: tuple([view.nodes[number] for number in row]) for row in dict.fromkeys(rows)}
-        self.wanted = list(map(names.__getitem__, rows))
+        replicas = view.nodes, targets.primaries.tobytes()
+        if replicas != self._replicas:
+            self._replicas = replicas
+            self._on_replicas(view.nodes, list(map(tuple, targets.primaries.tolist())))
         self._is_settled = view.layout.is_settled
-        self._down = {node for node, is_up in zip(view.nodes, view.up, strict=True) if not is_up}
-        for term in list(self.terms):
-            now = {(one[:1], frozenset(one)) for one in set(map(self.wanted.__getitem__, term.partitions))}
-            if now != {(term.wanted[:1], frozenset(term.wanted))}:
-                term.retire()
+        self._places.down = {node for node, is_up in zip(view.nodes, view.up, strict=True) if not is_up}
         # The links of the replicas that come first may have come just now.
         self._schedule.restart(self.clock.monotonic_ns())
         self.on_news()
 
+    def _on_replicas(self, nodes: Sequence[NodeId], rows: list[tuple[int, ...]]) -> None:
+        """Take the replicas of a new layout, by their numbers in ``nodes``."""
+        names = {row: tuple([nodes[number] for number in row]) for row in dict.fromkeys(rows)}
+        self.wanted = list(map(names.__getitem__, rows))
+        self._places.on_layout()
+        self._schedule.vacant = {one for one, role in enumerate(self.roles) if role is None}
+        for term in list(self.terms):
+            now = {(one[:1], frozenset(one)) for one in set(map(self.wanted.__getitem__, term.partitions))}
+            if now != {(term.wanted[:1], frozenset(term.wanted))}:
+                term.retire()
+
     def _set_role(self, partitions: Sequence[int], role: Term | Following | Election | None) -> None:
-        self._schedule.free(partitions, self.clock.monotonic_ns())
         for partition in partitions:
             self.roles[partition] = role
+        if role is None:
+            self._schedule.vacant.update(partitions)
+            self._schedule.free(partitions, self.clock.monotonic_ns())
+            self._election_ns = 0
+        else:
+            self._schedule.vacant.difference_update(partitions)
         if isinstance(role, Term | Following):
             self._schedule.ownerless.difference_update(partitions)
-            for partition in partitions:
-                self._via.pop(partition, None)
-        self.on_change(may_help=isinstance(role, Following))
+            self._places.pass_by(partitions, None)
+        self.on_change(partitions, may_help=isinstance(role, Following))
 
     def _release(self, partitions: Iterable[int], reason: str, *, is_outbid: bool = False) -> None:
         """End this node's roles in some partitions. A term ends in all of its partitions."""
@@ -297,7 +269,7 @@ class ExactBucket:
             self._set_role(following.partitions, None)
             if self.hard_state.vnodes.refusal is not None or self.hard_state.vnodes.memory.is_overfull:
                 # The local disk or memory is the cause, so the owner is still there.
-                self._via |= dict.fromkeys(following.partitions, following.owner)
+                self._places.pass_by(following.partitions, following.owner)
 
     def tell_memory(self) -> None:
         """Tell the owners that this node's memory has become full, or has room again."""
@@ -336,38 +308,28 @@ class ExactBucket:
 
     # Questions of other nodes.
 
-    def copy_of(self, partition: int) -> Copy:
-        hard_state, role = self.hard_state, self.roles[partition]
-        owner = NodeId("")
-        if isinstance(role, Following):
-            owner = role.owner
-        elif isinstance(role, Term) or (role is not None and role.is_copying):
-            owner = self.me
-        position, changed = hard_state.cursors[partition].position, int(hard_state.changed[partition])
-        return Copy(
-            hard_state.incarnation,
-            hard_state.promised[partition],
-            position,
-            hard_state.conditions[partition],
-            changed,
-            owner,
-        )
-
     def copies_of(self, partitions: Sequence[int]) -> list[Copy]:
-        """``copy_of`` for many partitions. Those of one term differ only in their last change."""
-        hard_state, copies = self.hard_state, []
-        changed, known = hard_state.changed.tolist(), dict[object, Copy]()
-        for one in partitions:
-            state = (
-                self.roles[one],
-                hard_state.cursors[one],
+        """This replica's state of some partitions."""
+        hard_state, roles, cursors = self.hard_state, self.roles, self.hard_state.cursors
+        owners = {role: self._owner_by(role) for role in {roles[one] for one in partitions}}
+        positions = {cursor: cursor.position for cursor in {cursors[one] for one in partitions}}
+        return [
+            Copy(
+                hard_state.incarnation,
                 hard_state.promised[one],
+                positions[cursors[one]],
                 hard_state.conditions[one],
+                changed,
+                owners[roles[one]],
             )
-            if (copy := known.get(state)) is None:
-                copy = known[state] = self.copy_of(one)
-            copies.append(tuple.__new__(Copy, (*copy[:4], changed[one], copy[5])))
-        return copies
+            for one, changed in zip(partitions, hard_state.changed[partitions].tolist(), strict=True)
+        ]
+
+    def _owner_by(self, role: Term | Following | Election | None) -> NodeId:
+        """The node whose writes a replica takes in a role; empty if there is none."""
+        if isinstance(role, Following):
+            return role.owner
+        return self.me if isinstance(role, Term) or (role is not None and role.is_copying) else NodeId("")
 
     def on_new(self, session: ReplicaSession, message: Message) -> None:
         """Answer the first message of a session. Raises a ``SadikError`` to refuse it."""
@@ -379,8 +341,7 @@ class ExactBucket:
             self._give_records(session, message)
         elif isinstance(message, NoOwner):
             self._check_partitions(message.partitions)
-            until_ns = self.clock.monotonic_ns() + _AVOID_NS
-            self._avoided.setdefault(session.node, {}).update(dict.fromkeys(message.partitions, until_ns))
+            self._places.avoid(session.node, message.partitions, self.clock.monotonic_ns())
             self.on_change()
 
     def _check_partitions(self, partitions: Collection[int]) -> None:
@@ -447,9 +408,12 @@ class ExactBucket:
     # Time.
 
     def on_tick(self, now_ns: int) -> None:
-        for term in list(self.terms):
-            if not term.is_idle:
-                term.on_tick(now_ns, self.degraded)
+        # A node that is back would get the invitations of all terms at once. An open term can wait for it.
+        has_invited = False
+        for term in [one for one in self.terms if not one.is_idle]:
+            if not (has_invited and term.is_open):
+                has_invited |= term.invite(now_ns)
+            term.on_tick(now_ns, self.degraded)
         if now_ns >= self._election_ns:
             self._elect(now_ns)
         if now_ns >= self._chores_ns:
@@ -463,7 +427,7 @@ class ExactBucket:
         """Do the periodic work that no request waits for. Returns whether some is left."""
         return any(
             [
-                self._end_avoidance(now_ns),
+                self._places.end_avoidance(now_ns),
                 self._announce_no_owner(self._schedule.ownerless),
                 self._openings.tell(),
                 self._reunite_terms(),
@@ -486,14 +450,6 @@ class ExactBucket:
         for term in parts:
             term.retire()
         return False
-
-    def _end_avoidance(self, now_ns: int) -> bool:
-        for node, times in list(self._avoided.items()):
-            self._avoided[node] = {one: until_ns for one, until_ns in times.items() if until_ns > now_ns}
-            if not self._avoided[node]:
-                del self._avoided[node]
-            self._places = None
-        return bool(self._avoided)
 
     def _spawn(self, work: asyncio.Task[None]) -> None:
         self._tasks.add(work)
@@ -556,7 +512,7 @@ class ExactBucket:
             voters = self.hard_state.cursors[partition].voters
             # Requests cannot reach an owner that has left the layout.
             if self.me in wanted and (
-                self.copy_of(partition).owner not in wanted
+                self._owner_by(self.roles[partition]) not in wanted
                 or len(voters) != 1
                 or {voter.node for voter in voters[0]} != {*wanted}
                 or self.hard_state.conditions[partition] != SOUND
@@ -571,12 +527,6 @@ class ExactBucket:
             self._cleanup = asyncio.get_running_loop().create_task(remove_spare_copies(self, spare))
             self._spawn(self._cleanup)
         return bool(spare)
-
-
-def _place_of(role: Term | Following | Election | None) -> PartitionRoute:
-    if isinstance(role, Following):
-        return role.owner
-    return role if isinstance(role, Term) and role.is_open else None
 
 
 def _send(session: ReplicaSession, message: Message) -> None:

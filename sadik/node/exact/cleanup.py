@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from sadik.errors import StorageError
+from sadik.ids import NodeId
 from sadik.node.data.ranges import digest_range
 from sadik.node.exact import voting
 from sadik.node.exact.copying import PAGE_RECORDS, page_of
@@ -14,11 +15,14 @@ from sadik.node.exact.election_schedule import reaches_majority
 
 def spare_copies(bucket: Candidate) -> list[int]:
     """The partitions of which this node is a former replica, and whose present replicas it can reach."""
-    hard_state = bucket.hard_state
+    roles, emptied = bucket.roles, bucket.hard_state.emptied
     spare = [
         one
-        for one, promised in enumerate(hard_state.promised)
-        if _is_foreign(bucket, one) and promised != voting.NO_BALLOT and one not in hard_state.emptied
+        for one, promised in enumerate(bucket.hard_state.promised)
+        if roles[one] is None
+        and one not in emptied
+        and promised != voting.NO_BALLOT
+        and _is_foreign(bucket, one)
     ]
     can_ask = {nodes: reaches_majority(bucket, nodes) for nodes in {bucket.wanted[one] for one in spare}}
     return [one for one in spare if can_ask[bucket.wanted[one]]]
@@ -32,8 +36,11 @@ async def remove_spare_copies(bucket: Candidate, partitions: list[int]) -> None:
     """Remove the copies that a majority of other voters has overtaken."""
     hard_state = bucket.hard_state
     answers: Answers = {one: {} for one in partitions}
-    replicas = {node for one in partitions for node in bucket.wanted[one]}
-    await poll_replicas(bucket, answers, replicas, None, lambda: False)
+    questions: dict[NodeId, list[int]] = {}
+    for one in partitions:
+        for node in bucket.wanted[one]:
+            questions.setdefault(node, []).append(one)
+    await poll_replicas(bucket, answers, questions, None, lambda: False)
     for partition, copies in answers.items():
         after, last = digest_range(partition, hard_state.partition_bits)
         while _is_foreign(bucket, partition) and voting.is_overtaken(

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Final, NamedTuple, Protocol
 
@@ -86,27 +86,27 @@ class _Transfer(NamedTuple):
 async def poll_replicas(
     bucket: Candidate,
     answers: Answers,
-    nodes: Collection[NodeId],
+    questions: Mapping[NodeId, list[int]],
     ballot: Ballot | None,
     is_enough: Callable[[], bool],
 ) -> None:
-    """Ask nodes about the partitions of ``answers``, until all have answered or the answers are enough."""
-    partitions, waiting, is_over = list(answers), {*nodes}, asyncio.Event()
+    """Ask each node about some partitions, until all have answered or the ``answers`` are enough."""
+    waiting, is_over = {node for node, partitions in questions.items() if partitions}, asyncio.Event()
 
     def on_answer(node: NodeId, message: Message) -> None:
         waiting.discard(node)
-        if isinstance(message, Copies) and len(message.copies) == len(partitions):
+        if isinstance(message, Copies) and len(message.copies) == len(questions[node]):
             bucket.hard_state.note_opened(message.opened)
-            for partition, copy in zip(partitions, message.copies, strict=True):
+            for partition, copy in zip(questions[node], message.copies, strict=True):
                 if ballot is None or copy.promised == ballot:
                     answers[partition][node] = copy
         if not waiting or is_enough():
             is_over.set()
 
-    sessions = [bucket.sessions.begin(node, partial(on_answer, node)) for node in sorted(nodes)]
+    sessions = [bucket.sessions.begin(node, partial(on_answer, node)) for node in sorted(waiting)]
     try:
         for session in sessions:
-            if not session.send(Ask(bucket.name, partitions, ballot)):
+            if not session.send(Ask(bucket.name, questions[session.node], ballot)):
                 waiting.discard(session.node)
         if waiting and not is_enough():
             await woken(is_over, ANSWER_S + bucket.limits.extra_ms() / 1000)
@@ -130,7 +130,8 @@ class Election:
         self._bucket = bucket
         self._hard_state = bucket.hard_state
         self._me = bucket.me
-        self._asked: set[NodeId] = {bucket.me}
+        # By node, the partitions about which it was asked.
+        self._asked: dict[NodeId, set[int]] = {}
 
     async def run(self) -> None:
         """Run the election. Raises ``Unavailable`` or ``StorageError`` if it fails."""
@@ -146,9 +147,8 @@ class Election:
         # The own promise comes first. So any node that asks all members hears of this ballot.
         await self._hard_state.durable()
         promised = self._own_copies(self._still_mine(able))
-        await poll_replicas(
-            self._bucket, promised, self._asked - {self._me}, ballot, partial(self._is_known, promised)
-        )
+        questions = {node: sorted(asked & promised.keys()) for node, asked in self._asked.items()}
+        await poll_replicas(self._bucket, promised, questions, ballot, partial(self._is_known, promised))
         choices = {
             one: choice for one in self._still_mine(promised) if (choice := self._choose(one, promised[one]))
         }
@@ -164,19 +164,42 @@ class Election:
         return {one: {self._me: copy} for one, copy in zip(partitions, copies, strict=True)}
 
     async def _pre_vote(self) -> Answers:
-        """Ask the replicas, then the voters that they name, then all members if no other is down."""
+        """Ask each partition's replicas, then the voters that they name, and then further nodes.
+
+        Those are all members if none is down, and otherwise the nodes that other partitions have named.
+        """
         bucket, answers = self._bucket, self._own_copies(self.partitions)
         while not self._is_known(answers):
-            named = {node for wanted in set(map(bucket.wanted.__getitem__, answers)) for node in wanted}
-            positions = {copy.position for copies in answers.values() for copy in copies.values()}
-            named.update(node for position in positions for node in voting.nodes_of(position.voters))
-            if named <= self._asked and all(map(bucket.is_up, bucket.members())):
-                named = bucket.members()
-            if not (new := named - self._asked):
+            questions = self._new_questions(self._named(answers))
+            if not questions:
+                nodes = bucket.members() if all(map(bucket.is_up, bucket.members())) else self._asked
+                questions = self._new_questions(dict.fromkeys(nodes, self.partitions))
+            if not questions:
                 break
-            self._asked |= new
-            await poll_replicas(bucket, answers, new, None, partial(self._is_known, answers))
+            await poll_replicas(bucket, answers, questions, None, partial(self._is_known, answers))
         return answers
+
+    def _named(self, answers: Answers) -> dict[NodeId, list[int]]:
+        """By node, the partitions of which it is a replica, or a voter by some answer."""
+        alike: dict[tuple[tuple[NodeId, ...], tuple[Voters, ...]], list[int]] = {}
+        for one, copies in answers.items():
+            voters = tuple([copy.position.voters for copy in copies.values()])
+            alike.setdefault((self._bucket.wanted[one], voters), []).append(one)
+        named: dict[NodeId, list[int]] = {}
+        for (wanted, voters), partitions in alike.items():
+            for node in {*wanted}.union(*map(voting.nodes_of, voters)):
+                named.setdefault(node, []).extend(partitions)
+        return named
+
+    def _new_questions(self, wishes: Mapping[NodeId, Iterable[int]]) -> dict[NodeId, list[int]]:
+        """Leave out the questions that were asked before, and note the others."""
+        questions = {}
+        for node in sorted(wishes.keys() - {self._me}):
+            asked = self._asked.setdefault(node, set())
+            if new := sorted({*wishes[node]} - asked):
+                questions[node] = new
+                asked.update(new)
+        return questions
 
     def _is_known(self, answers: Answers) -> bool:
         return all(

@@ -6,7 +6,7 @@ win for lack of links, and it repeats a failed one less and less often.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable
 from typing import Final, NamedTuple, Protocol
 
 from sadik.comms.time_limits import TimeLimits
@@ -37,9 +37,6 @@ class ElectionHost(Protocol):
     wanted: list[tuple[NodeId, ...]]
     degraded: Collection[NodeId]
 
-    @property
-    def roles(self) -> Sequence[object]: ...
-
     def is_up(self, node: NodeId) -> bool: ...
 
 
@@ -61,10 +58,12 @@ class ElectionSchedule:
     """Decides when this node holds an election in each partition of one bucket.
 
     Attributes:
+        vacant: The partitions in which this node has no role, and may be a replica.
         ownerless: The partitions in which this replica has looked for an owner in vain, or cannot look.
     """
 
     def __init__(self, bucket: ElectionHost, entropy: Entropy, now_ns: int) -> None:
+        self.vacant: set[int] = set()
         self.ownerless: set[int] = set()
         self._bucket = bucket
         self._entropy = entropy
@@ -102,11 +101,12 @@ class ElectionSchedule:
         cut_off: list[int] = []
         next_ns, rank_ns = NEVER_NS, RANK_NS + bucket.limits.extra_ns()
         ranks: dict[object, int | None] = {}
-        for partition in [one for one, role in enumerate(bucket.roles) if role is None]:
+        for partition in sorted(self.vacant):
             kind = bucket.wanted[partition], hard_state.cursors[partition], hard_state.conditions[partition]
             if kind not in ranks:
                 ranks[kind] = self._rank(partition)
             if (rank := ranks[kind]) is None:
+                self.vacant.discard(partition)
                 self.ownerless.discard(partition)
             elif rank == _CUT_OFF:
                 cut_off.append(partition)

@@ -31,14 +31,14 @@ class Following:
         self._on_end = on_end
         self._round = join.round
         cursor = self._cursor = hard_state.new_cursor(join.position, self.partitions[0])
-        differing = []
+        positions = {one: one.position for one in {hard_state.cursors[one] for one in self.partitions}}
+        same: list[int] = []
+        differing: list[int] = []
         for partition, base, changed in join.origins:
-            own = hard_state.cursors[partition].position
+            own = positions[hard_state.cursors[partition]]
             is_same = is_unchanged(own, base, changed) or is_unchanged(own, join.position, changed)
-            if is_same and hard_state.conditions[partition] == SOUND:
-                hard_state.settle([partition], cursor)
-            else:
-                differing.append(partition)
+            (same if is_same and hard_state.conditions[partition] == SOUND else differing).append(partition)
+        hard_state.settle(same, cursor)
         self._copying = CopyReceiver(hard_state, differing, lambda partition: cursor)
 
     def begin(self) -> None:

@@ -8,7 +8,7 @@ records, and the whole table is stored only when owners change.
 from __future__ import annotations
 
 import struct
-from collections import defaultdict, deque
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
@@ -161,6 +161,10 @@ class HardState:
         self._name = b"exact:%d" % bucket.space
         self._shift = np.uint16(16 - partition_bits)
         self._serial = self._ticket = 0
+        # The rows of the last table, the row of each partition, and the partitions that have moved since.
+        self._rows: defaultdict[tuple[Ballot, TermCursor, int], set[int]] = defaultdict(set)
+        self._row_of = [set[int]()] * count
+        self._moved = set(range(count))
         self._is_saved = self._name in stored
         if self._is_saved:
             with reading("the state of an exact bucket"):
@@ -182,17 +186,21 @@ class HardState:
         return b"%b:%d" % (self._name, cursor.slot)
 
     def _table(self) -> bytes:
-        rows: defaultdict[tuple[Ballot, TermCursor, int], list[int]] = defaultdict(list)
-        states = zip(self.promised, self.cursors, self.conditions, strict=True)
-        # This runs some ten times in each takeover, so the loop is left to the built-in functions.
-        deque(map(list.append, map(rows.__getitem__, states), range(len(self.cursors))), 0)
+        rows = self._rows
+        for one in self._moved:
+            self._row_of[one].discard(one)
+            row = self._row_of[one] = rows[self.promised[one], self.cursors[one], self.conditions[one]]
+            row.add(one)
+        self._moved = set()
+        for state in [state for state, row in rows.items() if not row]:
+            del rows[state]
         cursors = dict.fromkeys(cursor for _, cursor, _ in rows)
         table = _StateTable(
             self.incarnation,
             self._serial,
             [(one.ballot, one.stamp, one.voters, one.serial, one.slot) for one in cursors],
             [
-                _StateRow(ballot, cursor.serial, condition, some)
+                _StateRow(ballot, cursor.serial, condition, list(some))
                 for (ballot, cursor, condition), some in rows.items()
             ],
             self.opened,
@@ -211,6 +219,7 @@ class HardState:
         for partition in partitions:
             if self.promised[partition] < ballot:
                 self.promised[partition] = ballot
+                self._moved.add(partition)
             self.emptied.discard(partition)
         self._is_saved = False
 
@@ -218,6 +227,7 @@ class HardState:
         """Note that partitions have exactly the records of a position."""
         for partition in partitions:
             self.cursors[partition], self.conditions[partition] = cursor, SOUND
+            self._moved.add(partition)
         self._is_saved = False
 
     def lower(self, partitions: Iterable[int], condition: int) -> None:
@@ -225,6 +235,7 @@ class HardState:
         for partition in partitions:
             if self.conditions[partition] > condition:
                 self.conditions[partition] = condition
+                self._moved.add(partition)
                 self._is_saved = False
 
     def note_opened(self, bits: bytes) -> bool:
@@ -301,6 +312,7 @@ class HardState:
         except StorageError:
             for partition, cursor, condition in before:
                 self.cursors[partition], self.conditions[partition] = cursor, condition
+                self._moved.add(partition)
             raise
         for partition, cursor in cursors.items():
             self.changed[partition] = cursor.stamp

@@ -28,6 +28,7 @@ from sadik.kernels import collection_index as kernel
 from sadik.node.data.items import KEY_DIGEST_BYTES
 from sadik.node.data.records import EXACT_ACTOR, DotSource
 from sadik.node.exact.copying import PATIENCE_PAGES, UnreadableSource, differences
+from sadik.node.exact.election_schedule import NEVER_NS
 from sadik.node.exact.hard_state import HardState
 from sadik.node.exact.messages import Compare, Confirm, Differences, End, Entry, Join, Message, Origin, Round
 from sadik.node.exact.sessions import ReplicaSession, ReplicaSessions
@@ -68,7 +69,7 @@ class TermHost(Protocol):
     due_ns: int
     soon: Callable[[Callable[[], None]], object]
 
-    def on_change(self) -> None: ...
+    def on_change(self, partitions: Iterable[int]) -> None: ...
 
     def add_term(self, term: Term) -> None: ...
 
@@ -155,6 +156,8 @@ class Term(DotSource):
         self._confirmed = self._flushed = 0
         self._entries: list[Entry] = []
         self._is_due = self._is_quick = False
+        # The next time to look at the voters, and for a better owner.
+        self._review_ns = 0
         # The round whose time is being measured, and when it was sent.
         self._timed_round = self._timed_ns = 0
         self._waiters: deque[_RoundWaiter] = deque()
@@ -164,7 +167,7 @@ class Term(DotSource):
         """Store the first position, and invite the followers. Raises ``StorageError``."""
         self.hard_state.settle(self.partitions, self.cursor)
         self.hard_state.save()
-        self._invite(self._majority_seen_ns)
+        self.invite(self._majority_seen_ns)
         self._update_open()
         self.hard_state.when_durable(partial(self._count, self._own, 1))
 
@@ -246,21 +249,25 @@ class Term(DotSource):
 
     # Followers.
 
-    def _invite(self, now_ns: int) -> None:
-        sessions = self._host.sessions
+    def invite(self, now_ns: int) -> bool:
+        """Invite the linked replicas that do not follow. Returns whether there were any."""
+        sessions, has_invited = self._host.sessions, False
         for node, follower in self._followers.items():
             is_free = follower is not self._own and follower.session is None and now_ns >= follower.invite_ns
-            if is_free and sessions.peers.is_up(node):
+            if is_free and sessions.peers.is_up(node) and not self.is_closed:
+                has_invited = True
                 if self._entries:
                     self._send_round()
-                changed = self.hard_state.changed
-                origins = [Origin(one, self._bases[one], int(changed[one])) for one in self.partitions]
+                bases = [self._bases[one] for one in self.partitions]
+                changed = self.hard_state.changed[self.partitions].tolist()
+                origins = list(map(Origin, self.partitions, bases, changed))
                 follower.session = sessions.begin(node, partial(self._on_message, follower))
                 follower.answered = follower.silent_ns = 0
                 if not follower.session.send(
                     Join(self.hard_state.bucket.name, self._round, self.cursor.position, origins)
                 ):
                     self._drop(follower, "the queue to the follower is full")
+        return has_invited
 
     def _drop(self, follower: Follower, reason: str) -> None:
         if follower.session is not None:
@@ -274,7 +281,7 @@ class Term(DotSource):
         if isinstance(message, Confirm):
             follower.answered, follower.silent_ns = message.round, 0
             if message.incarnation != follower.incarnation:
-                follower.incarnation, follower.confirmed = message.incarnation, 0
+                follower.incarnation, follower.confirmed, self._review_ns = message.incarnation, 0, 0
             if message.is_whole:
                 if not follower.is_whole or follower.is_full != message.is_full:
                     follower.is_whole, follower.is_full, follower.left = True, message.is_full, ()
@@ -355,6 +362,7 @@ class Term(DotSource):
         ]
 
     def _update_open(self) -> None:
+        self._review_ns = 0
         is_open = not self.is_retiring and is_majority(self.cursor.voters, self._up_to_date_voters())
         roomy = [voter for voter in self._up_to_date_voters() if not self._followers[voter.node].is_full]
         if is_open and not is_majority(self.cursor.voters, roomy):
@@ -363,7 +371,7 @@ class Term(DotSource):
             self.hard_state.vnodes.memory.full_terms.discard(self)
         if is_open != self.is_open:
             self.is_open = is_open
-            self._host.on_change()
+            self._host.on_change(self.partitions)
 
     def _count(self, follower: Follower, number: int) -> None:
         """A replica has stored a round. Answer the requests that a majority has confirmed now."""
@@ -411,6 +419,11 @@ class Term(DotSource):
             self.is_idle, self._majority_seen_ns = False, self._host.clock.monotonic_ns()
             self._host.due_ns = 0
 
+    def on_news(self) -> None:
+        """A link, the layout or the health of a node has changed."""
+        self._review_ns = 0
+        self.wake()
+
     def on_tick(self, now_ns: int, degraded: Collection[NodeId]) -> None:
         """End overdue waits, look after the followers, and move the voters towards the wanted replicas."""
         if overdue := [waiter for waiter in self._waiters if waiter.deadline_ns <= now_ns]:
@@ -426,27 +439,37 @@ class Term(DotSource):
                     self._drop(follower, "the follower has been silent for too long")
         if self.is_closed:
             return
-        self._invite(now_ns)
-        copying = [
-            Voter(node, one.incarnation)
-            for node, one in self._followers.items()
-            if one.session and one.answered
-        ]
-        if self.is_open or is_majority(self.cursor.voters, [*self._up_to_date_voters(), *copying]):
+        if self.is_open or self._will_open():
             self._majority_seen_ns = now_ns
         elif now_ns - self._majority_seen_ns > NO_MAJORITY_NS + extra_ns:
             self.close("no majority follows")
         if self.is_open and self._confirmed >= self._voters_round:
-            are_steady = not self._change_voters()
-            # The first replica may fail to win its election. Then the partitions work most of the time.
-            may_retire = now_ns - self._begun_ns > NO_MAJORITY_NS + 2 * extra_ns
-            may_retire = may_retire or self._host.me not in self.wanted
-            if may_retire and self._has_successor(degraded):
-                self.retire()
-            elif may_retire and are_steady and not (self._waiters or self._is_due):
+            if now_ns >= self._review_ns:
+                self._review(now_ns, degraded)
+            if self._review_ns == NEVER_NS and not (self._waiters or self._is_due):
                 self.is_idle = self.is_complete() and all(
                     one.answered == self._round for one in self._followers.values() if one.session is not None
                 )
+
+    def _will_open(self) -> bool:
+        """Whether a majority has all records, or is copying them."""
+        followers = self._followers.items()
+        copying = [Voter(node, one.incarnation) for node, one in followers if one.session and one.answered]
+        return is_majority(self.cursor.voters, [*self._up_to_date_voters(), *copying])
+
+    def _review(self, now_ns: int, degraded: Collection[NodeId]) -> None:
+        """Change the voters, and leave the term to a better owner.
+
+        A new term stays. So the partitions work most of the time if the first replica loses its elections.
+        """
+        has_changed = self._change_voters()
+        old_ns = self._begun_ns + NO_MAJORITY_NS + 2 * self._host.limits.extra_ns()
+        if now_ns <= old_ns and self._host.me in self.wanted:
+            self._review_ns = 0 if has_changed else old_ns
+        elif self._has_successor(degraded):
+            self.retire()
+        else:
+            self._review_ns = 0 if has_changed else NEVER_NS
 
     def is_complete(self) -> bool:
         """Whether requests run, and each replica with a link has all records."""

@@ -33,7 +33,7 @@ from sadik.node.coordinator.batches import Batches
 from sadik.node.data.items import HashedKey, digest_in_bucket
 from sadik.node.data.ranges import LAST_DIGEST, partition_ranges
 from sadik.node.data.vnode import Vnodes
-from sadik.node.exact.bucket import PartitionRoute
+from sadik.node.exact.places import PartitionRoute
 from sadik.node.exact.service import ExactService
 from sadik.node.exact.term import Term, outcome_of
 from sadik.node.repair.exchange_messages import pack, unpack

@@ -190,3 +190,31 @@ def test_an_answer_waits_for_the_disks_unless_the_nodes_are_told_otherwise(stora
             assert one.loop.time() - began < 0.1
 
     run(story())
+
+
+def test_an_election_gets_no_promise_from_a_node_that_is_no_replica():
+    """Such a node would store the promise, and later ask all replicas whether it may remove its copy."""
+
+    async def story():
+        async with exact_cluster(5) as one:
+            buckets = [bucket_at(one, name) for name in one.names[1:]]
+
+            def foreign_promises():
+                return [
+                    promised
+                    for bucket in buckets
+                    for wanted, promised in zip(bucket.wanted, bucket.hard_state.promised, strict=True)
+                    if bucket.me not in wanted
+                ]
+
+            before = foreign_promises()
+            one.crash(one.names[0])
+            await one.pass_s(1)
+            assert all(
+                bucket.places()[at] not in (None, "n1")
+                for bucket in buckets
+                for at in range(len(bucket.roles))
+            )
+            assert foreign_promises() == before
+
+    run(story())
