@@ -50,7 +50,7 @@ class AdmissionController:
         self._busy_until_ns = 0
 
     def is_busy(self) -> bool:
-        """Whether this or a recent call has found new requests. A node that has just started expects some."""
+        """Whether the node has had requests lately. A node that has just started counts as busy."""
         now_ns, before, self._busy_seen = self.clock.monotonic_ns(), self._busy_seen, self._requests()
         if self._busy_seen != before:
             self._busy_until_ns = now_ns + _BUSY_NS

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from array import array
 from collections.abc import Collection
+from itertools import compress
 from typing import Final
 
 import numpy as np
@@ -12,6 +14,7 @@ from sadik.kernels import batch as columns
 
 _BYTES_MAX: Final = 8 << 20
 """The limit of the record. Beyond it every key counts as touched."""
+_IS_COORDINATED: Final = bytes(place not in (columns.OTHER, columns.END) for place in range(256))
 
 
 def keys_of(batch: columns.Batch) -> np.ndarray[tuple[int], np.dtype[np.uint64]]:
@@ -49,8 +52,8 @@ class TouchedKeys:
 
     def note_batch(self, batch: columns.Batch) -> None:
         """Record the keys that this node coordinates in a routed batch."""
-        places = np.frombuffer(batch.places, np.uint8, batch.count)
-        self.note(keys_of(batch)[(places != columns.OTHER) & (places != columns.END)].tobytes())
+        keys = memoryview(batch.digests).cast("Q")[: 2 * batch.count : 2]
+        self.note(array("Q", compress(keys, batch.places.translate(_IS_COORDINATED))).tobytes())
 
     def among(self, node: NodeId, keys: bytes) -> bytes:
         """Those of some keys that may have been touched since a node has last agreed."""

@@ -110,6 +110,8 @@ class UnansweredRequests:
     def _read_here(self, request: ReplicaRequest) -> None:
         """Repeat forwarded reads from this node, and ignore a later answer of their coordinator."""
         flight, index = request.flight, request.index
+        if all(flight.batch.kinds[i] & columns.WRITES for i in memoryview(index).cast("i")):
+            return
         chosen = np.frombuffer(index, np.int32)
         chosen = _without_writes(flight, chosen[np.frombuffer(flight.tally.undecided(index), np.bool_)])
         if len(chosen):

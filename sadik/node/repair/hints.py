@@ -125,6 +125,7 @@ class HintStore:
     Attributes:
         on_sets_lost: Called after hints with version sets were removed or found unreadable. This node may
             then lack writes that it has minted as a fallback.
+        has_sets: Some hint has a version set, so reads must consult the hints, too.
         given_up: The number of refused hints that no other node keeps. The callers count them.
     """
 
@@ -136,7 +137,6 @@ class HintStore:
         self.on_sets_lost: Callable[[], None] = lambda: None
         self.given_up = 0
         self._owners: dict[NodeId, _HintOwner] = {}
-        self._room = 0
         self._ticket = 0
         if engine.losses:
             # While the engine doubts a region, every hint would be unreadable.
@@ -145,6 +145,9 @@ class HintStore:
             # Directories of earlier versions have totals there.
             engine.remove(bytes(DIGEST_BYTES))
         self._find_owners()
+        self.has_sets = self._finds_sets()
+        # The statistics take milliseconds, which the first hint of an outage should not cost.
+        self._room = bytes_max - engine.statistics().live_bytes
         # By the first two bytes of a digest, whether a hint may have a set. A partition shares no prefix.
         self._prefixes = bytearray((self.has_sets,)) * _PREFIXES
         self._stored = sum(map(self._count, self._owners.values()))
@@ -249,13 +252,13 @@ class HintStore:
         now_ms = self._clock.wall_ms()
         for place, (digest, name, one) in zip(places, items, strict=True):
             before = hints.get(place)
-            hint = before or Hint(owner.owner, digest, b"", b"", local, now_ms, place)
-            if (hint.owner, hint.digest) != (owner.owner, digest):
+            old = before or Hint(owner.owner, digest, b"", b"", local, now_ms, place)
+            if (old.owner, old.digest) != (owner.owner, digest):
                 raise LimitReached("a hint for another key has the place of this one")
-            if one and (merged := versions.merge(hint.set, one)) != hint.set:
-                # Renew the hint's age, so that the new value does not expire with the old ones.
-                hint = hint._replace(set=merged, stored_ms=now_ms)
-            hint = hint._replace(local=hint.local or local)
+            merged = versions.merge(old.set, one) if one else old.set
+            # A new value renews the hint's age, so that it does not expire with the old ones.
+            stored_ms = old.stored_ms if merged == old.set else now_ms
+            hint = Hint(owner.owner, digest, b"", merged, old.local or local, stored_ms, place)
             if hint != before:
                 hints[place], changed[place] = hint, name
         if changed:
@@ -267,6 +270,7 @@ class HintStore:
                 self._prefixes[_prefixes_of(hints[place].digest)[0]] = True
             # A hint without a set, in the place of an unreadable one, may count among those with a set.
             self._ticket = self._engine.put_many(records, owner.set_space)
+            self.has_sets = True
             self._note_added(owner, len(hints) - present, len(found) - present)
 
     def _note_added(self, owner: _HintOwner, added: int, unreadable: int) -> None:
@@ -364,14 +368,11 @@ class HintStore:
     def _count(self, owner: _HintOwner) -> int:
         return self._engine.count(owner.key_space) + self._engine.count(owner.set_space)
 
-    @property
-    def has_sets(self) -> bool:
-        """Whether some hint has a version set, so that reads must consult the hints, too."""
-        owners = self._owners.values()
-        return bool(owners) and any(self._engine.count(owner.set_space) for owner in owners)
+    def _finds_sets(self) -> bool:
+        return any(self._engine.count(owner.set_space) for owner in self._owners.values())
 
     def may_have_sets(self, digests: Buffer) -> bool:
-        """Whether a hint may have a set of one of some keys, or of their elements; 16 bytes a key.
+        """Whether the hints may hold a version set of the keys with these digests, or of their elements.
 
         A fallback thus reads the keys of its own partitions as fast as before the outage.
         """
@@ -520,6 +521,7 @@ class HintStore:
             self._ended[ending] += gone
             if gone == present:
                 self._owners.pop(owner.owner, None)
+            self.has_sets = self._finds_sets()
             if self._engine.count(owner.set_space) < sets:
                 self.on_sets_lost()
         return gone

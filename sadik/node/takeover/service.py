@@ -108,7 +108,7 @@ class Takeover:
         self._poller: asyncio.TimerHandle | None = None
         self._ticked_ns = self._changed_ns = self._now_ns()
         self._woke_ns = self._ticked_ns - self._timeout_ns
-        self._is_leaving = self._is_quiet = self._is_updating = self._is_stale = self._is_stopped = False
+        self._is_leaving = self._is_settled = self._is_updating = self._is_stale = self._is_stopped = False
         links.take_view, self._health.on_change = self._on_told, self._update
         exact.on_places = self._release
         peers.watch(lambda peer: None, self._on_link_down)
@@ -170,8 +170,11 @@ class Takeover:
         self._note_stall(now_ns)
         self._ticked_ns = now_ns
         self._batches.awake_until_ns = now_ns + _TICK_NS + self._patience_ns // 4
-        self._is_quiet &= self._batches.overload() is None
-        self._look(now_ns)
+        overdue = self._links.find_overdue(now_ns)
+        is_anyone_out = overdue or self._overdue or self._agreement.choice.passed_over or self.is_passed_over
+        if is_anyone_out or not self._is_settled or self._batches.overload():
+            self._overdue = overdue
+            self._update()
         if self._overdue:
             self._batches.quorums.unanswered.lose_needless(self._overdue, now_ns - self._timeout_ns // 5)
 
@@ -187,7 +190,10 @@ class Takeover:
 
     def _poll(self) -> None:
         self._poller, now_ns = None, self._now_ns()
-        self._look(now_ns)
+        overdue = self._links.find_overdue(now_ns)
+        if overdue != self._overdue or not self._is_settled:
+            self._overdue = overdue
+            self._update()
         held, self._held = self._held, []
         for one in held:
             if now_ns >= one.deadline_ns or (one.node is not None and not self.is_silent(one.node)):
@@ -196,12 +202,6 @@ class Takeover:
                 self._held.append(one)
         if self._held:
             self._poll_soon()
-
-    def _look(self, now_ns: int) -> None:
-        overdue = self._links.find_overdue(now_ns)
-        if overdue or self._overdue or not self._is_quiet:
-            self._overdue = overdue
-            self._update()
 
     def _on_link_down(self, node: NodeId, reason: str) -> None:
         if self._agreement.told.pop(node, None) is not None:
@@ -279,9 +279,9 @@ class Takeover:
         self._publish(is_mixed)
         if not is_mixed and (change is Change.DOUBT or self._batches.routes.disagreeing - routes.disagreeing):
             self._doubt(is_told)
-        self._is_quiet = not (
-            self._awaited or agreement.earlier or agreement.choice.missing or agreement.choice.passed_over
-        ) and (self._earlier.is_empty and not self.is_passed_over and not self._is_leaving)
+        self._is_settled = self._earlier.is_empty and not (
+            self._awaited or agreement.earlier or agreement.choice.missing or self._is_leaving
+        )
         if not self._earlier.is_empty:
             self._poll_soon()
 
