@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import gc
+import os
 import sys
 from collections.abc import Iterator, Sequence
 from importlib import import_module
@@ -30,6 +31,8 @@ def server_imports() -> Iterator[None]:
     imported only if a plugged-in part asks for it. The first scrape imports Prometheus' formats, which
     bring an HTTP server and client of their own.
     """
+    # Otherwise numpy starts a thread for each core, and each spins for a while. Nodes multiply no matrices.
+    os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
     gc.disable()
     try:
         _import_lazily("aiohttp", _AIOHTTP_CLIENT)

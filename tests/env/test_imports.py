@@ -15,6 +15,7 @@ with server_imports():
     assert not gc.isenabled()
     import sadik.api.supervision.supervisor
 assert gc.isenabled() and gc.get_freeze_count() > 10_000
+assert sys.platform != "linux" or len(os.listdir("/proc/self/task")) == 1
 assert not {"aiohttp.client", "aiohttp.connector", "aiohttp.tracing"} & sys.modules.keys()
 for module in list(sys.modules.values()):
     assert _Postponed not in map(type, [module, *vars(module).values()]), module

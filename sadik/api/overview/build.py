@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import os
 from pathlib import Path
 from typing import Final
 
@@ -15,8 +16,12 @@ def build_of(package: Path) -> str:
     Each kernel has a reference in Python, so the digest also changes with the behaviour of a kernel.
     """
     digest = hashlib.sha256()
-    for path in sorted(package.rglob("[!.]*.py")):
-        digest.update(path.read_bytes())
+    for folder, folders, names in os.walk(package):
+        folders[:] = sorted({*folders} - {"__pycache__"})
+        for name in sorted(names):
+            if name.endswith(".py") and not name.startswith("."):
+                with open(f"{folder}/{name}", "rb", buffering=0) as source:
+                    digest.update(source.read())
     return digest.hexdigest()[:8]
 
 
