@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar, cast
 
 import msgspec
 
 from sadik.comms.messages import DATA, Kind, decoded
 from sadik.comms.peers import Peers
-from sadik.errors import SadikError
+from sadik.errors import ProtocolError, SadikError
 from sadik.ids import NodeId
 
 Request = TypeVar("Request")
@@ -22,12 +22,15 @@ _Value = TypeVar("_Value")
 
 
 class Endpoint(Generic[Request, Reply]):
-    """Makes and answers the calls of one kind. A message of the type ``NoneType`` has no bytes.
+    """Makes and answers the calls of one kind.
+
+    A message of the type ``NoneType`` has no bytes, and one of the type ``bytes`` travels as it is.
 
     Args:
         handler: Takes the sender and the request. The caller gets its result, or its ``SadikError``.
         timeout_ms: The limit of a call on fast links.
         round_trips: As in ``Peers.call``.
+        empty: The request that stands for a message without bytes, as earlier versions send it.
     """
 
     def __init__(
@@ -40,12 +43,13 @@ class Endpoint(Generic[Request, Reply]):
         *,
         timeout_ms: int,
         round_trips: int = 1,
+        empty: Request | None = None,
     ) -> None:
         self._peers = peers
         self._kind = kind
         self._request, self._reply = request, reply
-        self._handler = handler
-        self._timeout_ms, self._round_trips = timeout_ms, round_trips
+        self._handler, self._empty = handler, empty
+        self.timeout_ms, self._round_trips = timeout_ms, round_trips
         peers.serve(kind, self._serve)
 
     async def call(
@@ -66,21 +70,25 @@ class Endpoint(Generic[Request, Reply]):
                 node,
                 self._kind,
                 payload,
-                timeout_ms=timeout_ms or self._timeout_ms,
+                timeout_ms=timeout_ms or self.timeout_ms,
                 lane=lane,
                 round_trips=self._round_trips,
             )
         return _value_of(answer if isinstance(answer, bytes) else await answer, self._reply)
 
-    def begin(self, node: NodeId, request: Request, done: Callable[[Exception | None], None]) -> None:
-        """Send a request to another node, without a task. ``done`` gets the error or None, maybe at once."""
+    def begin(self, node: NodeId, request: Request, done: Callable[[Reply | Exception], None]) -> None:
+        """Ask another node, without a task. ``done`` gets the reply or the error, maybe at once."""
 
         def on_answer(outcome: bytes | Exception) -> None:
-            done(outcome if isinstance(outcome, Exception) else None)
+            try:
+                result = outcome if isinstance(outcome, Exception) else _value_of(outcome, self._reply)
+            except ProtocolError as error:
+                result = error
+            done(result)
 
         try:
             self._peers.ask(
-                node, self._kind, _bytes_of(request), self._timeout_ms, on_answer, DATA, self._round_trips
+                node, self._kind, _bytes_of(request), self.timeout_ms, on_answer, DATA, self._round_trips
             )
         except SadikError as error:
             done(error)
@@ -105,7 +113,8 @@ class Endpoint(Generic[Request, Reply]):
         return dict(zip(requests, await asyncio.gather(*map(outcome_of, requests)), strict=True))
 
     def _serve(self, sender: NodeId, payload: bytes) -> bytes | Awaitable[bytes]:
-        reply = self._handler(sender, _value_of(payload, self._request))
+        request = _value_of(payload, self._request) if payload or self._empty is None else self._empty
+        reply = self._handler(sender, request)
         if not asyncio.iscoroutine(reply):
             return _bytes_of(reply)
         task = asyncio.ensure_future(_bytes_later(reply))
@@ -137,6 +146,8 @@ def all_replies(
 
 
 def _bytes_of(value: object) -> bytes:
+    if isinstance(value, bytes):
+        return value
     return b"" if value is None else msgspec.msgpack.encode(value)
 
 
@@ -145,4 +156,6 @@ async def _bytes_later(value: Awaitable[object]) -> bytes:
 
 
 def _value_of(payload: bytes, kind: type[_Value]) -> _Value:
+    if kind is bytes:
+        return cast(_Value, payload)
     return None if kind is type(None) else decoded(payload, kind)

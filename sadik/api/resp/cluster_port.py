@@ -11,17 +11,19 @@ A node that stops withdraws its address before it closes the port.
 
 from __future__ import annotations
 
-import asyncio
 from collections import Counter
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 from sadik.api.resp.slot_map import Master, SlotMap, id_of
-from sadik.comms.messages import DATA, Kind, Packed, decoded, encode
+from sadik.comms.endpoint import Endpoint
+from sadik.comms.messages import DATA, Kind, Packed
 from sadik.comms.peers import Peers
+from sadik.comms.standing import StandingRequest
 from sadik.comms.transport import Identity, LinkStatistics
 from sadik.env.clock import Clock
-from sadik.errors import InvalidRequest, SadikError
+from sadik.errors import InvalidRequest
 from sadik.ids import NodeId
 from sadik.members.view import Targets, View
 from sadik.node.coordinator.coordinator import Coordinator
@@ -76,11 +78,12 @@ class ClusterPort:
         self._coordinator = coordinator
         self._clock = clock
         self._cluster_id = ""
-        self._peers: Peers | None = None
+        self._endpoint: Endpoint[_PortRequest, bytes] | None = None
         self._statistics: Callable[[], list[LinkStatistics]] = list
         self._others: dict[NodeId, Address] = {}
         self._linked_ms: dict[NodeId, int] = {}
-        self._asking: dict[NodeId, asyncio.Task[None]] = {}
+        self._withdrawn: set[NodeId] = set()
+        self._asking: StandingRequest[_PortRequest, bytes] | None = None
         self._maps: dict[tuple[Targets, str, int | None], SlotMap] = {}
         self._view: View | None = None
         self._degraded: frozenset[NodeId] = frozenset()
@@ -169,13 +172,22 @@ class ClusterPort:
 
     def connect(self, cluster_id: str, peers: Peers, statistics: Callable[[], list[LinkStatistics]]) -> None:
         """Exchange addresses with the other nodes. Call this before there are any links."""
-        self._cluster_id, self._peers, self._statistics = cluster_id, peers, statistics
-        peers.serve(Kind.CLUSTER_PORT, self._answer)
+        self._cluster_id, self._statistics = cluster_id, statistics
         peers.watch(self._on_link_up, self._on_link_down)
+        self._endpoint = Endpoint(
+            peers,
+            Kind.CLUSTER_PORT,
+            _PortRequest,
+            bytes,
+            self._answer,
+            timeout_ms=_ASK_MS,
+            empty=_PortRequest(),
+        )
+        self._asking = StandingRequest(peers, self._endpoint, self._request_for, self._on_address)
 
-    def _answer(self, node: NodeId, payload: bytes) -> bytes:
-        request = decoded(payload, _PortRequest) if payload else _PortRequest()
+    def _answer(self, node: NodeId, request: _PortRequest) -> bytes:
         if request.is_withdrawn:
+            self._withdrawn.add(node)
             self._forget(node)
         is_apart = len({request.machine, self._machine} - {""}) > 1
         return b"" if self._is_withdrawn or (self.is_local and is_apart) else str(self.address or "").encode()
@@ -183,51 +195,39 @@ class ClusterPort:
     async def withdraw(self) -> None:
         """Leave the maps of all other nodes. A node that hangs is not waited for long."""
         self._is_withdrawn = True
-        if (peers := self._peers) is not None:
-            payload = encode(_PortRequest(is_withdrawn=True))
-            calls = (
-                peers.call(to, Kind.CLUSTER_PORT, payload, timeout_ms=_TELL_MS) for to in self._linked_ms
+        if self._endpoint is not None:
+            await self._endpoint.ask_all(
+                self._linked_ms, _PortRequest(is_withdrawn=True), timeout_ms=_TELL_MS
             )
-            await asyncio.gather(*calls, return_exceptions=True)
 
     def stop(self) -> None:
-        """Cancel all requests to other nodes."""
-        self._peers = None
-        while self._asking:
-            self._asking.popitem()[1].cancel()
+        """Send no further requests to other nodes."""
+        self._endpoint = None
+        if self._asking is not None:
+            self._asking.stop()
 
     def _on_link_up(self, identity: Identity) -> None:
         # A node without an identity record has another cluster id, and may only ask to join.
-        if self.address is None or self._peers is None or identity.cluster_id != self._cluster_id:
-            return
-        self._on_link_down(identity.node, "")
-        self._linked_ms[identity.node] = self._clock.wall_ms()
-        asking = self._ask(self._peers, identity.node)
-        self._asking[identity.node] = asyncio.get_running_loop().create_task(asking)
+        if self.address is not None and identity.cluster_id == self._cluster_id:
+            self._on_link_down(identity.node, "")
+            self._linked_ms[identity.node] = self._clock.wall_ms()
 
     def _on_link_down(self, node: NodeId, reason: str) -> None:
         self._linked_ms.pop(node, None)
+        self._withdrawn.discard(node)
         self._forget(node)
 
     def _forget(self, node: NodeId) -> None:
         """Take a node out of the maps."""
-        if (task := self._asking.pop(node, None)) is not None:
-            task.cancel()
         if self._others.pop(node, None) is not None:
             self._on_change()
 
-    async def _ask(self, peers: Peers, node: NodeId) -> None:
-        """Ask a node for its address until it answers. The end of the link cancels this."""
-        payload = encode(_PortRequest(self._machine))
-        while True:
-            try:
-                reply = await peers.call(node, Kind.CLUSTER_PORT, payload, timeout_ms=_ASK_MS)
-                self._others[node] = Address.parse(reply.decode("latin-1"))
-            except InvalidRequest:
-                # The node has no port for this one's clients. After a restart it has another link.
-                return
-            except SadikError:
-                await asyncio.sleep(_ASK_MS / 1000)
-            else:
+    def _request_for(self, node: NodeId) -> _PortRequest | None:
+        return _PortRequest(self._machine) if node in self._linked_ms else None
+
+    def _on_address(self, node: NodeId, request: _PortRequest, outcome: bytes | Exception) -> None:
+        # A node without a port for this one's clients answers no address.
+        if isinstance(outcome, bytes) and node not in self._withdrawn:
+            with suppress(InvalidRequest):
+                self._others[node] = Address.parse(outcome.decode("latin-1"))
                 self._on_change()
-                return

@@ -13,6 +13,7 @@ import asyncio
 import logging
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
+from types import NoneType
 from typing import Final, NamedTuple
 from urllib.parse import quote_from_bytes
 
@@ -22,11 +23,13 @@ from sadik.commands.job import Job, Pipeline
 from sadik.commands.monitor_text import REDACTED, calls_by_script, quoted
 from sadik.commands.session import Session
 from sadik.commands.values import NOT_RUN
+from sadik.comms.endpoint import Endpoint
 from sadik.comms.messages import BULK, Kind, Packed, decoded, encode
 from sadik.comms.peers import Peers
-from sadik.comms.transport import Frame, Identity
+from sadik.comms.standing import StandingRequest
+from sadik.comms.transport import Frame
 from sadik.env.clock import Clock
-from sadik.errors import InvalidRequest, ProtocolError, SadikError
+from sadik.errors import ProtocolError
 from sadik.ids import NodeId
 from sadik.node.access.rights import Right
 from sadik.node.buckets.key_placement import DATABASES
@@ -82,10 +85,9 @@ class Monitors:
         self._dropped: Counter[tuple[NodeId, Scope]] = Counter()
         self._peers: Peers | None = None
         self._check_level: Callable[[int, str], None] = lambda level, what: None
-        self._linked: set[NodeId] = set()
         self._wanted: set[Scope] = set()
         """The scopes that this node wants from the others."""
-        self._scope_tasks: dict[NodeId, asyncio.Task[None]] = {}
+        self._telling: StandingRequest[MonitorScopes, None] | None = None
 
     def watches(self, bucket: bytes) -> bool:
         """Whether a monitor sees the commands in a bucket."""
@@ -104,9 +106,8 @@ class Monitors:
         sees_all = session.user.may(Right.OPERATE) and session.bucket in DATABASES
         self._monitors[session.id] = _Monitor(None if sees_all else session.bucket, bool(session.cluster))
         self._update()
-        if self._peers is not None and self._scope_tasks:
-            timeout_ms = _TELL_MS + self._peers.limits.extra_ms()
-            await asyncio.wait(self._scope_tasks.values(), timeout=timeout_ms / 1000)
+        if self._telling is not None:
+            await self._telling.until_told()
         self._flush()
         session.is_monitor = True
 
@@ -118,11 +119,9 @@ class Monitors:
 
     def _update(self) -> None:
         """Bring the other nodes, the tap and the connections in step with the monitors."""
-        wanted = {one.scope for one in self._monitors.values() if not one.is_local}
-        if wanted != self._wanted:
-            self._wanted = wanted
-            for node in sorted(self._linked):
-                self._start_sending_scopes(node)
+        self._wanted = {one.scope for one in self._monitors.values() if not one.is_local}
+        if self._telling is not None:
+            self._telling.refresh()
         watched = {one.scope for one in self._monitors.values()}.union(*self._remote_scopes.values())
         if watched == self._watched:
             return
@@ -196,14 +195,21 @@ class Monitors:
     def connect(self, peers: Peers, check_level: Callable[[int, str], None]) -> None:
         """Exchange lines with the other nodes. Call this before there are any links."""
         self._peers, self._check_level = peers, check_level
-        peers.serve(Kind.MONITOR, self._on_scopes)
         peers.on_batch(Kind.MONITORED, self._on_lines)
-        peers.watch(self._on_link_up, self._on_link_down)
+        peers.watch(lambda peer: None, lambda node, reason: self._set_remote_scopes(node, set()))
+        self._telling = StandingRequest(
+            peers,
+            Endpoint(peers, Kind.MONITOR, MonitorScopes, NoneType, self._on_scopes, timeout_ms=_TELL_MS),
+            lambda node: MonitorScopes(sorted(self._wanted, key=repr)),
+            at_first=MonitorScopes([]),
+        )
 
     def stop(self) -> None:
         """Stop sending to other nodes."""
-        for node in list(self._linked):
-            self._on_link_down(node, "")
+        if self._telling is not None:
+            self._telling.stop()
+        for node in list(self._remote_scopes):
+            self._set_remote_scopes(node, set())
 
     def _send(self, node: NodeId, scope: Scope, lines: list[bytes]) -> None:
         """Send lines on the bulk lane. If its queue is full, a later line counts the dropped ones."""
@@ -223,9 +229,8 @@ class Monitors:
             else:
                 self._deliver(message.scope, message.lines, is_local=False)
 
-    def _on_scopes(self, node: NodeId, payload: bytes) -> bytes:
-        self._set_remote_scopes(node, set(decoded(payload, MonitorScopes).scopes))
-        return b""
+    def _on_scopes(self, node: NodeId, request: MonitorScopes) -> None:
+        self._set_remote_scopes(node, set(request.scopes))
 
     def _set_remote_scopes(self, node: NodeId, scopes: set[Scope]) -> None:
         for scope in self._remote_scopes.pop(node, set()) - scopes:
@@ -233,39 +238,6 @@ class Monitors:
         if scopes:
             self._remote_scopes[node] = scopes
         self._update()
-
-    def _on_link_up(self, identity: Identity) -> None:
-        self._linked.add(identity.node)
-        if self._wanted:
-            self._start_sending_scopes(identity.node)
-
-    def _on_link_down(self, node: NodeId, reason: str) -> None:
-        self._linked.discard(node)
-        if (task := self._scope_tasks.pop(node, None)) is not None:
-            task.cancel()
-        self._set_remote_scopes(node, set())
-
-    def _start_sending_scopes(self, node: NodeId) -> None:
-        if node not in self._scope_tasks or self._scope_tasks[node].done():
-            self._scope_tasks[node] = asyncio.get_running_loop().create_task(self._send_scopes(node))
-
-    async def _send_scopes(self, node: NodeId) -> None:
-        """Send the scopes until the node has the latest ones."""
-        assert self._peers is not None
-        told = None
-        while told != self._wanted:
-            wanted = self._wanted
-            payload = encode(MonitorScopes(sorted(wanted, key=repr)))
-            try:
-                await self._peers.call(node, Kind.MONITOR, payload, timeout_ms=_TELL_MS)
-            except InvalidRequest:
-                # The node has an earlier version. After its upgrade there is another link.
-                return
-            except SadikError:
-                told = None
-                await asyncio.sleep(_TELL_MS / 1000)
-            else:
-                told = wanted
 
 
 def _lines_of(job: Job, head: bytes, script_head: bytes, scope: Scope) -> Iterator[bytes]:

@@ -31,6 +31,7 @@ import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from operator import call
+from types import NoneType
 from typing import Annotated, Final
 
 import msgspec
@@ -40,10 +41,12 @@ from sadik.api.resp.pubsub_order import MessageOrder
 from sadik.commands.glob import matcher
 from sadik.commands.replies import push
 from sadik.commands.session import Recipient, Session
+from sadik.comms.endpoint import Endpoint
 from sadik.comms.messages import REPLY, Kind, Name, Packed, Unsigned, decoded, encode
 from sadik.comms.peers import Peers
+from sadik.comms.standing import StandingRequest
 from sadik.comms.transport import Frame, Identity
-from sadik.errors import InvalidRequest, ProtocolError, SadikError
+from sadik.errors import ProtocolError
 from sadik.ids import NodeId, node_of
 from sadik.kernels import digest
 from sadik.node.access.rights import Right
@@ -127,11 +130,11 @@ class PubSub:
         self._unconfirmed: list[Callable[[], None]] = []
         self.publishers: dict[int, int] = {}
         self._peers: Peers | None = None
-        self._local_processes: set[NodeId] = set()
-        self._linked: set[NodeId] = set()
         self.listening: set[NodeId] = set()
         self._taking_sharded: set[NodeId] = set()
-        self._listen_tasks: dict[NodeId, asyncio.Task[None]] = {}
+        self._local_processes: set[NodeId] = set()
+        self._linked: set[NodeId] = set()
+        self._listen: StandingRequest[ListenRequest, None] | None = None
         """Nodes that know, or are being told, that this one wants messages."""
 
     # Subscriptions.
@@ -162,7 +165,8 @@ class PubSub:
             # Its client has gone, or is no connection of this server.
             return []
         self._subscribers.add(session.id)
-        self._send_listen_to_all()
+        if self._listen is not None:
+            self._listen.refresh()
         counts = []
         for name in names:
             listeners.setdefault(name, {})[session.id] = session
@@ -172,7 +176,7 @@ class PubSub:
 
     def is_telling(self) -> bool:
         """True while some linked node has not answered LISTEN."""
-        return not all(task.done() for task in self._listen_tasks.values())
+        return self._listen is not None and not self._listen.is_told
 
     async def until_told(self, before_message: Callable[[], None] = lambda: None) -> None:
         """Wait until all linked nodes have answered LISTEN, for ``_LISTEN_MS`` and a round trip at most.
@@ -180,12 +184,11 @@ class PubSub:
         Args:
             before_message: Is called before each delivery meanwhile.
         """
-        if self._peers is None or not self._listen_tasks:
+        if self._listen is None:
             return
-        timeout_ms = _LISTEN_MS + self._peers.limits.extra_ms()
         self._unconfirmed.append(before_message)
         try:
-            await asyncio.wait(self._listen_tasks.values(), timeout=timeout_ms / 1000)
+            await self._listen.until_told()
         finally:
             self._unconfirmed.remove(before_message)
 
@@ -343,17 +346,28 @@ class PubSub:
         """Exchange messages with the other nodes; to be called before there are any links."""
         self._peers = peers
         self._order.connect(peers)
-        peers.serve(Kind.LISTEN, self._on_listen)
         peers.on_batch(Kind.PUBLISH, self._on_published)
         peers.on_batch(Kind.PUBLISH | REPLY, self._on_unwanted)
         peers.watch(self._on_link_up, self._on_link_down)
+        endpoint = Endpoint(
+            peers,
+            Kind.LISTEN,
+            ListenRequest,
+            NoneType,
+            self._on_listen,
+            timeout_ms=_LISTEN_MS,
+            empty=ListenRequest(False),
+        )
+        self._listen = StandingRequest(
+            peers, endpoint, lambda node: ListenRequest(True) if node in self._wanted_nodes() else None
+        )
 
     def stop(self) -> None:
         """Stop sending to other nodes."""
         self._linked.clear()
         self._local_processes.clear()
-        for node in list(self._listen_tasks):
-            self._forget(node)
+        if self._listen is not None:
+            self._listen.stop()
 
     def _wanted_nodes(self) -> set[NodeId]:
         """The linked nodes whose messages this one wants."""
@@ -363,44 +377,17 @@ class PubSub:
         self._linked.add(identity.node)
         if node_of(identity.node) == self._node:
             self._local_processes.add(identity.node)
-        self._send_listen_to_all()
 
     def _on_link_down(self, node: NodeId, reason: str) -> None:
         self._linked.discard(node)
         self._local_processes.discard(node)
         self.listening.discard(node)
         self._taking_sharded.discard(node)
-        self._forget(node)
 
-    def _send_listen_to_all(self) -> None:
-        """Send LISTEN to all wanted nodes that have not got it."""
-        for node in sorted(self._wanted_nodes() - self._listen_tasks.keys()):
-            self._listen_tasks[node] = asyncio.get_running_loop().create_task(self._send_listen(node))
-
-    async def _send_listen(self, node: NodeId) -> None:
-        """Send LISTEN until the node answers. The end of the link cancels this."""
-        assert self._peers is not None
-        while True:
-            try:
-                await self._peers.call(node, Kind.LISTEN, encode(ListenRequest(True)), timeout_ms=_LISTEN_MS)
-            except InvalidRequest:
-                # A version without PUBLISH: after its upgrade there is another link.
-                return
-            except SadikError:
-                await asyncio.sleep(_LISTEN_MS / 1000)
-            else:
-                return
-
-    def _forget(self, node: NodeId) -> None:
-        task = self._listen_tasks.pop(node, None)
-        if task is not None:
-            task.cancel()
-
-    def _on_listen(self, node: NodeId, payload: bytes) -> bytes:
-        if payload and decoded(payload, ListenRequest).takes_sharded:
+    def _on_listen(self, node: NodeId, request: ListenRequest) -> None:
+        if request.takes_sharded:
             self._taking_sharded.add(node)
         self.listening.add(node)
-        return b""
 
     def _on_published(self, batch: list[tuple[NodeId, Frame]]) -> None:
         for node, frame in batch:
@@ -408,8 +395,8 @@ class PubSub:
                 self._take(node, decoded(frame.payload, PublishedMessage))
             except ProtocolError as error:
                 log.warning("a message of node %s is not delivered: %s", node, error)
-            if not (self._subscribers or node in self._local_processes) and self._peers is not None:
-                self._forget(node)
+            if node not in self._wanted_nodes() and self._peers is not None and self._listen is not None:
+                self._listen.reset(node)
                 self._peers.send(node, Kind.PUBLISH | REPLY, frame.request, ())
         self._order.release()
 

@@ -6,13 +6,13 @@ is closed. Nobody could invalidate its further reads.
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from sadik.commands.replies import push
 from sadik.commands.session import Recipient
+from sadik.comms.endpoint import Endpoint
 from sadik.comms.messages import REPLY, Kind, Packed, decoded, encode
 from sadik.comms.peers import Peers
 from sadik.comms.transport import Frame
@@ -70,7 +70,9 @@ class Redirects:
         self._on_gone, self._on_lost = on_gone, on_lost
         # By connection of this node, the other nodes that send invalidations for it.
         self._senders: dict[int, set[NodeId]] = {}
-        peers.serve(Kind.REDIRECT, self._on_request)
+        self._endpoint = Endpoint(
+            peers, Kind.REDIRECT, RedirectRequest, bytes, self._on_request, timeout_ms=_ASK_MS
+        )
         peers.on_batch(Kind.INVALIDATE, self._on_invalidations)
         peers.on_batch(Kind.INVALIDATE | REPLY, self._on_returned)
         peers.watch(lambda peer: None, self._on_link_down)
@@ -79,16 +81,14 @@ class Redirects:
         """Look for a connection here, and at other nodes."""
         if self._has(request):
             return RedirectTarget(None, request.client)
-        calls = (self._peers.call(node, Kind.REDIRECT, encode(request), timeout_ms=_ASK_MS) for node in nodes)
-        answers = zip(nodes, await asyncio.gather(*calls, return_exceptions=True), strict=True)
+        answers = (await self._endpoint.ask_all(nodes, request)).items()
         return next((RedirectTarget(node, request.client) for node, one in answers if one == b"\1"), None)
 
     def _has(self, request: RedirectRequest) -> bool:
         connection = self._connections.get(request.client)
         return connection is not None and request.user in ("", connection.session.user.name)
 
-    def _on_request(self, node: NodeId, payload: bytes) -> bytes:
-        request = decoded(payload, RedirectRequest)
+    def _on_request(self, node: NodeId, request: RedirectRequest) -> bytes:
         if is_here := self._has(request):
             self._senders.setdefault(request.client, set()).add(node)
         return bytes((is_here,))

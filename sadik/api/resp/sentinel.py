@@ -12,8 +12,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Iterator, Mapping
-from contextlib import suppress
-from functools import partial
+from types import NoneType
 from typing import TYPE_CHECKING, Final
 
 from sadik.api.resp.cluster_port import machine_of
@@ -22,13 +21,15 @@ from sadik.api.resp.slot_map import id_of
 from sadik.commands.glob import matcher
 from sadik.commands.replies import push
 from sadik.commands.session import Session
-from sadik.comms.messages import Kind, Packed, decoded, encode
+from sadik.comms.endpoint import Endpoint
+from sadik.comms.messages import Kind, Packed
 from sadik.comms.peers import Peers
+from sadik.comms.standing import StandingRequest
 from sadik.comms.transport import Identity
 from sadik.config import NodeConfig
 from sadik.env.awaiting import until
 from sadik.env.clock import Clock
-from sadik.errors import InvalidRequest, SadikError
+from sadik.errors import InvalidRequest
 from sadik.ids import NodeId, node_of
 from sadik.kernels import quorum
 from sadik.node.coordinator.coordinator import Coordinator
@@ -97,10 +98,9 @@ class Sentinel:
         self._local_to = machine_of(self._peer) if is_local else None
         self._address = ""
         self._cluster_id = ""
-        self._peers: Peers | None = None
-        self._told: dict[NodeId, bytes] = {}
-        """The linked nodes, each with the state that it has confirmed."""
-        self._telling: set[NodeId] = set()
+        self._linked: set[NodeId] = set()
+        self._own_state: _State | None = None
+        self._telling: StandingRequest[_State, None] | None = None
         self._states: dict[NodeId, _State] = {}
         self._announced: dict[str, Choice] = {}
         self._ticker: asyncio.TimerHandle | None = None
@@ -114,9 +114,15 @@ class Sentinel:
 
     def connect(self, cluster_id: str, peers: Peers) -> None:
         """Exchange states with the other nodes. Call this before there are any links."""
-        self._cluster_id, self._peers = cluster_id, peers
-        peers.serve(Kind.SENTINEL, self._on_state)
+        self._cluster_id = cluster_id
         peers.watch(self._on_link_up, self._on_link_down)
+        timeout_ms = self._config.limits.request_timeout_ms
+        self._telling = StandingRequest(
+            peers,
+            Endpoint(peers, Kind.SENTINEL, _State, NoneType, self._on_state, timeout_ms=timeout_ms),
+            lambda node: self._own_state if node in self._linked else None,
+            self._on_told,
+        )
 
     def open(self, port: int) -> None:
         """Offer this node as a master, because it now takes clients on a port."""
@@ -130,17 +136,20 @@ class Sentinel:
         self._address = ""
         if self._ticker is not None:
             self._update()
-            await until(self._has_handed_over, _WITHDRAW_MS)
+            await until(self._has_handed_over, _WITHDRAW_MS + self._coordinator.limits.extra_ms(2))
 
     def _has_handed_over(self) -> bool:
         me = node_of(self._me)
-        return not self._telling and not any(
+        is_calling = self._telling is not None and self._telling.is_calling
+        return not is_calling and not any(
             choice.node == me and self.candidates(name).keys() - {me}
             for name, choice in self._announced.items()
         )
 
     def stop(self) -> None:
         self._is_stopped = True
+        if self._telling is not None:
+            self._telling.stop()
         if self._ticker is not None:
             self._ticker.cancel()
             self._ticker = None
@@ -210,11 +219,11 @@ class Sentinel:
         self._update()
 
     def _update(self) -> None:
-        """Decide, and tell the other nodes and the subscribers what has changed."""
+        """Choose the masters, and tell the other nodes and the subscribers of each change."""
         if self._ticker is None:
             return
         now_ns, has_quorum = self._clock.monotonic_ns(), self.has_quorum()
-        unheard = self._told.keys() - self._states.keys() - self._coordinator.health.degraded
+        unheard = self._linked - self._states.keys() - self._coordinator.health.degraded
         may_decide = has_quorum and not unheard
         self._is_informed |= may_decide
         for name, election in self._elections.items():
@@ -284,37 +293,25 @@ class Sentinel:
     # Other nodes.
 
     def _tell_others(self, address: str) -> None:
-        """Send this node's state to each node that lacks it. The next tick repeats a call that has failed."""
-        if self._peers is None:
-            return
         choices = {name: election.choice for name, election in self._elections.items()}
-        payload = encode(_State(address, self._local_to, choices))
-        timeout_ms = self._config.limits.request_timeout_ms
-        for node, told in self._told.items():
-            if told != payload and node not in self._telling:
-                with suppress(SadikError):
-                    done = partial(self._on_told, node, payload)
-                    self._peers.ask(node, Kind.SENTINEL, payload, timeout_ms, done)
-                    self._telling.add(node)
+        self._own_state = _State(address, self._local_to, choices)
+        if self._telling is not None:
+            self._telling.refresh()
 
-    def _on_told(self, node: NodeId, payload: bytes, outcome: bytes | Exception) -> None:
-        self._telling.discard(node)
-        if node in self._told and isinstance(outcome, bytes | InvalidRequest):
-            self._told[node] = payload
-            if isinstance(outcome, InvalidRequest):
-                # A node of an earlier version is no Sentinel.
-                self._states.setdefault(node, _State())
-            self._update()
+    def _on_told(self, node: NodeId, state: _State, outcome: Exception | None) -> None:
+        if isinstance(outcome, InvalidRequest):
+            # A node of an earlier version is no Sentinel.
+            self._states.setdefault(node, _State())
+        self._update()
 
-    def _on_state(self, node: NodeId, payload: bytes) -> bytes:
-        state = decoded(payload, _State)
+    def _on_state(self, node: NodeId, state: _State) -> None:
         choices = {name: choice for name, choice in state.choices.items() if choice is not None}
         if state.address:
             Address.parse(state.address)
         for choice in choices.values():
             Address.parse(choice.address)
-        if node not in self._told:
-            return b""
+        if node not in self._linked:
+            return
         if state.local_to != self._local_to:
             state, choices = _State(), {}
         self._states[node] = state
@@ -322,15 +319,14 @@ class Sentinel:
             self._elections[name].learn(choices[name], self._clock.monotonic_ns())
         self._start()
         self._update()
-        return b""
 
     def _on_link_up(self, identity: Identity) -> None:
         # A node without an identity record has another cluster id, and may only ask to join.
         if identity.cluster_id == self._cluster_id:
-            self._told[identity.node] = b""
+            self._linked.add(identity.node)
             self._update()
 
     def _on_link_down(self, node: NodeId, reason: str) -> None:
-        self._told.pop(node, None)
+        self._linked.discard(node)
         self._states.pop(node, None)
         self._update()

@@ -12,13 +12,15 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Collection, Sequence
-from functools import partial
+from types import NoneType
 from typing import Final
 
+from sadik.comms.endpoint import Endpoint
 from sadik.comms.messages import Kind, Packed, Unsigned, decoded, encode
 from sadik.comms.peers import Peers
+from sadik.comms.standing import StandingRequest
 from sadik.comms.transport import Frame
-from sadik.errors import ProtocolError, SadikError
+from sadik.errors import ProtocolError
 from sadik.ids import NodeId
 from sadik.kernels import versions
 from sadik.node.data.items import BucketName, Item, key_bytes
@@ -27,7 +29,7 @@ from sadik.node.data.vnode import Vnodes
 log = logging.getLogger("sadik.coordinator")
 
 FOLLOW_MS: Final = 1000
-"""The time for an answer to FOLLOW, and between two tries."""
+"""The time for an answer to FOLLOW."""
 
 
 class FollowRequest(Packed, array_like=True, frozen=True):
@@ -63,15 +65,21 @@ class ChangeNotices:
         self._wanted: frozenset[bytes] = frozenset()
         # For each linked node, the buckets that it is known to report.
         self._confirmed: dict[NodeId, frozenset[bytes]] = {}
-        self._asking: set[NodeId] = set()
-        self._failed: set[NodeId] = set()
-        self._retried_ns = 0
         self._followers: dict[bytes, list[NodeId]] = {}
         self._states: dict[bytes, object] = {}
         self._gaps: set[tuple[NodeId, bytes]] = set()
-        peers.serve(Kind.FOLLOW, self._on_follow)
         peers.on_batch(Kind.CHANGED, self._on_changed)
         peers.watch(lambda peer: self._on_link_up(peer.node), self._on_link_down)
+        self._following = StandingRequest(
+            peers,
+            Endpoint(peers, Kind.FOLLOW, FollowRequest, NoneType, self._on_follow, timeout_ms=FOLLOW_MS),
+            lambda node: FollowRequest(sorted(self._wanted)),
+            self._on_answer,
+            at_first=FollowRequest([]),
+        )
+
+    def stop(self) -> None:
+        self._following.stop()
 
     # The follower.
 
@@ -79,36 +87,16 @@ class ChangeNotices:
         """Follow these buckets from now on, and no others."""
         self._wanted = frozenset(buckets)
         self._set_follower(self._me, self._wanted)
-        for node in self._confirmed:
-            self._ask(node)
+        self._following.refresh()
 
     def is_confirmed(self) -> bool:
         """Whether no answer to FOLLOW is missing. Each later answer is a gap."""
-        return not self._asking
+        return not self._following.is_calling
 
-    def _ask(self, node: NodeId) -> None:
-        if node in self._asking or (self._confirmed[node] == self._wanted and node not in self._failed):
-            return
-        self._asking.add(node)
-        self._failed.discard(node)
-        done = partial(self._on_answer, node, self._wanted)
-        try:
-            self._peers.ask(node, Kind.FOLLOW, encode(FollowRequest(sorted(self._wanted))), FOLLOW_MS, done)
-        except SadikError as error:
-            done(error)
-
-    def _on_answer(self, node: NodeId, asked: frozenset[bytes], outcome: bytes | Exception) -> None:
-        self._asking.discard(node)
-        if node not in self._confirmed:
-            return
-        self._note_gaps(asked - self._confirmed[node])
-        if isinstance(outcome, bytes):
-            self._confirmed[node] = asked
-            self._ask(node)
-        else:
-            self._confirmed[node] &= asked
-            if self._wanted:
-                self._failed.add(node)
+    def _on_answer(self, node: NodeId, request: FollowRequest, outcome: Exception | None) -> None:
+        asked, before = frozenset(request.buckets), self._confirmed[node]
+        self._confirmed[node] = asked if outcome is None else asked & before
+        self._note_gaps(asked - before)
 
     def _note_gaps(self, buckets: Collection[bytes]) -> None:
         for bucket in sorted(buckets):
@@ -124,20 +112,14 @@ class ChangeNotices:
 
     def _on_link_up(self, node: NodeId) -> None:
         self._confirmed[node] = frozenset()
-        self._ask(node)
 
     def _on_link_down(self, node: NodeId, reason: str) -> None:
         self._confirmed.pop(node, None)
-        self._failed.discard(node)
         self._set_follower(node, ())
         self._note_gaps(self._wanted)
 
-    def on_tick(self, now_ns: int) -> None:
-        """Retry the FOLLOW requests and the notices that have failed."""
-        if self._failed and now_ns - self._retried_ns > FOLLOW_MS * 1_000_000:
-            self._retried_ns = now_ns
-            for node in sorted(self._failed):
-                self._ask(node)
+    def on_tick(self) -> None:
+        """Send a gap for the notices that have failed."""
         gaps, self._gaps = self._gaps, set()
         for node, bucket in sorted(gaps):
             if node in self._followers.get(bucket, ()):
@@ -145,9 +127,8 @@ class ChangeNotices:
 
     # The replica.
 
-    def _on_follow(self, node: NodeId, payload: bytes) -> bytes:
-        self._set_follower(node, set(decoded(payload, FollowRequest).buckets))
-        return b""
+    def _on_follow(self, node: NodeId, request: FollowRequest) -> None:
+        self._set_follower(node, set(request.buckets))
 
     def _set_follower(self, node: NodeId, buckets: Collection[bytes]) -> None:
         others = {name: [one for one in nodes if one != node] for name, nodes in self._followers.items()}

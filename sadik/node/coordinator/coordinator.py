@@ -14,6 +14,7 @@ from typing import Any, Final, cast
 import numpy as np
 
 from sadik.causality.context import decode_whole, encode_context, is_flush
+from sadik.comms.endpoint import Endpoint
 from sadik.comms.messages import Kind
 from sadik.comms.peers import Peers
 from sadik.config import NodeConfig
@@ -179,7 +180,14 @@ class Coordinator(CommandForwarder):
         self._timeout_ms = config.limits.request_timeout_ms
         self.notices = ChangeNotices(node, vnodes, peers)
         self.loans.on_overdue = self.notices.report_gaps
-        peers.serve(Kind.SETTINGS, lambda peer, payload: bytes((settings.merge(payload),)))
+        self._settings_calls = Endpoint(
+            peers,
+            Kind.SETTINGS,
+            bytes,
+            bytes,
+            lambda peer, table: bytes((settings.merge(table),)),
+            timeout_ms=_SETTINGS_MS,
+        )
         self._quorum_replication = QuorumReplication(
             batches,
             routing,
@@ -254,6 +262,7 @@ class Coordinator(CommandForwarder):
         self._open = False
         self._collections.stop()
         self._expiry_checks.stop()
+        self.notices.stop()
         self.pauses.stop()
         self.takeover.stop()
         self.conversions.stop()
@@ -335,7 +344,7 @@ class Coordinator(CommandForwarder):
         self._forwards.on_tick()
         self._collections.on_tick(self.batches.now_ns())
         self.watches.on_tick(self.batches.now_ns())
-        self.notices.on_tick(self.batches.now_ns())
+        self.notices.on_tick()
         self.events.endings.on_tick(self.batches.now_ns(), self.keeps_message_order)
         self.conversions.on_tick(self.batches.now_ns())
         self.settings.suspend(not self._have_all_level(NOTICES_LEVEL, told_only=True))
@@ -385,11 +394,8 @@ class Coordinator(CommandForwarder):
     async def change_setting(self, name: str, value: str) -> None:
         """Change a setting here and at all linked nodes. Gossip tells those that do not answer."""
         await self.sync.secure(self.settings.put(name, value, self.vnodes.clock.wall_ms()))
-        if self.settings.is_suspended:
-            return
-        table, call = self.settings.export(), partial(self.peers.call, timeout_ms=_SETTINGS_MS)
-        calls = [call(node, Kind.SETTINGS, table) for node in self.linked_members()]
-        await asyncio.gather(*calls, return_exceptions=True)
+        if not self.settings.is_suspended:
+            await self._settings_calls.ask_all(self.linked_members(), self.settings.export())
 
     def check_groups(self) -> None:
         """Raise ``Unavailable`` if a member has told of a version without consumer groups."""
