@@ -300,7 +300,7 @@ class Forwarding:
             return False
         if node not in routes.avoided and any(job.need != REPLICA for job, _ in writes):
             # Updates go elsewhere once the node has stepped aside. It does that after its own have ended.
-            deadline_ns = self._now_ns() + 2 * TICK_MS * 1_000_000
+            deadline_ns = self._now_ns() + 2 * TICK_MS * 1_000_000 + coordinator.limits.extra_ns()
             jobs[0].wait = partial(coordinator.takeover.next_routes, routes, deadline_ns)
         return True
 

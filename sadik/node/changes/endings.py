@@ -39,6 +39,8 @@ EventId = tuple[Unsigned, Unsigned]
 
 _WAIT_MS: Final = 1500
 """A replica waits this long for a report, if the key may have changed its coordinator."""
+_WAIT_ROUND_TRIPS: Final = 2
+"""The coordinator asks a read quorum, and then reports."""
 _LONG_WAIT_MS: Final = 30_000
 """The wait without such a change. The coordinator is then busy, or has never had the key."""
 _EVENTS_MAX: Final = 65_536
@@ -201,17 +203,18 @@ class Endings:
             takes_reports: All nodes know ANNOUNCED.
         """
         self._takes_reports = takes_reports
+        wait_ns = _WAIT_MS * 1_000_000 + self._peers.limits.extra_ns(_WAIT_ROUND_TRIPS)
         view, degraded = self._batches.view, self._batches.health.degraded
         if view is not self._routed_by[0] or degraded is not self._routed_by[1]:
             self._routed_by, self._rerouted_ms = (view, degraded), self._clock.wall_ms()
         if self._returned_ns is not None:
             has_heard_all = self._heard.issuperset(set(view.nodes) - {self._batches.node})
             # A node that is down sends no report.
-            if has_heard_all or now_ns - self._returned_ns > _WAIT_MS * 1_000_000:
+            if has_heard_all or now_ns - self._returned_ns > wait_ns:
                 self._returned_ns = None
                 while self._deferred:
                     self._checks.add(*self._deferred.popleft())
-        while self._waiting and now_ns - self._waiting[0][0] > _WAIT_MS * 1_000_000:
+        while self._waiting and now_ns - self._waiting[0][0] > wait_ns:
             if self._is_open((first := self._waiting.popleft())[1]):
                 self._waiting_long.append(first)
         for _ in range(min(len(self._waiting_long), _CHECKS_PER_TICK)):

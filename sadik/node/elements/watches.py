@@ -35,7 +35,8 @@ log = logging.getLogger("sadik.coordinator")
 _ALL_READERS: Final = 1 << 30
 """An entry of a stream counts as this many elements, because all readers get the entry."""
 _HEAD_START_S: Final = 0.25
-"""The longest time for which a pop or a waiting node lets older clients go first."""
+"""The longest time for which a pop or a waiting node lets older clients go first, on fast links."""
+_TURN_ROUND_TRIPS: Final = 2
 _POLL_NS: Final = 500_000_000
 """The time between two tries of a client if no coordinator can tell it of elements."""
 
@@ -181,7 +182,7 @@ class Watches:
                 self._send(node, Kind.WAKE, place, 1)
         self._changed |= self._unsettled | dict.fromkeys(self._loans.end_overdue(now_ns))
         self._unsettled.clear()
-        self._end_turns(lambda node, at_ns: node in degraded or now_ns - at_ns > _HEAD_START_S * 1e9)
+        self._end_turns(lambda node, at_ns: node in degraded or now_ns - at_ns > self._head_start_s() * 1e9)
         self._wake_watchers()
 
     # The coordinator.
@@ -198,7 +199,11 @@ class Watches:
         if token not in self._deferred_pops:
             self._deferred_pops[token] = asyncio.get_running_loop().create_future()
         self._check_soon([token])
-        await asyncio.wait([self._deferred_pops[token]], timeout=_HEAD_START_S)
+        await asyncio.wait([self._deferred_pops[token]], timeout=self._head_start_s())
+
+    def _head_start_s(self) -> float:
+        """A woken node hears of its turn, pops by way of the coordinator, and reports."""
+        return _HEAD_START_S + self._peers.limits.extra_ms(_TURN_ROUND_TRIPS) / 1000
 
     def _note_served(self, token: int, place: Watched, node: NodeId) -> None:
         """Note that the clients of a woken node have tried their pops."""

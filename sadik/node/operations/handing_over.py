@@ -29,7 +29,8 @@ from sadik.node.coordinator.calls import TICK_MS
 from sadik.node.coordinator.coordinator import Coordinator
 
 _PATIENCE_MS: Final = 500
-"""The longest wait of each step of ``begin``."""
+"""The longest wait of each step on fast links."""
+_STEP_ROUND_TRIPS: Final = 2
 
 
 class HandOver:
@@ -45,9 +46,14 @@ class HandOver:
         self._request_ms = config.limits.request_timeout_ms
         self._finish_ms = min(config.drain_timeout_ms, self._request_ms)
         # Requests wait during all three steps, and must have time left for the next coordinator.
-        self._step_ms = min(config.drain_timeout_ms, self._request_ms // 6, _PATIENCE_MS)
+        self._fast_step_ms = min(self._request_ms // 6, _PATIENCE_MS)
+        self._drain_ms = config.drain_timeout_ms
         self._are_loans_drained = False
         peers.serve(Kind.STOPPING, self._on_stopping)
+
+    @property
+    def _step_ms(self) -> int:
+        return min(self._drain_ms, self._fast_step_ms + self._peers.limits.extra_ms(_STEP_ROUND_TRIPS))
 
     async def begin(self) -> None:
         """Let other nodes coordinate in the place of this one. It goes on as a replica."""
@@ -71,7 +77,7 @@ class HandOver:
         """Wait until no request of another node needs this one."""
         exact = self._coordinator.exact
         exact.resign()
-        await until(lambda: not exact.has_terms, self._finish_ms)
+        await until(lambda: not exact.has_terms, self._finish_ms + self._peers.limits.extra_ms())
         # Elections keep the other nodes busy, so their quorums need this node most now.
         await until(lambda: exact.has_other_owners, self._step_ms)
         await asyncio.gather(*map(self._sign_off, self._members.linked()))
