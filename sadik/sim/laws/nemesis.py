@@ -10,7 +10,7 @@ import asyncio
 import math
 import random
 from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, nullcontext
 from itertools import permutations, product
 from typing import Any, Final
 
@@ -50,19 +50,17 @@ ACTS: Final = {
 _MUTING: Final = frozenset(
     [
         "kill_all",
-        "pause",
         "power_cut",
         "disk_fault",
         "wipe",
         "old_copy",
         "full_memory",
-        "lonely_start",
         "night",
         "convert",
         "restore",
     ]
 )
-"""The acts that open ``Trial.muted``. So does each cut of a link."""
+"""The acts that open ``Trial.muted``. So do a split, and two faults at once."""
 _LOSING_FAULTS: Final = ("flip", "sync_failed")
 _ROUND_TRIPS_MS: Final = (20, 100, 200, 200, 600, 1500)
 _BREAKING_MS: Final = 600
@@ -90,8 +88,9 @@ class Nemesis:
         self._trial, self._machines = trial, machines
         self._spares = [name for name in machines.names if name not in trial.ports]
         self._busy: set[str] = set()
+        self._link_faults = 0
         self._released_ms = -math.inf
-        """The last time at which an act has let a node go."""
+        """The last time at which an act has let a node or a link go."""
         self._hurt: set[str] = set()
         """The nodes whose disks may give them a reason to end."""
         self._loser = ""
@@ -124,7 +123,7 @@ class Nemesis:
             return False
         trial.note("the cluster has recovered")
         self._loser = ""
-        for periods in (trial.troubled, trial.sloppy, trial.split, trial.muted):
+        for periods in (trial.troubled, trial.sloppy, trial.split, trial.muted, *trial.cut_off.values()):
             periods.close(trial.now_ms())
         return True
 
@@ -177,9 +176,8 @@ class Nemesis:
     @asynccontextmanager
     async def _holding(self, *names: str, option: str = "") -> AsyncIterator[None]:
         """Keep other acts away from some nodes. Afterwards start those that are down."""
-        is_recent = self._trial.now_ms() - self._released_ms < 1000 * _RELINK_BEATS * self._trial.plan.beat_s
-        if names and (self._busy or is_recent):
-            self._note_split()
+        if names:
+            self._note_fault(names)
         self._busy.update(names)
         self._trial.note(f"strikes {', '.join(names)}")
         yield
@@ -189,6 +187,27 @@ class Nemesis:
                 self._machines.start(name, option)
         self._busy.difference_update(names)
         self._released_ms = self._trial.now_ms() if names else self._released_ms
+
+    def _note_fault(self, names: Iterable[str]) -> None:
+        """A node or a link fails. One such fault leaves each key a majority, and a second one may not."""
+        trial = self._trial
+        is_recent = trial.now_ms() - self._released_ms < 1000 * _RELINK_BEATS * trial.plan.beat_s
+        if self._busy or self._link_faults or is_recent:
+            self._note_split()
+        for name in names:
+            trial.cut_off[name].open(trial.now_ms())
+
+    @contextmanager
+    def _link_fault(self, paths: Sequence[tuple[str, str]]) -> Iterator[None]:
+        """Note that some links may be down. That is one fault if all are links of one node."""
+        ends = [name for name in self._machines.names if all(name in path for path in paths)]
+        if not ends:
+            self._note_split()
+        self._note_fault(ends)
+        self._link_faults += 1
+        yield
+        self._link_faults -= 1
+        self._released_ms = self._trial.now_ms()
 
     def _note_split(self) -> None:
         """Some node may reach too few primaries of a key. That harms only if fallbacks take their places."""
@@ -232,7 +251,6 @@ class Nemesis:
     def _cut(self, paths: Iterable[tuple[str, str]]) -> Iterator[None]:
         paths = list(paths)
         self._trial.note(f"cuts {paths}")
-        self._note_split()
         for path in paths:
             self._machines.cut(*path, True)
         yield
@@ -319,7 +337,8 @@ class Nemesis:
         size = rng.choice((1, 1, max(1, len(names) // 2)))
         paths = list(product(names[:size], names[size : size + 1] if rng.random() < 0.25 else names[size:]))
         ways = [paths, [(receiver, sender) for sender, receiver in paths]]
-        with self._cut(rng.choice(ways) if rng.random() < 0.25 else ways[0] + ways[1]):
+        paths = rng.choice(ways) if rng.random() < 0.25 else ways[0] + ways[1]
+        with self._link_fault(paths), self._cut(paths):
             await self._a_while(rng)
         return bool(paths)
 
@@ -331,14 +350,13 @@ class Nemesis:
         paths = [*zip(names, names[::-1], strict=True)] if rng.random() < 0.6 else self._around(names[0])
         round_trip_ms = rng.choice(_ROUND_TRIPS_MS)
         self._trial.note(f"a round trip takes {round_trip_ms} ms on {paths}")
-        if round_trip_ms >= _BREAKING_MS:
-            self._note_split()
         self._trial.slowest_ms = max(self._trial.slowest_ms, round_trip_ms)
-        for path in paths:
-            self._machines.delay(*path, round_trip_ms / 2)
-        await self._trial.wait(rng.uniform(2, 6))
-        for path in paths:
-            self._machines.delay(*path, self._trial.plan.delay_ms(*path))
+        with self._link_fault(paths) if round_trip_ms >= _BREAKING_MS else nullcontext():
+            for path in paths:
+                self._machines.delay(*path, round_trip_ms / 2)
+            await self._trial.wait(rng.uniform(2, 6))
+            for path in paths:
+                self._machines.delay(*path, self._trial.plan.delay_ms(*path))
         return True
 
     async def clock(self, rng: random.Random) -> bool:

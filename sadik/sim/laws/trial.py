@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+from collections import defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
@@ -62,8 +63,9 @@ class Trial:
             fallback may answer, or a replica has lost its data.
         split: The periods in which even an update may miss another one, because fallbacks may answer for most
             of a key's primaries, or a replica has lost its data.
-        muted: The periods in which a subscriber may miss an event, or get it twice. Its node may be cut off,
-            no replica may be left that knows of the event, or a bucket is copied.
+        muted: The periods in which any subscriber may miss an event, or get it twice. No replica may be left
+            that knows of the event, or a bucket is copied.
+        cut_off: By node, the periods in which it may lack a link, so that its subscribers miss messages.
         ever_plain: The buckets that have been plain at any time.
         slowest_ms: The longest round trip that any link has had.
     """
@@ -80,6 +82,7 @@ class Trial:
         self.slowest_ms = plan.link_ms
         self.troubled, self.sloppy, self.split = Periods(), Periods(), Periods()
         self.muted = Periods()
+        self.cut_off: defaultdict[str, Periods] = defaultdict(Periods)
         self.ever_plain = {one.name for one in plan.buckets if not one.properties.get("consistent")}
         self._anywhere = {one.name for one in plan.buckets if one.properties.get("updates") == "anywhere"}
         self.verdict = Verdict(plan.seed)

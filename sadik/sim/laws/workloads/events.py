@@ -24,6 +24,7 @@ class Events(Workload):
         self._tokens: dict[str, tuple[Ledger, Call]] = {}
         self._announced: set[str] = set()
         self._listening = Periods()
+        self._subscribed_at = ""
         self._subscriber = self.client(
             on_push=self._on_push, on_closed=lambda: self._listening.close(trial.now_ms())
         )
@@ -41,6 +42,7 @@ class Events(Workload):
             call = await self._subscriber.subscribe(f"__keyevent@{self.bucket}__:expired", self.any_node())
             if call.done and self._subscriber.is_connected(call.node):
                 self._listening.open(call.end_ms)
+                self._subscribed_at = call.node
 
     def _on_push(self, message: list[Any]) -> None:
         if message[0] == "pmessage" and (key := message[3]) in self._tokens:
@@ -81,5 +83,6 @@ class Events(Workload):
                 self._report_event(f"the expiry of {write} is never announced", write)
 
     def _report_event(self, text: str, write: Call) -> None:
-        must_hold = not self.trial.muted.meets(write.start_ms, self.trial.now_ms())
+        excuses = self.trial.muted, self.trial.cut_off[self._subscribed_at]
+        must_hold = not any(periods.meets(write.start_ms, self.trial.now_ms()) for periods in excuses)
         self.trial.report(Law.ORDER, f"{self.bucket} {self.name}: {text}", self.bucket, must_hold=must_hold)
