@@ -282,9 +282,7 @@ def test_node_that_stands_still_slows_the_others_for_seconds_only(cluster: Clust
 def test_node_that_stands_still_for_thirty_seconds(
     tmp_path: Path, count: int, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The bar, on a machine that does nothing else. Of five nodes some pass their requests to the one that
-    stands still, and know nothing until it counts as down.
-    """
+    """This needs a machine that does nothing else. Of five nodes some pass requests to the silent one."""
     with Cluster.form(tmp_path / "cluster", count, options=NO_EXCHANGE) as cluster:
         load, began_s, paused_s, resumed_s = stop_one_under_load(cluster, b"stopped", 30)
         normal_s = load.p99_s(began_s, paused_s)
