@@ -15,9 +15,10 @@ command, makes EXEC refuse all commands, as in Redis. Only WATCH makes EXEC answ
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
-from typing import Final
+from typing import Final, TypeVar
 
 from sadik.commands import watching
 from sadik.commands.call import Call, run_command
@@ -41,6 +42,8 @@ from sadik.node.replication.interface import COORDINATOR, LENDER
 _DEFERRED_COMMANDS: Final = frozenset({"echo", "ping", "time", "unwatch", *PUBLISHES})
 """Commands without keys that may run after the other commands of their transaction."""
 _ALIVE_EVERY: Final = 1024
+
+_Item = TypeVar("_Item")
 _WATCHED: Final = "the watched keys and those of the transaction"
 
 
@@ -77,6 +80,14 @@ def leave(session: Session) -> None:
     session.queue_failed = False
 
 
+def _keeping_alive(server: Services, commands: list[_Item]) -> Iterator[_Item]:
+    """Yield the commands of a transaction. Signs of life leave meanwhile, so nobody suspects this node."""
+    for first in range(0, len(commands), _ALIVE_EVERY):
+        if first:
+            server.coordinator.keep_links_alive()
+        yield from commands[first : first + _ALIVE_EVERY]
+
+
 def prepare(server: Services, pipeline: Pipeline, job: Job) -> None:
     """Give an EXEC or a SADIK.EXEC its commands and its keys, or its error."""
     session = pipeline.session
@@ -91,11 +102,11 @@ def prepare(server: Services, pipeline: Pipeline, job: Job) -> None:
         job.reply = refusal(failure)
         return
     job.watched = watched
-    job.inner = [server.executor.admit(session, words) for words in commands]
+    job.inner = [server.executor.admit(session, words) for words in _keeping_alive(server, commands)]
     session.last_command = job.command.word
     keys = {key: None for _, key in watched}
     written, is_blind = dict(keys), not keys
-    for one in data_commands(job):
+    for one in _keeping_alive(server, data_commands(job)):
         keys.update(dict.fromkeys(one.keys))
         is_blind &= one.is_blind
         if one.options is not DEFAULT and replace(one.options, ttl_ms=None) != job.options:
@@ -181,7 +192,7 @@ def run_as_one_step(call: Call) -> Reply:
     confinement = Confinement(call, job.written[0])
     confinement.begin()
     try:
-        for one in step_commands(job):
+        for one in _keeping_alive(server, step_commands(job)):
             if not one.command.uses_data:
                 replies.append(_publish_later(call, one))
                 continue
@@ -194,8 +205,6 @@ def run_as_one_step(call: Call) -> Reply:
                 limit = output_limit(server.limits.output_bytes_max)
                 raise LimitReached(f"the replies of this transaction exceed {limit}; nothing was done")
             replies.append(reply)
-            if not len(replies) % _ALIVE_EVERY:
-                server.coordinator.keep_links_alive()
     except SadikError:
         job.later = None
         raise

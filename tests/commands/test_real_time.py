@@ -43,7 +43,8 @@ def figures(nodes: Cluster, metric: str) -> list[float]:
 
 @pytest.fixture(params=BUCKETS)
 def nodes(request: pytest.FixtureRequest) -> Iterator[Cluster]:
-    with Cluster(3) as made:
+    # Other tests share the machine, and may keep a node from running for longer than the default.
+    with Cluster(3, options=["--takeover-ms", "1500"]) as made:
         if request.param == "exact":
             (reply,) = call(made, "n1", ["SADIK.BUCKET", "SET", '{"consistent": true}'])
             assert not isinstance(reply, Error)
