@@ -473,7 +473,8 @@ class ClusterConfig(Component):
         100,
         "milliseconds",
         "A node that owes an answer and sends nothing for this long, beyond its usual round trip, is passed "
-        "over: the next replicas coordinate its keys. It gets no commands after a fifth of this time.",
+        "over: the next replicas coordinate its keys. It gets no commands after a fifth of this time. A node "
+        "whose round trips vary much gets up to five times as long.",
         low=10,
         high=HOUR,
     )

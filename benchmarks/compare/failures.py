@@ -6,6 +6,7 @@ Clients send 600 requests a second at fixed times: GET, SET, INCR, HSET, LPUSH, 
 A request is late if it fails, or ends more than 50 ms after it was due. With ``--valkey`` a Valkey Cluster of
 three masters and three replicas gets the same load, and the faults that it shares. Its node timeout is 2 s.
 ``--plot`` draws the latency through the fault ``freeze``. A broken link needs network namespaces.
+``peak-load`` is no fault of a node, so no request may fail. It needs redis-benchmark.
 """
 
 from __future__ import annotations
@@ -43,6 +44,16 @@ TIMEOUT_S: Final = 5.0
 BEFORE_S, AFTER_S = 2.0, 3.0
 """The load begins this long before a fault, and ends this long after it."""
 COMMANDS: Final = ("GET s#", "SET s# v", "INCR c#", "HSET h# f v", "LPUSH q# v", "SET l# v NX PX 500")
+PEAK: Final = (
+    ("-P 16", "SET s# " + 100 * "v"),
+    ("-P 16", "GET s#"),
+    ("-P 16", "INCR c#"),
+    ("", "EVAL return(redis.call('INCR',KEYS[1])) 1 r#"),
+    ("", "ZADD z# 1 m"),
+    ("--dbnum 1", "SET l# v NX PX 1000"),
+)
+TIMED_OUT: Final = 124
+"""The exit code of ``timeout`` for a program that has run until the end."""
 
 Address = tuple[str, int]
 Fault = Callable[[float], None]
@@ -135,6 +146,18 @@ def stand_still(pid: Callable[[], int], still_s: float, awake_s: float, seconds:
         time.sleep(awake_s)
 
 
+def peak_load(servers: list[Address], seconds: float) -> None:
+    """Send as many requests as the nodes take, beside four processes that spin. Any error ends the run."""
+    programs = [[sys.executable, "-c", "while True: pass"]] * 4
+    for number, (options, command) in enumerate(PEAK):
+        host, port = servers[number % len(servers)]
+        words = f"redis-benchmark -h {host} -p {port} -c 25 -r 2000 -n 2000000000 {options} {command}"
+        programs.append(words.replace("#", "__rand_int__").split())
+    running = [subprocess.Popen(["timeout", str(seconds), *one], stdout=subprocess.DEVNULL) for one in programs]
+    if {one.wait() for one in running} != {TIMED_OUT}:
+        sys.exit("a client of the peak load has ended with an error")
+
+
 def pauses_of(pid: Callable[[], int]) -> dict[str, Fault]:
     return {
         "quota": partial(stand_still, pid, 0.08, 0.02),
@@ -191,8 +214,9 @@ def sadik(directory: Path) -> Iterator[Store]:
 
         faults: dict[str, Fault] = {"restart": partial(end, victim.stop), "kill": partial(end, victim.kill)}
         faults |= {"slow-disk": slow_disk} | ({"broken-link": broken_link} if network.can_split else {})
-        servers = [(node.host, node.resp_port) for node in cluster.nodes[:2]]
-        yield Store(servers, faults | pauses_of(lambda: victim.pid), settle)
+        servers = [(node.host, node.resp_port) for node in cluster.nodes]
+        faults["peak-load"] = partial(peak_load, servers)
+        yield Store(servers[:2], faults | pauses_of(lambda: victim.pid), settle)
 
 
 @contextmanager
@@ -234,7 +258,7 @@ def measure(name: str, store: Store, faults: list[str], seconds: float) -> dict[
 
 def main() -> None:
     parser = argparse.ArgumentParser("python -m benchmarks.compare.failures", description=__doc__)
-    known = ("restart", "kill", "slow-disk", "broken-link", "quota", "stutter", "freeze")
+    known = ("restart", "kill", "slow-disk", "broken-link", "peak-load", "quota", "stutter", "freeze")
     parser.add_argument("faults", nargs="*", metavar="FAULT", help=f"default: {' '.join(known)}")
     parser.add_argument("--valkey", metavar="PROGRAM", help="the path of valkey-server")
     parser.add_argument("--plot", type=Path, metavar="FILE", help="write an SVG")

@@ -5,6 +5,10 @@ then probed by a PING, because only that request needs no work. It is *overdue* 
 of the patience. Any input ends the debt.
 
 The usual time is the smoothed round trip plus four deviations, like the time-out of TCP (RFC 6298).
+
+Round trips vary much if a node waits for a core. Such a node is well, but its rare long turns take many times
+as long as usual. So its probe gets up to four further patiences. A takeover would give the updates under way
+an unknown outcome, and would add work to a cluster that has too much.
 """
 
 from __future__ import annotations
@@ -15,6 +19,9 @@ from sadik.kernels import frames
 
 _COUNTED_NS: Final = 50_000_000
 """The most time that counts between two looks. A longer gap may be a pause of this process."""
+_BUSY_DEVIATIONS: Final = 64
+"""A probe gets this many deviations instead of the patience, if that is longer."""
+_BUSY_PATIENCES_MAX: Final = 5
 
 
 class Silence:
@@ -57,7 +64,9 @@ class Silence:
     @property
     def spent(self) -> float:
         """The share of its time that the probe has had."""
-        return self._waited_ns / (4 * self._patience_ns // 5 + self.usual_ns)
+        patience_ns = self._patience_ns
+        busy_ns = min(_BUSY_DEVIATIONS * self._deviation_ns, _BUSY_PATIENCES_MAX * patience_ns)
+        return self._waited_ns / (max(patience_ns, busy_ns) - patience_ns // 5 + self.usual_ns)
 
     def observe(self, sample_ns: int) -> None:
         """Add a measured round trip. A single very late one is a pause, and must not hide the next pause."""

@@ -45,3 +45,15 @@ def test_a_pause_of_this_process_does_not_make_another_node_overdue():
     assert silence.count(30 * MS) == 0
     assert silence.count(9000 * MS) < 1
     assert silence.count(9050 * MS) > 1
+
+
+def overdue_after_ms(*samples_ms):
+    silence, _ = measured(*samples_ms)
+    silence.expect(0)
+    return next(ms for ms in range(2000) if silence.is_silent(ms * MS) and silence.count(ms * MS) >= 1)
+
+
+def test_a_node_on_a_busy_machine_gets_more_time_and_one_on_a_quiet_machine_does_not():
+    assert overdue_after_ms(*[1, 2] * 20) < 110
+    # These are round trips at the peak load, beside processes that spin.
+    assert 400 < overdue_after_ms(*[14, 11, 22, 1, 19, 26, 6] * 5) < 620
