@@ -153,7 +153,9 @@ def peak_load(servers: list[Address], seconds: float) -> None:
         host, port = servers[number % len(servers)]
         words = f"redis-benchmark -h {host} -p {port} -c 25 -r 2000 -n 2000000000 {options} {command}"
         programs.append(words.replace("#", "__rand_int__").split())
-    running = [subprocess.Popen(["timeout", str(seconds), *one], stdout=subprocess.DEVNULL) for one in programs]
+    running = [
+        subprocess.Popen(["timeout", str(seconds), *one], stdout=subprocess.DEVNULL) for one in programs
+    ]
     if {one.wait() for one in running} != {TIMED_OUT}:
         sys.exit("a client of the peak load has ended with an error")
 

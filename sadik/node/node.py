@@ -23,7 +23,7 @@ from sadik.env.clock import Clock
 from sadik.env.entropy import Entropy
 from sadik.env.files import Files, Lock
 from sadik.env.worker import Worker
-from sadik.errors import DirectoryLocked
+from sadik.errors import DirectoryLocked, StorageError
 from sadik.hashing.address_hash import hash_with
 from sadik.ids import NodeId
 from sadik.kernels import replica
@@ -64,6 +64,7 @@ from sadik.node.moves.copy_source import CopySource
 from sadik.node.moves.copying import PartitionFetcher
 from sadik.node.moves.moves import MoveService
 from sadik.node.moves.overview import MoveOverview
+from sadik.node.moves.refills import Refill
 from sadik.node.operations.administration import Administration
 from sadik.node.operations.handing_over import HandOver
 from sadik.node.operations.status_documents import StatusDocuments
@@ -100,6 +101,8 @@ _HORIZON_ALONE = (1 << 64) - 1
 """The horizon of a one-node cluster. No other replica exists, so any clock entry may be forgotten."""
 _CLOCK_SET_MS = 1_735_689_600_000
 """The beginning of 2025. A wall clock that reads less has not been set yet."""
+_REFILL = "refill"
+"""The name of the stored value that keeps ``Exchanges.is_empty`` over a restart."""
 
 EngineOpener = Callable[[NodeConfig, IdentityRecord, Files, Clock, Entropy], Engine]
 TransportMaker = Callable[[NodeConfig, Identity], Links]
@@ -315,19 +318,20 @@ class Node:
             pace=self.moves_pace,
             clock=clock,
         )
+        fetcher = PartitionFetcher(
+            me=me,
+            vnodes=self.vnodes,
+            holdings=holdings,
+            sync=self.sync,
+            peers=self.peers,
+            pace=self.moves_pace,
+            clock=clock,
+            begin=self.exchange.begin,
+        )
         self.moves = MoveService(
             members=self.members,
             buckets=self.buckets,
-            fetcher=PartitionFetcher(
-                me=me,
-                vnodes=self.vnodes,
-                holdings=holdings,
-                sync=self.sync,
-                peers=self.peers,
-                pace=self.moves_pace,
-                clock=clock,
-                begin=self.exchange.begin,
-            ),
+            fetcher=fetcher,
             cleanup=PartitionCleanup(
                 oversized=self.oversized,
                 vnodes=self.vnodes,
@@ -349,6 +353,7 @@ class Node:
         self.moves.lacks_exact = self.coordinator.exact.lacks
         self.coordinator.listing.is_complete = lambda: self.exchange.is_complete
         self.coordinator.takeover.is_complete = self.coordinator.listing.is_complete
+        self._connect_refills(fetcher, was_empty=stored.get(_REFILL) == b"1")
         self._connect_proofs()
         self._connect_collector()
         self.evictor = Evictor(self.coordinator, self.peers, self.moves.is_over)
@@ -374,6 +379,20 @@ class Node:
         self.members.subscribe(self._on_view)
         self.peers.watch(lambda peer: None, self.coordinator.on_link_down)
         self._on_view(self.members.view)
+
+    def _connect_refills(self, fetcher: PartitionFetcher, *, was_empty: bool) -> None:
+        takeover = self.coordinator.takeover
+        refill = partial(Refill, fetcher=fetcher, source=self.copies, peers=self.peers)
+        # An earlier version holds a page back after it has read it, and an eviction would not wait for that.
+        self.exchange.refill = lambda *exchange: None if takeover.has_earlier_version else refill(*exchange)
+        self.exchange.on_empty = self._on_empty
+        # If the layout that the seed has told has this node, its disk was lost.
+        self.exchange.is_empty = was_empty or (self._joins and self.members.view.me >= 0)
+
+    def _on_empty(self, is_empty: bool) -> None:
+        with contextlib.suppress(StorageError):
+            self._store(_REFILL, b"%d" % is_empty)
+        self.coordinator.takeover.on_refill(is_under_way=is_empty)
 
     def _connect_collector(self) -> None:
         batches, reviver = self.coordinator.batches, self.collector.reviver
@@ -494,10 +513,10 @@ class Node:
         self.coordinator.exact.discard_votes()
         self.proofs.note_loss()
         self.members.proofs.save()
-        self.engine.sync()
         if self.config.storage.accept_old_copy:
             self.members.proofs.accepts_old_copy = True
             self.exchange.is_empty = self.members.view.me >= 0 and not self.members.view.has_one_node
+        self.engine.sync()
 
     # Start and stop.
 
@@ -548,9 +567,8 @@ class Node:
         self.members.set_addresses(peer=peer, resp=resp, http=http)
         self.members.start()
         if self._joins:
-            # The layout that the seed has told is in memory only. If it has this node, its disk was lost.
+            # The layout that the seed has told is in memory only.
             self.sync.sync_soon()
-            self.exchange.is_empty = self.members.view.me >= 0
             if self.exchange.is_empty:
                 self.proofs.note_loss()
         self.replay.start()

@@ -107,9 +107,9 @@ def a_copy_replaces_newer_values() -> Iterator[None]:
 
     merge, take = Vnodes.merge, PartitionFetcher._merge
 
-    def take_whole(self: PartitionFetcher, page: Any) -> None:
+    def take_whole(self: PartitionFetcher, page: Any) -> int:
         with replaced(Vnodes, "merge", overwrite):
-            take(self, page)
+            return take(self, page)
 
     with replaced(PartitionFetcher, "_merge", take_whole), replaced(PartitionFetcher, "_compare", _believe):
         yield

@@ -68,6 +68,7 @@ def troubles(
         *_failures(reports),
         *_down_nodes(nodes, limits.horizon_ms, now_ms),
         *_processes(nodes, reports),
+        *_refills(reports),
         *of_buckets,
         *_shared_hosts(nodes, replicas),
         *_network_splits(nodes, reports),
@@ -167,6 +168,18 @@ def _memory(reports: Mapping[str, Any]) -> Findings:
         elif most and one["memory_bytes"] > MEMORY_SHARE * most:
             used = f"{one['memory_bytes'] >> 20} of {most >> 20} MiB"
             yield "warning", f"The memory of node {name} is nearly full: {used} are used", advice
+
+
+def _refills(reports: Mapping[str, Any]) -> Findings:
+    for name, one in reports.items():
+        repair = one.get("repair", {})
+        if not repair.get("complete", True) and repair["running"] and repair["keys_repaired"]:
+            yield (
+                "warning",
+                f"Node {name} has lost data, and is being refilled: {repair['partitions_done']} of "
+                f"{repair['partitions_total']} partitions and {counted(repair['keys_repaired'], 'key')} so far",
+                "That ends by itself. Stop no other node before `sadik can-stop` allows it",
+            )
 
 
 def _failures(reports: Mapping[str, Any]) -> Findings:

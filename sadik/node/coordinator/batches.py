@@ -289,7 +289,7 @@ class Batches:
         """Find the replicas and quorums of a bucket, and remember them for the next batch."""
         properties = bucket.properties
         targets = self.view.targets(properties.n, bucket.name)
-        now = quorum_sizes_of(properties, options, targets.n)
+        now = self.routes.widened(quorum_sizes_of(properties, options, targets.n), targets.n)
         then = quorum_sizes_of(properties, options, (targets.also or targets).n)
         rules = (self.routes.table(bucket, forwards_updates=self.forwards_updates), *now, then.w, then.pw)
         # Of two buckets with the same properties one may be changing its N, or its coordinators.

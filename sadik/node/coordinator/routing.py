@@ -22,6 +22,7 @@ from sadik.members.view import NOBODY, Targets, View
 from sadik.node.buckets.properties import are_updates_anywhere
 from sadik.node.buckets.registry import Bucket, BucketRegistry
 from sadik.node.data.items import HashedKey
+from sadik.node.quorums.sizes import QuorumSizes
 
 Numbers = npt.NDArray[np.uint16]
 Mode = Literal["one", "anywhere"]
@@ -108,6 +109,8 @@ class Routes:
         disagreeing: The nodes that know another layout or other buckets. An update could circle among them.
         epochs: The epoch of each node (``node/takeover/messages.py``).
         tag: A number that is equal at two nodes if they have the same view.
+        refilling: The number of nodes that answer, and have lost their data.
+        unreached: While there are such nodes, the number of nodes that do not answer.
     """
 
     choice: Choice
@@ -118,12 +121,20 @@ class Routes:
     disagreeing: frozenset[NodeId] = frozenset()
     epochs: Mapping[NodeId, int] = field(default_factory=dict)
     tag: int = 0
+    refilling: int = 0
+    unreached: int = 0
     _updaters: dict[object, Updaters] = field(default_factory=dict, compare=False)
     _tables: dict[object, quorum.Table] = field(default_factory=dict, compare=False)
 
     @property
     def view(self) -> View:
         return self.choice.view
+
+    def widened(self, sizes: QuorumSizes, n: int) -> QuorumSizes:
+        """Let a read wait for one more replica for each that is being refilled, as far as replicas answer."""
+        if not self.refilling or sizes.r < 0:
+            return sizes
+        return sizes._replace(r=max(sizes.r, min(sizes.r + self.refilling, n - self.unreached)))
 
     def _rules(self, bucket: Bucket) -> tuple[tuple[Targets, int | None, bool], ...]:
         return tuple([one.rule(bucket) for one in (self.choice, *self.earlier)])

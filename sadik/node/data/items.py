@@ -24,7 +24,7 @@ Item = tuple[bytes, bytes, bytes]
 KEY_DIGEST_BYTES: Final = 8
 """A key and its elements share this many leading bytes of their digests."""
 
-WRITE, READ_REPAIR, HINT, EXCHANGE = range(4)
+WRITE, READ_REPAIR, HINT, EXCHANGE, REFILL = range(5)
 """The reasons for which version sets are sent (``packets.encode_sets``)."""
 
 

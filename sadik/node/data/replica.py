@@ -39,6 +39,7 @@ Replies = list[tuple[NodeId, int, bytes]]
 _MERGED: Final = replica.MERGED
 _KNOWN: Final = replica.KNOWN
 _HINT: Final = items.HINT
+_REFILL: Final = items.REFILL
 _LAST_REASON: Final = items.EXCHANGE
 _READS_REPLY: Final = Kind.READS | REPLY
 _REPAIRS_REPLY: Final = Kind.REPAIRS | REPLY
@@ -97,7 +98,9 @@ class ReplicaService:
                     ticket = self._vnodes.ticket_last
             received = self._received[min(reason, _LAST_REASON)]
             received.value += stop - first
-            reply = node, frame.request, bytes(status[first:stop]) if worst > _KNOWN else b""
+            # The sender of a refill counts the sets that were new here.
+            statuses = bytes(status[first:stop]) if worst > _KNOWN or reason == _REFILL else b""
+            reply = node, frame.request, statuses
             if reason == _HINT:
                 handed_over.append(reply)
             else:

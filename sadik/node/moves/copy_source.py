@@ -14,12 +14,12 @@ from sadik.errors import ProtocolError
 from sadik.ids import NodeId
 from sadik.kernels import packets
 from sadik.node.buckets.registry import BucketRegistry
+from sadik.node.data.items import EXCHANGE
 from sadik.node.data.ranges import partition_ranges
 from sadik.node.moves.copy_messages import PARTITIONS_MAX, CopyPage, CopyRequest, decode_request
 from sadik.node.moves.spaces import SkippedSpaces
 from sadik.node.pace import Pace
 from sadik.node.repair.exchange_messages import unpack
-from sadik.node.repair.pushes import REASONS
 from sadik.storage.engine import Engine, PackedScan
 
 PAGE_KEYS: Final = 1024
@@ -59,15 +59,20 @@ class CopySource:
         peers.serve(Kind.COPY, self._answer)
 
     async def _answer(self, node: NodeId, payload: bytes) -> bytes:
-        began_ns = self._clock.monotonic_ns()
-        reply = encode(self.page(decode_request(payload)))
+        return encode(await self.paced_page(decode_request(payload)))
+
+    async def paced_page(self, request: CopyRequest, reason: int = EXCHANGE) -> CopyPage:
+        """Rest, and then read a page. Send it at once, because an eviction waits only for sent values."""
         # Defer a longer rest to the next page, so that the caller does not time out.
         with suppress(TimeoutError):
             async with asyncio.timeout(_REST_S_MAX):
-                await self._pace.rest(self._clock.monotonic_ns() - began_ns, len(reply))
-        return reply
+                await self._pace.rest()
+        began_ns = self._clock.monotonic_ns()
+        page = self.page(request, reason)
+        self._pace.count(self._clock.monotonic_ns() - began_ns, len(page.packet))
+        return page
 
-    def page(self, request: CopyRequest) -> CopyPage:
+    def page(self, request: CopyRequest, reason: int = EXCHANGE) -> CopyPage:
         """Read the next page of version sets of some partitions.
 
         Raises:
@@ -92,8 +97,8 @@ class CopySource:
                     scans.append(self._engine.scan_packed(last, end, scan.taken - 1, PAGE_BYTES, without))
                 last = scan.last
             if last < end:
-                return CopyPage(packets.join_sets(scans, REASONS["exchange"]), last)
-        return CopyPage(packets.join_sets(scans, REASONS["exchange"]), b"")
+                return CopyPage(packets.join_sets(scans, reason), last)
+        return CopyPage(packets.join_sets(scans, reason), b"")
 
     def _ranges(self, request: CopyRequest) -> Iterator[tuple[bytes, bytes]]:
         """The digest ranges of the requested partitions. Adjacent partitions are one range."""

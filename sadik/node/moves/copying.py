@@ -20,7 +20,7 @@ from sadik.comms.peers import Peers
 from sadik.env.clock import Clock
 from sadik.errors import ProtocolError, SadikError, Unavailable
 from sadik.ids import NodeId, node_of
-from sadik.kernels import packets
+from sadik.kernels import packets, replica
 from sadik.members.copies import Copies
 from sadik.node.data.items import Item
 from sadik.node.data.ranges import digest_range
@@ -192,10 +192,7 @@ class PartitionFetcher:
     async def _copy_group(self, node: NodeId, n: Copies, share: ArrivedShare, partitions: list[int]) -> None:
         after = share.under_way.get(partitions[0], b"")
         while partitions:
-            reply = await self._ask(node, Kind.COPY, encode(CopyRequest(n, pack(partitions, 2), after)))
-            began_ns = self._clock.monotonic_ns()
-            page = decode_page(reply, after)
-            self._merge(page)
+            page, _ = await self.fetch_page(node, CopyRequest(n, pack(partitions, 2), after))
             after = page.last
             done = [p for p in partitions if not after or digest_range(p, self._bits)[1] <= after]
             share.finish(done)
@@ -204,15 +201,23 @@ class PartitionFetcher:
                 share.under_way[partitions[0]] = after
             self.progress.copied += len(done)
             self._arrivals.write_if_due()
-            await self._pace.rest(self._clock.monotonic_ns() - began_ns, len(reply))
 
-    def _merge(self, page: CopyPage) -> None:
+    async def fetch_page(self, node: NodeId, request: CopyRequest) -> tuple[CopyPage, int]:
+        """Fetch and merge a page, and rest. Returns it with the number of sets that it has changed here."""
+        reply = await self._ask(node, Kind.COPY, encode(request))
+        began_ns = self._clock.monotonic_ns()
+        page = decode_page(reply, request.after)
+        changed = self._merge(page) if page.packet else 0
+        await self._pace.rest(self._clock.monotonic_ns() - began_ns, len(reply))
+        return page, changed
+
+    def _merge(self, page: CopyPage) -> int:
         """Merge a page into this node's data. The later comparison finds any set that is refused."""
-        if page.packet:
-            batch, _, _, _ = packets.decode_sets([page.packet])
-            self._vnodes.merge(batch)
-            self.progress.keys += batch.count
-            self.progress.bytes += len(page.packet)
+        batch, _, _, _ = packets.decode_sets([page.packet])
+        self._vnodes.merge(batch)
+        self.progress.keys += batch.count
+        self.progress.bytes += len(page.packet)
+        return batch.status.count(replica.MERGED, 0, batch.count)
 
     # Comparisons
 

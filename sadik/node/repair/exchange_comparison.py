@@ -3,6 +3,7 @@
     roots of the shared partitions  ->  different ones      all that happens between equal replicas
     a pause, and once more
     nodes, level by level           ->  leaves              32 partitions at a time
+    a sample of the keys            ->  whole partitions by pages, if one side lacks much
     keys in these leaves            ->  digests that differ
     a pause, and once more
     version sets of these digests   ->  merged here, and what is newer here pushed there
@@ -19,10 +20,11 @@ the peer has, however busy a key is. So does a round that a proof of deletes wai
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
-from typing import Final
+from typing import Final, NamedTuple, Protocol
 
 from sadik.errors import CorruptRecord, InvalidRequest, ProtocolError
 from sadik.kernels import digest, merkle, replica, versions
@@ -38,6 +40,30 @@ from sadik.storage.engine import DIGEST_BYTES
 CANDIDATES_MAX: Final = 32768
 """The most differing keys that are gathered before a pause: 5 MiB, and 31 pauses for 1 M keys.
 """
+_MUCH: Final = 1 / 8
+"""A replica that lacks this share of some partitions gets them whole. A key in a page takes a twentieth of
+the time of a single repair, but pages also carry the values that the replica has."""
+
+
+class PageCopier(Protocol):
+    """Merges all of the peer's records of some partitions here, or all of this node's there."""
+
+    async def fetch(self, n: Copies, partitions: Sequence[int]) -> None: ...
+
+    async def send(self, n: Copies, partitions: Sequence[int]) -> None: ...
+
+
+class _ListedKeys(NamedTuple):
+    """One page of the keys in some leaves, from both sides.
+
+    Attributes:
+        differing: Digests, with both sides' fingerprints.
+        last: The digest up to which the page is complete; empty in the last page.
+    """
+
+    total: int
+    differing: list[tuple[bytes, int, int]]
+    last: bytes
 
 
 @dataclass(slots=True)
@@ -68,6 +94,8 @@ class MerkleComparison:
         push: Has the peer merge version sets; gives a status for each, 0 where it has the set durably.
         pause: Waits long enough for writes in flight to arrive.
         merge_moving: Merge also those keys that both sides are writing to.
+        pages: None repairs all keys one by one.
+        descends: Begin with the last partitions. If both nodes ask at once, each then does one half.
     Attributes:
         covered: For the last N compared, the partitions in which this node now has all that the peer had at
             the beginning. Unbuilt partitions are left out, and so are those with an unreadable or refused
@@ -85,7 +113,12 @@ class MerkleComparison:
         push: Callable[[list[Item]], Awaitable[bytes]],
         pause: Callable[[], Awaitable[None]],
         merge_moving: bool = False,
+        pages: PageCopier | None = None,
+        descends: bool = False,
     ) -> None:
+        self._pages, self._descends = pages, descends
+        # The numbers of keys that single repairs have changed here, and at the peer.
+        self._fetched = self._sent = 0
         self._holdings = holdings
         self._trees = holdings.trees
         self._begin = begin
@@ -132,8 +165,11 @@ class MerkleComparison:
         if differing:
             await self._pause()
             differing = await self._find_different(n, differing)
-        for group in _parts(differing, messages.GROUP_PARTITIONS_MAX):
+        groups = list(_parts(differing, messages.GROUP_PARTITIONS_MAX))
+        for group in reversed(groups) if self._descends else groups:
             leaves = await self._descend(n, group)
+            if self._pages is not None and await self._refill(self._pages, n, leaves):
+                leaves = await self._descend(n, group)
             for part in _parts(leaves, messages.LEAVES_MAX):
                 await self._find_candidates(n, part)
             self._progress.partitions_done += len(group)
@@ -209,32 +245,71 @@ class MerkleComparison:
             for leaf in messages.unpack(packed, 4)
         ]
 
+    async def _refill(self, pages: PageCopier, n: Copies, leaves: Sequence[int]) -> bool:
+        """Copy whole partitions if a sample shows that one side lacks much. Returns whether any was copied.
+
+        The sample is repaired, because keys also differ by garbage that only one side has collected.
+        """
+        bits, trees = self._trees.leaf_bits, self._trees
+        shares = {
+            partition: count / max(count, (1 << bits) - trees.sums(n, partition).tolist().count(0))
+            for partition, count in Counter([leaf >> bits for leaf in leaves]).items()
+        }
+        dense = {partition: share for partition, share in shares.items() if share >= _MUCH}
+        if not dense:
+            return False
+        sample = await self._list(
+            n, [one for one in leaves if one >> bits in dense][: messages.LEAVES_MAX], b""
+        )
+        # The sample has only leaves that differ.
+        much = _MUCH * max(sample.total * len(dense) / sum(dense.values()), messages.PAGE_KEYS_MAX)
+        if not sample.last or len(sample.differing) < much:
+            return False
+        self._fetched = self._sent = 0
+        await self._repair(sample.differing)
+        self._progress.keys_compared += sample.total
+        if self._fetched >= much:
+            await pages.fetch(n, [*dense])
+        if self._sent >= much:
+            await pages.send(n, [*dense])
+        return max(self._fetched, self._sent) >= much
+
     async def _find_candidates(self, n: Copies, leaves: Sequence[int]) -> None:
         """Gather the keys that differ in some leaves."""
         after = b""
         while True:
-            question = messages.Keys(n, messages.pack(leaves, 4), after)
-            reply = await messages.ask(self._call, question, messages.Listing)
-            theirs = read_page(reply, leaves, after, self._holdings.bits)
-            listing = self._holdings.list_keys(n, leaves, after)
-            ours = read_listing(listing)
-            # The two pages may end at different digests. Compare only the common range.
-            last = min(listing.last or LAST_DIGEST, reply.last or LAST_DIGEST)
-            keys = sorted([key for key in ours.keys() | theirs.keys() if key <= last])
-            self._progress.keys_compared += len(keys)
-            differing = [key for key in keys if ours.get(key) != theirs.get(key)]
-            self._candidates += [(key, ours.get(key, 0), theirs.get(key, 0)) for key in differing]
+            total, differing, after = await self._list(n, leaves, after)
+            self._progress.keys_compared += total
+            self._candidates += differing
             if len(self._candidates) >= CANDIDATES_MAX:
                 await self._repair_candidates()
-            if not listing.last and not reply.last:
+            if not after:
                 return
-            after = last
+
+    async def _list(self, n: Copies, leaves: Sequence[int], after: bytes) -> _ListedKeys:
+        question = messages.Keys(n, messages.pack(leaves, 4), after)
+        reply = await messages.ask(self._call, question, messages.Listing)
+        theirs = read_page(reply, leaves, after, self._holdings.bits)
+        listing = self._holdings.list_keys(n, leaves, after)
+        ours = read_listing(listing)
+        # The two pages may end at different digests. Compare only the common range.
+        last = min(listing.last or LAST_DIGEST, reply.last or LAST_DIGEST)
+        keys = sorted([key for key in ours.keys() | theirs.keys() if key <= last])
+        differing = [key for key in keys if ours.get(key) != theirs.get(key)]
+        return _ListedKeys(
+            len(keys),
+            [(key, ours.get(key, 0), theirs.get(key, 0)) for key in differing],
+            last if listing.last or reply.last else b"",
+        )
 
     async def _repair_candidates(self) -> None:
         """Compare the gathered keys again after a pause, and repair those that still differ."""
         candidates, self._candidates = self._candidates, []
         if candidates:
             await self._pause()
+        await self._repair(candidates)
+
+    async def _repair(self, candidates: list[tuple[bytes, int, int]]) -> None:
         while candidates:
             ours: list[LocalKey] = []
             size = 0
@@ -283,6 +358,7 @@ class MerkleComparison:
         if incoming:
             statuses = self._holdings.merge(incoming)
             repaired = self._count(incoming, statuses)
+            self._fetched += len(repaired - moving)
             for (key, _, _), status in zip(incoming, statuses, strict=True):
                 if status > replica.KNOWN:
                     self._missed.add(self._trees.partition_of(key))
@@ -294,7 +370,9 @@ class MerkleComparison:
             elif held.whole and not self._holdings.is_matched(held, theirs.stored):
                 outgoing.append((key, held.name, held.whole))
         for items in _packets(outgoing):
-            repaired |= self._count(items, await self._holdings.oversized.send(self._push, items))
+            sent = self._count(items, await self._holdings.oversized.send(self._push, items))
+            self._sent += len(sent - moving)
+            repaired |= sent
         self._progress.keys_repaired += len(repaired - moving)
 
     def _count(self, items: Sequence[Item], statuses: bytes) -> set[bytes]:

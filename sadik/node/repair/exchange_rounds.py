@@ -32,7 +32,7 @@ from sadik.node.data.items import Item
 from sadik.node.pace import Pace
 from sadik.node.repair import exchange_messages as messages
 from sadik.node.repair.exchange_answers import ExchangeResponder
-from sadik.node.repair.exchange_comparison import ExchangeProgress, MerkleComparison
+from sadik.node.repair.exchange_comparison import ExchangeProgress, MerkleComparison, PageCopier
 from sadik.node.repair.exchange_messages import Begin
 from sadik.node.repair.hints import HintStore
 from sadik.node.repair.holdings import ExchangeStore
@@ -85,8 +85,8 @@ class Exchanges:
         last_complete: The number of the last round that has left out no key and no node of this node's part.
         merges_moving: Rounds also merge the keys that clients are writing to.
         end_doubt: Gives up the regions that the engine cannot read.
-        is_empty: This node has begun without the data that the layout gives it. It compares itself with all
-            others until one round has brought everything.
+        refill: Makes the copier of pages for one exchange (``moves/refills.py``), if there may be one.
+        on_empty: Called with each new value of ``is_empty``.
     """
 
     def __init__(
@@ -131,7 +131,11 @@ class Exchanges:
         self._errors: list[str] = []
         self._rounds = self._exchanges = self._failures = self.whole_rounds = 0
         self.rounds_begun = self.last_complete = 0
-        self.is_empty = self.merges_moving = False
+        self._is_empty = self.merges_moving = False
+        self.on_empty: Callable[[bool], None] = lambda is_empty: None
+        self.refill: Callable[[NodeId, ExchangeProgress, Callable[[], None]], PageCopier | None] = (
+            lambda node, progress, on_page: None
+        )
         self.end_doubt: Callable[[], Awaitable[None]] = self._accept_loss
         self._losses_repaired = self._gaps = self._gaps_filled = 0
         self._resumed_ns = 0
@@ -148,6 +152,20 @@ class Exchanges:
     def on_view(self, view: View) -> None:
         """Take a new view. An exchange under an older layout is aborted."""
         self._view = view
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether this node has begun without the data that the layout gives it.
+
+        It compares itself with all others until one round has brought everything.
+        """
+        return self._is_empty
+
+    @is_empty.setter
+    def is_empty(self, is_empty: bool) -> None:
+        if is_empty != self._is_empty:
+            self._is_empty = is_empty
+            self.on_empty(is_empty)
 
     @property
     def is_complete(self) -> bool:
@@ -298,15 +316,26 @@ class Exchanges:
             push=partial(self._push_items, node),
             pause=self._pause,
             merge_moving=self.merges_moving,
+            pages=self.refill(node, self._round, partial(self._on_page, view.layout.mark)),
+            descends=self._me > node,
         )
         await self._guard(node, comparison.run())
         if self._round.keys_repaired > repaired:
             log.info("exchange with node %s: %d keys repaired", node, self._round.keys_repaired - repaired)
 
+    def _check_layout(self, mark: int) -> None:
+        if self._view is None or self._view.layout.mark != mark:
+            raise Unavailable("the layout has changed")
+
+    def _on_page(self, mark: int) -> None:
+        self._check_layout(mark)
+        # Pages have rests of their own, so their time is no work of the round.
+        self._resumed_ns = self._clock.monotonic_ns()
+
     async def _call(self, node: NodeId, payload: bytes, layout: int | None = None) -> bytes:
         await self._rest()
-        if layout is not None and (self._view is None or self._view.layout.mark != layout):
-            raise Unavailable("the layout has changed")
+        if layout is not None:
+            self._check_layout(layout)
         self._round.bytes_sent += len(payload)
         given = await self._peers.call(node, Kind.EXCHANGE, payload, timeout_ms=CALL_TIMEOUT_MS, lane=BULK)
         self._round.bytes_received += len(given)

@@ -11,7 +11,7 @@ from sadik.node.data.transaction cimport Transaction
 
 @cython.final
 cdef class BucketQuorums:
-    cdef object name, properties, view, n, quorum_sizes, replicas
+    cdef object name, properties, routes, n, quorum_sizes, replicas
     cdef bint is_alone, is_one_group, holds_all
 
 

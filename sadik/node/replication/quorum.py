@@ -16,13 +16,12 @@ from sadik.errors import SadikError, Unavailable
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import versions
-from sadik.members.view import View
 from sadik.node.buckets.registry import Bucket
 from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.fallback import FallbackCoordinator
 from sadik.node.coordinator.flight import Flight
 from sadik.node.coordinator.read_repair import repair_own
-from sadik.node.coordinator.routing import Routing
+from sadik.node.coordinator.routing import Routes, Routing
 from sadik.node.coordinator.updates import News
 from sadik.node.data.items import digest_in_bucket
 from sadik.node.data.records import Record
@@ -47,7 +46,7 @@ from sadik.node.replication.routes import RouteCache
 
 
 class BucketQuorums:
-    """The facts that follow from the properties of a bucket in one view.
+    """The facts that follow from the properties of a bucket under one set of routes.
 
     Attributes:
         is_one_group: All nodes hold all keys, or all keys are in one partition.
@@ -55,8 +54,8 @@ class BucketQuorums:
         quorum_sizes, replicas: For requests without options.
     """
 
-    def __init__(self, bucket: Bucket, view: View, collections: CollectionReader) -> None:
-        self.name, self.properties, self.view = bucket.name, bucket.properties, view
+    def __init__(self, bucket: Bucket, routes: Routes, collections: CollectionReader) -> None:
+        self.name, self.properties, self.routes, view = bucket.name, bucket.properties, routes, routes.view
         targets = view.targets(bucket.properties.n, bucket.name)
         self.n, self.is_alone = targets.n, view.alone
         self.is_one_group = view.alone or targets.everywhere
@@ -64,7 +63,7 @@ class BucketQuorums:
         if bucket.properties.together:
             replicas = targets.primaries[view.partition_of(digest_in_bucket(bucket, b""))].tolist()
             self.is_one_group, self.holds_all = True, view.me in replicas
-        self.quorum_sizes = quorum_sizes_of(bucket.properties, DEFAULT, targets.n)
+        self.quorum_sizes = routes.widened(quorum_sizes_of(bucket.properties, DEFAULT, targets.n), targets.n)
         self.replicas = collections.replicas(view, bucket, self.quorum_sizes)
 
 
@@ -117,14 +116,14 @@ class QuorumReplication:
         return self._facts(bucket).is_one_group
 
     def _facts(self, bucket: Bucket) -> BucketQuorums:
-        facts, view = self._last_facts, self._batches.view
+        facts, routes = self._last_facts, self._batches.routes
         if (
             facts is None
-            or facts.view is not view
+            or facts.routes is not routes
             or facts.properties is not bucket.properties
             or facts.name != bucket.name
         ):
-            facts = self._last_facts = BucketQuorums(bucket, view, self._collections)
+            facts = self._last_facts = BucketQuorums(bucket, routes, self._collections)
         return facts
 
     def order_group(self, bucket: Bucket, key: bytes) -> Hashable:
@@ -214,9 +213,9 @@ class QuorumReplication:
 
     def _sizes_for(self, bucket: Bucket, options: RequestOptions) -> QuorumSizes:
         facts = self._facts(bucket)
-        return (
-            facts.quorum_sizes if options is DEFAULT else quorum_sizes_of(bucket.properties, options, facts.n)
-        )
+        if options is DEFAULT:
+            return facts.quorum_sizes
+        return facts.routes.widened(quorum_sizes_of(bucket.properties, options, facts.n), facts.n)
 
     def ask(
         self,

@@ -37,6 +37,7 @@ class ToldView(Packed, frozen=True):
         hinted: The passed-over nodes for which the sender keeps hints.
         is_degraded: The sender takes no writes, or stops.
         reason: Why the sender is passed over, as far as it knows.
+        is_refilling: The sender has lost its data, and does not have all of it again yet.
     """
 
     terms: Terms
@@ -45,6 +46,7 @@ class ToldView(Packed, frozen=True):
     hinted: tuple[NodeId, ...]
     is_degraded: bool
     reason: str
+    is_refilling: bool = False
 
 
 class ConflictsRequest(Packed, frozen=True):

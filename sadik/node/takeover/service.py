@@ -19,7 +19,7 @@ from sadik.comms.messages import MESSAGE_CHARACTERS_MAX, decoded, encode
 from sadik.comms.peers import Peers
 from sadik.config import ClusterConfig
 from sadik.errors import InvalidRequest, StorageError
-from sadik.ids import NodeId
+from sadik.ids import NodeId, node_of
 from sadik.kernels import digest
 from sadik.members.membership import Membership
 from sadik.members.persistence import reading
@@ -109,6 +109,7 @@ class Takeover:
         self._ticked_ns = self._changed_ns = self._now_ns()
         self._woke_ns = self._ticked_ns - self._timeout_ns
         self._is_leaving = self._is_settled = self._is_updating = self._is_stale = self._is_stopped = False
+        self._is_refilling = False
         links.take_view, self._health.on_change = self._on_told, self._update
         exact.on_places = self._release
         peers.watch(lambda peer: None, self._on_link_down)
@@ -165,6 +166,11 @@ class Takeover:
     def on_bucket(self, name: bytes) -> None:
         if self._note_mode(name):
             self._update()
+
+    def on_refill(self, *, is_under_way: bool) -> None:
+        """This node has lost its data, or has all of it again."""
+        self._is_refilling = is_under_way
+        self._update()
 
     def on_tick(self, now_ns: int) -> None:
         self._note_stall(now_ns)
@@ -446,6 +452,7 @@ class Takeover:
             tuple(sorted(filter(terms.is_passed_over, self._hints.waiting))),
             self._is_degraded,
             reason[:MESSAGE_CHARACTERS_MAX],
+            self._is_refilling,
         )
         if told != self._told:
             self._told = told
@@ -464,6 +471,7 @@ class Takeover:
             frozenset() if is_mixed else agreement.disagreeing(),
             agreement.terms.epochs,
             agreement.terms.layout if is_mixed else agreement.tag,
+            *self._refill_counts(),
         )
         health.troubled = degraded
         if choice.passed_over != health.degraded:
@@ -472,6 +480,14 @@ class Takeover:
             self._batches.on_routes(routes)
             self._release()
         self._tell_exact(is_mixed)
+
+    def _refill_counts(self) -> tuple[int, int]:
+        """``Routes.refilling`` and ``Routes.unreached``. A node holds one replica of a key at most."""
+        told, reached = self._agreement.told, self._reached()
+        refilling = [node for node in reached if node in told and told[node].is_refilling]
+        refilling += [self._me] * self._is_refilling
+        unreached = {*self._view.nodes} - {*reached, self._me} if refilling else ()
+        return len({*map(node_of, refilling)}), len({*map(node_of, unreached)})
 
     def _release(self) -> None:
         held, self._held = self._held, []

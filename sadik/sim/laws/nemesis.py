@@ -95,6 +95,7 @@ class Nemesis:
         """The nodes whose disks may give them a reason to end."""
         self._loser = ""
         """The node that may have lost data since the last repair."""
+        self._is_lone_wipe = False
         self._has_fallbacks = len(trial.ports) > REPLICAS
         self._layout = asyncio.Lock()
         self._leaving: set[str] = set()
@@ -116,7 +117,7 @@ class Nemesis:
         """Wait until the cluster has recovered, and repair it if data may be lost. False if it is trapped."""
         trial = self._trial
         obstacle = await self._retire() or await self.operator.wait_recovered()
-        if not obstacle and (repairs or trial.sloppy.is_open):
+        if not obstacle and (repairs or self._loser or trial.sloppy.is_open):
             obstacle = await self.operator.repair()
         if obstacle:
             trial.report(Law.NO_TRAP, f"the cluster does not recover: {obstacle}")
@@ -158,9 +159,12 @@ class Nemesis:
     async def _perform(self, act: Act) -> None:
         trial = self._trial
         await trial.wait(act.after_s)
+        self._is_lone_wipe = act.kind == "wipe" and not trial.troubled.is_open
         trial.troubled.open(trial.now_ms())
         if self._has_fallbacks:
             trial.sloppy.open(trial.now_ms())
+        if self._loser:
+            self._note_loss()
         if act.kind in _MUTING:
             trial.muted.open(trial.now_ms())
         trial.note(f"begin: {act.kind}")
@@ -224,9 +228,14 @@ class Nemesis:
         if not name or self._loser not in ("", name) or self._trial.plan.nodes < REPLICAS:
             return False
         self._loser = name
+        if self._has_fallbacks or not self._is_lone_wipe:
+            self._note_loss()
+        return True
+
+    def _note_loss(self) -> None:
+        """A quorum may count a replica that has lost data. After a wipe alone, reads ask a further one."""
         self._trial.split.open(self._trial.now_ms())
         self._trial.sloppy.open(self._trial.now_ms())
-        return True
 
     def _wipe(self, name: str) -> None:
         self._machines.wipe(name)

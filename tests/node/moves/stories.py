@@ -33,9 +33,9 @@ class Takers:
         source = node.copies
         page = source.page
 
-        def noted(request: CopyRequest) -> object:
+        def noted(request: CopyRequest, *reason: int) -> object:
             self.asked.append((name, request))
-            return page(request)
+            return page(request, *reason)
 
         source.page = noted  # type: ignore[method-assign, assignment]
         self.copies[name] = PartitionFetcher(
