@@ -45,6 +45,7 @@ class LayoutPlan:
             its data will wait. None of them prevents a commit.
         refusal: The reason why the plan cannot be committed, or empty.
         chances: ``chance_of_loss`` before and after.
+        shortages: A sentence for each node that has no room for its new data.
     """
 
     version: int
@@ -56,6 +57,7 @@ class LayoutPlan:
     refusal: str
     chances: tuple[float, float]
     partition_bytes: int = 0
+    shortages: Sequence[str] = ()
 
     def in_words(self) -> str:
         """The changes in words, in the past tense."""

@@ -350,6 +350,7 @@ class Node:
             stored=stored,
             store=self._store,
         )
+        self.moves.usage = self.coordinator.meter.usage
         self.moves.lacks_exact = self.coordinator.exact.lacks
         self.coordinator.listing.is_complete = lambda: self.exchange.is_complete
         self.coordinator.takeover.is_complete = self.coordinator.listing.is_complete
@@ -495,6 +496,8 @@ class Node:
                 registry=registry,
                 kept=kept,
             )
+            if not in_memory:
+                node.coordinator.meter.disk_free_bytes = partial(files.free_bytes, config.data_directory)
             mark = f"{config.data_directory}/{FROM_BACKUP}"
             is_from_backup = not in_memory and files.exists(mark)
             if is_from_backup or config.storage.accept_old_copy:

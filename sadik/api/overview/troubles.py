@@ -177,7 +177,7 @@ def _refills(reports: Mapping[str, Any]) -> Findings:
             yield (
                 "warning",
                 f"Node {name} has lost data, and is being refilled: {repair['partitions_done']} of "
-                f"{repair['partitions_total']} partitions and {counted(repair['keys_repaired'], 'key')} so far",
+                f"{repair['partitions_total']} partitions and {counted(repair['keys_repaired'], 'key')}",
                 "That ends by itself. Stop no other node before `sadik can-stop` allows it",
             )
 

@@ -50,6 +50,7 @@ from sadik.node.repair.hints import HintStore
 from sadik.node.replication.exact import ExactReplication
 from sadik.node.replication.interface import Replication
 from sadik.node.replication.quorum import QuorumReplication
+from sadik.node.room import UsageMeter
 from sadik.node.takeover.service import Takeover
 from sadik.node.whole_buckets.changes import LEVEL, BucketChanges
 from sadik.node.whole_buckets.conversions import Conversions
@@ -214,8 +215,9 @@ class Coordinator(CommandForwarder):
         self.random_key = self._whole.random_key
         self.explain = self._whole.explain
         self.keys_here = self._whole.keys_here
+        self.meter = UsageMeter(vnodes.engine, vnodes.memory)
         self.pauses = WritePauses(
-            self, vnodes, sync, peers, hints, self.loans, config.limits.request_timeout_ms
+            self, vnodes, sync, peers, hints, self.loans, self.meter, config.limits.request_timeout_ms
         )
         self.one_coordinator = OneCoordinator(lambda: batches.view, vnodes.buckets, batches.now_ns)
         self.conversions = Conversions(

@@ -33,6 +33,7 @@ from sadik.node.moves.copying import PartitionFetcher
 from sadik.node.moves.statistics import MoveStatistics
 from sadik.node.pace import Pace
 from sadik.node.quorums.sizes import quorum_sizes_of
+from sadik.node.room import Usage
 
 CLEANED_UP: Final = "returned"
 """The name of a stored value: the mark of the last layout whose cleanup this node has completed."""
@@ -86,6 +87,7 @@ class MoveService:
         self.waits = ""
         self.has_late_writes: Callable[[], bool] = lambda: False
         self.lacks_exact: Callable[[], str] = lambda: ""
+        self.usage: Callable[[], Usage | None] = lambda: None
         self.on_loss: Callable[[], None] = lambda: None
         self._members = members
         self._buckets = buckets
@@ -261,12 +263,13 @@ class MoveService:
             keys_received_total=progress.keys,
             bytes_received_total=progress.bytes,
             bytes_given_back_total=cleaned.bytes,
+            usage=self.usage(),
         )
 
     def _partition_bytes(self) -> int:
         view = self._members.view
         held = int((view.targets(BucketProperties().n).primaries == view.me).sum())
-        return self._live_bytes() // max(1, held)
+        return self._live_bytes() // held if held else 0
 
     def _measure(self) -> None:
         """Update the moving average of the rate at which data arrives."""

@@ -42,10 +42,10 @@ class MoveOverview:
             self._moves.limit(request.bytes_per_second_max)
         return self._moves.statistics()
 
-    async def parts(self) -> list[MoveStatistics]:
-        """The statistics of all nodes that answer, including this one."""
-        nodes = sorted({*self._members.view.nodes, self._members.me})
-        return list(replies_in(await self._endpoint.ask_all(nodes, MovesRequest())).values())
+    async def parts(self) -> dict[NodeId, MoveStatistics]:
+        """The statistics of all members that answer, including this one."""
+        nodes = sorted({*self._members.present(), self._members.me})
+        return replies_in(await self._endpoint.ask_all(nodes, MovesRequest()))
 
     async def document(self) -> dict[str, Any]:
         """The JSON document of the current or last move, with an entry for each node."""

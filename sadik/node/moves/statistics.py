@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from sadik.node.room import Usage
+
 
 @dataclass(frozen=True, slots=True)
 class MoveStatistics:
@@ -28,6 +30,7 @@ class MoveStatistics:
         keys_received_total: By copying, since the process started.
         bytes_received_total: By copying, since the process started.
         bytes_given_back_total: Removed by cleanup, since the process started.
+        usage: The room and all data of the node. None from earlier versions.
     """
 
     step: str = "settled"
@@ -44,3 +47,4 @@ class MoveStatistics:
     keys_received_total: int = 0
     bytes_received_total: int = 0
     bytes_given_back_total: int = 0
+    usage: Usage | None = None

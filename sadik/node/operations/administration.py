@@ -32,12 +32,14 @@ from sadik.node.processes import whole_nodes
 from sadik.node.processes.local_processes import LocalProcesses
 from sadik.node.repair.exchange_rounds import Exchanges
 from sadik.node.repair.hints import HintStore
+from sadik.node.room import shortages
 from sadik.node.whole_buckets.scattering import at_risk, is_scattered, warning
 
 log = logging.getLogger("sadik.administration")
 
 _LOSSES_SHOWN: Final = 3
 """The most buckets that the refusal of a stop names."""
+_MAKE_ROOM: Final = "make room or add a node, or commit with --force"
 
 
 class Administration:
@@ -120,13 +122,11 @@ class Administration:
         broken = [
             one for one in buckets if is_scattered(one, plan.after) and not one.is_exact and plan.changes
         ]
+        warnings = [f"{one}: {_MAKE_ROOM}" for one in plan.shortages]
+        warnings += [warning(one.name if names_buckets else None) for one in broken]
         return {
             **plan.as_document(),
-            **(
-                {"warnings": [warning(one.name if names_buckets else None) for one in broken]}
-                if broken
-                else {}
-            ),
+            **({"warnings": warnings} if warnings else {}),
             "duration_ms": self._overview.takes_ms(most),
             "under_way": await self._under_way(),
         }
@@ -212,8 +212,8 @@ class Administration:
         Args:
             plan_name: The name of the plan that the operator has seen; empty accepts any plan.
         Raises:
-            InvalidRequest: They were planned for another version, the plan has changed since, or data of the
-                last change still moves.
+            InvalidRequest: They were planned for another version, the plan has changed since, data of the
+                last change still moves, or a node has no room for its new data.
             QuorumMissed: Too few nodes of the current layout agree.
         """
         plan = await self._plan()
@@ -227,6 +227,8 @@ class Administration:
             )
         if plan.changes and (under_way := await self._under_way()):
             raise InvalidRequest(f"{under_way}. Commit when that is over")
+        if plan.shortages and not force:
+            raise InvalidRequest(f"{plan.shortages[0]}: {_MAKE_ROOM}")
         await self._members.commit(plan, force=force)
         log.info("layout %d: %s", plan.version, plan.in_words())
         # Durable before the answer: a power cut must not bring back the previous layout.
@@ -311,9 +313,13 @@ class Administration:
             )
 
     async def _plan(self) -> LayoutPlan:
-        size = max(part.partition_bytes for part in await self._overview.parts())
+        parts = await self._overview.parts()
+        size = max(part.partition_bytes for part in parts.values())
         await self._members.plan_ahead()
         plan, view = self._members.plan(size), self._members.view
+        usages = {node: part.usage for node, part in parts.items() if part.usage is not None}
+        held = dict(zip(plan.before.names, plan.before.held()[0].tolist(), strict=True))
+        plan = replace(plan, shortages=shortages(usages, held, plan.receives))
         down = {node for node, up in zip(view.nodes, view.up, strict=True) if not up}
         if plan.refusal or not down:
             return plan

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import Counter
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine
 from functools import partial
 from typing import Any, Final, NamedTuple, NoReturn, TypeAlias
@@ -21,15 +22,16 @@ from msgspec.structs import replace
 
 from sadik.comms.peers import Peers
 from sadik.env.awaiting import until
-from sadik.errors import InvalidRequest, SadikError, StorageError, Unavailable
+from sadik.errors import InvalidRequest, LimitReached, SadikError, StorageError, Unavailable
 from sadik.ids import NodeId
 from sadik.members.view import View
-from sadik.node.buckets.facts import Conversion, ConversionPhase
+from sadik.node.buckets.facts import DEFAULTS, Conversion, ConversionPhase
 from sadik.node.buckets.properties import SIBLINGS_CEILING
 from sadik.node.buckets.registry import BucketProperties, spare_of
 from sadik.node.data.vnode import Vnodes
 from sadik.node.exact.records import ExactRecords
 from sadik.node.quorums.options import RequestOptions
+from sadik.node.room import shortages
 from sadik.node.whole_buckets.messages import PauseReply
 from sadik.node.whole_buckets.pauses import WritePauses, being_converted
 from sadik.node.whole_buckets.requests import NOTHING_DONE, BucketRequests
@@ -55,6 +57,8 @@ CopyKeys: TypeAlias = Callable[[BucketCopy], Awaitable[None]]
 """Makes a copy with all replicas of both buckets, and compares it with its source."""
 
 _RETRY_NS: Final = 1_000_000_000
+_ONE_TABLE: Final = 1.75
+"""A bucket that is together has one table in the index. A node keeps memory free for a larger copy of it."""
 _HINTS_ROUNDS: Final = 40
 _HINTS_PAUSE_S: Final = 0.25
 _MOVE_MS: Final = 10_000
@@ -66,6 +70,14 @@ _OPEN_ROUND_TRIPS: Final = 12
 
 def _no_server(*arguments: object) -> NoReturn:
     raise Unavailable("this node does not serve commands yet")
+
+
+def _replicas(view: View, properties: BucketProperties) -> Counter[NodeId]:
+    """Each node's share of a bucket, in partitions. The one partition of ``together`` counts for all."""
+    primaries = view.targets(properties.n).primaries
+    if properties.together:
+        primaries = primaries[[properties.partition or 0] * len(primaries)]
+    return Counter([view.nodes[number] for number in primaries.ravel().tolist()])
 
 
 class Conversions:
@@ -214,8 +226,10 @@ class Conversions:
             stamp = max(self._vnodes.stamp_above(0), bucket.conversion.stamp + 1 if bucket.conversion else 0)
             own = Conversion(stamp, ConversionPhase.SAVING, 0, self._me, False, target)
             self._buckets.convert(name, own)
-            has_records = await self._has_records(name, own)
-            if has_records and target:
+            replies = await self._without_hints(name, own)
+            has_records = any(reply.has_records for reply in replies.values())
+            if has_records and (properties := own.properties) is not None:
+                self._check_room(name, properties, replies)
                 await self._whole.flush(spare_of(name))
                 await self._copy(name, own, name, spare_of(name))
             own = self._advance(name, own, ConversionPhase.SAVED, has_records=has_records)
@@ -231,16 +245,24 @@ class Conversions:
             text = f"{str(error).partition(';')[0]}; writes to the bucket wait until the change has gone on"
             raise Unavailable(f"{text}, which it does by itself", maybe_applied=True) from error
 
-    async def _has_records(self, name: bytes, own: Conversion) -> bool:
-        """Return True if a node stores a record of a paused bucket, once all hints are delivered."""
+    async def _without_hints(self, name: bytes, own: Conversion) -> dict[NodeId, PauseReply]:
+        """The state of a paused bucket at each node, once all hints are delivered."""
         await self._tell(name, own)
         for _ in range(_HINTS_ROUNDS):
             replies = await self._tell(name, own)
             if not (keepers := [node for node, reply in replies.items() if reply.has_hints]):
                 # A hint may have gone from a node that was asked late to one that was asked early.
-                return any(reply.has_records for reply in (await self._tell(name, own)).values())
+                return await self._tell(name, own)
             await asyncio.sleep(_HINTS_PAUSE_S)
         raise Unavailable(f"node {keepers[0]} has hints to deliver, as `sadik hints --wait` shows")
+
+    def _check_room(self, name: bytes, target: BucketProperties, replies: dict[NodeId, PauseReply]) -> None:
+        """Raise ``LimitReached`` unless both copies fit, because nobody can call the second one off."""
+        view, usages = self._view(), {node: one.usage for node, one in replies.items() if one.usage}
+        gained = _replicas(view, DEFAULTS) + _replicas(view, target)
+        held = _replicas(view, self._buckets.get(name).properties)
+        if found := shortages(usages, held, gained, _ONE_TABLE if target.together else 1):
+            raise LimitReached(f"for two more copies of the bucket, {found[0]}")
 
     async def _finish(self, name: bytes, own: Conversion) -> None:
         if own.phase == ConversionPhase.SAVED:

@@ -11,6 +11,7 @@ from typing import NamedTuple
 from sadik.comms.messages import Packed, Unsigned
 from sadik.node.exact.report import PartitionOwnership, ReplicaState
 from sadik.node.quorums.names import Quorum
+from sadik.node.room import Usage
 
 
 class ScanRequest(Packed, array_like=True, frozen=True):
@@ -125,12 +126,14 @@ class PauseReply(Packed, array_like=True, frozen=True):
         actor: It changes when the node restarts or loses data.
         has_records: The node stores a record of the bucket.
         has_hints: The node keeps hints, of any bucket.
+        usage: With the data of the bucket. None from earlier versions.
     """
 
     facts: bytes
     actor: Unsigned
     has_records: bool
     has_hints: bool
+    usage: Usage | None = None
 
 
 class BucketPage(NamedTuple):

@@ -23,6 +23,7 @@ from sadik.node.data.ranges import LAST_DIGEST
 from sadik.node.data.vnode import Vnodes
 from sadik.node.elements.loans import Loans
 from sadik.node.repair.hints import HintStore
+from sadik.node.room import UsageMeter
 from sadik.node.whole_buckets.messages import PauseReply, PauseRequest
 from sadik.storage.service import SyncService
 
@@ -52,6 +53,7 @@ class WritePauses:
         peers: Peers,
         hints: HintStore,
         loans: Loans,
+        meter: UsageMeter,
         timeout_ms: int,
     ) -> None:
         self.on_told: Callable[[bytes], Awaitable[None]] | None = None
@@ -61,6 +63,7 @@ class WritePauses:
         self._peers = peers
         self._hints = hints
         self._loans = loans
+        self._meter = meter
         self._timeout_ms = timeout_ms
         self._leases: dict[bytes, asyncio.TimerHandle] = {}
         self._changed: dict[bytes, asyncio.Event] = {}
@@ -171,6 +174,7 @@ class WritePauses:
             self._vnodes.actor,
             any(engine.scan(b"", LAST_DIGEST, 1, 1, space) for space in spaces),
             bool(self._hints.statistics().present),
+            self._meter.usage(bucket),
         )
 
     def _set_hold(self, name: bytes, *, is_held: bool) -> None:
