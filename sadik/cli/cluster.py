@@ -66,14 +66,15 @@ def members(session: CliSession) -> None:
     help="Check a Redis instead: redis://[USER:PASSWORD@]HOST[:PORT], or rediss:// for TLS. REDISCLI_AUTH "
     "may hold the password.",
 )
+@click.option("--without-data", is_flag=True, help="With --redis: do not read the keys.")
 @click.pass_obj
-def doctor(session: CliSession, url: str | None) -> int:
+def doctor(session: CliSession, url: str | None, without_data: bool) -> int:
     """What is wrong with the cluster, and what to do about it.
 
     An error makes requests fail now. A warning may make them fail later. The exit code is 1 if there is
     either. The asked node looks at the reports of all nodes.
 
-    With --redis, the command compares the command statistics and settings of a running Redis with Sadik. It
+    With --redis, the command compares the statistics, settings and keys of a running Redis with Sadik. It
     changes nothing, and needs no Sadik node. The statistics begin at the start of Redis or at its last CONFIG
     RESETSTAT, and do not show the options of commands. The exit code is 1 if Sadik lacks something that
     applications use, or if Redis cannot be asked.
@@ -82,7 +83,9 @@ def doctor(session: CliSession, url: str | None) -> int:
         # The import is late, because it loads the server's command table.
         from sadik.cli.redis.doctor import check_redis
 
-        return check_redis(url, as_json=session.as_json)
+        return check_redis(url, as_json=session.as_json, reads_data=not without_data)
+    if without_data:
+        raise click.UsageError("--without-data goes only with --redis")
     document = session.remote.get("/v1/overview")
     found = document["troubles"]
     session.show({"troubles": found}, *tables.troubles(found, len(document["nodes"])))

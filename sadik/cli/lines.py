@@ -167,8 +167,16 @@ def _explain_empty(session: CliSession, buckets: list[bytes]) -> None:
     type=click.IntRange(0),
     help="Import only this database of a Redis or an RDB file. Default: the one in the URL, or all.",
 )
+@click.option(
+    "--dry-run",
+    is_flag=True,
+    help="Write nothing. Name the keys of a Redis or an RDB file that would be left out, the nodes without "
+    "room for the others, and the buckets that need together=true.",
+)
 @click.pass_context
-def import_(context: click.Context, source: str, bucket: str | None, database: int | None) -> None:
+def import_(
+    context: click.Context, source: str, bucket: str | None, database: int | None, dry_run: bool
+) -> None:
     """Write the keys from SOURCE, or from standard input, into the cluster. You may repeat an import.
 
     SOURCE is a file, which may be packed by gzip, or a running Redis or Redis Cluster:
@@ -182,21 +190,23 @@ def import_(context: click.Context, source: str, bucket: str | None, database: i
     are written.
     """
     session, name = context.obj, os.fsencode(bucket) if bucket else None
+    run = RedisImport.dry_run if dry_run else RedisImport.run
     if _ADDRESS.search(source) and not os.path.exists(source):
         url = RedisUrl.parse(source)
         if len({database, url.database} - {None}) > 1:
             raise click.UsageError("the URL and --database name different databases")
         database = url.database if database is None else database
         with reporting_errors():
-            context.exit(0 if RedisImport(session, RedisScan(url, database), database, name).run() else 1)
+            context.exit(0 if run(RedisImport(session, RedisScan(url, database), database, name)) else 1)
     click.Path(exists=True, dir_okay=False, allow_dash=True).convert(source, None, context)
     with reporting_errors(source), opened_input(source) as (start, file):
         if start.startswith((b"REDIS", b"VALKEY")):
-            context.exit(0 if RedisImport(session, RdbSnapshot(file), database, name).run() else 1)
+            context.exit(0 if run(RedisImport(session, RdbSnapshot(file), database, name)) else 1)
         if not start and source.lower().endswith((".rdb", ".rdb.gz")):
             raise InvalidRequest("the RDB file is empty")
-        if database is not None:
-            raise click.UsageError("--database is for a Redis or an RDB file, and this is neither")
+        if dry_run or database is not None:
+            option = "--dry-run" if dry_run else "--database"
+            raise click.UsageError(f"{option} is for a Redis or an RDB file, and this is neither")
         _import_lines(session, _lines_of(start, file), name)
 
 

@@ -61,3 +61,21 @@ def test_the_advice_names_pages_and_options_that_exist():
         assert f"# {anchor.replace('-', ' ')}" in (root / page).read_text().lower(), (page, anchor)
     options = {name.replace("-", "_") for name in re.findall(r"--(\w[\w-]*)", source)}
     assert options - {"redis", "json"} <= SETTINGS.keys()
+
+
+def test_keys_past_a_limit_and_job_queues_are_named(sadik, tmp_path):
+    with server("redis-7.0", tmp_path) as call:
+        url = url_of(call)
+        call("ZADD", "ranking", 1, "short", 2, "x" * 70_000)
+        call("HSET", "bull:mail:meta", "a", 1)
+        call("SELECT", 1)
+        call("HSET", "bull:{mail}:meta", "a", 1)
+        assert sadik("doctor", "--redis", url, "--without-data").code == 0
+        ran = sadik("doctor", "--redis", url, "--json")
+        found = {name: one for name, one in verdicts(ran).items() if "database" in name}
+        assert (ran.code, found) == (
+            1,
+            {"key ranking of database 0": "missing", "BullMQ in database 0": "different"},
+        )
+        call("ACL", "SETUSER", "default", "-dump")
+        assert verdicts(sadik("doctor", "--redis", url, "--json"))["keys"] == "unchecked"

@@ -172,3 +172,21 @@ def test_a_redis_cluster_is_read_whole(sadik, inside, tmp_path):
         calls[0]("CLUSTER", "SETSLOT", 1, "MIGRATING", calls[1]("CLUSTER", "MYID"))
         ran = sadik("import", url)
         assert (ran.code, "is moving slots" in ran.err) == (1, True)
+
+
+def test_a_dry_run_names_what_the_import_leaves_out_and_writes_nothing(sadik, inside, tmp_path, monkeypatch):
+    with server("redis-7.0", tmp_path) as call:
+        fill(call, "redis-7.0")
+        call("ZADD", "long member", 1, "x" * 70_000)
+        for words in ("SET v", "RPUSH l", "HSET h f", "XADD x * f"):
+            call(*words.replace(" ", " long-", 1).split(), "x" * (2 << 20))
+        call("SADD", "rq:queues", "default")
+        call("SAVE")
+    ran = sadik("import", "--dry-run", "--json", tmp_path / "dump.rdb")
+    assert (ran.code, inside("DBSIZE")) == (1, 0)
+    told, done = json.loads(ran.out), json.loads(sadik("import", "--json", tmp_path / "dump.rdb").out)
+    assert (told["keys"], told["left_out_count"], told["shortages"]) == (done["keys"], 5, [])
+    assert sorted(map(str, told["left_out"])) == sorted(map(str, done["left_out"]))
+    assert [text.partition(":")[0] for text in told["advice"]] == ["bucket 0 gets keys of RQ"]
+    monkeypatch.setattr("sadik.node.room.INDEX_BYTES", 1 << 40)
+    assert "node n3 would need about" in sadik("import", "--dry-run", tmp_path / "dump.rdb").err

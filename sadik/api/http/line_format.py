@@ -27,7 +27,7 @@ from __future__ import annotations
 import binascii
 import math
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import chain
 from typing import Final, Literal
 
@@ -174,9 +174,7 @@ def element_commands(line: ExportLine, bucket: bytes, key: bytes, value_bytes_ma
     if not pairs:
         return commands
     names, values = zip(*pairs, strict=True)
-    room = min(ELEMENT_BYTES_MAX, NAME_BYTES_MAX - 4 - len(bucket) - len(key))
-    check_length("the name of an element", max(names, key=len), room)
-    check_length("a value", max(values, key=len), value_bytes_max)
+    check_elements(bucket, key, names, values, value_bytes_max)
     if line.set is not None:
         return [*commands, [b"SADD", key, *names]]
     if line.sorted_set is not None:
@@ -221,6 +219,15 @@ def has_passed(at_ms: int | None, now_ms: int) -> bool:
 def check_length(what: str, text: bytes, bytes_max: int = KEY_BYTES_MAX) -> None:
     if len(text) > bytes_max:
         raise LimitReached(f"{what} has {len(text)} bytes; at most {bytes_max} are taken")
+
+
+def check_elements(
+    bucket: bytes, key: bytes, names: Iterable[bytes], values: Iterable[bytes], value_bytes_max: int
+) -> None:
+    """Raise ``LimitReached`` if the name or the value of an element is too long."""
+    room = min(ELEMENT_BYTES_MAX, NAME_BYTES_MAX - 4 - len(bucket) - len(key))
+    check_length("the name of an element", max(names, key=len, default=b""), room)
+    check_length("a value", max(values, key=len, default=b""), value_bytes_max)
 
 
 def _check_expiry(at_ms: int | None, now_ms: int) -> None:

@@ -1,4 +1,4 @@
-"""``sadik doctor --redis``: the commands and settings of a Redis that Sadik lacks, or treats otherwise.
+"""``sadik doctor --redis``: the commands, settings and keys of a Redis that Sadik lacks, or treats otherwise.
 
 The verdicts come from the tables of commands and settings, so they follow each change of these tables.
 """
@@ -17,7 +17,9 @@ from sadik.api.resp.commands.settings import SETTABLE
 from sadik.api.resp.commands.table import COMMANDS as TABLE
 from sadik.cli import tables
 from sadik.cli.backup import reporting_errors
-from sadik.cli.redis.server import RedisSource, RedisUrl, figure_in, key_counts
+from sadik.cli.redis.scan import RedisScan
+from sadik.cli.redis.server import RedisSource, RedisSourceError, RedisUrl, figure_in, key_counts
+from sadik.cli.redis.survey import TOGETHER_ADVICE, KeySurvey
 from sadik.cli.session import people
 from sadik.client.replies import ErrorReply
 from sadik.commands.command import Command
@@ -26,6 +28,7 @@ from sadik.commands.unsupported import CLUSTER_COMMANDS, refusal
 from sadik.config import SETTINGS
 from sadik.node.buckets.key_placement import DATABASES
 from sadik.plurals import counted
+from sadik.rdb import RdbKey
 
 
 class Diagnosis(NamedTuple):
@@ -87,14 +90,17 @@ _COUNTERPARTS: Final[dict[str, tuple[tuple[str, ...], str]]] = {
     ),
 }
 """For each setting the values that need no action, and the action for other values."""
+_KEYS_NAMED: Final = 20
 _IGNORED_SETTINGS: Final = ("lazyfree-", "save")
 """Prefixes of ignored settings. Their defaults differ between versions, and no client notices them."""
 
 
-def check_redis(url: str, *, as_json: bool) -> int:
+def check_redis(url: str, *, as_json: bool, reads_data: bool = True) -> int:
     """Compare a running Redis with Sadik, and print the findings. Returns the exit code."""
     with reporting_errors():
-        server, calls, found = _examine(RedisUrl.parse(url))
+        server, calls, found = _examine(source := RedisUrl.parse(url))
+        if reads_data:
+            found += _data_findings(source)
     if as_json:
         findings = [one._asdict() for one in found]
         print(json.dumps({"server": server, "commands": calls, "findings": findings}, indent=2))
@@ -126,6 +132,9 @@ def _command_findings(redis: RedisSource, calls: Counter[str]) -> Iterator[Diagn
     """One finding for all commands with the same verdict and reason."""
     found: dict[tuple[str, str], Diagnosis] = {}
     for name, count in calls.most_common():
+        if name == "scan" and "dump" in calls:
+            # An import or an earlier check has read the keys.
+            continue
         words = name.encode().split(b"|")
         if (row := find(TABLE, words)) is None:
             reason = str(refusal(words) or "").partition(": ")[2] or "no such command"
@@ -157,6 +166,26 @@ def _content_findings(facts: Mapping[str, str]) -> Iterator[Diagnosis]:
         yield Diagnosis("different", ["Redis Cluster"], "it has a port of its own (docs/clients.md)")
     if facts.get("role") == "slave":
         yield Diagnosis("unchecked", ["the primary"], "this is a replica, whose clients send other commands")
+
+
+def _data_findings(url: RedisUrl) -> Iterator[Diagnosis]:
+    """The keys that nodes with default limits refuse, and the job queues that need their keys together."""
+    survey, refused = KeySurvey(), 0
+    try:
+        for found in RedisScan(url, url.database):
+            if found.key is None:
+                continue
+            reason = survey.add(b"%d" % found.db, found) if isinstance(found, RdbKey) else found.what
+            if reason and (refused := refused + 1) <= _KEYS_NAMED:
+                yield Diagnosis(
+                    "missing", [f"key {tables.preview(found.key)} of database {found.db}"], reason
+                )
+    except RedisSourceError as error:
+        yield Diagnosis("unchecked", ["keys"], str(error))
+    if refused > _KEYS_NAMED:
+        yield Diagnosis("missing", [counted(refused - _KEYS_NAMED, "more key")], "an import leaves them out")
+    for database, queue in survey.queues.items():
+        yield Diagnosis("different", [f"{queue} in database {database.decode()}"], TOGETHER_ADVICE)
 
 
 def _setting_findings(redis: RedisSource, facts: Mapping[str, str]) -> Iterator[Diagnosis]:

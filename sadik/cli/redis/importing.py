@@ -17,10 +17,12 @@ from operator import attrgetter
 from typing import Final, Protocol
 
 from sadik.api.http.line_format import has_passed
+from sadik.api.http.paths import escape
 from sadik.cli import tables
 from sadik.cli.line_requests import pause, post_lines
 from sadik.cli.progress import KeyProgress
 from sadik.cli.redis.conversion import encode_lines, removal_line, string_line
+from sadik.cli.redis.survey import TOGETHER_ADVICE, KeySurvey, shortages, value_limit_in
 from sadik.cli.remote import Document, Remote, RemoteError
 from sadik.cli.session import CliSession
 from sadik.env.clock import SystemClock
@@ -37,6 +39,7 @@ _PAUSES_MS: Final = (100, 400, 1500, 3000, 5000)
 """The pauses before retries, while nodes are busy or unreachable."""
 _NAMED_MAX: Final = 1000
 _SHOWN_MAX: Final = 20
+_PROGRESS_KEYS: Final = 1000
 
 
 class KeySource(Protocol):
@@ -131,13 +134,44 @@ class RedisImport:
                 error = RemoteError({"code": "ERR", "detail": str(error), "outcome": "refused"})
             done = f"the import stopped after {counted(self._written, 'key')} or more"
             raise _reworded(error, f"{error.document['detail']}; {done}, and may be run again") from None
-        counts = {"keys": self._written, "expired": self._expired, "left_out_count": self._left_out_count}
-        text = f"{counted(self._written, 'key')} written"
-        self._session.show({**counts, "left_out": self._left_out}, text)
+        self._report({"keys": self._written}, f"{counted(self._written, 'key')} written")
+        return not self._left_out_count
+
+    def dry_run(self) -> bool:
+        """Report what an import would do. Returns whether all would fit. Raises SadikError."""
+        remote = self._session.remote
+        overview, layout = remote.get("/v1/overview"), remote.get("/v1/layout")
+        survey, now_ms = KeySurvey(value_limit_in(overview)), SystemClock().wall_ms()
+        progress = KeyProgress(self._session, "checking")
+        with progress:
+            for found in self._keys():
+                if has_passed(found.expires_at_ms, now_ms):
+                    self._expired += 1
+                elif (bucket := self._bucket_of(found.db)) is not None:
+                    if reason := survey.add(bucket, found):
+                        self._leave_out(RdbSkipped(reason, found.db, found.key))
+                    elif not survey.keys % _PROGRESS_KEYS:
+                        progress.show(survey.keys, self._source.progress())
+        lacking = [*shortages(survey, overview, layout)]
+        advice = [
+            f"bucket {escape(bucket)} gets keys of {queue}: {TOGETHER_ADVICE}"
+            for bucket, queue in survey.queues.items()
+            if not remote.get(f"/v1/buckets/{escape(bucket)}").get("together")
+        ]
+        self._report(
+            {"keys": survey.keys, "bytes": survey.size, "shortages": lacking, "advice": advice},
+            f"{counted(survey.keys, 'key')} would be written, about {tables.size(survey.size)} a replica",
+        )
+        for text in (*lacking, *advice):
+            self._session.note(text, "red" if text in lacking else "yellow")
+        return not (self._left_out_count or lacking)
+
+    def _report(self, figures: Document, text: str) -> None:
+        counts = {"expired": self._expired, "left_out_count": self._left_out_count}
+        self._session.show({**figures, **counts, "left_out": self._left_out}, text)
         if self._expired:
             self._session.note(f"{counted(self._expired, 'key')} had expired", "yellow")
         self._note_left_out()
-        return not self._left_out_count
 
     def _send_all(self) -> None:
         for database, keys in groupby(self._keys(), attrgetter("db")):

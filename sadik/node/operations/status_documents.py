@@ -64,6 +64,7 @@ class StatusDocuments:
             "sync": self._config.storage.sync,
             "writable": statistics.writable,
             "memory_max_bytes": self._vnodes.memory.bytes_max,
+            "value_bytes_max": self._config.limits.value_bytes_max,
             "keys": statistics.keys,
             "stored_bytes": statistics.stored_bytes,
             "live_bytes": statistics.live_bytes,

@@ -1,0 +1,96 @@
+"""Looks at the keys of a Redis before a move: their limits, their size, and the programs that use them."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
+
+from sadik.api.http.line_format import check_elements, check_length
+from sadik.commands.streams.stream_state import stream_items
+from sadik.config import SETTINGS
+from sadik.errors import LimitReached
+from sadik.node.room import Room
+from sadik.rdb import RdbHash, RdbKey, RdbList, RdbSet, RdbSortedSet, RdbStream
+
+_VALUE_BYTES_MAX: Final[int] = SETTINGS["value_bytes_max"].default
+_RECORD_BYTES: Final = 100
+"""The stored bytes of a record, beside its name and value."""
+_QUEUES: Final = re.compile(
+    rb"(?P<BullMQ>bull:)|(?P<RQ>rq:)|(?P<Dramatiq>dramatiq:)|(?P<Celery>_kombu\.binding\.|unacked(_index)?$)"
+    rb"|(?P<Sidekiq>stat:processed$)|(?P<Laravel>[\w-]*queues:[^:]+:(notify|delayed|reserved)$)"
+)
+"""The default keys of job queues that use unrelated keys in one script or transaction."""
+TOGETHER_ADVICE: Final = (
+    "it uses unrelated keys in one step. With more nodes than replicas, or with several processes, give the "
+    "bucket together=true before the move (docs/transactions.md)"
+)
+
+
+class KeySurvey:
+    """Checks keys as a node would, and adds them up.
+
+    Attributes:
+        records, size: The records that the keys become, and their stored bytes.
+        queues: By bucket, the name of a job queue whose keys it has without tags.
+    """
+
+    def __init__(self, value_bytes_max: int = _VALUE_BYTES_MAX) -> None:
+        self.keys = self.records = self.size = 0
+        self.queues: dict[bytes, str] = {}
+        self._value_bytes_max = value_bytes_max
+
+    def add(self, bucket: bytes, found: RdbKey) -> str:
+        """Count a key, or return the reason why a node would refuse it."""
+        names, values = _elements_of(found)
+        try:
+            check_length("a key", found.key)
+            if isinstance(found.value, bytes):
+                check_length("a value", found.value, self._value_bytes_max)
+                self.size += len(found.value)
+            else:
+                check_elements(bucket, found.key, names, values, self._value_bytes_max)
+        except LimitReached as error:
+            return str(error)
+        self.keys += 1
+        records = 1 + max(len(names), len(values))
+        self.records += records
+        self.size += records * (_RECORD_BYTES + len(found.key)) + sum(map(len, names)) + sum(map(len, values))
+        if b"{" not in found.key and (queue := _QUEUES.match(found.key)):
+            self.queues.setdefault(bucket, str(queue.lastgroup))
+        return ""
+
+
+def _elements_of(found: RdbKey) -> tuple[list[bytes], list[bytes]]:
+    """The names and the values of a key's elements. Those that are always short may be missing."""
+    match found.value:
+        case RdbSet(members):
+            return [*members], []
+        case RdbSortedSet(scores):
+            return [*scores], []
+        case RdbHash(fields, _):
+            return [*fields], [*fields.values()]
+        case RdbList(items):
+            return [], [*items]
+        case RdbStream():
+            records = dict(stream_items(found.value, 0))
+            return [*records], [*records.values()]
+    return [], []
+
+
+def value_limit_in(overview: Mapping[str, Any]) -> int:
+    """The longest value that all nodes take. Earlier versions do not tell their limit."""
+    reports = [one["report"] for one in overview["nodes"] if one["report"] is not None]
+    return int(min(one["status"].get("value_bytes_max", _VALUE_BYTES_MAX) for one in reports))
+
+
+def shortages(survey: KeySurvey, overview: Mapping[str, Any], layout: Mapping[str, Any]) -> Iterator[str]:
+    """A sentence for each node that has no room for its share of the keys, if all of them are new."""
+    shares = {one["node"]: one["partitions"] / layout["partitions"] for one in layout["nodes"]}
+    for node in overview["nodes"]:
+        if (report := node["report"]) is not None and (share := shares.get(node["node"])):
+            status = report["status"]
+            limit = status.get("memory_max_bytes", 0)
+            room = Room(status["engine"], report["memory_bytes"], limit, report["disk_free_bytes"])
+            if shortage := room.shortage(share * survey.records, share * survey.size):
+                yield f"node {node['node']} {shortage}"
