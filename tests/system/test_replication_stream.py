@@ -31,6 +31,7 @@ REWRITTEN = """
     XREADGROUP GROUP g (ann|bob) COUNT 2 STREAMS s > | XACK s (g|h) ID | XDEL s ID
     XCLAIM s (g|h) (ann|bob) 0 ID (JUSTID|FORCE|) | XAUTOCLAIM s (g|h) ann 0 0 COUNT 2
     XDELEX s (KEEPREF|DELREF|ACKED) IDS 1 ID | XACKDEL s g (KEEPREF|DELREF|ACKED) IDS 1 ID
+    XTRIM s MAXLEN (~|=) 6 (KEEPREF|DELREF|ACKED) | XADD s (KEEPREF|DELREF|ACKED) MAXLEN 8 * a b
     SADD p a b c d e | SPOP p (2|) | GEOADD places 13.4 52.5 (a|b) | PUBLISH channel text
     SET v (1|2) (IFEQ 1|) | DELEX v IFEQ 1 | MOVE (p|v) 1 | COPY (p|v) copy DB 1 REPLACE
     INCRBYFLOAT float 0.1 | HINCRBYFLOAT floats a 0.1

@@ -20,6 +20,8 @@ from sadik.node.elements import stream_records as records
 from sadik.node.elements.stream_records import ID_MAX, EntryGap, EntrySeries, GroupProgress, PendingEntry
 from sadik.node.replication.interface import ONE_NODE, REPLICA
 
+REFERENCE_OPTIONS: Final = (b"KEEPREF", b"DELREF", b"ACKED")
+"""A removal leaves the pending entries of groups, removes them too, or spares what a group needs."""
 SEEN_STEP_MS: Final = 5000
 """The record of an idle consumer is written at most once in this time, so most polls only read."""
 
@@ -157,6 +159,19 @@ class ConsumerGroup:
             ends = records.predecessor_in(entry), records.id_in(entry)
             self.note_missing(EntryGap(tag, *ends, self.call.now_ms))
         self.remove_pending(one)
+
+    def release_all(self, number: int) -> None:
+        for one in self.pending_with(number):
+            self.release(one)
+
+    def needs(self, number: int) -> bool:
+        """Whether an entry with this id is pending, or not delivered yet."""
+        if number > self.progress.cursor or records.count_of(self.pending_ranks(number, number)):
+            return True
+        collection = self.members
+        names = map(collection.name_at, range(*records.ranks_of_ids(collection, number, number)))
+        tags = [*map(records.tag_in, names)]
+        return any(gap.low < number <= gap.high and gap.tag in tags for gap in self.gaps)
 
     def acknowledge(self, number: int) -> bool:
         """Take one XACK of an id; False if the id is not pending.

@@ -18,7 +18,7 @@ cdef int _STREAM
 @cython.final
 @cython.no_gc
 cdef class Trim:
-    cdef bytes by
+    cdef bytes by, references
     cdef object threshold, limit
     cdef bint creates
     cdef Py_ssize_t stop
@@ -40,7 +40,7 @@ cdef bytes _new_name(bytes wanted, bytes last, uint64_t now_ms, unsigned int mar
 @cython.locals(trim=Trim, at=Py_ssize_t, word=bytes, has_more=bint, is_rough=bint, has_limit=bint)
 cdef Trim _parse_trim(list words, bint adds)
 cdef _not_negative(bytes word, bytes text)
-cdef _remove(OrderedCollection stream, entries)
+cpdef _remove(OrderedCollection stream, entries)
 @cython.locals(stream=OrderedCollection)
 cdef tuple _trim(Call call, Trim trim, stage)
 cpdef _trim_by(list words, stage, Call call)

@@ -34,6 +34,8 @@ from sadik.commands.keyspace.copying import reply_to, run
 from sadik.commands.replies import texts_of
 from sadik.commands.reply_room import ReplyRoom
 from sadik.commands.session import CommandError
+from sadik.commands.streams.consumer_group import REFERENCE_OPTIONS
+from sadik.commands.streams.group_trims import GroupTrim
 from sadik.commands.streams.stream_series import link, may_have_state, put_number
 from sadik.commands.values import NO_ARRAY, Encoded, Reply, size_of
 from sadik.kernels import collection_index as kernel
@@ -170,12 +172,13 @@ class Trim:
 
     Attributes:
         by: ``MAXLEN``, ``MINID``, or empty for no trimming.
+        references: One of ``REFERENCE_OPTIONS``, or empty.
         limit: The most entries to remove; 0 for all.
         stop: The position of the first word behind the options.
     """
 
     def __init__(self) -> None:
-        self.by = b""
+        self.by = self.references = b""
         self.threshold = self.limit = 0
         self.creates = True
         self.stop = 2
@@ -198,6 +201,8 @@ def _parse_trim(words: list[bytes], adds: bool) -> Trim:
         elif word == b"LIMIT" and has_more:
             at, has_limit = at + 1, True
             trim.limit = _not_negative(word, words[at])
+        elif word in REFERENCE_OPTIONS and not trim.references:
+            trim.references = word
         elif word == b"NOMKSTREAM" and adds:
             trim.creates = False
         elif adds:
@@ -243,6 +248,9 @@ def _trim(call: Call, trim: Trim, stage: RemovalProgress | None) -> tuple[int, l
     else:
         count = 0 if stream.members is None else ranks_of_ids(stream.members, trim.threshold)[0] - first
     count = max(0, min(count, trim.limit or count))
+    if count and trim.references in (b"DELREF", b"ACKED"):
+        kept, high = (trim.threshold, ID_MAX) if trim.by == b"MAXLEN" else (0, trim.threshold - 1)
+        return GroupTrim(_remove, trim.references == b"ACKED", count, kept, high).remove_part(call)
     swept = None
     if count > MANY and stream.members is not None:
         # The newest entry is removed separately, because its id must be kept.
@@ -264,7 +272,7 @@ def _trim_by(words: list[bytes], stage: RemovalProgress | None, call: Call) -> R
 
 
 def trim_entries(call: Call) -> Reply:
-    """XTRIM key {MAXLEN | MINID} [= | ~] threshold [LIMIT count]: how many entries were removed."""
+    """XTRIM key {MAXLEN | MINID} [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]: the number."""
     return _trim_by(call.arguments, None, call)
 
 

@@ -168,14 +168,6 @@ def _forget_ended_series(group: ConsumerGroup) -> None:
         progress.stale_ms = 0
 
 
-def is_undelivered(group: ConsumerGroup, number: int) -> bool:
-    if number > group.progress.cursor:
-        return True
-    collection = group.members
-    tags = [tag_in(collection.name_at(rank)) for rank in range(*ranks_of_ids(collection, number, number))]
-    return any(gap.low < number <= gap.high and gap.tag in tags for gap in group.gaps)
-
-
 def lag_of(group: ConsumerGroup, counts: StreamCounts) -> int | None:
     """The number of undelivered entries as Redis reports it; None if it is unknown."""
     cursor, read = group.progress.cursor, group.progress.entries_read

@@ -14,6 +14,7 @@ from sadik.commands.datatypes.whole_collections import PART_BYTES, PART_ELEMENTS
 from sadik.commands.reply_room import ReplyRoom
 from sadik.commands.session import CommandError
 from sadik.commands.streams.consumer_group import (
+    REFERENCE_OPTIONS,
     ConsumerGroup,
     find_group,
     group_row,
@@ -21,11 +22,10 @@ from sadik.commands.streams.consumer_group import (
     require_group,
 )
 from sadik.commands.streams.entries import delete_ids, entry_reply, id_text, parse_bound, parse_id
-from sadik.commands.streams.group_cursor import is_undelivered
 from sadik.commands.values import NO_ARRAY, Reply
 from sadik.kernels import typed
 from sadik.node.elements import stream_records as records
-from sadik.node.elements.stream_records import PendingEntry, count_of, id_in, ranks_of_ids
+from sadik.node.elements.stream_records import PendingEntry, id_in, ranks_of_ids
 
 _CLAIMED_DEFAULT: Final = 100
 _LOOKS_PER_CLAIM: Final = 10
@@ -216,7 +216,7 @@ def _parse_delete(words: list[bytes]) -> tuple[bytes, list[bytes]]:
     option, texts, at = b"", list[bytes](), 0
     while at < len(words):
         word, at = option_word(words[at]), at + 1
-        if word in (b"KEEPREF", b"DELREF", b"ACKED") and not option:
+        if word in REFERENCE_OPTIONS and not option:
             option = word
         elif word == b"IDS" and at < len(words):
             refusal = "ERR Number of IDs must be a positive integer"
@@ -250,20 +250,15 @@ def _delete_part(name: bytes | None, option: bytes, numbers: list[int], first: i
     for number in numbers[first:stop]:
         if own is not None and not own.acknowledge(number):
             found.append(_MISSING)
-        elif option == b"ACKED" and any(_is_needed_by(group, number) for group in groups):
+        elif option == b"ACKED" and any(group.needs(number) for group in groups):
             found.append(_KEPT)
         else:
             for group in groups:
-                for one in group.pending_with(number):
-                    group.release(one)
+                group.release_all(number)
             found.append(_DELETED if delete_ids(call, [number]) or own is not None else _MISSING)
     return (
         Partial(found, partial(_delete_part, name, option, numbers, stop)) if stop < len(numbers) else found
     )
-
-
-def _is_needed_by(group: ConsumerGroup, number: int) -> bool:
-    return count_of(group.pending_ranks(number, number)) > 0 or is_undelivered(group, number)
 
 
 _WRITE: Final = "write fast"

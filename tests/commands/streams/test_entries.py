@@ -8,6 +8,7 @@ from sadik.comms.messages import Kind
 from tests.api.resp_harness import decode
 from tests.api.typed_replies import blocked_client, compare, lines_of, needs_redis, replies, words
 from tests.commands.messages import counted, served
+from tests.commands.nodes import serving
 from tests.node.cluster import cluster, run
 
 LINES = """
@@ -63,5 +64,23 @@ def test_all_readers_that_wait_get_a_new_entry():
             await writer.call(*words("xadd s 2-1 f new"))
             for reader in readers:
                 assert decode((await reader.wait(1))[0]) == [[b"s", [[b"2-1", [b"f", b"new"]]]]]
+
+    run(story())
+
+
+@pytest.mark.parametrize("bucket", ["plain", "exact"])
+def test_a_long_trim_spares_or_releases_the_entries_of_groups(bucket):
+    async def story():
+        async with serving(3, bucket) as nodes:
+            call = nodes.caller("n2")
+            await call.pipeline([["XADD", "s", f"{number}-1", "f", "v"] for number in range(1, 2001)])
+            await call("XGROUP", "CREATE", "s", "g", 0)
+            await call("XREADGROUP", "GROUP", "g", "c", "COUNT", 1800, "STREAMS", "s", ">")
+            assert await call("XACK", "s", "g", *(f"{number}-1" for number in range(601, 1801))) == 1200
+            assert await call("XTRIM", "s", "MAXLEN", "~", 0, "LIMIT", 700, "ACKED") == 700
+            assert await call("XADD", "s", "ACKED", "MAXLEN", 0, "3000-1", "f", "v") == "3000-1"
+            assert (await call("XLEN", "s"), (await call("XPENDING", "s", "g"))[0]) == (801, 600)
+            assert await call("XTRIM", "s", "MINID", 591, "DELREF") == 590
+            assert (await call("XLEN", "s"), (await call("XPENDING", "s", "g"))[0]) == (211, 10)
 
     run(story())

@@ -322,7 +322,8 @@ SYNTAX: Final = {
     "watch": "key...",
     "xack": "key group id...",
     "xackdel": "key group [KEEPREF | DELREF | ACKED] IDS numids id...",
-    "xadd": "key [NOMKSTREAM] [{MAXLEN | MINID} threshold [LIMIT count]] id {field value}...",
+    "xadd": "key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [{MAXLEN | MINID} threshold [LIMIT count]] "
+    "id {field value}...",
     "xautoclaim": "key group consumer min-idle-time start [COUNT count] [JUSTID]",
     "xclaim": (
         "key group consumer min-idle-time id... [IDLE ms] [TIME unix-time-milliseconds] [RETRYCOUNT count]"
@@ -347,7 +348,7 @@ SYNTAX: Final = {
     "xreadgroup": "GROUP {group consumer} [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key... id...",
     "xrevrange": "key end start [COUNT count]",
     "xsetid": "key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]",
-    "xtrim": "key {MAXLEN | MINID} threshold [LIMIT count]",
+    "xtrim": "key {MAXLEN | MINID} threshold [LIMIT count] [KEEPREF | DELREF | ACKED]",
     "zadd": "key [NX | XX] [GT | LT] [CH] [INCR] {score member}...",
     "zcard": "key",
     "zcount": "key min max",
