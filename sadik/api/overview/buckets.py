@@ -9,6 +9,7 @@ from urllib.parse import quote
 from sadik.api.overview.report import TOGETHER_MAX, BucketShare, NodeReport
 from sadik.ids import NodeId, node_of
 from sadik.node.node import Node
+from sadik.node.whole_buckets.conversions import STEPS, ConversionProgress
 from sadik.node.whole_buckets.scattering import at_risk, is_scattered, together_command
 from sadik.plurals import counted, plural
 
@@ -82,16 +83,6 @@ def findings(node: Node, together: list[TogetherUsage]) -> Findings:
                 "More nodes do not help a bucket that is together. Divide its keys among several buckets, or "
                 "give its nodes larger disks",
             )
-    for name, bucket in node.buckets.paused.items():
-        if bucket.conversion is not None and bucket.is_converted:
-            reason = node.coordinator.conversions.waits.get(name)
-            yield (
-                "error",
-                f"Bucket {_shown(name)} takes no writes, because node {bucket.conversion.driver} converts it"
-                + (f". That waits: {reason}" if reason else ""),
-                "The conversion ends by itself while all nodes are up. Start a node that is down, or "
-                "use `sadik replace` and `sadik remove`",
-            )
     layout = node.members.state.layout
     scattered = [one.name for one in at_risk(node.buckets) if is_scattered(one, layout)]
     for number, name in enumerate(scattered[:_NAMED_MAX], 1):
@@ -103,6 +94,26 @@ def findings(node: Node, together: list[TogetherUsage]) -> Findings:
             + (f". So {plural(more, 'has', 'have')} {counted(more, 'more bucket')}" if more else ""),
             f"Run `{together_command(name)}`. If its programs need no isolation, set updates=spread",
         )
+
+
+def conversion_findings(node: Node, reports: Mapping[NodeId, NodeReport]) -> Findings:
+    """The progress of each conversion. One that cannot go on is an error."""
+    told = {one.bucket: one for report in reports.values() for one in report.conversions}
+    for name, bucket in node.buckets.paused.items():
+        if bucket.conversion is None or not bucket.is_converted:
+            continue
+        driver, progress = bucket.conversion.driver, told.get(name, ConversionProgress(name))
+        text = f"Bucket {_shown(name)} takes no writes, because node {driver} converts it"
+        if reason := progress.waits if driver in reports else f"{driver} cannot be reached":
+            yield (
+                "error",
+                f"{text}. That waits: {reason}",
+                "The conversion ends by itself while all nodes are up. Start a node that is down, or "
+                "use `sadik replace` and `sadik remove`",
+            )
+        else:
+            done = f": step {progress.step} of {STEPS} has done {counted(progress.keys, 'key')}"
+            yield "warning", text + done * (name in told), "That ends by itself. Keep all nodes up until then"
 
 
 def oversized_findings(reports: Mapping[NodeId, NodeReport]) -> Findings:

@@ -15,7 +15,7 @@ import msgspec
 
 from sadik.api.disk import Disk
 from sadik.api.logs import LogEvent
-from sadik.api.overview.buckets import findings, oversized_findings, together_of
+from sadik.api.overview.buckets import conversion_findings, findings, oversized_findings, together_of
 from sadik.api.overview.events import events_of
 from sadik.api.overview.history import RecentHistory
 from sadik.api.overview.keys import keys_of
@@ -158,7 +158,11 @@ class OverviewService:
                 self._clock.wall_ms(),
                 copies,
                 exact,
-                [*findings(self._node, together), *oversized_findings(by_name)],
+                [
+                    *findings(self._node, together),
+                    *conversion_findings(self._node, by_name),
+                    *oversized_findings(by_name),
+                ],
             ),
             "layout": {
                 "version": layout.version,

@@ -24,6 +24,7 @@ from sadik.node.moves.statistics import MoveStatistics
 from sadik.node.node import Node
 from sadik.node.quorums.staleness import OPERATIONS
 from sadik.node.repair.oversized import OversizedKey
+from sadik.node.whole_buckets.conversions import ConversionProgress
 
 TOGETHER_MAX: Final = 16
 """Reports and the overview list at most this many ``together`` buckets, the largest ones."""
@@ -91,6 +92,7 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
         together: Its largest replicas of buckets that are together.
         live_replicas: The replicas of a key that are up, and its N, if both are the same for all keys.
         oversized: The first keys whose siblings it cannot send to other nodes.
+        conversions: The conversions that it drives.
     """
 
     version: str
@@ -127,6 +129,7 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
     live_replicas: tuple[int, int] | None = None
     build: str = ""
     oversized: list[OversizedKey] = []
+    conversions: list[ConversionProgress] = []
 
     def __post_init__(self) -> None:
         """Raise ValidationError if a nested document lacks a field that the overview needs."""
@@ -170,6 +173,7 @@ def report(
         events=list(events),
         together=_shares(node),
         oversized=node.oversized.keys(),
+        conversions=node.coordinator.conversions.progress(),
         open_files=open_files,
         open_files_max=open_files_max,
         is_open=_is_open(node.config),

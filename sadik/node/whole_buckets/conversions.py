@@ -13,8 +13,10 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterator
+from contextlib import aclosing
 from functools import partial
+from itertools import count
 from typing import Any, Final, NamedTuple, NoReturn, TypeAlias
 
 import msgspec
@@ -52,6 +54,23 @@ class BucketCopy(NamedTuple):
     pages: Callable[[], AsyncGenerator[list[bytes], None]]
     keeps_siblings: bool
 
+
+class ConversionProgress(NamedTuple):
+    """The state of a conversion at its driver.
+
+    Attributes:
+        step: From 1 to ``STEPS``. keys: The keys that this step has done.
+        waits: The reason why the last attempt has failed, or empty.
+    """
+
+    bucket: bytes
+    step: int = 1
+    keys: int = 0
+    waits: str = ""
+
+
+STEPS: Final = 4
+"""A conversion goes through all keys to copy them, compare them, copy them back, and compare again."""
 
 CopyKeys: TypeAlias = Callable[[BucketCopy], Awaitable[None]]
 """Makes a copy with all replicas of both buckets, and compares it with its source."""
@@ -112,11 +131,20 @@ class Conversions:
         self._tasks: dict[bytes, asyncio.Task[None]] = {}
         self._unfinished = {name: None for name, one in self._buckets.by_name.items() if one.conversion}
         self._retry_ns = 0
+        self._steps: dict[bytes, tuple[int, int]] = {}
         pauses.on_told = self._yield_to_driver
 
     def stop(self) -> None:
         for task in self._tasks.values():
             task.cancel()
+
+    def progress(self) -> list[ConversionProgress]:
+        """The conversions that this node drives."""
+        return [
+            ConversionProgress(name, *self._steps.get(name, (1, 0)), self.waits.get(name, ""))
+            for name, bucket in self._buckets.paused.items()
+            if bucket.is_converted and self._record(name).driver == self._me
+        ]
 
     def check(self, name: bytes) -> None:
         """Raise ``Unavailable`` if a conversion of a bucket cannot begin now."""
@@ -198,6 +226,7 @@ class Conversions:
 
     def _on_end(self, name: bytes, task: asyncio.Task[None]) -> None:
         del self._tasks[name]
+        self._steps.pop(name, None)
         if task.cancelled() or (error := task.exception()) is None:
             return
         if not isinstance(error, SadikError):
@@ -307,7 +336,8 @@ class Conversions:
         if not await until(lambda: self._view().layout.is_settled, 1000 + self._limits.extra_ms(2)):
             raise InvalidRequest("the data of the last layout is still moving, as `sadik moves` shows")
         layout, before = self._view().layout.mark, await self._tell(name, own)
-        pages, target = partial(self._whole.listing.all_keys, source), own.properties
+        steps = count(1 if source == name else 1 + STEPS // 2)
+        pages, target = partial(self._counted_pages, name, source, steps), own.properties
         await self.copy_keys(BucketCopy(source, destination, pages, not (target and target.consistent)))
         after = await self._tell(name, own)
         if layout != self._view().layout.mark:
@@ -315,6 +345,17 @@ class Conversions:
         for node, reply in after.items():
             if node in before and reply.actor != before[node].actor:
                 raise Unavailable(f"node {node} has restarted or lost data during the copy")
+
+    async def _counted_pages(
+        self, name: bytes, source: bytes, steps: Iterator[int]
+    ) -> AsyncGenerator[list[bytes], None]:
+        """List all keys for the next step, and note the progress."""
+        step, done = next(steps), 0
+        async with aclosing(self._whole.listing.all_keys(source)) as pages:
+            async for keys in pages:
+                self._steps[name] = step, done
+                yield keys
+                done += len(keys)
 
     async def _remove_spare(self, spare: bytes) -> None:
         await self._whole.flush(spare)

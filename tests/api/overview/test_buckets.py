@@ -79,3 +79,21 @@ def test_a_conversion_that_waits_names_the_node():
             assert (level, text.endswith("n3 cannot be reached")) == ("error", True), text
 
     run(story())
+
+
+def test_a_conversion_under_way_shows_its_progress_at_any_node_and_counts_no_hits():
+    async def story():
+        async with serving(3, "plain") as nodes:
+            await filled(nodes)
+            hits = [nodes.server(name).instruments.hits.value for name in nodes.names]
+            overview, caller = watch(nodes), nodes.caller("n2")
+            await caller.send(["SADIK.BUCKET", "SET", '{"together": true}'])
+            conversions = nodes.node("n2").coordinator.conversions
+            await nodes.wait_until(lambda: [one.step for one in conversions.progress()] == [3])
+            ((level, text, advice),) = map(dict.values, (await looked_at(overview))[1])
+            assert (level, "step 3 of 4" in text, "replace" in advice) == ("warning", True, False), text
+            await caller.take()
+            assert conversions.progress() == []
+            assert [nodes.server(name).instruments.hits.value for name in nodes.names] == hits
+
+    run(story())
