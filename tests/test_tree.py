@@ -61,6 +61,7 @@ EVENT_LOOP_FILES = (
     "comms/connection.py",
     "comms/endpoint.py",
     "comms/peers.py",
+    "comms/standing.py",
     "comms/streams.py",
     "comms/tcp.py",
     "comms/transports.py",

@@ -43,6 +43,12 @@ class Pair(PeerPair):
         await until(lambda: self.a.is_up(B))
 
 
+async def stays(condition):
+    for _ in range(20):
+        await asyncio.sleep(0.1)
+        assert condition()
+
+
 def tell(story):
     async def main():
         two = Pair()
@@ -67,8 +73,7 @@ def test_a_node_gets_the_latest_request_once_and_again_on_each_link():
         two.want(0)
         await two.standing.until_told()
         await two.relink()
-        await asyncio.sleep(2)
-        assert two.got == [1, 3, 3, 0]
+        await stays(lambda: two.got == [1, 3, 3, 0])
 
     tell(story)
 
@@ -95,8 +100,7 @@ def test_the_wait_for_a_node_that_fails_ends_after_the_time_of_one_call():
         assert 0.99 < asyncio.get_running_loop().time() - began_s < 1.1
         two.standing.stop()
         calls = len(two.got) + 1
-        await asyncio.sleep(2)
-        assert len(two.got) <= calls
+        await stays(lambda: len(two.got) <= calls)
 
     tell(story)
 
@@ -107,8 +111,7 @@ def test_an_earlier_version_is_asked_once_on_each_link():
         two.want(1)
         await two.standing.until_told()
         two.want(2)
-        await asyncio.sleep(2)
-        assert two.got == [1]
+        await stays(lambda: two.got == [1])
         await two.relink()
         await two.standing.until_told()
         assert two.got == [1, 2]
@@ -121,8 +124,7 @@ def test_a_node_that_has_forgotten_gets_the_same_request_again():
         two.want(1)
         await two.standing.until_told()
         two.standing.reset(B)
-        await asyncio.sleep(1)
-        assert two.got == [1]
+        await stays(lambda: two.got == [1])
         two.want(1)
         await two.standing.until_told()
         assert two.got == [1, 1]
