@@ -88,6 +88,7 @@ class Services(Protocol):
     coordinator: Coordinator
     limits: RespConfig
     value_bytes_max: int
+    clock_offset_max_ms: int
     instruments: RespInstruments
     waiting: BlockedClients
     scripts: ScriptStore

@@ -278,3 +278,15 @@ async def serving(count: int, bucket: str, seed: int = 1) -> AsyncIterator[Nodes
     await nodes.rest()
     yield nodes
     await nodes.close()
+
+
+async def done(caller: Caller, commands: Sequence[Words]) -> list[Any]:
+    """The replies to some commands, of which none has failed."""
+    replies = await caller.pipeline(commands)
+    assert [one for one in replies if isinstance(one, Error)] == []
+    return replies
+
+
+def slow_link(nodes: Nodes, one: str, other: str, seconds: float) -> None:
+    for ends in ((one, other), (other, one)):
+        nodes.network.path(*ends).draw_s = lambda: seconds

@@ -90,6 +90,7 @@ class RespServer:
         self.settings = information.settings(config)
         self.limits = config.resp
         self.value_bytes_max = config.limits.value_bytes_max
+        self.clock_offset_max_ms = config.limits.clock_offset_max_ms
         self._underway_ms = config.limits.request_timeout_ms + config.limits.clock_offset_max_ms
         self.instruments = instruments
         self.logins = logins

@@ -27,8 +27,6 @@ from sadik.node.data.records import Record
 
 _MS: Final = 1
 _SECONDS: Final = 1000
-_SKEW_MS: Final = 999
-"""A fast clock may have stamped elements after an expiry that is this near."""
 
 UNITS: Final = {
     b"EX": (_SECONDS, True),
@@ -86,7 +84,8 @@ def expire(command: str, unit_ms: int, relative: bool, call: Call) -> Reply:
     record = call.record
     if not record.exists or (conditions and not is_allowed(conditions, record.expires_at_ms, when)):
         return 0
-    if when - call.now_ms <= _SKEW_MS:
+    if when - call.now_ms < 2 * call.server.clock_offset_max_ms:
+        # A fast clock may have stamped elements after an expiry that is this near.
         call.transaction.learn_stamps(record)
     if when <= call.now_ms:
         record.delete()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
 from typing import Any
 
 import pytest
@@ -12,9 +11,9 @@ from sadik.errors import Unavailable
 from sadik.kernels import versions
 from sadik.node.buckets.registry import ELEMENTS, BucketProperties
 from tests.api.node_reports import overview_of
-from tests.commands.nodes import Caller, Error, Nodes, Words, serving
+from tests.commands.nodes import Caller, Nodes, Words, done, serving, slow_link
 from tests.mutants import endings
-from tests.node.cluster import BUCKET, run
+from tests.node.cluster import BUCKET, cluster, run
 
 ADDS = {
     "hash": lambda key, name: ["HSET", key, name, "v"],
@@ -37,13 +36,6 @@ LENGTHS = {
 }
 
 
-async def done(caller: Caller, commands: Sequence[Words]) -> list[Any]:
-    """The replies to some commands, of which none has failed."""
-    replies = await caller.pipeline(commands)
-    assert [one for one in replies if isinstance(one, Error)] == []
-    return replies
-
-
 async def fill(caller: Caller, count: int) -> None:
     """Make one collection of each kind, whose key is the kind."""
     await done(caller, [add(kind, f"e{i}") for kind, add in ADDS.items() for i in range(count)])
@@ -56,11 +48,6 @@ async def lengths(caller: Caller) -> dict[str, Any]:
 def stored_elements(nodes: Nodes, name: str) -> int:
     node = nodes.node(name)
     return node.engine.count(node.buckets.get(BUCKET).space | ELEMENTS)
-
-
-def slow_link(nodes: Nodes, one: str, other: str, seconds: float) -> None:
-    for ends in ((one, other), (other, one)):
-        nodes.network.path(*ends).draw_s = lambda: seconds
 
 
 async def can_stop(nodes: Nodes, name: str) -> bool:
@@ -267,6 +254,24 @@ def test_the_time_to_live_of_a_bucket_ends_what_a_fast_clock_has_stamped_after_i
             assert await caller("EXISTS", *ADDS, *(f"c{i}" for i in range(9))) == 0
             await done(caller, [add(kind, "new") for kind, add in ADDS.items()])
             assert await lengths(caller) == dict.fromkeys(ADDS, 1)
+
+    run(story())
+
+
+def test_an_expiry_ends_an_element_of_a_clock_that_only_a_larger_bound_allows() -> None:
+    async def story() -> None:
+        async with cluster(3, limits={"clock_offset_max_ms": 5000}) as nodes:
+            (key,) = nodes.keys_of(["n1"])
+            first, second, _ = (Caller(nodes, name) for name in nodes.names)
+            await first("HSET", key, "old", 1)
+            await nodes.pass_s(1)
+            slow_link(nodes, "n1", "n2", 0.03)
+            nodes.lives["n2"].clock.offset_ms = 4000
+            assert await second("HSET", key, "fast", 1) == 1
+            assert await first("PEXPIRE", key, 2000) == 1
+            await nodes.pass_s(3)
+            assert await first("HSET", key, "new", 1) == 1
+            assert await first("HKEYS", key) == ["new"]
 
     run(story())
 

@@ -6,9 +6,8 @@ import pytest
 
 from sadik.sim.files import SimFiles
 from tests.api.node_reports import overview_of
-from tests.commands.nodes import serving
+from tests.commands.nodes import done, serving, slow_link
 from tests.node.cluster import BUCKET, run
-from tests.node.garbage_collection.test_endings import done, slow_link
 
 COUNT = 4000
 
