@@ -31,7 +31,6 @@ REWRITTEN = """
     XREADGROUP GROUP g (ann|bob) COUNT 2 STREAMS s > | XACK s (g|h) ID | XDEL s ID
     XCLAIM s (g|h) (ann|bob) 0 ID (JUSTID|FORCE|) | XAUTOCLAIM s (g|h) ann 0 0 COUNT 2
     XDELEX s (KEEPREF|DELREF|ACKED) IDS 1 ID | XACKDEL s g (KEEPREF|DELREF|ACKED) IDS 1 ID
-    XTRIM s MAXLEN (~|=) 6 (KEEPREF|DELREF|ACKED) | XADD s (KEEPREF|DELREF|ACKED) MAXLEN 8 * a b
     SADD p a b c d e | SPOP p (2|) | GEOADD places 13.4 52.5 (a|b) | PUBLISH channel text
     SET v (1|2) (IFEQ 1|) | DELEX v IFEQ 1 | MOVE (p|v) 1 | COPY (p|v) copy DB 1 REPLACE
     INCRBYFLOAT float 0.1 | HINCRBYFLOAT floats a 0.1
@@ -119,3 +118,18 @@ def test_the_writes_that_a_server_sends_on(ports, tmp_path, version, left_out):
         # The server gets them, too, because they lack some state of its consumer groups.
         replay(int(call("CONFIG", "GET", "port")[1]), commands)
         assert_equal(ports, call, version, commands)
+
+
+def test_four_nodes_take_the_writes_of_a_queue_in_a_bucket_that_is_together(tmp_path, version):
+    lines = [f"RPUSH q{number} a b | RPOPLPUSH q{number} work" for number in range(20)]
+    if version == "redis-8":
+        lines += [f"XADD s {number} a b" for number in range(1, 9)]
+        lines += ["XGROUP CREATE s g 0 | XREADGROUP GROUP g ann COUNT 5 STREAMS s > | XACK s g 2 3"]
+        lines += ["XTRIM s MAXLEN 0 ACKED | XADD s DELREF MAXLEN 6 9 a b"]
+    with server(version, tmp_path, *FLAGS) as call, Cluster(4) as cluster:
+        ports = [int(address.rpartition(":")[2]) for address in cluster.addresses]
+        with connect(ports[0]) as client:
+            client.execute_command("SADIK.BUCKET", "SET", '{"together": true}')
+        for form in forms_in("\n".join(lines)):
+            call(*form.split())
+        assert_equal(ports, call, version, logged(tmp_path))
