@@ -50,7 +50,7 @@ class CopySource:
         pace: Pace,
         clock: Clock,
     ) -> None:
-        self._engine = engine
+        self._engine, self._buckets = engine, buckets
         self._skipped = SkippedSpaces(buckets)
         self._bits = partition_bits
         self._bytes_max = bytes_max
@@ -62,15 +62,15 @@ class CopySource:
         return encode(await self.paced_page(decode_request(payload)))
 
     async def paced_page(self, request: CopyRequest, reason: int = EXCHANGE) -> CopyPage:
-        """Rest, and then read a page. Send it at once, because an eviction waits only for sent values."""
+        """Read a page, and rest for it. The caller must send it at once."""
+        began_ns = self._clock.monotonic_ns()
+        page = self.page(request, reason)
         # Defer a longer rest to the next page, so that the caller does not time out.
         with suppress(TimeoutError):
             async with asyncio.timeout(_REST_S_MAX):
-                await self._pace.rest()
-        began_ns = self._clock.monotonic_ns()
-        page = self.page(request, reason)
-        self._pace.count(self._clock.monotonic_ns() - began_ns, len(page.packet))
-        return page
+                await self._pace.rest(self._clock.monotonic_ns() - began_ns, len(page.packet))
+        # An eviction waits only for the values that were sent, so the page could bring an evicted key back.
+        return self.page(request, reason) if self._buckets.caches else page
 
     def page(self, request: CopyRequest, reason: int = EXCHANGE) -> CopyPage:
         """Read the next page of version sets of some partitions.

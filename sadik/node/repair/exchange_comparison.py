@@ -168,8 +168,8 @@ class MerkleComparison:
         groups = list(_parts(differing, messages.GROUP_PARTITIONS_MAX))
         for group in reversed(groups) if self._descends else groups:
             leaves = await self._descend(n, group)
-            if self._pages is not None and await self._refill(self._pages, n, leaves):
-                leaves = await self._descend(n, group)
+            if self._pages is not None:
+                leaves = await self._refill(self._pages, n, leaves)
             for part in _parts(leaves, messages.LEAVES_MAX):
                 await self._find_candidates(n, part)
             self._progress.partitions_done += len(group)
@@ -245,8 +245,8 @@ class MerkleComparison:
             for leaf in messages.unpack(packed, 4)
         ]
 
-    async def _refill(self, pages: PageCopier, n: Copies, leaves: Sequence[int]) -> bool:
-        """Copy whole partitions if a sample shows that one side lacks much. Returns whether any was copied.
+    async def _refill(self, pages: PageCopier, n: Copies, leaves: list[int]) -> list[int]:
+        """Copy whole partitions if a sample shows that one side lacks much. Returns the remaining leaves.
 
         The sample is repaired, because keys also differ by garbage that only one side has collected.
         """
@@ -256,15 +256,16 @@ class MerkleComparison:
             for partition, count in Counter([leaf >> bits for leaf in leaves]).items()
         }
         dense = {partition: share for partition, share in shares.items() if share >= _MUCH}
-        if not dense:
-            return False
-        sample = await self._list(
-            n, [one for one in leaves if one >> bits in dense][: messages.LEAVES_MAX], b""
-        )
+        if not (sampled := [one for one in leaves if one >> bits in dense][: messages.LEAVES_MAX]):
+            return leaves
+        sample = await self._list(n, sampled, b"")
+        if not sample.last:
+            await self._gather(sample)
+            return sorted({*leaves}.difference(sampled))
         # The sample has only leaves that differ.
         much = _MUCH * max(sample.total * len(dense) / sum(dense.values()), messages.PAGE_KEYS_MAX)
-        if not sample.last or len(sample.differing) < much:
-            return False
+        if len(sample.differing) < much:
+            return leaves
         self._fetched = self._sent = 0
         await self._repair(sample.differing)
         self._progress.keys_compared += sample.total
@@ -272,19 +273,21 @@ class MerkleComparison:
             await pages.fetch(n, [*dense])
         if self._sent >= much:
             await pages.send(n, [*dense])
-        return max(self._fetched, self._sent) >= much
+        return await self._descend(n, [*shares])
 
     async def _find_candidates(self, n: Copies, leaves: Sequence[int]) -> None:
         """Gather the keys that differ in some leaves."""
         after = b""
         while True:
-            total, differing, after = await self._list(n, leaves, after)
-            self._progress.keys_compared += total
-            self._candidates += differing
-            if len(self._candidates) >= CANDIDATES_MAX:
-                await self._repair_candidates()
-            if not after:
+            await self._gather(listed := await self._list(n, leaves, after))
+            if not (after := listed.last):
                 return
+
+    async def _gather(self, listed: _ListedKeys) -> None:
+        self._progress.keys_compared += listed.total
+        self._candidates += listed.differing
+        if len(self._candidates) >= CANDIDATES_MAX:
+            await self._repair_candidates()
 
     async def _list(self, n: Copies, leaves: Sequence[int], after: bytes) -> _ListedKeys:
         question = messages.Keys(n, messages.pack(leaves, 4), after)

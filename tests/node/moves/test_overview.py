@@ -43,7 +43,7 @@ def test_limit_holds_on_all_nodes_or_names_those_it_does_not_hold_on() -> None:
             overview = one.node("n1").administration._overview
             free_ms = overview.takes_ms(1 << 30)
             assert (await overview.limit(1000))["bytes_per_second_max"] == 1000
-            assert [part.bytes_per_second_max for part in await overview.parts()] == [1000] * 3
+            assert [part.bytes_per_second_max for part in (await overview.parts()).values()] == [1000] * 3
             assert overview.takes_ms(5000) == 5000
             await one.isolate("n3")
             with pytest.raises(Unavailable, match="all nodes have the limit but n3") as missed:
