@@ -39,6 +39,8 @@ from tests.system.cluster_harness import Cluster, free_ports
 from tests.system.torture.network import ISOLATED, Network, isolation
 
 PER_S: Final = 600
+PEAK_PER_S: Final = 60
+"""The rate beside the peak load. The clients get too little of a core then to keep up with ``PER_S``."""
 LATE_S: Final = 0.05
 TIMEOUT_S: Final = 5.0
 BEFORE_S, AFTER_S = 2.0, 3.0
@@ -109,28 +111,30 @@ class Clients:
             return Outcome(due_s, time.monotonic() - began_s - due_s, True)
         return Outcome(due_s, time.monotonic() - began_s - due_s, isinstance(reply, ErrorReply))
 
-    async def run(self, seconds: float) -> list[Outcome]:
+    async def run(self, seconds: float, per_s: int) -> list[Outcome]:
         if self._has_slots:
             await self._learn_slots()
         began_s, requests, lookups = time.monotonic(), [], []
-        for number in range(int(seconds * PER_S)):
-            await asyncio.sleep(max(0, began_s + number / PER_S - time.monotonic()))
-            request = self._request(COMMANDS[number % len(COMMANDS)], number / PER_S, began_s)
+        for number in range(int(seconds * per_s)):
+            await asyncio.sleep(max(0, began_s + number / per_s - time.monotonic()))
+            request = self._request(COMMANDS[number % len(COMMANDS)], number / per_s, began_s)
             requests.append(asyncio.create_task(request))
-            if self._has_slots and number % (PER_S // 10) == 0:
+            if self._has_slots and number % (per_s // 10) == 0:
                 lookups.append(asyncio.create_task(self._learn_slots()))
         await asyncio.gather(*lookups)
         return await asyncio.gather(*requests)
 
 
-def send_load(servers: list[Address], has_slots: bool, seconds: float) -> list[Outcome]:
-    return uvloop.run(Clients(servers, has_slots).run(seconds))
+def send_load(servers: list[Address], has_slots: bool, seconds: float, per_s: int) -> list[Outcome]:
+    return uvloop.run(Clients(servers, has_slots).run(seconds, per_s))
 
 
-def observe(servers: list[Address], has_slots: bool, fault: Fault, seconds: float) -> list[Outcome]:
+def observe(
+    servers: list[Address], has_slots: bool, fault: Fault, seconds: float, per_s: int
+) -> list[Outcome]:
     """The outcomes of the requests from before a fault until after it."""
     with ProcessPoolExecutor(1) as pool:
-        load = pool.submit(send_load, servers, has_slots, BEFORE_S + seconds + AFTER_S)
+        load = pool.submit(send_load, servers, has_slots, BEFORE_S + seconds + AFTER_S, per_s)
         time.sleep(BEFORE_S)
         fault(seconds)
         return load.result()
@@ -250,7 +254,8 @@ def measure(name: str, store: Store, faults: list[str], seconds: float) -> dict[
     found = {}
     for fault in [one for one in store.faults if one in faults or not faults]:
         store.settle()
-        found[fault] = observe(store.servers, name != "Sadik", store.faults[fault], seconds)
+        per_s = PEAK_PER_S if fault == "peak-load" else PER_S
+        found[fault] = observe(store.servers, name != "Sadik", store.faults[fault], seconds, per_s)
         late = sum(one.has_failed or one.took_s > LATE_S for one in found[fault])
         failed = sum(one.has_failed for one in found[fault])
         longest_s = max(one.took_s for one in found[fault] if not one.has_failed)
