@@ -106,7 +106,7 @@ class Takeover:
         self._awaited: dict[NodeId, int] = {}
         self._held: list[_Held] = []
         self._poller: asyncio.TimerHandle | None = None
-        self._ticked_ns = self._changed_ns = self._now_ns()
+        self._ticked_ns = self._changed_ns = self._first_link_ns = self._now_ns()
         self._woke_ns = self._ticked_ns - self._timeout_ns
         self._is_leaving = self._is_settled = self._is_updating = self._is_stale = self._is_stopped = False
         self._is_refilling = False
@@ -160,6 +160,8 @@ class Takeover:
 
     def on_view(self, view: View) -> None:
         """The layout, or who is up, has changed."""
+        if not self._others(are_up=True):
+            self._first_link_ns = self._now_ns()
         self._view = view
         self._update()
 
@@ -331,6 +333,10 @@ class Takeover:
     def _is_majority(self, others: Collection[NodeId]) -> bool:
         return 2 * (len(others) + (self._view.me >= 0)) > len(self._view.nodes)
 
+    def _linking_ns(self) -> int:
+        """The time within which a link to a healthy node comes up."""
+        return self._timeout_ns + _LINK_ROUND_TRIPS * self._links.slowest_ns()
+
     def _suspects(self, now_ns: int) -> list[NodeId]:
         """The nodes that this one passes over now. Without a majority it may be the one that is cut off."""
         agreement, up = self._agreement, self._others(are_up=True)
@@ -350,7 +356,7 @@ class Takeover:
         awaited = [*down, *(agreement.lagging() if agreement.earlier and is_in else ())]
         self._awaited = {node: self._awaited.get(node, now_ns) for node in awaited}
         if awaited:
-            since_ns = now_ns - self._timeout_ns - _LINK_ROUND_TRIPS * self._links.slowest_ns()
+            since_ns = now_ns - self._linking_ns()
             suspects += [node for node, at_ns in self._awaited.items() if at_ns < since_ns]
         return suspects
 
@@ -369,7 +375,10 @@ class Takeover:
         if is_mixed:
             return Choice(view, self._degraded(), modes=self._modes)
         up, down = self._others(are_up=True), self._others(are_up=False)
-        missing = [one for one in down if not terms.is_passed_over(one)] if self._is_majority(up) else []
+        # Links come up one by one. The first may lead to a fallback, and that is no side of a split yet.
+        is_linking = bool(up) and self._now_ns() - self._first_link_ns < self._linking_ns()
+        waits = is_linking or self._is_majority(up)
+        missing = [one for one in down if waits and not terms.is_passed_over(one)]
         passed_over = filter(terms.is_passed_over, [*up, self._me])
         return Choice(view, frozenset(passed_over), frozenset(missing), self._modes)
 

@@ -256,3 +256,26 @@ def test_a_slow_link_makes_no_suspicion_once_it_is_measured(round_trip_s):
             assert nodes.node("n2").coordinator.batches.routes.epochs == epochs
 
     run(story())
+
+
+@pytest.mark.parametrize("is_split", [False, True])
+def test_a_node_whose_first_link_is_to_a_fallback_waits_for_its_other_links(is_split):
+    async def story():
+        async with serving(5, "plain") as nodes:
+            first, second, third, fallback, last = nodes.preference(b"k")
+            await nodes.kill(first)
+            assert await nodes.caller(second)("INCR", "k") == 1
+            nodes.cut(first, second, third, last)
+            await nodes.restart(first, agreed=False)
+            await nodes.wait_until(lambda: nodes.sees(first, fallback))
+            client = nodes.caller(first)
+            await client.send(["INCR", "k"])
+            assert await client.drain(0.2) == []
+            assert await nodes.caller(second)("INCR", "k") == 2
+            if not is_split:
+                nodes.network.heal()
+            (reply,) = await client.take()
+            # A side of a split goes on by itself.
+            assert isinstance(reply, int) if is_split else reply == 3
+
+    run(story())
