@@ -1,4 +1,4 @@
-"""Singular and plural in the messages of the overview and of the command line."""
+"""Numbers with their nouns and units, for the messages of the overview and of the command line."""
 
 from __future__ import annotations
 
@@ -11,3 +11,14 @@ def plural(count: int, one: str, several: str = "") -> str:
 def counted(count: int, noun: str) -> str:
     """A number with its noun: ``1 node``, ``2,000 nodes``."""
     return f"{count:,} {plural(count, noun)}"
+
+
+def duration(ms: int) -> str:
+    """A length of time in its two largest units: ``3m 20s``."""
+    if ms < 1000:
+        return f"{ms}ms"
+    seconds = ms // 1000
+    for name, length, part, lesser in (("d", 86_400, "h", 3600), ("h", 3600, "m", 60), ("m", 60, "s", 1)):
+        if seconds >= length:
+            return f"{seconds // length}{name} {seconds % length // lesser}{part}"
+    return f"{seconds}s"

@@ -36,7 +36,7 @@ def vnodes_on(path: Path) -> Vnodes:
         clock_offset_max_ms=500,
     )
     vnodes.trees = trees = Trees(10)
-    while trees.build_step(engine, vnodes.buckets.get):
+    while trees.build_step(engine, vnodes.buckets):
         pass
     return vnodes
 

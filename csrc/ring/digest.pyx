@@ -1,9 +1,9 @@
 # The address hash. The arithmetic is in blake3.h. This file checks buffers and bounds, and builds names.
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
-from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
+from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free, malloc
-from libc.string cimport memchr, memcmp, memcpy
+from libc.string cimport memcmp, memcpy
 
 from buffers cimport Py_buffer, PyBuffer_Release, acquire, acquire_writable
 from hasher cimport call_hasher, hash_into
@@ -20,6 +20,11 @@ cdef extern from "blake3.h" nogil:
         const uint8_t** inputs, const uint32_t* lengths, uint32_t blocks, const uint8_t* stop, uint8_t** outs
     )
 
+cdef extern from "placement.h" nogil:
+    void fill_crc_table()
+    unsigned slot_of_key(const uint8_t* key, Py_ssize_t length)
+    void shuffle(uint8_t* digest, int bits, unsigned generation)
+
 cdef extern from *:
     """
     #define swap_bytes64(word) __builtin_bswap64(word)
@@ -35,6 +40,7 @@ cdef enum:
     BLOCKS_MAX = 16
     # The leading bytes of a digest that contain the partition.
     TAG_BYTES = 2
+    GENERATION_BYTES = 2
     # Redis Cluster has 2**14 slots.
     SLOT_BITS = 14
     # Fewer inputs than this are faster one at a time than in eight lanes, most of them idle.
@@ -223,14 +229,14 @@ cdef inline int move_to_key(hasher, const uint8_t* name, Py_ssize_t own, uint8_t
 
 
 cdef struct Rules:
-    # The buckets with tags, those with slots, and those that are together, as `apply_tags` takes them.
+    # The buckets with tags, with slots, that are together, and with a generation, as `apply_tags` takes them.
     const uint8_t* known
-    Py_ssize_t tags_end, slots_start, slots_end, together_start, total
+    Py_ssize_t tags_end, slots_start, slots_end, together_start, together_end, total
     int bits
-    # The latest name that was placed, the way of its bucket, and the partition if the bucket is together.
+    # The latest name that was placed, the way of its bucket, the partition if the bucket is together, and its generation.
     const uint8_t* last
     int way
-    unsigned partition
+    unsigned partition, generation
 
 
 cpdef bytes name_digest(name, bytes buckets=b"", hasher=None):
@@ -439,36 +445,7 @@ cdef int find_tag(const uint8_t* name, Py_ssize_t length, uint8_t* tagged, Py_ss
     return 1
 
 
-cdef uint16_t crc_table[256]
-
-
-cdef void fill_crc_table() noexcept nogil:
-    """CRC-16/XMODEM of each byte: the polynomial is 0x1021."""
-    cdef unsigned byte, crc
-    cdef int _bit
-    for byte in range(256):
-        crc = byte << 8
-        for _bit in range(8):
-            crc = (crc << 1 ^ (0x1021 if crc & 0x8000 else 0)) & 0xFFFF
-        crc_table[byte] = <uint16_t>crc
-
-
 fill_crc_table()
-
-
-cdef unsigned slot_of_key(const uint8_t* key, Py_ssize_t length) noexcept nogil:
-    cdef const uint8_t* stop = key + length
-    cdef const uint8_t* first = <const uint8_t*>memchr(key, c"{", <size_t>length) if length else NULL
-    cdef const uint8_t* last
-    cdef unsigned crc = 0
-    if first != NULL:
-        last = <const uint8_t*>memchr(first + 1, c"}", <size_t>(stop - first - 1))
-        if last != NULL and last > first + 1:
-            key, stop = first + 1, last
-    while key < stop:
-        crc = (crc & 255) << 8 ^ crc_table[crc >> 8 ^ key[0]]
-        key += 1
-    return crc & ((1 << SLOT_BITS) - 1)
 
 
 def key_slot(bytes key not None, /):
@@ -504,7 +481,7 @@ cdef Py_ssize_t find_bucket(
 
 cdef int open_rules(bytes buckets, Rules* rules) except -1:
     rules.known = <const uint8_t*>PyBytes_AS_STRING(buckets)
-    rules.total = rules.slots_start = rules.slots_end = rules.together_start = PyBytes_GET_SIZE(buckets)
+    rules.total = rules.slots_start = rules.slots_end = rules.together_start = rules.together_end = PyBytes_GET_SIZE(buckets)
     rules.tags_end = end_of_buckets(rules.known, 0, rules.total, 0)
     rules.bits = 0
     rules.last = NULL
@@ -514,8 +491,12 @@ cdef int open_rules(bytes buckets, Rules* rules) except -1:
     rules.slots_end = end_of_buckets(rules.known, rules.slots_start, rules.total, 0)
     if rules.slots_end != rules.total:
         rules.together_start = rules.slots_end + 1
+    rules.together_end = end_of_buckets(rules.known, rules.together_start, rules.total, PARTITION_BYTES)
+    cdef Py_ssize_t end = rules.together_end
+    if end + 1 < rules.total:
+        end = end_of_buckets(rules.known, end + 1, rules.total, GENERATION_BYTES)
     if (
-        end_of_buckets(rules.known, rules.together_start, rules.total, PARTITION_BYTES) != rules.total
+        end != rules.total
         or rules.slots_end + 1 == rules.total
         or rules.known[rules.tags_end + 1] > SLOT_BITS
     ):
@@ -530,7 +511,9 @@ cdef inline void look_up(Rules* rules, const uint8_t* name) noexcept nogil:
     if rules.last != NULL and rules.last[0] == name[0] and memcmp(rules.last, name, 1 + name[0]) == 0:
         return
     rules.last = name
-    at = find_bucket(rules.known, rules.together_start, rules.total, PARTITION_BYTES, name)
+    at = find_bucket(rules.known, rules.together_end + 1, rules.total, GENERATION_BYTES, name)
+    rules.generation = <unsigned>rules.known[at] << 8 | rules.known[at + 1] if at else 0
+    at = find_bucket(rules.known, rules.together_start, rules.together_end, PARTITION_BYTES, name)
     if at:
         rules.way = TOGETHER
         rules.partition = <unsigned>rules.known[at] << 8 | rules.known[at + 1]
@@ -557,6 +540,8 @@ cdef inline int place_by_rules(hasher, Rules* rules, const uint8_t* name, Py_ssi
     if own < 0:
         return 0
     look_up(rules, name)
+    if rules.generation:
+        shuffle(digest, rules.bits, rules.generation)
     if rules.way == TOGETHER:
         put_in_partition(rules.partition, rules.bits, digest)
     elif rules.way == BY_SLOTS:

@@ -6,7 +6,8 @@ deleted keys back.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from functools import partial
 from typing import Final, NamedTuple
 
 from sadik.kernels import typed, versions
@@ -101,50 +102,26 @@ class ExactCopies:
                 partitions[partition] = [] if condition == INCOMPLETE else chosen
             self.gaps += [MissingPartitions(name, numbers, reason) for reason, numbers in gaps.items()]
 
-    def packets(self) -> Iterator[tuple[int, bytes]]:
+    def packets(self, without: Collection[bytes] = ()) -> Iterator[tuple[int, bytes]]:
         """Packets of one bucket each, with their numbers of records. They must be restored in this order."""
-        for number, (_, partitions) in enumerate(sorted(self._copies.items())):
-            items: list[Item] = []
-            size = 0
-            for partition, copies in sorted(partitions.items()):
-                after, last = digest_range(partition, len(partitions).bit_length() - 1)
-                for piece, is_last in self._pieces(copies, after, last) if copies else ():
-                    more = _size(piece.records)
-                    if items and size + more > PACKET_BYTES:
-                        yield len(items), encode_items(items, EXCHANGE)
-                        items, size = [], 0
-                    items += piece.records
-                    size += more
-                    if not is_last or len(items) >= PACKET_RECORDS:
-                        yield len(items), encode_items(items, EXCHANGE)
-                        items, size = [], 0
-                self.position = (number + (partition + 1) / len(partitions)) / len(self._copies)
-            if items:
-                yield len(items), encode_items(items, EXCHANGE)
+        names = sorted(self._copies.keys() - {*without})
+        for number, name in enumerate(names):
+            yield from packets_of(self._pieces(name, number, len(names)))
 
-    def _pieces(
-        self, copies: Sequence[_LogPartition], after: bytes, last: bytes
-    ) -> Iterator[tuple[Piece, bool]]:
-        """Yield the keys of a partition in pieces, each with a flag that marks the last piece of its key."""
-        for key in self._records(copies, after, last, 0):
-            digest, name, stored = key
-            if versions.is_dead(stored):
-                continue
-            elements: list[Item] = []
-            size = _size([key])
-            view = typed.look(stored, 0, 0)
-            for item in self._records(copies, *range_of(digest), ELEMENTS) if view.kind else ():
-                shown = typed.look(item[2], view.bottom, 0, True)
-                is_gone = shown.value is None and shown.total is None
-                if is_gone or not item[1].startswith(name + bytes((view.kind,))):
-                    continue
-                more = _size([item])
-                if elements and (len(elements) >= PACKET_RECORDS or size + more > PACKET_BYTES):
-                    yield Piece((digest, name, marked(stored, is_unfinished=True)), elements), False
-                    elements, size = [], _size([key])
-                elements.append(item)
-                size += more
-            yield Piece(key, elements), True
+    def plain_packets(self, name: bytes) -> Iterator[tuple[int, bytes]]:
+        """The packets of a bucket that has become plain since the backup."""
+        return packets_of(
+            (Piece((*piece.key[:2], marked(piece.key[2], is_unfinished=False)), piece.elements), is_last)
+            for piece, is_last in self._pieces(name, 0, 1)
+        )
+
+    def _pieces(self, name: bytes, number: int, count: int) -> Iterator[tuple[Piece, bool]]:
+        partitions = self._copies.get(name, {})
+        for partition, copies in sorted(partitions.items()):
+            if copies:
+                after, last = digest_range(partition, len(partitions).bit_length() - 1)
+                yield from pieces_in(partial(self._records, copies), after, last)
+            self.position = (number + (partition + 1) / len(partitions)) / count
 
     def _records(
         self, copies: Sequence[_LogPartition], after: bytes, last: bytes, part: int
@@ -173,6 +150,53 @@ class ExactCopies:
                 return next((one for one in found if one.space & ~ELEMENTS == copy.space), None)
         self.unreadable.add(digest)
         return None
+
+
+def pieces_in(
+    read: Callable[[bytes, bytes, int], Iterable[Item]], after: bytes, last: bytes
+) -> Iterator[tuple[Piece, bool]]:
+    """Yield the keys of a range in pieces, each with a flag that marks the last piece of its key.
+
+    Args:
+        read: Gives the keys or the ``ELEMENTS`` of a range.
+    """
+    for key in read(after, last, 0):
+        digest, name, stored = key
+        if versions.is_dead(stored):
+            continue
+        elements: list[Item] = []
+        size = _size([key])
+        view = typed.look(stored, 0, 0)
+        for item in read(*range_of(digest), ELEMENTS) if view.kind else ():
+            shown = typed.look(item[2], view.bottom, 0, True)
+            is_gone = shown.value is None and shown.total is None
+            if is_gone or not item[1].startswith(name + bytes((view.kind,))):
+                continue
+            more = _size([item])
+            if elements and (len(elements) >= PACKET_RECORDS or size + more > PACKET_BYTES):
+                yield Piece((digest, name, marked(stored, is_unfinished=True)), elements), False
+                elements, size = [], _size([key])
+            elements.append(item)
+            size += more
+        yield Piece(key, elements), True
+
+
+def packets_of(pieces: Iterable[tuple[Piece, bool]]) -> Iterator[tuple[int, bytes]]:
+    """Pack pieces, so that no packet has two of one key."""
+    items: list[Item] = []
+    size = 0
+    for piece, is_last in pieces:
+        more = _size(piece.records)
+        if items and size + more > PACKET_BYTES:
+            yield len(items), encode_items(items, EXCHANGE)
+            items, size = [], 0
+        items += piece.records
+        size += more
+        if not is_last or len(items) >= PACKET_RECORDS:
+            yield len(items), encode_items(items, EXCHANGE)
+            items, size = [], 0
+    if items:
+        yield len(items), encode_items(items, EXCHANGE)
 
 
 def _rank(copy: _LogPartition) -> tuple[bool, bool, Position, int]:

@@ -9,16 +9,16 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from itertools import accumulate, pairwise
+from functools import partial
 from typing import Final
 
-import numpy as np
-
-from sadik.backup.exact_copies import ExactCopies
+from sadik.backup.exact_copies import ExactCopies, packets_of, pieces_in
 from sadik.errors import CorruptRecord
-from sadik.kernels import packets, typed, versions
+from sadik.kernels import packets, versions
 from sadik.node.buckets.registry import ELEMENTS, BucketRegistry
+from sadik.node.conversions.exact_form import above, in_exact_form
 from sadik.node.data.items import Item, encode_items
+from sadik.node.data.pages import items_of
 from sadik.node.repair import hint_records
 from sadik.node.repair.pushes import REASONS
 from sadik.storage.engine import DIGEST_BYTES, Engine, PackedScan
@@ -56,8 +56,9 @@ class Merged:
         for registry in self._registries:
             for one in facts:
                 registry.merge(one)
-        self._exact_spaces = [
+        self._skipped_spaces = [
             {one.space | part for one in registry.by_name.values() if one.is_exact for part in (0, ELEMENTS)}
+            | {*registry.staged_spaces()}
             for registry in self._registries
         ]
         self._exact_prefixes = {one.prefix for one in self.buckets.by_name.values() if one.is_exact}
@@ -77,12 +78,8 @@ class Merged:
         """Yield all keys and elements as packets (``kernels.packets``), each with its number of records."""
         after = b""
         while after != _LAST_DIGEST:
-            pages = [
-                engine.scan_packed(after, _LAST_DIGEST, PAGE_KEYS, PAGE_BYTES, without)
-                for engine, without in zip(self.engines, self._exact_spaces, strict=True)
-            ]
+            pages = self._read(after, _LAST_DIGEST, self._skipped_spaces)
             last = min(page.last for page in pages)
-            self._note_unreadable(after, last, pages)
             if not self._flush_stamps and all(page == pages[0] for page in pages):
                 if pages[0].taken:
                     yield pages[0].taken, packets.join_sets(pages[:1], REASONS["exchange"])
@@ -91,11 +88,45 @@ class Merged:
             after = last
             self.position = (int.from_bytes(last[:4], "big") + 1) / (1 << 32)
 
+    def as_exact(self, name: bytes, now_ms: int) -> Iterator[tuple[int, bytes]]:
+        """Take a bucket that has become exact since the backup out of ``packets``, and pack it as such."""
+        for skipped, registry in zip(self._skipped_spaces, self._registries, strict=True):
+            skipped |= {registry.get(name).space | part for part in (0, ELEMENTS)}
+        return packets_of(pieces_in(partial(self._exact_records, name, now_ms), b"", _LAST_DIGEST))
+
+    def _exact_records(
+        self, name: bytes, now_ms: int, after: bytes, stop: bytes, part: int
+    ) -> Iterator[Item]:
+        others = [
+            {*engine.spaces()} - {registry.get(name).space | part}
+            for engine, registry in zip(self.engines, self._registries, strict=True)
+        ]
+        resolve = partial(self.buckets.resolvers.resolve_or_none, self.buckets.get(name))
+        while after != stop:
+            pages = self._read(after, stop, others)
+            after = min(page.last for page in pages)
+            for item in self._merge(pages, after):
+                if stored := in_exact_form(item, 0, now_ms, resolve):
+                    yield *item[:2], stored
+
+    def _read(self, after: bytes, stop: bytes, skipped: Sequence[set[int]]) -> list[PackedScan]:
+        """Read a page of each log, and note the records that no log can give."""
+        logs = list(zip(self.engines, skipped, strict=True))
+        pages = [engine.scan_packed(after, stop, PAGE_KEYS, PAGE_BYTES, without) for engine, without in logs]
+        last = min(page.last for page in pages)
+        for (engine, without), page in zip(logs, pages, strict=True):
+            start = after
+            while page.unreadable and (entries := engine.scan(start, last, PAGE_KEYS, PAGE_BYTES)):
+                start = entries[-1].digest
+                lost = [one.digest for one in entries if one.value is None and one.space not in without]
+                self.unreadable.update(digest for digest in lost if not self._is_readable(digest))
+        return pages
+
     def _merge(self, pages: Sequence[PackedScan], last: bytes) -> list[Item]:
         """The merge of some pages, up to a digest."""
         found: dict[bytes, tuple[bytes, bytes]] = {}
         for page in pages:
-            for digest, name, stored in _items(page):
+            for digest, name, stored in items_of(page):
                 if digest > last:
                     break
                 known = found.get(digest)
@@ -115,14 +146,6 @@ class Merged:
             return b""
         floor = self._flush_stamps.get(name[: 1 + name[0]])
         return stored if floor is None else above(stored, floor)
-
-    def _note_unreadable(self, after: bytes, last: bytes, pages: Sequence[PackedScan]) -> None:
-        for engine, page, exact in zip(self.engines, pages, self._exact_spaces, strict=True):
-            start = after
-            while page.unreadable and (entries := engine.scan(start, last, PAGE_KEYS, PAGE_BYTES)):
-                start = entries[-1].digest
-                lost = [entry.digest for entry in entries if entry.value is None and entry.space not in exact]
-                self.unreadable.update(digest for digest in lost if not self._is_readable(digest))
 
     def _is_readable(self, digest: bytes) -> bool:
         found = [entry.value for engine in self.engines for entry in engine.entries(digest)]
@@ -149,32 +172,3 @@ def hinted_packets(engine: Engine, merged: Merged | None = None) -> Iterator[tup
                         items.append((hint.digest, hint.name, kept))
         if items:
             yield len(items), encode_items(items, REASONS["exchange"])
-
-
-def above(stored: bytes, floor: int) -> bytes:
-    """Keep the values of a version set that began after the stamp ``floor``; ``b""`` if there are none."""
-    if versions.stamp_max(stored) <= floor:
-        return b""
-    entries, values = versions.decode(stored)
-    kept = [value for value in values if _first_stamp(value) > floor]
-    if not kept:
-        return b""
-    return stored if len(kept) == len(values) else versions.encode(entries, kept)
-
-
-def _first_stamp(value: versions.Value) -> int:
-    """The stamp at which a value began. A counter's total and a collection's head hold it in the payload."""
-    if value.kind == typed.TOTAL:
-        return int.from_bytes(value.payload[:8], "little")
-    return int.from_bytes(value.payload[8:16], "little") if value.kind == typed.HEAD else value.stamp
-
-
-def _items(page: PackedScan) -> Iterator[Item]:
-    """A page's items one by one."""
-    names, values = (
-        pairwise(accumulate(np.frombuffer(lengths, np.uint32).tolist(), initial=0))
-        for lengths in (page.name_lengths, page.value_lengths)
-    )
-    for number, ((name, name_end), (value, value_end)) in enumerate(zip(names, values, strict=True)):
-        digest = bytes(page.digests[DIGEST_BYTES * number : DIGEST_BYTES * (number + 1)])
-        yield digest, page.names[name:name_end], page.values[value:value_end]

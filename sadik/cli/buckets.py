@@ -222,10 +222,19 @@ bucket.add_command(
         short_help="Change a bucket.",
         help="Change properties of bucket NAME, and show all of them. Properties that you do not give stay "
         f"as they are. '{_DEFAULT}' resets a quorum. '{NO_LIMIT}' removes a limit or the time to live.\n\n"
-        "A change of tags, slots, together, partition or consistent needs all nodes. It copies the keys, and "
-        "writes wait meanwhile.",
+        "A change of tags, slots, together, partition or consistent needs all nodes. It copies the keys "
+        "while clients go on. `sadik moves` shows the progress.",
     )
 )
+
+
+@bucket.command(cls=RemoteCommand)
+@click.argument("name")
+@click.pass_obj
+def cancel(session: CliSession, name: str) -> None:
+    """Call off the conversion of bucket NAME."""
+    session.remote.ask("DELETE", _path(name).replace("/buckets/", "/conversions/", 1))
+    session.show({"cancelled": name}, Text(f"{tables.shown(name)} stays as it was"))
 
 
 @bucket.command(cls=RemoteCommand)

@@ -186,7 +186,7 @@ class PlanName(click.ParamType[tuple[int, str]]):
     is_flag=True,
     help="Commit without a majority of the nodes in the current layout. Writes that the missing nodes "
     "acknowledge before they hear of it may be lost. If they commit another layout, one of the two wins. "
-    "Also commit if a node seems to have no room for its new data.",
+    "Also commit if a node seems to have no room for its new data, or if a bucket needs together=true.",
 )
 @click.option(
     "--wait", is_flag=True, help="Return when all data has moved. The exit code is 1 if the move stops."

@@ -8,9 +8,10 @@ import io
 import os
 import re
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from difflib import get_close_matches
+from functools import partial
 from typing import IO, Final
 
 import click
@@ -173,9 +174,17 @@ def _explain_empty(session: CliSession, buckets: list[bytes]) -> None:
     help="Write nothing. Name the keys of a Redis or an RDB file that would be left out, the nodes without "
     "room for the others, and the buckets that need together=true.",
 )
+@click.option(
+    "--force", is_flag=True, help="Import a Redis or an RDB file even if a node seems to lack room."
+)
 @click.pass_context
 def import_(
-    context: click.Context, source: str, bucket: str | None, database: int | None, dry_run: bool
+    context: click.Context,
+    source: str,
+    bucket: str | None,
+    database: int | None,
+    dry_run: bool,
+    force: bool = False,
 ) -> None:
     """Write the keys from SOURCE, or from standard input, into the cluster. You may repeat an import.
 
@@ -190,7 +199,9 @@ def import_(
     are written.
     """
     session, name = context.obj, os.fsencode(bucket) if bucket else None
-    run = RedisImport.dry_run if dry_run else RedisImport.run
+    run: Callable[[RedisImport], bool] = (
+        RedisImport.dry_run if dry_run else partial(RedisImport.run, checks_room=not force)
+    )
     if _ADDRESS.search(source) and not os.path.exists(source):
         url = RedisUrl.parse(source)
         if len({database, url.database} - {None}) > 1:

@@ -58,6 +58,8 @@ def _rate(context: click.Context, parameter: click.Parameter, text: str | None) 
 def moves(session: CliSession, watch: bool, rate_max: int | None) -> int:
     """How far the move of the last commit is.
 
+    Conversions, refills, repairs and the building of Merkle trees follow below the move.
+
     "surplus" counts partitions that a node still has, but no longer holds by the layout. The node deletes
     them when their new replicas are complete.
     """

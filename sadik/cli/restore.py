@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass, field
-from functools import partial
 from http import HTTPStatus
-from itertools import cycle
+from itertools import chain, cycle
 from typing import Any, Final
 
 import click
@@ -28,8 +27,8 @@ from sadik.cli.session import CliSession, RemoteCommand, people
 from sadik.env.clock import SystemClock
 from sadik.env.files import SystemFiles
 from sadik.errors import StorageError, WrongFormat
-from sadik.node.buckets.facts import ConversionPhase
-from sadik.node.buckets.registry import BucketProperties, BucketRegistry, spare_of
+from sadik.node.buckets.facts import spare_of
+from sadik.node.buckets.registry import BucketProperties, BucketRegistry
 from sadik.plurals import counted
 from sadik.storage.engine import Engine
 
@@ -45,6 +44,9 @@ _WITHOUT_ORIGIN: Final = "no parameters"
 """The error text of a node that does not know the origin query. It forgets deletes by age only."""
 _JSON: Final = {"Content-Type": "application/json"}
 _BYTES: Final = {"Content-Type": "application/octet-stream"}
+
+Packets = Iterator[tuple[int, bytes]]
+"""Packets of version sets, each with its number of records."""
 
 
 @dataclass
@@ -91,14 +93,13 @@ class RestoreRun:
                 if error.status == HTTPStatus.BAD_REQUEST:
                     found.append("a node has an earlier version, so deleted keys of caches may come back")
         found += [
-            f"bucket {escape(name)} is exact and remembers no deletes, so keys that were deleted after the "
-            "backup come back"
+            _deletes_come_back(name)
             for name in buckets.listed()
             if buckets.get(name).is_exact and not is_first
         ]
         return list(dict.fromkeys(found))
 
-    async def send(self, packets: Iterator[tuple[int, bytes]], shown: Any, *, is_exact: bool = False) -> None:
+    async def send(self, packets: Packets, shown: Any, *, is_exact: bool = False) -> None:
         """Send packets to all nodes in turn, some at once. Raises RemoteError.
 
         Args:
@@ -194,22 +195,21 @@ def restore(session: CliSession, directory: str, takes_all: bool = False) -> int
         run = RestoreRun(remotes, None if takes_all else {"cluster_id": cluster_id, "made_ms": made_ms})
         for warning in (warnings := run.warnings(merged.buckets)):
             session.note(warning, "yellow")
-        afterwards = set_buckets(session, merged.buckets)
+        set_buckets(session, merged.buckets)
+        converted, exact = converted_since(session, merged.buckets, cluster_id), merged.exact
+        for name in [one for one in converted if not merged.buckets.get(one).is_exact]:
+            warnings.append(_deletes_come_back(name))
+            session.note(warnings[-1], "yellow")
+        packets, pieces = packets_for(merged, hints, converted)
         columns = [TextColumn("restoring"), BarColumn(), TaskProgressColumn(), TimeRemainingColumn()]
         console = people(stderr=True)
         hidden = session.as_json or not console.is_terminal
         with Progress(*columns, console=console, transient=True, disable=hidden) as progress:
             task = progress.add_task("", total=1.0)
-            packets = _all_packets(merged, hints)
             asyncio.run(run.send(packets, lambda: progress.update(task, completed=merged.position)))
-            exact = merged.exact
             asyncio.run(
-                run.send(
-                    exact.packets(), lambda: progress.update(task, completed=exact.position), is_exact=True
-                )
+                run.send(pieces, lambda: progress.update(task, completed=exact.position), is_exact=True)
             )
-    for change in afterwards:
-        change()
     gaps = [*map(str, exact.gaps), *half_converted(merged.buckets)]
     unreadable = len(merged.unreadable | exact.unreadable)
     document = {
@@ -233,9 +233,7 @@ def restore(session: CliSession, directory: str, takes_all: bool = False) -> int
         )
     if run.hidden:
         what = counted(run.hidden, "record")
-        session.note(
-            f"{what} stay hidden: their bucket was flushed or converted after they were written", "yellow"
-        )
+        session.note(f"{what} stay hidden: their bucket was flushed after they were written", "yellow")
     if run.kept:
         what = counted(run.kept, "key")
         session.note(f"exact buckets keep their own values of {what}", "yellow")
@@ -253,34 +251,49 @@ def restore(session: CliSession, directory: str, takes_all: bool = False) -> int
     return 1 if run.refused or damages or gaps else 0
 
 
-def _all_packets(merged: Merged, hints: list[Engine]) -> Iterator[tuple[int, bytes]]:
-    yield from merged.packets()
-    for engine in hints:
-        yield from hinted_packets(engine, merged)
+def packets_for(merged: Merged, hints: list[Engine], converted: list[bytes]) -> tuple[Packets, Packets]:
+    """The packets for plain buckets, and those for exact ones. ``converted`` buckets get the other form."""
+    now_plain, now_ms = (
+        [name for name in converted if merged.buckets.get(name).is_exact],
+        SystemClock().wall_ms(),
+    )
+    now_exact = [merged.as_exact(name, now_ms) for name in converted if name not in now_plain]
+    hinted = [hinted_packets(engine, merged) for engine in hints]
+    plain = chain(merged.packets(), *hinted, *map(merged.exact.plain_packets, now_plain))
+    return plain, chain(merged.exact.packets(now_plain), *now_exact)
+
+
+def converted_since(session: CliSession, buckets: BucketRegistry, cluster_id: str) -> list[bytes]:
+    """The buckets that have become exact or plain since a backup of this cluster."""
+    if session.remote.get("/v1/status").get("cluster_id") != cluster_id:
+        return []
+    known = {name: session.remote.get(f"/v1/buckets/{escape(name)}") for name in buckets.listed()}
+    return [name for name, one in known.items() if bool(one.get("consistent")) != buckets.get(name).is_exact]
+
+
+def _deletes_come_back(name: bytes) -> str:
+    return (
+        f"bucket {escape(name)} is exact and remembers no deletes, so keys that were deleted after the "
+        "backup come back"
+    )
 
 
 def half_converted(buckets: BucketRegistry) -> Iterator[str]:
     """The buckets whose keys were on their way back from a spare bucket when a node stopped."""
     for name, bucket in buckets.by_name.items():
-        if bucket.conversion is not None and bucket.conversion.phase == ConversionPhase.FILLING:
+        if bucket.conversion is not None and bucket.conversion.are_keys_in_spare:
             spare = escape(spare_of(name))
             yield f"bucket {escape(name)} was being converted, and may lack keys: export them from {spare}"
 
 
-def set_buckets(session: CliSession, buckets: BucketRegistry) -> list[Callable[[], None]]:
+def set_buckets(session: CliSession, buckets: BucketRegistry) -> None:
     """Give buckets the properties of the backup, if they still have the defaults.
 
     The cluster may refuse some, for example if it has other sites.
 
-    A bucket gets the placement and the kind of the backup only while it has no keys, because a conversion
-    pauses the writes of its clients.
-
-    Returns:
-        The changes that must wait until the keys are restored. The conversion of a plain bucket with records,
-        even tombstones, hides all older keys.
+    A bucket gets the placement and the kind of the backup only while it has no keys, because its clients may
+    rely on the present ones.
     """
-    used = session.remote.get("/v1/buckets")["buckets"]
-    afterwards: list[Callable[[], None]] = []
     for name in buckets.listed():
         wanted = buckets.get(name).properties
         if wanted == BucketProperties():
@@ -301,11 +314,8 @@ def set_buckets(session: CliSession, buckets: BucketRegistry) -> list[Callable[[
             _set_ordinary(session, name, wanted, known)
         if refusal:
             session.note(refusal, "yellow")
-        elif placed and escape(name) in used and not wanted.consistent:
-            afterwards.append(partial(_change, session, name, placed, otherwise))
         elif placed:
             _change(session, name, placed, otherwise)
-    return afterwards
 
 
 def _set_ordinary(

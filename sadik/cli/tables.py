@@ -19,6 +19,7 @@ from sadik.cli.fitting import FittingTable
 from sadik.cli.remote import Document
 from sadik.ids import stamp_ms
 from sadik.plurals import counted, plural
+from sadik.plurals import duration as duration
 
 _EMPTY_CELL: Final = "-"
 _STYLES: Final = {
@@ -284,7 +285,16 @@ def moves(document: Document) -> list[RenderableType]:
             f"{size(node['bytes_per_second'])}/s",
             f"{node['surplus']:,}",
         )
-    return [*parts, *([rows] if rows.rows else []), *errors]
+    return [*parts, *([rows] if rows.rows else []), *errors, *map(Text, work(document))]
+
+
+def work(document: Document) -> list[str]:
+    """A line for each piece of work on many keys, beside the move. Earlier versions tell of none."""
+    return [
+        f"{one['node']}: {one['name']}, {one['percent']} %"
+        + (f", about {duration(one['left_ms'])} left" if one["left_ms"] else "")
+        for one in document.get("work", ())
+    ]
 
 
 def moved(document: Document) -> str:
@@ -477,17 +487,6 @@ def size(count: int) -> str:
         if amount < 1023.95:
             return f"{amount:.1f} {unit}"
     return f"{amount / 1024:.1f} TiB"
-
-
-def duration(ms: int) -> str:
-    """A length of time in its two largest units: ``3m 20s``."""
-    if ms < 1000:
-        return f"{ms}ms"
-    seconds = ms // 1000
-    for name, length, part, lesser in (("d", 86_400, "h", 3600), ("h", 3600, "m", 60), ("m", 60, "s", 1)):
-        if seconds >= length:
-            return f"{seconds // length}{name} {seconds % length // lesser}{part}"
-    return f"{seconds}s"
 
 
 def ago(now_ms: int, then_ms: int) -> str:

@@ -177,6 +177,8 @@ def picture(document: Document, order: RowOrder = RowOrder(), *, wide: bool = Fa
     parts: list[RenderableType] = [Text(head)]
     if document["moves"]["running"]:
         parts.append(Text(tables.moved(document["moves"]), style="cyan"))
+    if work := tables.work(document["moves"]):
+        parts.append(Text("; ".join(work), style="cyan", no_wrap=True, overflow="ellipsis"))
     for one in document["troubles"]:
         parts.append(
             Text(f"{one['level']}: {one['text']}", style="red" if one["level"] == "error" else "yellow")

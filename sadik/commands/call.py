@@ -183,7 +183,7 @@ def _run_part(call: Call, own: Job) -> Reply:
     if own.handler is not None:
         return own.handler(call)
     reply: Reply = command.handler(call)  # type: ignore[misc]
-    # The pages of a conversion or a transfer are no lookups of a client.
+    # The pages of a transfer are no lookups of a client.
     if command.reads and call.record is not None and command.name != "sadik.dump":
         _count_lookup(transaction, call.record)
         for record in call.others:

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from sadik.node.data.transaction import Transaction
 
 _CONVERSION_COMMANDS: Final = ("sadik.dump", "sadik.fill")
-"""Commands that cause no events if the conversion of a bucket sends them, because no key changes."""
+"""Commands that cause no events if an earlier version sends them to convert a bucket."""
 
 
 class JobEvents:

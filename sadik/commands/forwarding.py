@@ -25,7 +25,7 @@ from sadik.commands import native, transactions, watching
 from sadik.commands.admission import job_of
 from sadik.commands.error_replies import checked_reply, is_node_refusal, refusal, reply_of
 from sadik.commands.job import REPLIES_BYTES, Job, Pipeline, ReplyBudget, Run
-from sadik.commands.keyspace import bucket_copies, dumps
+from sadik.commands.keyspace import dumps
 from sadik.commands.replies import encode, from_resp, is_reply
 from sadik.commands.reply_room import fit_message
 from sadik.commands.services import Services
@@ -122,7 +122,6 @@ class Forwarding:
         coordinator.run_calls = self._run_calls
         coordinator.run_command = self._run_command
         coordinator.run_write = self._run_write
-        coordinator.conversions.copy_keys = partial(bucket_copies.copy_keys, server)
 
     def stop(self) -> None:
         """Drop the replies to the messages under way, because their clients are gone."""

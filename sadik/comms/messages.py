@@ -40,7 +40,8 @@ level (``Membership.check_level``).
     6   other placements than balanced; the property resolver; addresses with the scheme of a transport
     7   proofs that deletes may be forgotten; the property evict
     8   consumer groups; fields that expire; notices of changed keys; sharded channels; monitors
-    9   views in heartbeats; numbers of published messages; reports of announced expiries
+    9   views in heartbeats; numbers of published messages; reports of announced expiries;
+        generations of buckets
 """
 
 DATA: Final = 0
@@ -156,6 +157,8 @@ class Kind(IntEnum):
     """Asks for all version sets of some partitions, page by page (``node/moves/copy_messages.py``)."""
     PROOF = 66
     """A step of the proof that deletes may be forgotten (``node/forgetting/messages.py``)."""
+    CONVERT = 67
+    """A step of the copy of a bucket, or its records (``node/conversions/messages.py``)."""
 
     LISTEN = 80
     """The sender has subscribers of channels and wants what is published (``api/resp/pubsub.py``)."""

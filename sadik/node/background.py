@@ -1,23 +1,24 @@
-"""Background jobs, and the runner that paces them.
+"""Background work: its one form, and the runner that starts, stops and reports all of it.
 
-A job is a name, one bounded step, and a wait until there may be work again. The runner gives every job rests
-between its steps, backoff after an error, a status and an orderly stop.
+A *worker* is a named loop. It goes on after any error, stops in order, and may tell its progress. A *job* is
+the simplest worker: one bounded step without a wait, and a rest after each step.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 from sadik.env.awaiting import end, result_of
 from sadik.env.backoff import Backoff
 from sadik.env.clock import Clock
 from sadik.env.worker import Done, Work
-from sadik.errors import StorageError
+from sadik.errors import SadikError
 from sadik.node.pace import Pace
 
 log = logging.getLogger("sadik.background")
@@ -37,6 +38,7 @@ class BackgroundJob:
         idle_s: Length of the wait when there is nothing to do.
         pace: Sets the rests between two steps.
         step_bytes: The bytes that one step moves, for a pace that limits bytes.
+        part_done: Gives the progress from 0 to 1, if operators should see it.
     """
 
     name: str
@@ -44,6 +46,7 @@ class BackgroundJob:
     idle_s: float
     pace: Pace
     step_bytes: int = 0
+    part_done: Callable[[], float] | None = None
 
 
 @dataclass(slots=True)
@@ -57,65 +60,112 @@ class JobStatus:
     last_error: str = ""
 
 
+class WorkProgress(NamedTuple):
+    """Long work that is under way. ``left_ms`` follows from the speed so far, and is None at the start."""
+
+    name: str
+    percent: int = 0
+    left_ms: int | None = None
+
+    @classmethod
+    def of(cls, name: str, part: float, taken_ns: int) -> WorkProgress:
+        """The progress of work of which a part from 0 to 1 is done."""
+        part = min(max(part, 0.0), 0.99)
+        return cls(name, int(100 * part), int(taken_ns * (1 - part) / part / 1e6) if part else None)
+
+
+class BackgroundWorker(ABC):
+    """A loop that runs from ``start`` to ``stop``, or until it has nothing more to do."""
+
+    def __init__(self, name: str) -> None:
+        self.status = JobStatus(name)
+        self._task: asyncio.Task[None] | None = None
+
+    def start(self) -> None:
+        """Start the loop on the running event loop, unless it runs."""
+        if self._task is None or self._task.done():
+            self._task = asyncio.get_running_loop().create_task(self._keep_running(), name=self.status.name)
+
+    async def stop(self) -> None:
+        """End the loop at its next wait."""
+        await end(self._task)
+
+    def progress(self) -> list[WorkProgress]:
+        """The work under way that an operator may wait for."""
+        return []
+
+    @abstractmethod
+    async def _run(self) -> None:
+        """The loop. After an error it is called again."""
+
+    def _on_error(self, error: Exception) -> float:
+        """Prepare for the next call of ``_run``, and return the seconds until then."""
+        return 1.0
+
+    async def _keep_running(self) -> None:
+        while True:
+            try:
+                return await self._run()
+            except Exception as error:
+                # Any exception: a loop that ended would leave its work undone for good, unnoticed.
+                self.status.errors += 1
+                self.status.last_error, pause_s = str(error), self._on_error(error)
+                # A bug needs its traceback, the error of a disk or a link does not.
+                trace = None if isinstance(error, SadikError | OSError) else error
+                text = "job %s failed, trying again in %.0f s: %s"
+                log.warning(text, self.status.name, pause_s, error, exc_info=trace)
+            await asyncio.sleep(pause_s)
+
+
+class _JobWorker(BackgroundWorker):
+    def __init__(self, job: BackgroundJob, clock: Clock) -> None:
+        super().__init__(job.name)
+        self._job, self._now_ns = job, clock.monotonic_ns
+        self._failures = 0
+        self._busy_since_ns: int | None = None
+
+    def progress(self) -> list[WorkProgress]:
+        if self._job.part_done is None or self._busy_since_ns is None:
+            return []
+        return [WorkProgress.of(self._job.name, self._job.part_done(), self._now_ns() - self._busy_since_ns)]
+
+    async def _run(self) -> None:
+        job, status = self._job, self.status
+        while True:
+            began_ns = self._now_ns()
+            more = job.step()
+            took_ns = self._now_ns() - began_ns
+            status.steps += 1
+            status.seconds += took_ns / 1e9
+            self._failures, self._busy_since_ns = 0, (self._busy_since_ns or began_ns) if more else None
+            await (job.pace.rest(took_ns, job.step_bytes) if more else asyncio.sleep(job.idle_s))
+
+    def _on_error(self, error: Exception) -> float:
+        self._failures += 1
+        return _PAUSES.after(self._failures) / 1000
+
+
 class BackgroundRunner:
-    """Runs jobs on the event loop until stopped."""
+    """All workers of a node."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._tasks: list[asyncio.Task[None]] = []
-        self._status: list[JobStatus] = []
+        self._workers: list[BackgroundWorker] = []
 
-    def start(self, job: BackgroundJob) -> None:
-        """Start a job, which runs until ``stop``."""
-        status = JobStatus(job.name)
-        self._status.append(status)
-        self._tasks.append(
-            asyncio.get_running_loop().create_task(self._run(job, status), name=f"job {job.name}")
-        )
+    def start(self, work: BackgroundJob | BackgroundWorker) -> None:
+        """Start a job or a worker, which runs until ``stop``."""
+        self._workers.append(_JobWorker(work, self._clock) if isinstance(work, BackgroundJob) else work)
+        self._workers[-1].start()
 
     def statistics(self) -> list[JobStatus]:
-        """One entry per job, in order of start."""
-        return list(self._status)
+        """One entry per worker, in order of start. Only jobs count steps and seconds."""
+        return [one.status for one in self._workers]
+
+    def progress(self) -> list[WorkProgress]:
+        return [work for one in self._workers for work in one.progress()]
 
     async def stop(self) -> None:
-        """End every job between two steps."""
-        for task in self._tasks:
-            task.cancel()
-        for task in self._tasks:
-            await end(task)
-        self._tasks.clear()
-
-    async def _run(self, job: BackgroundJob, status: JobStatus) -> None:
-        failures = 0
-        while True:
-            began_ns = self._clock.monotonic_ns()
-            try:
-                more = job.step()
-            except Exception as error:
-                # Any exception: a job that ended would leave its work undone for good, unnoticed.
-                status.errors += 1
-                failures += 1
-                pause_s = _PAUSES.after(failures) / 1000
-                status.last_error = str(error)
-                # A bug needs its traceback, the error of a disk does not.
-                trace = None if isinstance(error, (StorageError, OSError)) else error
-                log.warning(
-                    "job %s failed, trying again in %.0f s: %s",
-                    job.name,
-                    pause_s,
-                    error,
-                    exc_info=trace,
-                )
-                await asyncio.sleep(pause_s)
-                continue
-            took_ns = self._clock.monotonic_ns() - began_ns
-            status.steps += 1
-            status.seconds += took_ns / 1e9
-            failures = 0
-            if more:
-                await job.pace.rest(took_ns, job.step_bytes)
-            else:
-                await asyncio.sleep(job.idle_s)
+        await wait_all(one.stop() for one in reversed(self._workers))
 
 
 async def computed(compute: Callable[[Work, Done], None], work: Callable[[], _Result]) -> _Result:

@@ -35,7 +35,7 @@ from sadik.metrics.registry import Registry
 from sadik.node.access.users import UserRegistry
 from sadik.node.background import BackgroundJob, BackgroundRunner
 from sadik.node.buckets.key_placement import KeyPlacement
-from sadik.node.buckets.registry import BucketRegistry
+from sadik.node.buckets.registry import Bucket, BucketRegistry
 from sadik.node.caches.evictor import Evictor
 from sadik.node.cluster_settings import ClusterSettings
 from sadik.node.coordinator.coordinator import Coordinator
@@ -235,6 +235,7 @@ class Node:
             entropy=entropy,
             instruments=self.instruments,
             context_key=context_key(identity.cluster_id),
+            pace=self.moves_pace,
         )
         self.coordinator.about = StatusDocuments(
             identity=identity,
@@ -273,6 +274,7 @@ class Node:
         self.trees.on_unreadable = self.coordinator.exact.on_unreadable
         self.collector.collect_exact = self.coordinator.exact.collect
         self.buckets.on_resize = self.trees.rebuild
+        self.buckets.on_switch = self._on_switch
         self.buckets.retire = self._retire
         self.buckets.leaving = self.trees.leaving
         self.oversized = OversizedSets(engine, self.transport.payload_bytes_max)
@@ -351,6 +353,8 @@ class Node:
             store=self._store,
         )
         self.moves.usage = self.coordinator.meter.usage
+        conversions = self.coordinator.conversions.progress
+        self.moves.other_work = lambda: [one.work for one in conversions()] + self.background.progress()
         self.moves.lacks_exact = self.coordinator.exact.lacks
         self.coordinator.listing.is_complete = lambda: self.exchange.is_complete
         self.coordinator.takeover.is_complete = self.coordinator.listing.is_complete
@@ -411,7 +415,7 @@ class Node:
             hints=self.hints,
             exchange=self.exchange,
             moves=self.moves,
-            under_way=self.coordinator.batches.quorums.flying,
+            barrier=self.coordinator.barrier,
             has_cleared=self.collector.has_cleared,
             sync=self._sync_all,
         )
@@ -498,6 +502,7 @@ class Node:
             )
             if not in_memory:
                 node.coordinator.meter.disk_free_bytes = partial(files.free_bytes, config.data_directory)
+                node.coordinator.meter.segment_bytes_max = config.storage.segment_bytes_max
             mark = f"{config.data_directory}/{FROM_BACKUP}"
             is_from_backup = not in_memory and files.exists(mark)
             if is_from_backup or config.storage.accept_old_copy:
@@ -557,16 +562,14 @@ class Node:
         for name, step, idle_s, pace in (
             ("collection", self.collect, _GARBAGE_IDLE_S, slow_pace),
             ("expiry", self._expire, _EXPIRED_IDLE_S, Pace(self.admission, share_min=_EXPIRED_SHARE_MIN)),
-            (
-                "Merkle trees",
-                self._build_trees,
-                _TREES_IDLE_S,
-                Pace(self.admission, busy_share_max=_CATCH_UP_SHARE),
-            ),
             ("first walk", self._walk_first, _EXPIRED_IDLE_S, walk_pace),
             ("hint expiry", self.hints.expire, _EXPIRY_IDLE_S, Pace(self.admission)),
         ):
             self.background.start(BackgroundJob(name, step, idle_s, pace))
+        pace, built = Pace(self.admission, busy_share_max=_CATCH_UP_SHARE), self.trees.part_built
+        self.background.start(
+            BackgroundJob("Merkle trees", self._build_trees, _TREES_IDLE_S, pace, part_done=built)
+        )
         self.members.set_addresses(peer=peer, resp=resp, http=http)
         self.members.start()
         if self._joins:
@@ -574,11 +577,8 @@ class Node:
             self.sync.sync_soon()
             if self.exchange.is_empty:
                 self.proofs.note_loss()
-        self.replay.start()
-        self.exchange.start()
-        self.moves.start()
-        self.proof_leader.start()
-        self.evictor.start()
+        for worker in (self.replay, self.exchange, self.moves, self.proof_leader, self.evictor):
+            self.background.start(worker)
         self._started = True
         self.coordinator.start()
 
@@ -605,15 +605,10 @@ class Node:
             for stop in (
                 self.sync.stop,
                 self.hint_sync.stop,
-                self.background.stop,
                 self.transport.stop,
                 self.peers.stop,
                 self.members.stop,
-                self.replay.stop,
-                self.exchange.stop,
-                self.moves.stop,
-                self.proof_leader.stop,
-                self.evictor.stop,
+                self.background.stop,
                 self.coordinator.exact.stop,
             ):
                 end.push_async_callback(stop)
@@ -636,6 +631,17 @@ class Node:
     def _on_bucket(self, name: bytes) -> None:
         self.members.local_change()
         self.coordinator.on_bucket(name)
+
+    def _on_switch(self, before: Bucket, bucket: Bucket) -> None:
+        """A conversion has given the keys of a bucket other digests."""
+        self.vnodes.collection_cache.clear()
+        self.collector.walk_again()
+        self.proofs.suspend()
+        if self.vnodes.trees is not None:
+            self.trees.add_bucket(self.engine, bucket)
+        if bucket.space != before.staged.space and self.members.view.me >= 0:
+            # The disk is from before the conversion.
+            self.exchange.note_gap()
 
     def _set_horizon(self) -> None:
         self.proofs.check()
@@ -702,7 +708,7 @@ class Node:
     def _build_trees(self) -> bool:
         # The steps also retire flushed spaces, which must leave the disk even if no tree is needed.
         is_needed = self.vnodes.trees is not None or bool(self.trees.leaving)
-        return is_needed and self.trees.build_step(self.engine, self.buckets.get)
+        return is_needed and self.trees.build_step(self.engine, self.buckets)
 
     def _primaries_of(self, digest: bytes, name: bytes) -> list[NodeId]:
         view = self.members.view

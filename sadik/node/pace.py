@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
 from sadik.env.clock import Clock
@@ -25,6 +26,7 @@ _CREDIT_NS: Final = 100_000_000
 """A wait for a disk or another node counts as a rest, up to this length."""
 _TIMER_NS: Final = 1_000_000
 """Resolution of the event loop's timers; shorter rests add up to one of this length."""
+_REPLY_S_MAX: Final = 30.0
 _POLL_NS: Final = 1_000_000_000
 """The interval at which a long rest checks whether the rate limit has changed."""
 
@@ -114,6 +116,12 @@ class Pace:
             took_ns = max(took_ns, bytes_moved * 1e9 / self.bytes_per_second_max)
         rested_ns = self._controller.clock.monotonic_ns() - worked_ns - _CREDIT_NS
         self._due_ns = max(self._due_ns, rested_ns) + int(took_ns)
+
+    async def rest_before_reply(self) -> None:
+        """Rest for the work so far. A long rest goes on after the next step, so that no caller times out."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_REPLY_S_MAX):
+                await self.rest()
 
     async def rest(self, worked_ns: int = 0, bytes_moved: int = 0) -> None:
         """Record some work, and sleep until the next step may begin."""

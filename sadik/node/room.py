@@ -11,6 +11,7 @@ from sadik.ids import NodeId, node_of
 from sadik.node.buckets.facts import ELEMENTS, Bucket
 from sadik.node.memory import MemoryLimit
 from sadik.storage.engine import Engine
+from sadik.storage.reserve import reserve_of
 
 INDEX_BYTES: Final = 50
 """The memory of one record in the index of the log engine."""
@@ -63,6 +64,7 @@ class UsageMeter:
 
     def __init__(self, engine: Engine, memory: MemoryLimit) -> None:
         self.disk_free_bytes: Callable[[], int | None] = lambda: None
+        self.segment_bytes_max = 0
         self._engine, self._memory = engine, memory
 
     def usage(self, bucket: Bucket | None = None) -> Usage:
@@ -70,6 +72,9 @@ class UsageMeter:
         engine, statistics, free = self._engine, self._engine.statistics(), None
         with suppress(OSError):
             free = self.disk_free_bytes()
+        if free is not None:
+            # The log refuses writes before it uses its reserve.
+            free = max(0, free - reserve_of(statistics.stored_bytes + free, self.segment_bytes_max))
         held = Amount(statistics.keys, statistics.live_bytes)
         if bucket is not None:
             spaces = bucket.space, bucket.space | ELEMENTS

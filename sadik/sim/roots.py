@@ -17,7 +17,7 @@ def merkle_roots(node: Node) -> tuple[Root, ...]:
     partitions = np.arange(kept.partitions, dtype=np.uint32).tobytes()
     for n in kept.counts:
         fresh.roots(n, partitions)
-    while fresh.build_step(node.engine, node.buckets.get):
+    while fresh.build_step(node.engine, node.buckets):
         pass
     found: list[Root] = []
     for n in kept.counts:

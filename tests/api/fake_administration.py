@@ -204,6 +204,7 @@ class FakeAdministration:
             "step": "copying",
             "running": True,
             "waits_for": "node n2 is down",
+            "work": [{"node": "n1", "name": "refill", "percent": 40, "left_ms": 3000}],
             **counts,
             "bytes_total": 200,
             "left_ms": None,

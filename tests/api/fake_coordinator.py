@@ -105,6 +105,9 @@ class FakeCoordinator:
         check_properties(properties)
         self.bucket_properties[bucket] = properties
 
+    async def cancel_conversion(self, bucket: bytes) -> bool:
+        return False
+
     async def remove_bucket(self, bucket: bytes) -> bool:
         is_known = bucket in self.buckets()
         self.held = {address: one for address, one in self.held.items() if address[0] != bucket}

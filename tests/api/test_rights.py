@@ -24,7 +24,7 @@ from sadik.config import HttpConfig, NodeConfig
 from sadik.metrics.registry import Registry
 from sadik.node.access.rights import Level, Right, User
 from sadik.node.access.users import Account
-from sadik.node.buckets.registry import spare_of
+from sadik.node.buckets.facts import spare_of
 from sadik.settings import Address
 from tests.api.http_harness import Client as HttpClient
 from tests.api.resp_node import Client, World, command, configuration, running

@@ -23,6 +23,7 @@ from tests.backup.every_kind import (
 from tests.cli.virtual import sadik
 from tests.commands.nodes import OK, Error, Nodes
 from tests.node.cluster import CountingLoop
+from tests.node.whole_buckets.stories import contents, filled, set_properties
 
 
 @pytest.mark.parametrize(
@@ -53,6 +54,30 @@ def test_a_bucket_that_is_converted_between_two_checkpoints_is_whole() -> None:
         with cluster(step, 1, 2) as new:
             assert sadik(step, new, "restore", directory).code == 0
             assert step(step(client_of(new, "n1", "moved"))("MGET", *keys)) == keys
+
+
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [({}, {"together": True}), ({}, {"consistent": True}), ({"consistent": True}, {"consistent": False})],
+)
+def test_a_backup_from_before_a_conversion_brings_lost_keys_back(first: dict, second: dict) -> None:
+    async def lose_all_but_one_key(nodes: Nodes) -> None:
+        await nodes.pass_s(1)
+        for node in map(nodes.node, nodes.names):
+            node.vnodes.remove(
+                [one for one in node.engine.scan(b"", b"\xff" * 16, 9999) if b"empty" not in one.name]
+            )
+
+    with TemporaryDirectory() as directory, in_steps(CountingLoop) as step, cluster(step, 4, 1) as nodes:
+        client = step(client_of(nodes, "n1", "0"))
+        step(set_properties(client, **first))
+        before = step(filled(nodes))
+        assert sadik(step, nodes, "backup", directory).code == 0
+        step(lose_all_but_one_key(nodes))
+        assert not isinstance(step(set_properties(client, **second)), Error)
+        assert step(client("KEYS", "*")) == ["empty"]
+        ran = sadik(step, nodes, "restore", "--all", directory)
+        assert (ran.code, step(contents(client))) == (0, before), ran.err
 
 
 @pytest.mark.parametrize("end", ["stop", "kill", "power cut"])

@@ -182,6 +182,7 @@ MOVES = {
     "step": "copying",
     "running": True,
     "waits_for": "",
+    "work": [],
     "partitions_total": 16_000,
     "partitions_done": 4_000,
     "keys": 1_234_567_890,

@@ -11,8 +11,8 @@ from sadik.api.http.bodies import decode_properties, properties_document
 from sadik.cli.remote import HttpReply, RemoteError
 from sadik.cli.restore import half_converted, set_buckets
 from sadik.ids import NodeId
-from sadik.node.buckets.facts import Conversion, ConversionPhase
-from sadik.node.buckets.registry import BucketProperties, BucketRegistry, spare_of
+from sadik.node.buckets.facts import Conversion, ConversionPhase, spare_of
+from sadik.node.buckets.registry import BucketProperties, BucketRegistry
 from sadik.storage.memory_engine import MemoryEngine
 
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import array
 from collections.abc import Iterator
+from functools import partial
+from itertools import product
 from types import ModuleType
 
 import pytest
@@ -13,6 +15,8 @@ from hypothesis import strategies as st
 from sadik.errors import InvalidRequest
 from sadik.kernels.native import digest as native
 from sadik.kernels.reference import digest as reference
+from sadik.node.buckets.key_placement import KeyPlacement
+from sadik.node.buckets.properties import BucketProperties
 from tests import strategies
 
 TWINS = [*((native, path) for path in native.PATHS), (reference, reference.PATHS[0])]
@@ -335,3 +339,18 @@ def test_the_digest_of_an_element_follows_from_that_of_its_key(twin: ModuleType,
     assert twin.element_digest(name, twin.address_digest(b"0", b"key")) == twin.name_digest(name)
     with pytest.raises(ValueError, match="16 bytes"):
         twin.element_digest(name, b"short")
+
+
+@pytest.mark.parametrize("bits", [0, 10, 14])
+@pytest.mark.parametrize("generation", [1, 2, 65535, 65536])
+def test_a_generation_keeps_the_partition_and_meets_no_digest_of_the_last_one(
+    bits: int, generation: int
+) -> None:
+    ways = [{}, {"tags": True}, {"slots": True}, {"together": True, "partition": 0}]
+    for way, number in product(ways, range(20)):
+        name = native.address_name(b"0", b"{t}%d" % number) + b"\1e" * (number % 2)
+        rule = partial(KeyPlacement(1 << bits).rule, b"\x010", BucketProperties(**way))
+        old, new = (native.name_digest(name, rule(one)) for one in (generation - 1, generation))
+        assert new == reference.name_digest(name, rule(generation))
+        assert int.from_bytes(old) >> (128 - bits) == int.from_bytes(new) >> (128 - bits)
+        assert (old[7] != new[7], old[8:]) == (True, new[8:])

@@ -6,26 +6,10 @@ from collections.abc import Iterator
 from typing import Any
 
 from sadik.backup import exact_copies
-from sadik.cli import restore
 from sadik.kernels import typed
 from tests.mutants.mutant import Shim, mutant, replaced
 
 _EVERY_KIND = "test_every_kind_of_record_comes_back_in_each_kind_of_bucket"
-
-
-@mutant("D2", claims=(_EVERY_KIND,))
-def a_restore_converts_a_used_bucket_first() -> Iterator[None]:
-    """A bucket of the new cluster has a tombstone, and gets its tags or slots before its keys. The conversion
-    flushes the bucket, so the restored keys stay hidden."""
-    set_buckets = restore.set_buckets
-
-    def at_once(session: Any, buckets: Any) -> list[Any]:
-        for change in set_buckets(session, buckets):
-            change()
-        return []
-
-    with replaced(restore, "set_buckets", at_once):
-        yield
 
 
 @mutant("E1", claims=(_EVERY_KIND,))
@@ -41,4 +25,4 @@ def a_restore_takes_a_counted_element_for_a_removed_one() -> Iterator[None]:
         yield
 
 
-MUTANTS = (a_restore_converts_a_used_bucket_first, a_restore_takes_a_counted_element_for_a_removed_one)
+MUTANTS = (a_restore_takes_a_counted_element_for_a_removed_one,)

@@ -12,10 +12,10 @@ from sadik.members.copies import Copies
 from sadik.node.access.rights import User
 from sadik.node.access.users import Account, UserRegistry
 from sadik.node.buckets.registry import ELEMENTS, BucketRegistry
+from sadik.node.buckets.spaces import SkippedSpaces
 from sadik.node.data.items import Item
 from sadik.node.data.vnode import Vnodes
 from sadik.node.garbage_collection import pruning
-from sadik.node.moves.spaces import SkippedSpaces
 from sadik.storage.engine import PackedScan
 from tests.mutants.mutant import mutant, replaced
 

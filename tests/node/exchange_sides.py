@@ -149,7 +149,7 @@ class Side:
         return Begin(self.layout, self.facts)
 
     def build(self) -> None:
-        while self.trees.build_step(self.engine, self.buckets.get):
+        while self.trees.build_step(self.engine, self.buckets):
             pass
 
     def merge(self, items: Sequence[Item]) -> bytes:

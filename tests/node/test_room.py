@@ -50,7 +50,7 @@ def test_a_conversion_without_room_leaves_the_bucket_as_it_was(what):
         async with serving(2, "plain") as nodes:
             await write(nodes)
             caller = nodes.caller("n2")
-            leave_room(nodes.node("n1"), what, 3 * KEYS // 2)
+            leave_room(nodes.node("n1"), what, 3 * KEYS // 4)
             text = (await set_properties(caller, together=True)).text
             assert ("node n1 would need" in text, what in text, text.endswith("nothing was done")) == (
                 True,

@@ -109,6 +109,6 @@ def collect_garbage(collector: Collector) -> None:
 
 def built_trees(engine: MemoryEngine, vnodes: Vnodes) -> Trees:
     trees = Trees(0)
-    while trees.build_step(engine, vnodes.buckets.get):
+    while trees.build_step(engine, vnodes.buckets):
         pass
     return trees

@@ -174,3 +174,24 @@ def test_a_node_with_the_reference_kernels_works_beside_compiled_nodes(tmp_path:
         cluster.start()
         cluster.join(cluster.nodes[1:])
         assert use_all_nodes(cluster, [0], 0) == 3
+
+
+@pytest.mark.timeout(1200)
+def test_buckets_are_converted_before_during_and_after_an_upgrade_from_9273f46f(tmp_path: Path) -> None:
+    cluster = Cluster(tmp_path / "cluster", 3)
+    for node in cluster.nodes:
+        node.tree = built(WITH_GROUPS)
+    with cluster:
+        cluster.start()
+        cluster.join(cluster.nodes[1:])
+        done = use_all_nodes(cluster, [0], 0)
+        replace_version(cluster, cluster[2], None)
+        assert cluster[2].document("PATCH", "/v1/buckets/1", {"consistent": True})["consistent"]
+        with pytest.raises(HttpProblem, match="conversions of buckets with keys"):
+            cluster[2].document("PATCH", "/v1/buckets/0", {"together": True})
+        assert cluster[0].document("PATCH", "/v1/buckets/0", {"together": True})["together"]
+        done = use_all_nodes(cluster, [0], done)
+        for node in cluster.nodes[:2]:
+            replace_version(cluster, node, None)
+        assert cluster[0].document("PATCH", "/v1/buckets/0", {"consistent": True})["consistent"]
+        use_all_nodes(cluster, [0], done)

@@ -299,6 +299,10 @@ class Application:
                 return _json(user_routes.list_users(self._logins, self._quotas))
             case Route.BUCKET:
                 return await self._bucket(request, target, reservation)
+            case Route.CONVERSION:
+                if not await self._coordinator.cancel_conversion(target.bucket):
+                    raise ProblemError(404, "NOTFOUND", "the bucket is not being converted")
+                return web.Response(status=204)
             case Route.STATUS:
                 return _json(await whole_node.status(self._administration, self._coordinator))
             case Route.HEALTH:

@@ -85,6 +85,20 @@ class NodeMoves(TypedDict):
     error: str
 
 
+class Work(TypedDict):
+    """A node's work on many keys, beside a move.
+
+    Attributes:
+        name: Such as conversion, refill, repair or Merkle trees.
+        left_ms: An estimate from the speed so far; null at the start.
+    """
+
+    node: str
+    name: str
+    percent: int
+    left_ms: int | None
+
+
 class Moves(TypedDict):
     """The running move of data, or the last one.
 
@@ -109,6 +123,7 @@ class Moves(TypedDict):
     bytes_per_second: int
     left_ms: int | None
     bytes_per_second_max: int
+    work: list[Work]
     nodes: list[NodeMoves]
 
 

@@ -119,13 +119,10 @@ class Lines:
             SadikError: A key could not be read, or a conversion has taken the keys away. No key is skipped in
                 silence.
         """
-        buckets = self._coordinator.vnodes.buckets
-        conversion = buckets.get(bucket).conversion
-        if buckets.readable(bucket) == bucket:
-            page = await self._page(bucket, cursor)
-            if buckets.get(bucket).conversion == conversion:
-                return page
-        raise being_converted(bucket)
+        order, page = self.key_order(bucket), await self._page(bucket, cursor)
+        if self.key_order(bucket) != order or self._coordinator.vnodes.buckets.get(bucket).stops_reads:
+            raise being_converted(bucket)
+        return page
 
     def key_order(self, bucket: bytes) -> str:
         """A tag that is the same for all pages of an export, unless a conversion has made its cursor void."""

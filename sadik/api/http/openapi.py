@@ -70,6 +70,7 @@ def document(limits: HttpLimits) -> Json:
             Route.KEYS.template: _keys(),
             Route.BUCKETS.template: _json_route("List buckets", "BucketList", loading=True),
             Route.BUCKET.template: _bucket(),
+            Route.CONVERSION.template: _conversion(),
             Route.STATUS.template: _json_route("Facts of this node", "Facts"),
             **openapi_operator.paths(),
             **openapi_backups.paths(),
@@ -252,6 +253,22 @@ def _bucket() -> Json:
             "responses": {
                 **{code: one for code, one in removal.items() if code != "200"},
                 "204": {"description": "The bucket is removed."},
+            },
+        },
+    }
+
+
+def _conversion() -> Json:
+    errors = responses("", "BucketProperties", "400", "401", "404", "405", "500", "503", "507")
+    return {
+        "parameters": [_parameter("bucket")],
+        "delete": {
+            "operationId": "cancelConversion",
+            "summary": "Call off the conversion of a bucket",
+            "description": "This works until the keys are copied. The request that began it gets an error.",
+            "responses": {
+                **{code: one for code, one in errors.items() if code != "200"},
+                "204": {"description": "The bucket stays as it was."},
             },
         },
     }

@@ -69,6 +69,7 @@ class Route(Enum):
         "/v1/buckets/{bucket}",
         _read(Right.READ) | dict.fromkeys(("PUT", "PATCH", "DELETE"), Right.ADMIN),
     )
+    CONVERSION = ("/v1/conversions/{bucket}", {"DELETE": Right.ADMIN})
     KEYS = ("/v1/kv/{bucket}", _read(Right.READ))
     VALUE = ("/v1/kv/{bucket}/{key}", _KEY | {"PUT": Right.WRITE})
     COUNTER = ("/v1/counters/{bucket}/{key}", _KEY | {"POST": Right.WRITE})
@@ -103,7 +104,11 @@ class Target(NamedTuple):
 
 
 _FIXED_ROUTES: Final = {route.template.encode(): route for route in Route if "{" not in route.template}
-_BUCKET_ROUTES: Final = {b"/v1/buckets/": Route.BUCKET, b"/v1/lines/": Route.LINES}
+_BUCKET_ROUTES: Final = {
+    b"/v1/buckets/": Route.BUCKET,
+    b"/v1/lines/": Route.LINES,
+    b"/v1/conversions/": Route.CONVERSION,
+}
 _DASHBOARD: Final = b"/dashboard/"
 _KEY_ROUTES: Final = {
     route.template.partition("{")[0].encode(): route for route in Route if route.template.endswith("/{key}")

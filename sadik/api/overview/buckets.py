@@ -8,10 +8,10 @@ from urllib.parse import quote
 
 from sadik.api.overview.report import TOGETHER_MAX, BucketShare, NodeReport
 from sadik.ids import NodeId, node_of
+from sadik.node.conversions.driver import ConversionProgress
 from sadik.node.node import Node
-from sadik.node.whole_buckets.conversions import STEPS, ConversionProgress
 from sadik.node.whole_buckets.scattering import at_risk, is_scattered, together_command
-from sadik.plurals import counted, plural
+from sadik.plurals import counted, duration, plural
 
 LARGE_BYTES: Final = 1 << 30
 """A smaller bucket never counts as too large, however little the other nodes hold."""
@@ -99,21 +99,26 @@ def findings(node: Node, together: list[TogetherUsage]) -> Findings:
 def conversion_findings(node: Node, reports: Mapping[NodeId, NodeReport]) -> Findings:
     """The progress of each conversion. One that cannot go on is an error."""
     told = {one.bucket: one for report in reports.values() for one in report.conversions}
-    for name, bucket in node.buckets.paused.items():
-        if bucket.conversion is None or not bucket.is_converted:
-            continue
+    for name, bucket in node.buckets.converted.items():
+        assert bucket.conversion is not None
         driver, progress = bucket.conversion.driver, told.get(name, ConversionProgress(name))
-        text = f"Bucket {_shown(name)} takes no writes, because node {driver} converts it"
-        if reason := progress.waits if driver in reports else f"{driver} cannot be reached":
+        reason = progress.waits if driver in reports else f"{driver} cannot be reached"
+        if reason and bucket.stops_writes:
             yield (
                 "error",
-                f"{text}. That waits: {reason}",
+                f"Bucket {_shown(name)} takes no {'requests' if bucket.stops_reads else 'writes'}, because "
+                f"node {driver} converts it. That waits: {reason}",
                 "The conversion ends by itself while all nodes are up. Start a node that is down, or "
                 "use `sadik replace` and `sadik remove`",
             )
         else:
-            done = f": step {progress.step} of {STEPS} has done {counted(progress.keys, 'key')}"
-            yield "warning", text + done * (name in told), "That ends by itself. Keep all nodes up until then"
+            left = f", about {duration(progress.work.left_ms)} left" if progress.work.left_ms else ""
+            yield (
+                "warning",
+                f"Bucket {_shown(name)} is being converted by node {driver}"
+                + f": {progress.work.percent} %{left}" * (name in told),
+                "Keep all nodes up until the end, or call it off with `sadik bucket cancel`",
+            )
 
 
 def oversized_findings(reports: Mapping[NodeId, NodeReport]) -> Findings:

@@ -19,12 +19,12 @@ from sadik.env.platforms import count_open_files, resident_bytes
 from sadik.members.copies import Copies
 from sadik.members.distances import round_trips
 from sadik.node.buckets.registry import ELEMENTS
+from sadik.node.conversions.driver import ConversionProgress
 from sadik.node.exact.report import RoleSummary, SalvagedPartitions, losses_of, summarize_roles
 from sadik.node.moves.statistics import MoveStatistics
 from sadik.node.node import Node
 from sadik.node.quorums.staleness import OPERATIONS
 from sadik.node.repair.oversized import OversizedKey
-from sadik.node.whole_buckets.conversions import ConversionProgress
 
 TOGETHER_MAX: Final = 16
 """Reports and the overview list at most this many ``together`` buckets, the largest ones."""

@@ -18,7 +18,7 @@ from sadik.errors import SadikError, StorageFull, Unavailable
 from sadik.ids import node_of, process_name, process_number
 from sadik.node.buckets.registry import ELEMENTS
 from sadik.node.node import Node
-from sadik.node.whole_buckets.scattering import at_risk, warning
+from sadik.node.whole_buckets.scattering import still_whole, warning
 from sadik.storage.reserve import reserve_of
 
 log = logging.getLogger("sadik.supervisor")
@@ -59,6 +59,7 @@ class Arrangement:
         self._has_directory = has_directory
         self._entropy = entropy
         self._disk = disk
+        self._named = b""
         self._failures, self._failure, self._retry_ns = 0, "", 0
         self._unhindered_ns = node.clock.monotonic_ns()
 
@@ -109,6 +110,12 @@ class Arrangement:
             return ""
         if not layout.is_settled:
             return f"the data of layout {layout.version} is still moving"
+        if self._wanted > count and (whole := still_whole(self._node.buckets, layout)):
+            if whole[0].name != self._named:
+                self._named = whole[0].name
+                log.warning("with %d processes, %s", self._wanted, warning(self._named))
+            # Any user may read this reason, so only the log names the bucket.
+            return f"{warning(None)}. The log of the node names it"
         # A move may stall while a node is down, and would keep the operator from replacing that node.
         names = {*layout.names, *(process_name(me, at + 1) for at in range(self._wanted))}
         if down := sorted(names - {one["node"] for one in members.members() if one["state"] == "alive"}):
@@ -124,8 +131,6 @@ class Arrangement:
             self._retry_ns = self._node.clock.monotonic_ns() + pause_ns
             return self._failure
         log.info("layout %d: node %s goes from %d to %d processes", made.version, me, count, self._wanted)
-        for bucket in at_risk(self._node.buckets) if self._wanted > 1 else ():
-            log.warning("with %d processes, %s", self._wanted, warning(bucket.name))
         return ""
 
     async def _check_disk(self, count: int) -> None:

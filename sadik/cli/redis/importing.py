@@ -39,6 +39,7 @@ _PAUSES_MS: Final = (100, 400, 1500, 3000, 5000)
 """The pauses before retries, while nodes are busy or unreachable."""
 _NAMED_MAX: Final = 1000
 _SHOWN_MAX: Final = 20
+_SAMPLE_BYTES: Final = 4 << 20
 _PROGRESS_KEYS: Final = 1000
 
 
@@ -116,12 +117,12 @@ class RedisImport:
         self._written = self._expired = self._left_out_count = 0
         self._left_out: list[Document] = []
 
-    def run(self) -> bool:
+    def run(self, *, checks_room: bool = True) -> bool:
         """Import and report. Returns whether nothing was left out. Raises SadikError."""
         try:
             with self._progress, self._runner:
                 try:
-                    self._send_all()
+                    self._send_all(self._checked_keys() if checks_room else self._keys())
                 finally:
                     for waiting in self._under_way:
                         if not waiting.cancel():
@@ -173,11 +174,42 @@ class RedisImport:
             self._session.note(f"{counted(self._expired, 'key')} had expired", "yellow")
         self._note_left_out()
 
-    def _send_all(self) -> None:
-        for database, keys in groupby(self._keys(), attrgetter("db")):
+    def _send_all(self, source: Iterator[RdbKey]) -> None:
+        for database, keys in groupby(source, attrgetter("db")):
             if (bucket := self._bucket_of(database)) is not None:
                 self._send_database(database, bucket, keys)
         self._wait(0)
+
+    def _checked_keys(self) -> Iterator[RdbKey]:
+        """All keys, once the first ones show that the nodes have room. Raises ``LimitReached`` otherwise."""
+        keys, survey, sample = self._keys(), KeySurvey(), deque[RdbKey]()
+        part = 1.0
+        try:
+            for found in keys:
+                sample.append(found)
+                if survey.add(b"0", found) or survey.size > _SAMPLE_BYTES:
+                    part = self._source.progress() or 1.0
+                    break
+        except SadikError:
+            yield from sample
+            raise
+        if survey.size / part > _SAMPLE_BYTES // 8:
+            self._check_room(survey, part)
+        while sample:
+            yield sample.popleft()
+        yield from keys
+
+    def _check_room(self, sample: KeySurvey, part: float) -> None:
+        try:
+            overview, layout = map(self._session.remote.get, ("/v1/overview", "/v1/layout"))
+        except RemoteError:
+            # A user with the rights of one bucket may import, too.
+            return
+        if lacking := next(shortages(sample, overview, layout, part), ""):
+            raise LimitReached(
+                f"by the first {counted(sample.keys, 'key')}, {lacking}; nothing was written. --dry-run "
+                "checks all keys, and --force imports without a check"
+            )
 
     def _keys(self) -> Iterator[RdbKey]:
         for found in self._source:

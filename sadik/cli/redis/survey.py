@@ -84,13 +84,22 @@ def value_limit_in(overview: Mapping[str, Any]) -> int:
     return int(min(one["status"].get("value_bytes_max", _VALUE_BYTES_MAX) for one in reports))
 
 
-def shortages(survey: KeySurvey, overview: Mapping[str, Any], layout: Mapping[str, Any]) -> Iterator[str]:
-    """A sentence for each node that has no room for its share of the keys, if all of them are new."""
+def shortages(
+    survey: KeySurvey, overview: Mapping[str, Any], layout: Mapping[str, Any], part: float = 0
+) -> Iterator[str]:
+    """A sentence for each node that has no room for its share of the keys, if all of them are new.
+
+    Args:
+        part: The survey has only this part of the keys. The estimate is then the lowest one: the keys replace
+            all that a node has, as in an import that is repeated.
+    """
     shares = {one["node"]: one["partitions"] / layout["partitions"] for one in layout["nodes"]}
     for node in overview["nodes"]:
         if (report := node["report"]) is not None and (share := shares.get(node["node"])):
             status = report["status"]
             limit = status.get("memory_max_bytes", 0)
             room = Room(status["engine"], report["memory_bytes"], limit, report["disk_free_bytes"])
+            if part:
+                share = max(0.0, share / part - status["live_bytes"] / max(1, survey.size))
             if shortage := room.shortage(share * survey.records, share * survey.size):
                 yield f"node {node['node']} {shortage}"

@@ -9,7 +9,6 @@ split. So a floor waits for a proof: all nodes are up, none has a hint, and all 
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Sequence
 from enum import Enum, auto
 from functools import partial
@@ -17,7 +16,7 @@ from typing import Final
 
 from sadik.commands.call import Call
 from sadik.commands.datatypes.whole_collections import PART_BYTES, PART_ELEMENTS, stored_payload
-from sadik.commands.values import Verbatim
+from sadik.errors import SadikError
 from sadik.ids import stamp_at
 from sadik.kernels import collection_index as kernel
 from sadik.kernels import typed
@@ -132,14 +131,12 @@ async def _prove(call: Call, kind: int, view: View, latest: int) -> tuple[View |
 
 
 async def _are_hints_delivered(call: Call, view: View) -> bool:
-    ask = call.server.executor.forwarding.ask
     others = [node for number, node in enumerate(view.nodes) if number != view.me]
-    replies = await asyncio.gather(
-        *(ask(node, [b"INFO", b"cluster"], _ASK_MS) for node in others), return_exceptions=True
-    )
-    return not call.server.coordinator.hints.has_sets and all(
-        isinstance(reply, Verbatim) and "hints:0" in reply.value.split() for reply in replies
-    )
+    try:
+        await call.server.coordinator.barrier.probe(others, _ASK_MS)
+    except SadikError:
+        return False
+    return True
 
 
 async def _are_replicas_compared(call: Call, kind: int) -> bool:

@@ -122,13 +122,18 @@ def apply_tags(
     In a bucket with slots, the bits of the digest that tell the partition become the first bits of the key's
     slot. In a bucket that is together, they become the last bits of the bucket's number. All other bits stay.
 
+    A generation g first shuffles the rest of the token, the bits x after the partition in the first eight
+    bytes. They become ``x * (1 + g * 0x9E3779B97F4A7C16) + g``. So the digests of a key in neighbouring
+    generations differ in their eighth byte, and the generations order their keys independently.
+
     Args:
         data, starts, lengths: Names, as for ``digest_many``.
         digests: The digests of the names, which are changed in place.
         buckets: ``length | bucket`` of each bucket with tags. If there are buckets with slots, three parts
             follow: a zero byte, a byte with log2 of the number of partitions, and ``length | bucket`` of each
             bucket with slots. If buckets are together, these parts are there, too. Then follow a zero byte,
-            and ``length | bucket | partition (u16, big-endian)`` of each such bucket.
+            and ``length | bucket | partition (u16, big-endian)`` of each such bucket. Buckets with a
+            generation follow after one more zero byte, as ``length | bucket | generation (u16, big-endian)``.
     Raises:
         ValueError: ``buckets`` has another form.
     """

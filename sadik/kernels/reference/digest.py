@@ -16,6 +16,7 @@ DIGEST_BYTES: Final = 16
 _SLOT_BITS: Final = 14
 SLOTS: Final = 1 << _SLOT_BITS
 PATHS: Final = ("package",)
+_SHUFFLE: Final = 0x9E3779B97F4A7C16
 _TAGGED_NAME_MAX: Final = 1024
 """The longest address name of a hash tag. A longer tag is ignored."""
 
@@ -190,11 +191,14 @@ def apply_tags(
     with_tags, at = _read_buckets(buckets, 0)
     with_slots: dict[bytes, int] = {}
     together: dict[bytes, int] = {}
+    generations: dict[bytes, int] = {}
     bits = 0
     if at != len(buckets):
         with_slots, end = _read_buckets(buckets, at + 2)
         if end + 1 < len(buckets):
             together, end = _read_buckets(buckets, end + 1, 2)
+        if end + 1 < len(buckets):
+            generations, end = _read_buckets(buckets, end + 1, 2)
         if end != len(buckets) or buckets[at + 1] > _SLOT_BITS:
             raise ValueError("this is no list of buckets with tags and slots")
         bits = buckets[at + 1]
@@ -205,6 +209,10 @@ def apply_tags(
             continue
         bucket, key = name[1 : 1 + name[0]], name[3 + name[0] : _key_bytes(name)]
         tag = _tag_of(key)
+        if generation := generations.get(bucket):
+            token, size = int.from_bytes(target[16 * i : 16 * i + 8], "big"), 1 << (64 - bits)
+            shuffled = (token * (1 + generation * _SHUFFLE) + generation) % size
+            target[16 * i : 16 * i + 8] = (token - token % size + shuffled).to_bytes(8, "big")
         if bucket in together or bucket in with_slots:
             partition = together.get(bucket, key_slot(key) >> (_SLOT_BITS - bits)) % (1 << bits)
             kept = int.from_bytes(target[16 * i : 16 * i + 2], "big") % (1 << (16 - bits))

@@ -4,34 +4,44 @@ The keys are placed anew: this cluster may have other nodes, another layout, ano
 properties than the one that was backed up. Merging is idempotent, so a restore may be repeated. Old records
 of this cluster's own backups stay out, because their deletes may be forgotten.
 
-The keys of an exact bucket go to the owners of their partitions instead (``exact/restoring.py``). A bucket
-must be exact here if it is exact in the backup, and only then.
+The keys of an exact bucket go to the owners of their partitions instead (``exact/restoring.py``). Each
+packet must have the form that its bucket has here.
 """
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Callable, Collection, Sequence
+from array import array
+from collections.abc import Callable, Collection
 from contextlib import AbstractContextManager
-from itertools import filterfalse
+from itertools import cycle
 from typing import Any, Final
 
+import numpy as np
+from numpy.typing import NDArray
+
+from sadik.comms.messages import BULK, Kind
 from sadik.comms.peers import Peers
 from sadik.errors import InvalidRequest, ProtocolError, Unavailable
 from sadik.ids import NodeId
+from sadik.kernels import batch as columns
 from sadik.kernels import digest, packets, replica, versions
-from sadik.members.copies import Copies
 from sadik.members.view import View
 from sadik.node.background import wait_all
-from sadik.node.data.items import Item, hash_names, key_bytes
+from sadik.node.buckets.facts import Bucket
+from sadik.node.data import pages
+from sadik.node.data.items import EXCHANGE, Item, hash_names, key_bytes
 from sadik.node.data.store import NO_MEMORY, NOT_STORED
 from sadik.node.data.vnode import Vnodes
 from sadik.node.exact.records import ExactRecords
 from sadik.node.exact.restoring import Piece, pieces_of
 from sadik.node.forgetting.participant import ProofParticipant
 from sadik.node.pace import Pace
-from sadik.node.repair.pushes import push
+from sadik.node.repair.pushes import TIMEOUT_MS
+from sadik.storage.engine import DIGEST_BYTES
 from sadik.storage.service import SyncService
+
+ByBucket = dict[bytes, list[int]]
+"""By bucket, the numbers of its records in a batch."""
 
 REASONS_KEPT: Final = 8
 _RESTORED: Final = b"restored:"
@@ -119,45 +129,61 @@ class RestoreService:
             Unavailable: Too few replicas can be reached. The call may be repeated.
             StorageError: This node's engine refuses.
         """
+        await self._pace.rest()
         began_ns = self._vnodes.clock.monotonic_ns()
-        buckets = self._decode(packet)
+        batch, buckets = self._decode(packet)
         decoding_ns = self._vnodes.clock.monotonic_ns() - began_ns
         with self._writing(buckets):
             is_outdated = await self._proofs.outdated_since(made_ms)
             began_ns = self._vnodes.clock.monotonic_ns() - decoding_ns
             if cluster_id != self._cluster_id:
-                return await self._merge(buckets, began_ns, len(packet))
-            wanted = {name: [*filterfalse(is_outdated, items)] for name, items in buckets.items()}
-            document = await self._merge(wanted, began_ns, len(packet))
-            keys = sum(map(len, buckets.values()))
-            return document | {"keys": keys, "outdated": keys - document["keys"]}
+                return await self._merge(batch, buckets, began_ns, len(packet))
+            wanted = {
+                name: [i for i in some if not is_outdated(_item(batch, i))] for name, some in buckets.items()
+            }
+            document = await self._merge(batch, wanted, began_ns, len(packet))
+            return document | {"keys": batch.count, "outdated": batch.count - document["keys"]}
 
-    async def _merge(self, buckets: dict[bytes, list[Item]], began_ns: int, size: int) -> dict[str, Any]:
+    async def _merge(
+        self, batch: columns.Batch, buckets: ByBucket, began_ns: int, size: int
+    ) -> dict[str, Any]:
         hidden = mismatched = 0
         reasons: list[str] = []
-        shares: dict[NodeId, list[Item]] = {}
-        for name, items in buckets.items():
+        shares: dict[NodeId, array[int]] = {}
+        for name, numbers in buckets.items():
             bucket = self._vnodes.buckets.get(name)
             if bucket.is_exact:
-                mismatched += len(items)
+                mismatched += len(numbers)
                 reasons.append(f"{_shown_bucket(name)} is exact here, and plain in the backup")
                 continue
-            self._assign_to_replicas(items, bucket.properties.n, name, shares)
+            for node, index in self._shares(batch, np.array(numbers, np.int32), bucket) if numbers else ():
+                shares.setdefault(node, array("i")).frombytes(index.tobytes())
             if bucket.floor:
-                hidden += sum(versions.stamp_max(one) <= bucket.floor for _, _, one in items)
-        others = [node for node in shares if node != self._me]
+                hidden += sum(versions.stamp_max(batch.payload(i)) <= bucket.floor for i in numbers)
+        self._pace.count(self._vnodes.clock.monotonic_ns() - began_ns, size)
+        stored = [
+            self._store(node, packets.pass_sets(batch, index, EXCHANGE)) for node, index in shares.items()
+        ]
         refused: dict[bytes, str] = {}
-        if self._me in shares:
-            self._note_refusals(
-                self._me, shares[self._me], self._vnodes.merge_items(shares[self._me]), refused
-            )
-        pushed = [push(self._peers, node, shares[node], "exchange") for node in others]
-        await self._pace.rest(self._vnodes.clock.monotonic_ns() - began_ns, size)
-        for node, statuses in zip(others, await asyncio.gather(*pushed), strict=True):
-            self._note_refusals(node, shares[node], statuses, refused)
-        await self._sync.durable(self._vnodes.ticket_last)
+        for (node, sent), statuses in zip(shares.items(), await wait_all(stored), strict=True):
+            # One status stands for all sets of a packet that the node cannot read.
+            for i, status in zip(sent, cycle(statuses)) if max(statuses, default=0) > replica.KNOWN else ():
+                if status > replica.KNOWN:
+                    refused.setdefault(batch.name(i), f"node {node} {_REFUSALS.get(status, 'refuses it')}")
         reasons += [f"{_shown_key(name)}: {reason}" for name, reason in refused.items()]
         return _document(buckets, hidden=hidden, refused=mismatched + len(refused), reasons=reasons)
+
+    async def _store(self, node: NodeId, packet: bytes) -> bytes:
+        """Have a replica merge a page. Returns the status of each set, or none if it has taken all."""
+        if node != self._me:
+            return await self._peers.call(
+                node, Kind.REPAIRS, packet, timeout_ms=TIMEOUT_MS["exchange"], lane=BULK
+            )
+        began_ns, batch = self._vnodes.clock.monotonic_ns(), packets.decode_sets([packet])[0]
+        self._vnodes.merge(batch)
+        self._pace.count(self._vnodes.clock.monotonic_ns() - began_ns)
+        await self._sync.durable(self._vnodes.ticket_last)
+        return bytes(batch.status)
 
     async def write_exact(self, packet: bytes) -> dict[str, Any]:
         """Have the owners write a packet of exact buckets (``backup/exact_copies.py``).
@@ -167,33 +193,34 @@ class RestoreService:
         Raises:
             InvalidRequest, Unavailable, StorageError: As ``merge``.
         """
+        await self._pace.rest()
         began_ns = self._vnodes.clock.monotonic_ns()
-        buckets = self._decode(packet)
+        batch, buckets = self._decode(packet)
         with self._writing(buckets):
-            return await self._write_exact(buckets, began_ns, len(packet))
+            return await self._write_exact(batch, buckets, began_ns, len(packet))
 
     async def _write_exact(
-        self, buckets: dict[bytes, list[Item]], began_ns: int, size: int
+        self, batch: columns.Batch, buckets: ByBucket, began_ns: int, size: int
     ) -> dict[str, Any]:
         view = self._view()
         kept = refused = 0
         reasons: list[str] = []
         shares: dict[tuple[bytes, int], list[Piece]] = {}
-        for name, items in buckets.items():
+        for name, numbers in buckets.items():
             if not self._vnodes.buckets.get(name).is_exact:
-                refused += len(items)
+                refused += len(numbers)
                 reasons.append(f"{_shown_bucket(name)} is plain here, and exact in the backup")
                 continue
-            for piece in pieces_of(items):
+            for piece in pieces_of(_item(batch, i) for i in numbers):
                 shares.setdefault((name, view.partition_of(piece.key[0])), []).append(piece)
-        await self._pace.rest(self._vnodes.clock.monotonic_ns() - began_ns, size)
+        self._pace.count(self._vnodes.clock.monotonic_ns() - began_ns, size)
         places = list(shares)
         for first in range(0, len(places), _AT_ONCE):
             asked = [self._exact.restore(*place, shares[place]) for place in places[first : first + _AT_ONCE]]
             kept += sum(await wait_all(asked))
         return _document(buckets, hidden=0, refused=refused, reasons=reasons) | {"kept": kept}
 
-    def _decode(self, packet: bytes) -> dict[bytes, list[Item]]:
+    def _decode(self, packet: bytes) -> tuple[columns.Batch, ByBucket]:
         """The records of each bucket, with the digests that this cluster's hash, tags and slots give them."""
         try:
             batch, _, _, _ = packets.decode_sets([packet])
@@ -201,48 +228,46 @@ class RestoreService:
         except (ProtocolError, ValueError) as error:
             raise InvalidRequest(f"this is no packet of version sets: {error}") from None
         hash_names(batch, self._vnodes.buckets.tagged, self._vnodes.buckets.hasher)
-        buckets: dict[bytes, list[Item]] = {}
+        buckets: ByBucket = {}
         for name, first, stop, _ in spans:
-            items = [(batch.digest(i), batch.name(i), batch.payload(i)) for i in range(first, stop)]
-            buckets.setdefault(name, []).extend(items)
-        return buckets
+            buckets.setdefault(name, []).extend(range(first, stop))
+        return batch, buckets
 
-    def _assign_to_replicas(
-        self, items: Sequence[Item], n: Copies, bucket: bytes, shares: dict[NodeId, list[Item]]
-    ) -> None:
-        """Add each item to the share of its live replicas. Exchange brings it to the other replicas.
+    def _shares(
+        self, batch: columns.Batch, numbers: NDArray[np.int32], bucket: Bucket
+    ) -> list[tuple[NodeId, NDArray[np.int32]]]:
+        """The records of each live replica. Exchange brings them to the other replicas.
 
         Raises:
-            Unavailable: No majority of some item's replicas is up.
+            Unavailable: No majority of some record's replicas is up.
         """
         view = self._view()
-        up = dict(zip(view.nodes, view.up, strict=True))
-        by_partition: dict[int, list[Item]] = {}
-        for item in items:
-            by_partition.setdefault(view.partition_of(item[0]), []).append(item)
-        for partition, some in by_partition.items():
-            owners = view.owners(partition, n, bucket)
-            reached = [node for node in owners if up[node]]
-            if not reached or 2 * len(reached) <= len(owners):
+        up, targets = (
+            dict(zip(view.nodes, view.up, strict=True)),
+            view.targets(bucket.properties.n, bucket.name),
+        )
+        digests = np.frombuffer(batch.digests, f"V{DIGEST_BYTES}", batch.count)[numbers].tobytes()
+        partitions = np.unique(view.partitions_of(len(numbers), digests)).tolist()
+        for partition in () if up and all(view.up) else partitions:
+            owners = view.owners(partition, bucket.properties.n, bucket.name)
+            if 2 * sum(up[node] for node in owners) <= len(owners):
                 away = ", ".join(node for node in owners if not up[node]) or "all nodes"
-                detail = f"too few replicas of partition {partition} are up: {away} cannot be reached"
-                raise Unavailable(detail)
-            for node in reached:
-                shares.setdefault(node, []).extend(some)
-
-    def _note_refusals(
-        self, node: NodeId, items: Sequence[Item], statuses: bytes | bytearray, refused: dict[bytes, str]
-    ) -> None:
-        """Remember which sets a node has refused."""
-        if max(statuses) > replica.KNOWN:
-            for (_, name, _), status in zip(items, statuses, strict=True):
-                if status > replica.KNOWN:
-                    refused.setdefault(name, f"node {node} {_REFUSALS.get(status, 'refuses it')}")
+                raise Unavailable(
+                    f"too few replicas of partition {partition} are up: {away} cannot be reached"
+                )
+        replicas = np.hstack([one.primaries for one in (targets, targets.also) if one is not None])
+        return [
+            (node, numbers[at])
+            for node, at in pages.shares(view, replicas, len(numbers), digests)
+            if up[node]
+        ]
 
 
-def _document(
-    buckets: dict[bytes, list[Item]], *, hidden: int, refused: int, reasons: list[str]
-) -> dict[str, Any]:
+def _item(batch: columns.Batch, i: int) -> Item:
+    return batch.digest(i), batch.name(i), batch.payload(i)
+
+
+def _document(buckets: ByBucket, *, hidden: int, refused: int, reasons: list[str]) -> dict[str, Any]:
     keys = sum(map(len, buckets.values()))
     return {"keys": keys, "hidden": hidden, "refused": refused, "reasons": reasons[:REASONS_KEPT]}
 

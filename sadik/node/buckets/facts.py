@@ -8,12 +8,13 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import Annotated, Final, Literal, TypeAlias
+from typing import Annotated, Final, Literal, NamedTuple, TypeAlias
 
 import msgspec
 
 from sadik.errors import InvalidRequest
 from sadik.ids import NodeId
+from sadik.kernels import digest
 from sadik.kernels.buffers import Hasher
 from sadik.node.buckets.properties import BucketProperties, check_properties
 
@@ -21,45 +22,95 @@ DEFAULTS: Final = BucketProperties()
 ELEMENTS: Final = 1 << 31
 """The bit that marks the space of a bucket's elements, which are stored apart from its keys."""
 SPARE_PREFIX: Final = b"sadik.spare."
-"""The name prefix of the buckets that hold the keys of other buckets during a conversion."""
+"""The name prefix of the buckets in which earlier versions keep the keys during a conversion."""
 
 Updates: TypeAlias = Literal["one", "spread"] | None
 _Number: TypeAlias = Annotated[int, msgspec.Meta(ge=0)]
 
 
 class ConversionPhase(IntEnum):
-    """The progress of a conversion (``node/whole_buckets/conversions.py``). Writes pause until it is over."""
+    """The progress of a conversion (``node/conversions/driver.py``)."""
 
-    SAVING = 1
-    """The keys are copied into a spare bucket. Any node may still call the conversion off."""
-    SAVED = 2
+    COPYING = 0
+    """The keys are copied while clients read and write. In all later phases clients wait."""
+    PAUSED = 1
+    """The last changes are copied. Each member may still call the conversion off."""
+    PREPARED = 2
+    """Only the driver may call the conversion off."""
     FILLING = 3
-    """The bucket is emptied and filled again. Reads go to the spare bucket."""
-    FILLED = 4
+    """A bucket without keys gets its properties, or a bucket is removed. Nobody may call that off."""
+    SWITCHED = 4
     OVER = 5
 
 
-class Conversion(msgspec.Struct, frozen=True, array_like=True, order=True):
+class Conversion(msgspec.Struct, frozen=True, array_like=True, order=True, omit_defaults=True):
     """The latest change of a bucket's placement or kind. Of two records the greater one wins.
 
     Attributes:
         stamp: Tells one conversion from another.
         takeovers: How often the driver has been replaced.
         driver: The node that does the work.
-        has_records: Some node stores a record of the bucket, perhaps a tombstone.
+        has_spare: An earlier version has copied the keys into a spare bucket. It empties the bucket itself
+            in the phase FILLING.
         target: The properties afterwards, as JSON. Empty if the bucket is removed.
+        generation: That of the staged copy; 0 if there is none.
     """
 
     stamp: _Number
     phase: ConversionPhase
     takeovers: _Number
     driver: NodeId
-    has_records: bool
+    has_spare: bool
     target: bytes
+    generation: _Number = 0
+
+    @property
+    def are_keys_in_spare(self) -> bool:
+        is_refilled = bool(self.generation) and self.phase < ConversionPhase.FILLING
+        return self.has_spare and bool(self.target) and (is_refilled or self.phase == ConversionPhase.FILLING)
+
+    @property
+    def stops_writes(self) -> bool:
+        return self.are_keys_in_spare or ConversionPhase.COPYING < self.phase < ConversionPhase.OVER
+
+    @property
+    def stops_reads(self) -> bool:
+        """Whether nodes may differ on the digests of the keys."""
+        return self.stops_writes and (bool(self.generation) or self.phase == ConversionPhase.FILLING)
+
+    @property
+    def is_switching(self) -> bool:
+        return self.phase == ConversionPhase.SWITCHED and bool(self.generation)
+
+    def is_ahead_at(self, node: NodeId) -> bool:
+        """Whether a node may have the new properties a round trip before the others."""
+        return self.is_switching or (self.phase == ConversionPhase.FILLING and node == self.driver)
+
+    def called_off(self) -> Conversion:
+        phase = ConversionPhase.FILLING if self.are_keys_in_spare else ConversionPhase.OVER
+        return msgspec.structs.replace(self, phase=phase)
 
     @property
     def properties(self) -> BucketProperties | None:
         return msgspec.json.decode(self.target, type=BucketProperties) if self.target else None
+
+
+class StagedCopy(NamedTuple):
+    """This node's copy of a bucket under the digests of the next generation.
+
+    Attributes:
+        space: The engine's space for the copy. Once the copy has ended, no lost flush can have given the
+            bucket this space or a lower one.
+        stamp: That of its conversion; 0 once the copy has ended.
+        is_prepared: The copy is whole, and on disk.
+    """
+
+    space: int
+    stamp: int = 0
+    is_prepared: bool = False
+
+
+NO_COPY: Final = StagedCopy(0)
 
 
 @dataclass(slots=True)
@@ -79,9 +130,11 @@ class Bucket:
         life: How often it has stopped being exact. Within one life, exact properties win over plain ones.
         is_removed: It was removed, and no client has written to it since.
         conversion: The latest one, which may be over.
+        generation: The number of conversions that have copied its keys. Each generation has other digests.
+        is_sealed: A conversion has taken its last changes, so even forwarded commands wait.
         is_held: This node has paused the writes of its clients for a moment.
         is_braked: It is a cache, and this node evicts more slowly than clients write.
-        is_paused: The writes of clients wait, because it is held, braked, or being converted.
+        is_paused: The writes of clients wait, because it is held, braked, or at the end of a conversion.
         is_undecided: A transaction on keys of several partitions gives it ``updates=one``.
     """
 
@@ -104,6 +157,22 @@ class Bucket:
     is_paused: bool = False
     is_undecided: bool = True
     is_braked: bool = False
+    generation: int = 0
+    staged: StagedCopy = NO_COPY
+    is_sealed: bool = False
+
+    @property
+    def stops_reads(self) -> bool:
+        return self.conversion is not None and self.conversion.stops_reads
+
+    @property
+    def stops_writes(self) -> bool:
+        """Whether a conversion holds back all writes."""
+        return self.conversion is not None and self.conversion.stops_writes
+
+    def has_staged(self, stamp: int) -> bool:
+        """Whether this node takes part in the copy of the conversion with this stamp."""
+        return self.staged.stamp == stamp
 
     @property
     def is_converted(self) -> bool:
@@ -116,9 +185,14 @@ class Bucket:
 
 
 class StoredBucket(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A bucket in the system table."""
+    """A bucket in the system table.
 
-    space: int
+    Attributes:
+        space: Once a copy was staged, also the generation and that copy. Earlier versions refuse this form,
+            because they would not find the keys, or would take the copy for a lost flush.
+    """
+
+    space: int | tuple[int, int, StagedCopy]
     truncate_before: int
     properties: BucketProperties
     stamp: int = 0
@@ -150,6 +224,7 @@ class GossipedBucket(ComparedFacts, frozen=True, array_like=True):
     life: _Number = 0
     is_removed: bool = False
     conversion: Conversion | None = None
+    generation: _Number = 0
 
 
 def split_updates(properties: BucketProperties) -> tuple[BucketProperties, Updates]:
@@ -168,7 +243,7 @@ def with_updates(properties: BucketProperties | None, updates: Updates) -> Bucke
 def gossiped_facts(bucket: Bucket) -> GossipedBucket:
     properties, updates = split_updates(bucket.properties)
     own = None if properties == DEFAULTS else properties
-    later = updates, bucket.life, bucket.is_removed, bucket.conversion
+    later = updates, bucket.life, bucket.is_removed, bucket.conversion, bucket.generation
     return GossipedBucket(bucket.name, bucket.floor, bucket.stamp, own, bucket.resized, *later)
 
 
@@ -182,7 +257,7 @@ def compared_facts(bucket: Bucket) -> bytes:
 def rank_of(facts: GossipedBucket) -> tuple[object, ...]:
     """The rank of a bucket's properties in a merge. The greater rank wins."""
     properties = facts.properties or DEFAULTS
-    later = facts.life, bool(properties.consistent), facts.resized, facts.stamp
+    later = facts.generation, facts.life, bool(properties.consistent), facts.resized, facts.stamp
     return *later, msgspec.msgpack.encode(properties), facts.updates or "", not facts.is_removed
 
 
@@ -196,3 +271,15 @@ def check_shared(entry: GossipedBucket) -> None:
             raise InvalidRequest(f"stamps and marks are uint64, not {number}")
     if entry.conversion is not None and (target := entry.conversion.properties) is not None:
         check_properties(target)
+
+
+def stored_facts(bucket: Bucket) -> StoredBucket:
+    properties, updates = split_updates(bucket.properties)
+    space = (bucket.space, bucket.generation, bucket.staged) if bucket.staged.space else bucket.space
+    later = updates, bucket.life, bucket.is_removed, bucket.conversion
+    return StoredBucket(space, bucket.floor, properties, bucket.stamp, bucket.resized, *later)
+
+
+def spare_of(name: bytes) -> bytes:
+    """The bucket in which an earlier version keeps the keys of a bucket during its conversion."""
+    return SPARE_PREFIX + digest.digest(name).hex().encode()

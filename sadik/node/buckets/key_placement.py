@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from itertools import chain
 from typing import Final
 
 import numpy as np
@@ -14,7 +15,7 @@ from sadik.node.buckets.properties import BucketProperties
 DATABASES: Final = tuple(b"%d" % number for number in range(16))
 """The buckets that are the numbered databases of Redis."""
 
-_BY_DIGESTS, _BY_TAGS, _BY_SLOTS, _TOGETHER = range(4)
+_BY_DIGESTS, _BY_TAGS, _BY_SLOTS, _TOGETHER, _SHUFFLED = range(5)
 
 
 class KeyPlacement:
@@ -33,31 +34,36 @@ class KeyPlacement:
         self.slots_by_default: Final = frozenset(DATABASES if has_slots else ())
         self._head = bytes((0, partitions.bit_length() - 1))
         prefixes = [bytes([len(name)]) + name for name in DATABASES if has_slots]
-        self._entries = {prefix: (_BY_SLOTS, prefix) for prefix in prefixes}
+        self._entries = {prefix: [(_BY_SLOTS, prefix)] for prefix in prefixes}
 
-    def rule(self, prefix: bytes, properties: BucketProperties) -> bytes:
+    def rule(self, prefix: bytes, properties: BucketProperties, generation: int = 0) -> bytes:
         """The rule of one bucket; empty if digests alone place its keys."""
-        return self._joined([_entry(prefix, properties)])
+        return self._joined(_entries(prefix, properties, generation))
 
-    def note(self, prefix: bytes, properties: BucketProperties) -> bool:
+    def note(self, prefix: bytes, properties: BucketProperties, generation: int = 0) -> bool:
         """Update the rule of a bucket from its properties; returns True if ``rules`` has changed."""
-        entry = _entry(prefix, properties)
-        if entry[0] == _BY_DIGESTS:
+        if not (entries := _entries(prefix, properties, generation)):
             return self._entries.pop(prefix, None) is not None
-        changed, self._entries[prefix] = self._entries.get(prefix) != entry, entry
+        changed, self._entries[prefix] = self._entries.get(prefix) != entries, entries
         return changed
 
     def rules(self) -> bytes:
         """The rules of all buckets; empty if there are none."""
-        return self._joined(self._entries.values())
+        return self._joined(chain.from_iterable(self._entries.values()))
 
     def _joined(self, entries: Iterable[tuple[int, bytes]]) -> bytes:
-        lists: list[list[bytes]] = [[], [], [], []]
+        lists: list[list[bytes]] = [[], [], [], [], []]
         for way, entry in entries:
             lists[way].append(entry)
-        _, tags, slots, together = map(b"".join, lists)
-        rest = slots + (together and b"\0" + together)
+        _, tags, slots, together, rest = map(b"".join, lists)
+        for earlier in (together, slots):
+            rest = earlier + (rest and b"\0" + rest)
         return tags + (rest and self._head + rest)
+
+
+def _entries(prefix: bytes, properties: BucketProperties, generation: int) -> list[tuple[int, bytes]]:
+    shuffled = (_SHUFFLED, prefix + (generation & 0xFFFF).to_bytes(2, "big") if generation else b"")
+    return [one for one in (_entry(prefix, properties), shuffled) if one[1]]
 
 
 def _entry(prefix: bytes, properties: BucketProperties) -> tuple[int, bytes]:

@@ -14,7 +14,6 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Collection, Iterable
 from copy import copy
-from dataclasses import replace
 from typing import Any, Final
 
 import msgspec
@@ -22,39 +21,41 @@ import msgspec
 from sadik.causality import resolvers
 from sadik.decoding import DECODE_ERRORS
 from sadik.errors import InvalidRequest, LimitReached, ProtocolError, StorageError
-from sadik.kernels import digest, versions
+from sadik.kernels import digest
 from sadik.kernels.buffers import Buffer
 from sadik.members.copies import Copies, count_of
 from sadik.members.persistence import reading
 from sadik.members.summary import TableSummary
 from sadik.node.buckets.facts import (
     DEFAULTS,
+    NO_COPY,
     SPARE_PREFIX,
     Conversion,
     ConversionPhase,
     GossipedBucket,
+    StagedCopy,
     StoredBucket,
     check_shared,
     compared_facts,
     gossiped_facts,
     rank_of,
+    spare_of,
     split_updates,
+    stored_facts,
     with_updates,
 )
 from sadik.node.buckets.facts import ELEMENTS as ELEMENTS
 from sadik.node.buckets.facts import Bucket as Bucket
 from sadik.node.buckets.key_placement import KeyPlacement
+from sadik.node.buckets.lost_flushes import flushed_again
 from sadik.node.buckets.properties import BucketProperties as BucketProperties
 from sadik.node.buckets.properties import check_properties as check_properties
 from sadik.node.buckets.resolving import Resolvers
-from sadik.node.data.ranges import LAST_DIGEST
 from sadik.storage.engine import Engine
 
 log = logging.getLogger("sadik.buckets")
 
 _PREFIX = b"bucket:"
-_PAGE_KEYS = 512
-_PAGE_BYTES = 16 * 1024 * 1024
 BUCKETS_MAX = 1 << 16
 """The most buckets that clients may create. All are kept in memory."""
 
@@ -71,6 +72,7 @@ class BucketRegistry:
         by_name: The buckets that this node knows.
         on_change: Called with a bucket's name after one of its facts changed, here or elsewhere.
         on_resize: Called after a bucket's N changed.
+        on_switch: Called with a bucket as it was and as it is, after its generation has changed.
         retire: Called with the space that a truncated bucket had, and its N: the engine is to retire it at
             once, or soon.
         leaving: Such spaces that the engine has not retired yet.
@@ -78,6 +80,7 @@ class BucketRegistry:
         hasher: The hash of the cluster; None for BLAKE3.
         paused, together, with_one: By name, the buckets whose writes wait, those that are together, and those
             with ``updates=one``.
+        converted: By name, the buckets with a conversion under way.
         unbatched: By name, the buckets whose commands no kernel may run: paused ones, and those with a
             resolver.
         caches: By name, the buckets with ``evict`` and ``bytes_max``.
@@ -93,6 +96,7 @@ class BucketRegistry:
     def __init__(self, engine: Engine, placement: KeyPlacement | None = None) -> None:
         self.on_change: Callable[[bytes], None] = _ignore
         self.on_resize: Callable[[], None] = lambda: None
+        self.on_switch: Callable[[Bucket, Bucket], None] = lambda before, bucket: None
         self.retire: Callable[[int, Copies], None] = lambda space, n: engine.retire(space)
         self.leaving: Collection[int] = ()
         self.newest: Callable[[], int] = _highest_stamp
@@ -107,13 +111,14 @@ class BucketRegistry:
         self._engine = engine
         self.by_name: dict[bytes, Bucket] = {}
         self.paused: dict[bytes, Bucket] = {}
+        self.converted: dict[bytes, Bucket] = {}
         self.together: dict[bytes, Bucket] = {}
         self.with_one: dict[bytes, Bucket] = {}
         self.unbatched: dict[bytes, Bucket] = {}
         self.caches: dict[bytes, Bucket] = {}
         self.on_caches: Callable[[], None] = lambda: None
         self.on_use: Callable[[Bucket, Buffer, bool, bool], None] = lambda *use: None
-        self.resolvers = Resolvers(self._resolver_of)
+        self.resolvers = Resolvers()
         self._space_last = 0
         for name, value in engine.system_items():
             if not name.startswith(_PREFIX):
@@ -122,24 +127,28 @@ class BucketRegistry:
                 stored = msgspec.json.decode(value, type=StoredBucket)
                 check_properties(stored.properties)
             properties = with_updates(stored.properties, stored.updates)
-            bucket = self._make(
-                name[len(_PREFIX) :], stored.space, stored.truncate_before, properties, stored=True
+            space, generation, staged = (
+                (stored.space, 0, NO_COPY) if isinstance(stored.space, int) else stored.space
             )
+            bucket = self._make(name[len(_PREFIX) :], space, stored.truncate_before, properties, stored=True)
+            bucket.generation, bucket.staged = generation, staged
             # Records without a stamp rank above the defaults if their properties were ever changed.
             bucket.stamp = stored.stamp or int(properties != self.initial_properties(bucket.name))
             bucket.resized, bucket.life = stored.resized, stored.life
             bucket.is_removed, bucket.conversion = stored.is_removed, stored.conversion
             self.by_name[bucket.name] = bucket
             self._update_indexes(bucket)
-            self._space_last = max(self._space_last, stored.space)
+            self._space_last = max(self._space_last, space, staged.space)
         orphans = self._orphan_spaces()
         try:
-            self._truncate_again(orphans)
+            for bucket in flushed_again(engine, orphans, self.get):
+                self.store(bucket)
+                self.by_name[bucket.name] = bucket
         except StorageError as error:
             log.warning("buckets stay as before a truncation that a power cut has lost: %s", error)
         else:
             orphans = set()
-        live = [*(bucket.space for bucket in self.by_name.values()), *orphans]
+        live = [*(bucket.space for bucket in self.by_name.values()), *orphans, *self.staged_spaces()]
         engine.declare_spaces([*live, *(space | ELEMENTS for space in live)])
 
     def _make(
@@ -154,40 +163,6 @@ class BucketRegistry:
         self._space_last = max([self._space_last, *known])
         oldest = min(live, default=0)
         return {space for space in known if space > oldest and space not in live}
-
-    def _truncate_again(self, orphans: set[int]) -> None:
-        """Repeat truncations whose entry in the system table was lost in a power cut.
-
-        A power cut may keep a record and lose the entry before it that gave the bucket its space (written by
-        FLUSHDB, or by the bucket's first write). Such a record would not be found, and compaction would drop
-        it. It proves that the space was the bucket's, and that the bucket's older spaces were truncated. The
-        floor becomes the newest stamp in those, which the truncation's was not below. It must not be higher:
-        the floor is shared, and other nodes have acknowledged writes that this one has lost.
-
-        Cost: reads one record of each space that compaction has not emptied yet, and all records of a bucket
-        that has lost its entry.
-        """
-        spaces: dict[bytes, list[int]] = {}
-        for space in sorted({space & ~ELEMENTS for space in self._engine.spaces()}) if orphans else ():
-            spaces.setdefault(self._bucket_name_of(space), []).append(space)
-        for name, numbers in sorted(spaces.items()):
-            space = max(numbers)
-            if not name or space not in orphans or space < (known := self.get(name)).space:
-                continue
-            floor = max([known.floor, *(stamp_greatest(self._engine, it) for it in numbers if it != space)])
-            bucket = replace(known, space=space, floor=floor)
-            self.store(bucket)
-            self.by_name[name] = bucket
-
-    def _bucket_name_of(self, space: int) -> bytes:
-        """The name of a space's bucket, from its first readable record; empty without such a record."""
-        for part in (space, space | ELEMENTS):
-            after = b""
-            while page := self._engine.scan(after, LAST_DIGEST, 1, _PAGE_BYTES, part):
-                after = page[-1].digest
-                if page[-1].value:
-                    return page[-1].name[1 : 1 + page[-1].name[0]]
-        return b""
 
     def get(self, name: bytes) -> Bucket:
         """Return a bucket by its name. An unknown one has the default properties, and is not stored.
@@ -205,23 +180,10 @@ class BucketRegistry:
                 bucket.rule = self._placement.rule(bucket.prefix, bucket.properties)
         return bucket
 
-    def readable(self, name: bytes) -> bytes:
-        """The bucket that has the keys of a bucket now: its spare bucket while it is being filled again."""
-        conversion = self.get(name).conversion
-        return (
-            spare_of(name) if conversion is not None and conversion.phase == ConversionPhase.FILLING else name
-        )
-
     def key_order(self, name: bytes) -> bytes:
         """A tag of the order in which a bucket's keys are listed now. A cursor holds for one such order."""
-        bucket = self.get(self.readable(name))
+        bucket = self.get(name)
         return digest.digest(bucket.prefix + bucket.rule)
-
-    def _resolver_of(self, bucket: Bucket) -> str:
-        """The name of a bucket's resolver, or empty. A spare bucket is read in the place of a paused one."""
-        if self.paused and bucket.name.startswith(SPARE_PREFIX):
-            bucket = next((one for one in self.paused.values() if spare_of(one.name) == bucket.name), bucket)
-        return bucket.properties.resolver or ""
 
     def initial_properties(self, name: bytes) -> BucketProperties:
         """The properties of a bucket that has never been stored."""
@@ -316,8 +278,8 @@ class BucketRegistry:
         self.on_change(name)
         return ticket
 
-    def set_properties(self, name: bytes, properties: BucketProperties, stamp: int = 0) -> int:
-        """Replace the properties; returns the engine's ticket.
+    def set_properties(self, name: bytes, properties: BucketProperties, stamp: int = 0, **facts: Any) -> int:
+        """Replace the properties, and further ``facts`` in the same write; returns the engine's ticket.
 
         Args:
             stamp: The stamp of the change. It is raised above that of the previous change if necessary.
@@ -330,8 +292,8 @@ class BucketRegistry:
         off = [one for one in _OPTIONAL if not getattr(properties, one)]
         properties = msgspec.structs.replace(properties, **dict.fromkeys(off, msgspec.UNSET))
         bucket = self.for_write(name)
-        life = bucket.life + (bucket.is_exact and not properties.consistent)
-        return self._replace(bucket, properties=properties, stamp=max(stamp, bucket.stamp + 1), life=life)
+        facts["life"] = bucket.life + (bucket.is_exact and not properties.consistent)
+        return self._replace(bucket, properties=properties, stamp=max(stamp, bucket.stamp + 1), **facts)
 
     def completed(self, name: bytes, properties: BucketProperties) -> BucketProperties:
         """Fill in the properties that keep their values when a change leaves them out.
@@ -368,6 +330,41 @@ class BucketRegistry:
         self.check_room(name)
         return self._replace(self.for_merge(name), conversion=conversion)
 
+    def source_of(self, name: bytes) -> Bucket:
+        """The bucket from which a conversion copies the keys."""
+        bucket = self.get(name)
+        return (
+            self.get(spare_of(name)) if bucket.conversion and bucket.conversion.are_keys_in_spare else bucket
+        )
+
+    def stage(self, name: bytes) -> int:
+        """Give the conversion of a bucket a space for its copy; returns the engine's ticket."""
+        bucket = self.by_name[name]
+        assert bucket.conversion is not None
+        return self._replace(bucket, staged=StagedCopy(self._next_space(), bucket.conversion.stamp))
+
+    def staged_form(self, name: bytes) -> Bucket:
+        """A bucket as it will be after the switch to its staged copy."""
+        bucket = self.by_name[name]
+        target = bucket.conversion.properties if bucket.conversion else None
+        assert target is not None
+        staged = self._make(name, bucket.staged.space, 0, target, stored=True)
+        staged.rule = self._placement.rule(bucket.prefix, target, bucket.generation + 1)
+        staged.is_exact = bool(target.consistent)
+        return staged
+
+    def staged_spaces(self) -> list[int]:
+        """The spaces of staged copies. Their records belong to no bucket yet."""
+        copies = [bucket.staged for bucket in self.converted.values() if bucket.staged.stamp]
+        return [one.space | part for one in copies for part in (0, ELEMENTS)]
+
+    def prepare(self, name: bytes) -> int:
+        """Record that a staged copy is whole; returns the engine's ticket."""
+        bucket = self.by_name[name]
+        assert bucket.conversion is not None
+        conversion = msgspec.structs.replace(bucket.conversion, phase=ConversionPhase.PREPARED)
+        return self._replace(bucket, conversion=conversion, staged=bucket.staged._replace(is_prepared=True))
+
     def hold(self, name: bytes, *, is_held: bool) -> None:
         """Pause the writes of clients to a stored bucket in this run of the node, or end that pause."""
         bucket = self.by_name[name]
@@ -400,18 +397,32 @@ class BucketRegistry:
         for name, value in facts.items():
             setattr(bucket, name, value)
         properties = bucket.properties
-        is_exact = bool(properties.consistent)
-        if is_exact != before.is_exact or (is_exact and bucket.life != before.life):
+        is_exact, is_switched = bool(properties.consistent), bucket.generation != before.generation
+        conversion, staged = bucket.conversion, before.staged
+        if is_switched:
+            is_whole = staged.is_prepared and bucket.generation == before.generation + 1
+            bucket.space = staged.space if is_whole else self._next_space()
+            bucket.staged = StagedCopy(self._space_last)
+        elif is_exact != before.is_exact or (is_exact and bucket.life != before.life):
             # A new space hides earlier writes, because all replicas must begin without records.
             bucket.space, bucket.floor = self._next_space(), 0
+        if conversion and (
+            conversion.phase > ConversionPhase.PREPARED or not bucket.has_staged(conversion.stamp)
+        ):
+            bucket.staged = StagedCopy(bucket.staged.space)
         try:
             ticket = self.store(bucket)
         except BaseException:
-            for name in (*facts, "space", "floor"):
+            for name in (*facts, "space", "floor", "staged"):
                 setattr(bucket, name, getattr(before, name))
             raise
+        if staged.stamp and not bucket.has_staged(staged.stamp) and bucket.space != staged.space:
+            self._engine.retire(staged.space)
+            self._engine.retire(staged.space | ELEMENTS)
         if bucket.space != before.space:
             self._retire_spaces(before)
+        if is_switched:
+            self.on_switch(before, bucket)
         if properties.n != before.properties.n:
             self.on_resize()
         if properties != before.properties:
@@ -463,13 +474,15 @@ class BucketRegistry:
         if rank_of(entry) > rank_of(gossiped_facts(bucket)):
             facts = {one: getattr(entry, one) for one in ("stamp", "resized", "life", "is_removed")}
             facts["properties"] = with_updates(entry.properties, entry.updates)
+        if entry.generation > bucket.generation:
+            facts |= {"generation": entry.generation, "floor": entry.floor}
         if entry.conversion is not None and (
             bucket.conversion is None or entry.conversion > bucket.conversion
         ):
             facts["conversion"] = entry.conversion
         if facts:
             self._replace(bucket, **facts)
-        if entry.floor > bucket.floor and not bucket.is_exact:
+        if entry.floor > bucket.floor and not bucket.is_exact and entry.generation == bucket.generation:
             self.raise_floor(entry.name, entry.floor)
             changed = True
         return changed or bool(facts)
@@ -519,12 +532,7 @@ class BucketRegistry:
 
     def store(self, bucket: Bucket) -> int:
         """Write the facts of a bucket; returns the engine's ticket."""
-        properties, updates = split_updates(bucket.properties)
-        stored = StoredBucket(
-            *(bucket.space, bucket.floor, properties, bucket.stamp, bucket.resized),
-            *(updates, bucket.life, bucket.is_removed, bucket.conversion),
-        )
-        ticket = self._engine.system_put(_PREFIX + bucket.name, msgspec.json.encode(stored))
+        ticket = self._engine.system_put(_PREFIX + bucket.name, msgspec.json.encode(stored_facts(bucket)))
         bucket.stored = True
         self._update_indexes(bucket)
         return ticket
@@ -537,11 +545,13 @@ class BucketRegistry:
         properties = bucket.properties
         bucket.is_exact = bool(properties.consistent)
         bucket.is_undecided = not (properties.updates or properties.together or properties.w == "local")
-        bucket.rule = self._placement.rule(bucket.prefix, bucket.properties)
-        if self._placement.note(bucket.prefix, bucket.properties):
+        bucket.rule = self._placement.rule(bucket.prefix, properties, bucket.generation)
+        bucket.is_sealed = bucket.staged.is_prepared or (bucket.is_sealed and bool(bucket.staged.stamp))
+        if self._placement.note(bucket.prefix, properties, bucket.generation):
             self.tagged = self._placement.rules()
         if self._kinds is not None:
             self._kinds.add(bucket.properties)
+        _set_indexed(self.converted, bucket, belongs=bucket.is_converted)
         _set_indexed(self.together, bucket, belongs=bool(properties.together))
         _set_indexed(self.with_one, bucket, belongs=properties.updates == "one")
         _set_indexed(self.caches, bucket, belongs=bool(properties.evict and properties.bytes_max))
@@ -550,7 +560,7 @@ class BucketRegistry:
         self._note_pause(bucket)
 
     def _note_pause(self, bucket: Bucket) -> None:
-        bucket.is_paused = bucket.is_held or bucket.is_braked or bucket.is_converted
+        bucket.is_paused = bucket.is_held or bucket.is_braked or bucket.stops_writes
         _set_indexed(self.paused, bucket, belongs=bucket.is_paused)
         _set_indexed(self.unbatched, bucket, belongs=bucket.is_paused or bool(bucket.properties.resolver))
 
@@ -562,26 +572,10 @@ def _set_indexed(index: dict[bytes, Bucket], bucket: Bucket, *, belongs: bool) -
         index.pop(bucket.name, None)
 
 
-def stamp_greatest(engine: Engine, space: int) -> int:
-    """The greatest stamp in a space and that of its elements, 0 for none. Cost: a walk through its keys."""
-    greatest = 0
-    for part in (space, space | ELEMENTS):
-        after = b""
-        while page := engine.scan(after, LAST_DIGEST, _PAGE_KEYS, _PAGE_BYTES, part):
-            after = page[-1].digest
-            greatest = max([greatest, *(versions.stamp_max(entry.value) for entry in page if entry.value)])
-    return greatest
-
-
 def _kind_of(bucket: Bucket) -> BucketProperties:
     """The properties of a bucket without ``slots`` and ``updates=one``, which change no quorum."""
     properties, _ = split_updates(bucket.properties)
     return msgspec.structs.replace(properties, slots=msgspec.UNSET) if properties.slots else properties
-
-
-def spare_of(name: bytes) -> bytes:
-    """The bucket that holds the keys of a bucket during its conversion."""
-    return SPARE_PREFIX + digest.digest(name).hex().encode()
 
 
 def _ignore(name: bytes) -> None:

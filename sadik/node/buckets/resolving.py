@@ -6,7 +6,7 @@ A node that lacks a resolver still stores and repairs its bucket. Only a read of
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
 from sadik.causality.resolvers import Resolver, load_resolver
@@ -24,16 +24,12 @@ _REASON_CHARACTERS_MAX: Final = 300
 class Resolvers:
     """The resolvers that one node has loaded.
 
-    Args:
-        name_of: Gives the name of a bucket's resolver; empty for the default.
-
     Attributes:
         node: The name of the node, for errors.
     """
 
-    def __init__(self, name_of: Callable[[Bucket], str]) -> None:
+    def __init__(self) -> None:
         self.node = ""
-        self._name_of = name_of
         self._loaded: dict[str, Resolver] = {}
         self._logged: set[str] = set()
 
@@ -43,16 +39,25 @@ class Resolvers:
         Raises:
             InvalidRequest: The resolver is missing, has raised an error, or has returned no bytes.
         """
-        name = self._name_of(bucket)
+        name = bucket.properties.resolver
         if not name or len(siblings := record.siblings()) < 2:
             return None
+        return self._call(name, [one.payload for one in siblings])
+
+    def resolve_or_none(self, bucket: Bucket, payloads: list[bytes]) -> bytes | None:
+        """The one value for some siblings; None with the default resolver, and with one that fails."""
+        with suppress(InvalidRequest):
+            return self._call(name, payloads) if (name := bucket.properties.resolver) else None
+        return None
+
+    def _call(self, name: str, payloads: list[bytes]) -> bytes:
         if name not in self._loaded:
             try:
                 self._loaded[name] = load_resolver(name)
             except InvalidRequest as error:
                 raise self._failure(name, str(error), error) from error
         try:
-            value = self._loaded[name]([one.payload for one in siblings])
+            value = self._loaded[name](payloads)
         except (Exception, SystemExit) as error:
             reason = f"the resolver {name!r} raised {type(error).__name__}: {error}"
             raise self._failure(name, reason, error) from error

@@ -16,9 +16,9 @@ from typing import Final
 
 from sadik.comms.peers import Peers
 from sadik.env.awaiting import end, woken
-from sadik.errors import SadikError
 from sadik.ids import NodeId
 from sadik.kernels.buffers import Buffer
+from sadik.node.background import BackgroundWorker
 from sadik.node.buckets.registry import Bucket
 from sadik.node.caches.clock_hand import ClockHand
 from sadik.node.caches.messages import Bury
@@ -80,7 +80,7 @@ class _CacheState:
     written: int = 0
 
 
-class Evictor:
+class Evictor(BackgroundWorker):
     """Evicts the cold keys of this node's caches. ``is_move_over`` says that no former replica has data.
 
     Attributes:
@@ -88,6 +88,7 @@ class Evictor:
     """
 
     def __init__(self, coordinator: Coordinator, peers: Peers, is_move_over: Callable[[], bool]) -> None:
+        super().__init__("eviction")
         self._coordinator = coordinator
         self._vnodes, self._buckets = coordinator.vnodes, coordinator.vnodes.buckets
         self._clock = coordinator.vnodes.clock
@@ -100,7 +101,6 @@ class Evictor:
         self.forgotten = self._tombstones.forgotten
         self._recency = Recency()
         self._caches: dict[bytes, _CacheState] = {}
-        self._task: asyncio.Task[None] | None = None
         self._settling: asyncio.Task[None] | None = None
         self._second = self._told_at = 0
         self._uses = UseReporter(self._buckets.caches, lambda: coordinator.view, self._replicas.tell)
@@ -115,12 +115,12 @@ class Evictor:
 
     async def stop(self) -> None:
         self._buckets.on_caches = lambda: None
-        await end(self._task)
+        await super().stop()
         await end(self._settling)
 
     def _on_caches(self) -> None:
-        if self._buckets.caches and (self._task is None or self._task.done()):
-            self._task = asyncio.get_running_loop().create_task(self._run(), name="eviction")
+        if self._buckets.caches:
+            super().start()
         self._wake.set()
 
     def _on_use(self, bucket: Bucket, digests: Buffer, writes: bool, is_merged: bool) -> None:
@@ -142,18 +142,16 @@ class Evictor:
     async def _run(self) -> None:
         while self._buckets.caches or self._caches or self._tombstones.leaving:
             self._wake.clear()
-            try:
-                await self._step()
-            except Exception as error:
-                trace = None if isinstance(error, SadikError) else error
-                log.warning("eviction failed, trying again in a second: %s", error, exc_info=trace)
-                for cache in self._caches.values():
-                    cache.basis, cache.helpers = None, 0
-                    self._brake(cache)
-                await asyncio.sleep(1)
+            await self._step()
             await asyncio.sleep(_REST_S)
             await woken(self._wake, 1 - self._clock.wall_ms() % 1000 / 1000)
         self._recency = Recency()
+
+    def _on_error(self, error: Exception) -> float:
+        for cache in self._caches.values():
+            cache.basis, cache.helpers = None, 0
+            self._brake(cache)
+        return super()._on_error(error)
 
     async def _step(self) -> None:
         replicas, engine = self._replicas, self._vnodes.engine
@@ -170,7 +168,7 @@ class Evictor:
         is_urgent = False
         for name, cache in self._caches.items():
             self._compute_share(cache)
-            if cache.helpers and not cache.bucket.is_converted and name not in replicas.sweeping:
+            if cache.helpers and not cache.bucket.stops_writes and name not in replicas.sweeping:
                 await self._evict(cache)
             cache.written = 0
             self._brake(cache)

@@ -17,11 +17,10 @@ from types import NoneType
 from typing import Any, Final
 
 from sadik.comms.endpoint import Endpoint, all_replies
-from sadik.comms.messages import LANES, Kind, decoded, encode
+from sadik.comms.messages import Kind, decoded, encode
 from sadik.comms.peers import Peers
 from sadik.comms.time_limits import REQUEST_ROUND_TRIPS
 from sadik.comms.transport import Frame
-from sadik.env.awaiting import until
 from sadik.errors import SadikError, Unavailable
 from sadik.ids import NodeId
 from sadik.metrics.instruments import CounterChild
@@ -79,8 +78,6 @@ class EvictionProtocol:
         # This node's lots, each with the replicas that have not answered, and the number of its view.
         self._lots: dict[int, tuple[set[NodeId], int]] = {}
         self._unanswered = 0
-        self._draining = asyncio.Lock()
-        self._drains_begun = self._drain_done = 0
         self._stamps = dict.fromkeys((_SETTLED, _FORGOTTEN), 0)
         self._stamps |= {
             k: int.from_bytes(v[:8]) for k, v in self._engine.system_items() if k in self._stamps
@@ -220,7 +217,7 @@ class EvictionProtocol:
             case Settle():
                 return self._settle_here(order)
             case Probe():
-                self._check_hints()
+                self._coordinator.barrier.check_hints()
         return None
 
     def _bury_here(self, peer: NodeId, order: Bury) -> Coroutine[Any, Any, None] | None:
@@ -246,31 +243,9 @@ class EvictionProtocol:
         if order.layout != coordinator.view.layout.mark or not self.are_all_replicas_up:
             raise Unavailable(f"node {self._me} does not see all nodes, or data moves")
         ticket = max(self._record(_SETTLED, order.stamp), coordinator.vnodes.ticket_last)
-        await wait_all([coordinator.sync.secure(ticket), self._drain()])
-
-    async def _drain(self) -> None:
-        """Wait until all values that this node has sent have arrived. Concurrent callers share one wait."""
-        begun = self._drains_begun
-        async with self._draining:
-            if self._drain_done > begun:
-                return
-            self._drains_begun += 1
-            # A read may still repair other replicas with the value that it has found.
-            flying = self._coordinator.batches.quorums.flying
-            timeout_ms = _TIMEOUT_MS + self._peers.limits.request_extra_ms
-            if not await until(partial({*flying}.isdisjoint, flying), timeout_ms):
-                raise Unavailable(f"the requests of node {self._me} do not end")
-            self._check_hints()
-            probes = [
-                self._endpoint.ask_all(self._others(), EvictRequest(Probe()), lane=lane) for lane in LANES
-            ]
-            for outcomes in await wait_all(probes):
-                all_replies(outcomes)
-            self._drain_done = self._drains_begun
-
-    def _check_hints(self) -> None:
-        if self._coordinator.hints.has_sets:
-            raise Unavailable(f"node {self._me} has hints to deliver")
+        await wait_all(
+            [coordinator.sync.secure(ticket), coordinator.barrier.drain(self._others(), _TIMEOUT_MS)]
+        )
 
     def _forget(self, peer: NodeId, order: Forget) -> None:
         # Only a stamp that the nodes have settled says something about their disks.

@@ -8,6 +8,7 @@ nobody listens, the store reads one flag for each batch.
 | waiting clients (``node/elements/watches.py``), WATCH (``marks.py``) | single keys |
 | client caches (``notices.py``) | buckets |
 | the events ``expired`` and ``evicted`` (``events.py``) | records that are replaced or removed |
+| conversions (``node/conversions/sender.py``) | the names of a bucket's changed records |
 
 This module is compiled (``feed.pxd``).
 """
@@ -50,6 +51,7 @@ class ChangeFeed:
         self._of_keys: dict[int, tuple[KeyListener, ...]] = {}
         self._of_buckets: dict[bytes, BucketListener] = {}
         self._of_ends: EndListener | None = None
+        self._tracked: dict[bytes, dict[bytes, bytes]] = {}
         # By two bytes of a digest, the number of such keys with listeners. So most writes need no lookup.
         self._sieve = bytearray(_SIEVE_BYTES)
         # The news that ``prepare`` has read for the present write.
@@ -86,14 +88,31 @@ class ChangeFeed:
         self._of_ends = listener
         self._note_listeners()
 
+    def track(self, bucket: bytes, changed: dict[bytes, bytes] | None) -> None:
+        """Note the name of each record that a bucket writes or removes under its digest. None ends that."""
+        if changed is None:
+            del self._tracked[bucket]
+        else:
+            self._tracked[bucket] = changed
+        self._note_listeners()
+
     def _note_listeners(self) -> None:
-        self.has_listeners = bool(self._of_keys or self._of_buckets) or self._of_ends is not None
+        self.has_listeners = (
+            bool(self._of_keys or self._of_buckets or self._tracked) or self._of_ends is not None
+        )
 
     # For the store.
+
+    def track_removal(self, removed: Sequence[bytes]) -> None:
+        """Note the names of some records for ``track``, before the engine removes them."""
+        for entry in self._engine.entries(b"".join(removed)) if self._tracked and removed else ():
+            if entry.name and (bucket := entry.name[1 : 1 + entry.name[0]]) in self._tracked:
+                self._tracked[bucket][entry.digest] = entry.name
 
     def prepare(self, batch: columns.Batch | None, removed: Sequence[bytes] = ()) -> None:
         """Read the records that a write will end. ``tell`` follows if the engine takes the write."""
         self._ends, self._removed = [], []
+        self.track_removal(removed)
         for digest in removed:
             if self._of_buckets or self._of_ends is not None or token_of(digest) in self._of_keys:
                 self._read(digest, b"")
@@ -130,7 +149,9 @@ class ChangeFeed:
             for i in _sifted(batch, self._sieve):
                 if token_of(batch.digest(i)) in self._of_keys and (stored := batch.set(i)):
                     self._tell_key(batch.digest(i), batch.name(i), stored)
-            for bucket, first, stop, _ in batch.buckets() if self._of_buckets else ():
+            for bucket, first, stop, _ in batch.buckets() if self._of_buckets or self._tracked else ():
+                if bucket in self._tracked:
+                    self._tracked[bucket].update([item[:2] for item in _written(batch, first, stop)])
                 if bucket in self._of_buckets:
                     by_bucket.setdefault(bucket, []).extend(_written(batch, first, stop))
         for bucket, items in by_bucket.items():

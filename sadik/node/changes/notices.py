@@ -141,7 +141,7 @@ class ChangeNotices:
     def _state_of(self, name: bytes) -> object:
         """The facts of a bucket that change the results of reads without a write."""
         bucket = self._vnodes.buckets.get(name)
-        return bucket.floor, bucket.life, bucket.is_exact, bucket.properties.resolver
+        return bucket.floor, bucket.life, bucket.generation, bucket.is_exact, bucket.properties.resolver
 
     def on_bucket(self, name: bytes) -> None:
         """A fact of a bucket has changed."""

@@ -229,8 +229,8 @@ class Batches:
         try:
             found = ticket = 0
             if self._admit(flight):
-                if source == _CLIENT and self._vnodes.buckets.unbatched:
-                    refusals.leave_unbatched(flight.batch)
+                if self._vnodes.buckets.unbatched:
+                    refusals.leave_unbatched(flight.batch, source == _CLIENT)
                 found = self.route(flight, source)
                 if flight.batch.writes and self.touched.is_recording:
                     self.touched.note_batch(flight.batch)

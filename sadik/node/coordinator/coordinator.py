@@ -24,12 +24,15 @@ from sadik.ids import NodeId
 from sadik.kernels import versions
 from sadik.members.membership import Membership
 from sadik.members.view import NOBODY, View
+from sadik.node.barrier import Barrier
 from sadik.node.buckets.registry import BucketProperties
 from sadik.node.changes.endings import Endings
 from sadik.node.changes.events import KeyEvents
 from sadik.node.changes.expiry_checks import ExpiryChecks
 from sadik.node.changes.notices import ChangeNotices
 from sadik.node.cluster_settings import ClusterSettings
+from sadik.node.conversions.driver import Conversions
+from sadik.node.conversions.participant import ConversionParticipant
 from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.calls import TICK_MS, CommandForwarder
 from sadik.node.coordinator.fallback import FallbackCoordinator
@@ -45,6 +48,7 @@ from sadik.node.exact.records import ExactRecords
 from sadik.node.exact.service import ExactService
 from sadik.node.instruments import CoordinatorInstruments
 from sadik.node.operations.status_documents import StatusDocuments
+from sadik.node.pace import Pace
 from sadik.node.quorums.options import RequestOptions
 from sadik.node.repair.hints import HintStore
 from sadik.node.replication.exact import ExactReplication
@@ -53,7 +57,6 @@ from sadik.node.replication.quorum import QuorumReplication
 from sadik.node.room import UsageMeter
 from sadik.node.takeover.service import Takeover
 from sadik.node.whole_buckets.changes import LEVEL, BucketChanges
-from sadik.node.whole_buckets.conversions import Conversions
 from sadik.node.whole_buckets.one_coordinator import OneCoordinator
 from sadik.node.whole_buckets.pauses import LEVEL as PAUSES_LEVEL
 from sadik.node.whole_buckets.pauses import WritePauses
@@ -111,6 +114,7 @@ class Coordinator(CommandForwarder):
         entropy: Entropy,
         instruments: CoordinatorInstruments,
         context_key: bytes,
+        pace: Pace,
     ) -> None:
         self.about: StatusDocuments = cast(StatusDocuments, None)
         self.takeover: Takeover = cast(Takeover, None)
@@ -216,18 +220,22 @@ class Coordinator(CommandForwarder):
         self.explain = self._whole.explain
         self.keys_here = self._whole.keys_here
         self.meter = UsageMeter(vnodes.engine, vnodes.memory)
+        self.barrier = Barrier(
+            peers, hints, lambda: batches.quorums.flying, (lambda: self.under_way, self.loans.all)
+        )
         self.pauses = WritePauses(
-            self, vnodes, sync, peers, hints, self.loans, self.meter, config.limits.request_timeout_ms
+            self.barrier, vnodes, sync, peers, hints, self.meter, config.limits.request_timeout_ms
         )
         self.one_coordinator = OneCoordinator(lambda: batches.view, vnodes.buckets, batches.now_ns)
+        participant = ConversionParticipant(lambda: batches.view, vnodes, sync, peers, self.exact, pace)
         self.conversions = Conversions(
-            node, lambda: batches.view, vnodes, self.pauses, self._whole, self.exact_records, peers
+            lambda: batches.view, vnodes, self.pauses, participant, self._whole, self.exact_records, peers
         )
         self._changes = BucketChanges(
             lambda: batches.view, vnodes, sync, self._whole, self.exact_records, self.pauses, self.conversions
         )
         self.flush, self.set_properties = self._changes.flush, self._changes.set_properties
-        self.remove_bucket = self._changes.remove
+        self.remove_bucket, self.cancel_conversion = self._changes.remove, self.conversions.cancel
         self.takes_calls = self.takes_transactions = self.keeps_message_order = False
 
     @property
@@ -248,7 +256,7 @@ class Coordinator(CommandForwarder):
         self.exact.members = self.conversions.members = members.present
         self.present_members, self.linked_members = members.present, members.linked
         members.level_needed = self._changes.level_needed
-        self._check_level = self._changes.check_level = members.check_level
+        self._check_level = self._changes.check_level = self.conversions.check_level = members.check_level
         self._check_told_level = partial(members.check_level, told_only=True)
         self.one_coordinator.check_level = self._check_told_level
         self.batches.on_behind = members.catch_up
@@ -435,8 +443,8 @@ class Coordinator(CommandForwarder):
         """
         entries, floor = decode_whole(context, record.digest, self._context_key)
         bucket = self._buckets.get(record.bucket)
-        if entries and (last := bucket.conversion) and last.target and floor < last.stamp <= bucket.floor:
-            # The conversion has written the values anew, so the context would replace none of them.
+        if entries and (last := bucket.conversion) and last.has_spare and floor < last.stamp <= bucket.floor:
+            # An earlier version has written the values anew, so the context would replace none of them.
             raise InvalidContext("the context is older than the conversion of its bucket; read the key again")
         if is_flush(floor):
             record.floor = max(record.floor, floor)

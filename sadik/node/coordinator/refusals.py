@@ -94,18 +94,19 @@ def leave(batch: columns.Batch, first: int) -> None:
             latest[index] = links[latest[index]]
 
 
-def leave_unbatched(batch: columns.Batch) -> None:
+def leave_unbatched(batch: columns.Batch, is_of_clients: bool) -> None:
     """Leave the operations on paused buckets, and on those with a resolver, to the command handlers.
 
     Only a handler calls a bucket's resolver. And only a handler can wait, so all operations from the first
-    paused bucket on are left.
+    paused bucket on are left. Forwarded operations wait only in a sealed bucket.
     """
     for span in batch.spans:
-        if span.bucket.properties.resolver:
+        if is_of_clients and span.bucket.properties.resolver:
             batch.places[span.first : span.stop] = bytes((columns.END,)) * (span.stop - span.first)
             batch.status[span.first : span.stop] = bytes((columns.AGAIN,)) * (span.stop - span.first)
-    if firsts := [span.first for span in batch.spans if span.bucket.is_paused]:
-        leave(batch, firsts[0])
+        if span.bucket.is_paused if is_of_clients else span.bucket.is_sealed:
+            leave(batch, span.first)
+            return
 
 
 def fail_writes(batch: columns.Batch, error: SadikError) -> list[int]:

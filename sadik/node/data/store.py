@@ -20,6 +20,7 @@ from sadik.kernels import deadlines, replica, versions
 from sadik.kernels.buffers import Buffer
 from sadik.node.buckets.registry import Bucket, BucketRegistry
 from sadik.node.changes.feed import ChangeFeed
+from sadik.node.data.items import hash_names
 from sadik.node.data.records import Record, RecordOwner, draw_actor
 from sadik.node.data.stamps import GAP, Backdating, StampBound
 from sadik.node.elements.collection_cache import CollectionCache
@@ -321,11 +322,25 @@ class Store(RecordOwner):
             batch.payload_lengths[8 * index : 8 * index + 8] = bytes(8)
         return refused
 
+    def _leave_out_misplaced(self, batch: columns.Batch) -> None:
+        """Empty the sets whose digests are of another generation, as a late hint or repair may bring them."""
+        given = bytes(batch.digests)
+        hash_names(batch, self.buckets.tagged, self.buckets.hasher)
+        if batch.digests != given:
+            for index in range(batch.count):
+                if not given.startswith(batch.digest(index), DIGEST_BYTES * index):
+                    batch.payload_lengths[8 * index : 8 * index + 8] = bytes(8)
+
     def _merge(self, batch: columns.Batch) -> int:
+        may_be_misplaced = False
         for span in batch.spans:
+            if span.bucket.generation or span.bucket.is_sealed:
+                may_be_misplaced = True
             if span.bucket.is_exact:
                 # Only an owner writes here. An empty set is refused as invalid.
                 batch.payload_lengths[8 * span.first : 8 * span.stop] = bytes(8 * (span.stop - span.first))
+        if may_be_misplaced:
+            self._leave_out_misplaced(batch)
         stored = self.read(batch)
         stamp_limit, now_ms = self.hybrid.look()
         stamp_last, unreadable = replica.merge(batch, stored, stamp_limit, now_ms)

@@ -112,6 +112,28 @@ class Vnodes(Store):
         self.collection_cache.remove(removed)
         return self.ticket_last
 
+    def store_staged(
+        self, target: Bucket, batch: columns.Batch | None, removed: Sequence[bytes], stamp: int
+    ) -> None:
+        """Change the staged copy of a bucket. ``stamp`` is the greatest one in the batch."""
+        if target.is_exact:
+            self.ticket_last = self.engine.write_step(batch, removed, ())
+        elif batch is None:
+            self.ticket_last = self.engine.remove_many(removed)
+        else:
+            if stamp <= self.hybrid.limit():
+                self.hybrid.advance(stamp)
+            if stamp >= self.bound.stamp:
+                self.bound.cover(stamp)
+            bucket = self.bucket(target.name)
+            bucket.newest = max(bucket.newest, stamp)
+            names = batch.count, batch.digests, batch.data, batch.name_starts, batch.name_lengths
+            self.ticket_last = self.engine.write_batch(
+                *names, batch.sets, batch.set_offsets, batch.spaces, batch.flags
+            )
+        if batch is not None:
+            self.deadlines.add(batch.count, batch.digests, batch.due)
+
     # Version sets from other nodes, and for them.
 
     def note_due(self, batch: columns.Batch, now_ms: int) -> None:
@@ -304,6 +326,7 @@ class Vnodes(Store):
 
     def remove_elements(self, n: Copies, digests: Sequence[bytes], fingerprints: bytearray) -> None:
         """``remove`` for elements in buckets of property ``n``, with their fingerprints (uint64 each)."""
+        self.changes.track_removal(digests)
         self.engine.remove_many(digests)
         self.collection_cache.remove(digests)
         if self.trees is not None:

@@ -457,7 +457,9 @@ class ExactBucket:
 
     def _elect(self, now_ns: int) -> None:
         """Hold an election for the partitions in which it is this node's turn."""
-        if self.has_resigned:
+        conversion = self.hard_state.bucket.conversion
+        # Other replicas may not know of the exact bucket yet, and would fail the election.
+        if self.has_resigned or (conversion is not None and conversion.is_ahead_at(self.me)):
             self._election_ns = NEVER_NS
             return
         if self._is_queued:

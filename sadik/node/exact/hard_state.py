@@ -22,10 +22,10 @@ from sadik.kernels import batch as columns
 from sadik.kernels import packets, replica
 from sadik.members.persistence import reading
 from sadik.node.buckets.registry import Bucket
+from sadik.node.data.pages import as_replacements
 from sadik.node.data.vnode import Vnodes
 from sadik.node.exact.voting import DOUBTED, INCOMPLETE, NO_BALLOT, NOWHERE, SOUND, Ballot, Position, Voters
 from sadik.node.memory import growing
-from sadik.storage.engine import ABSENT
 from sadik.storage.service import SyncService
 
 STAMP_LIMIT: Final = (1 << 64) - 1
@@ -361,12 +361,7 @@ class HardState:
         batch = packets.decode_sets(list(given))[0]
         if self.vnodes.memory.is_overfull and growing(self.vnodes.engine, batch):
             raise self.vnodes.memory.error()
-        count = batch.count
-        batch.set_bucket(0, count, self.bucket.space, 0)
-        # A merge into nothing leaves each set as it is, and fills the columns that the engine needs.
-        batch.previous[:] = b"\xff" * len(batch.previous)
-        nothing = count, bytearray((ABSENT,)) * count, b"", bytearray(8 * (count + 1))
-        replica.merge(batch, nothing, STAMP_LIMIT)
-        if batch.status.count(replica.MERGED) < count:
+        as_replacements(batch, self.bucket.space, STAMP_LIMIT)
+        if batch.status.count(replica.MERGED) < batch.count:
             raise ProtocolError("an entry of an exact bucket holds an invalid version set")
         return batch

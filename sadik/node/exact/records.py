@@ -222,12 +222,9 @@ class ExactRecords:
 
     async def wait_until_open(self, name: bytes, options: RequestOptions) -> None:
         """Return once each partition has an owner that a majority follows. Raises ``Unavailable``."""
-        count = len(self._buckets[name].roles)
-        for first in range(0, count, _CONCURRENT_MAX):
-            partitions = range(first, min(count, first + _CONCURRENT_MAX))
-            await wait_all(
-                self.ask(ReadSets(name, one, 0, []), self.deadline_ns(options)) for one in partitions
-            )
+        # Partitions with the same replicas open together, so one of them stands for all.
+        partitions = list({replicas: one for one, replicas in enumerate(self._buckets[name].wanted)}.values())
+        await wait_all(self.ask(ReadSets(name, one, 0, []), self.deadline_ns(options)) for one in partitions)
 
     # Requests for the owner.
 
@@ -248,7 +245,8 @@ class ExactRecords:
                 await self._pause(error, deadline_ns)
 
     async def _pass_on(self, request: OwnerRequest, deadline_ns: int, *, is_passed: bool) -> OwnerReply:
-        bucket = self._buckets[request.bucket]
+        if (bucket := self._buckets.get(request.bucket)) is None:
+            raise Unavailable("the bucket has just become plain; nothing was done")
         place = bucket.places(is_passed=is_passed)[request.partition]
         if place is None:
             raise no_owner(bucket, request.partition)

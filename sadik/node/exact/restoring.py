@@ -64,7 +64,7 @@ def pieces_of(items: Iterable[Item]) -> list[Piece]:
     seen: set[bytes] = set()
     for item in items:
         digest, name, stored = item
-        if reason := "a record comes twice" if digest in seen else _flaw(stored):
+        if reason := "a record comes twice" if digest in seen else _flaw(name, stored):
             raise InvalidRequest(f"this is no packet of an exact bucket: {reason}")
         seen.add(digest)
         if key_bytes(name) == len(name):
@@ -76,7 +76,7 @@ def pieces_of(items: Iterable[Item]) -> list[Piece]:
     return pieces
 
 
-def _flaw(stored: bytes) -> str:
+def _flaw(name: bytes, stored: bytes) -> str:
     """The reason why an exact bucket cannot take a version set; empty if it can."""
     try:
         values = versions.decode(stored)[1]
@@ -84,7 +84,10 @@ def _flaw(stored: bytes) -> str:
         return str(error)
     if not values:
         return "a record has no value"
-    if sum(value.kind not in (typed.HEAD, typed.TOTAL) for value in values) > 1:
+    if (
+        key_bytes(name) == len(name)
+        and sum(value.kind not in (typed.HEAD, typed.TOTAL) for value in values) > 1
+    ):
         return "a record has siblings"
     return "a stamp is too large" if versions.stamp_max(stored) >= _STAMP_MAX else ""
 

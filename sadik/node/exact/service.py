@@ -8,22 +8,27 @@ from contextlib import suppress
 from typing import Final
 
 from sadik.comms.peers import Peers
+from sadik.env.awaiting import until
 from sadik.env.entropy import Entropy
 from sadik.errors import StorageError, Unavailable
 from sadik.ids import NodeId
 from sadik.members.view import View
+from sadik.node.buckets.facts import Bucket
 from sadik.node.data.vnode import Vnodes
 from sadik.node.exact import expiry
 from sadik.node.exact.bucket import ElectionCounts, ExactBucket
+from sadik.node.exact.election import Answers, poll_replicas
 from sadik.node.exact.hard_state import HardState
 from sadik.node.exact.messages import Ask, Compare, Join, Message, NoOwner
 from sadik.node.exact.sessions import ReplicaSession, ReplicaSessions
 from sadik.node.exact.term import Term
+from sadik.node.exact.voting import SOUND, Ballot, Position, Voter, source_of
 from sadik.storage.engine import Entry
 from sadik.storage.service import SyncService
 
 BUCKETS_MAX: Final = 64
 """The most exact buckets. Each has its own elections, and tables of all partitions in memory."""
+_CURRENT_MS: Final = 500
 _ELECTIONS_MAX: Final = 4
 """The most elections that a node holds at once. More would make links and answers time out."""
 
@@ -90,21 +95,14 @@ class ExactService:
         found = self._vnodes.buckets.get(name)
         if name in self.buckets and self._spaces[name] != found.space:
             self._close(name)
+        if found.staged.space > found.space and not found.staged.stamp:
+            self._remove_hard_state(found.staged.space)
         if not found.properties.consistent:
             return
         if name not in self.buckets:
             self._spaces[name] = found.space
-            hard_state = HardState(
-                found,
-                self._view.partition_bits,
-                self._vnodes,
-                self._sync,
-                self._entropy,
-                dict(self._vnodes.engine.system_items()),
-                always_syncs=self._always_syncs,
-            )
             self.buckets[name] = ExactBucket(
-                hard_state,
+                self._hard_state_of(found),
                 self._me,
                 sessions=self._sessions,
                 clock=self._vnodes.clock,
@@ -118,12 +116,24 @@ class ExactService:
             self.buckets[name].degraded = self._degraded
             self._vnodes.collection_cache.clear()
         self.buckets[name].on_view(self._view)
+        if self._is_running and found.conversion is not None:
+            # Clients may be waiting for the first election.
+            asyncio.get_running_loop().call_soon(self._tick_early)
+
+    def _hard_state_of(self, bucket: Bucket) -> HardState:
+        stored, bits = dict(self._vnodes.engine.system_items()), self._view.partition_bits
+        return HardState(
+            bucket, bits, self._vnodes, self._sync, self._entropy, stored, always_syncs=self._always_syncs
+        )
 
     def _close(self, name: bytes) -> None:
         """Close an exact bucket whose space was retired, and delete its hard state."""
         self.buckets.pop(name).stop()
         self._vnodes.collection_cache.clear()
-        engine, hard_state = self._vnodes.engine, b"exact:%d" % self._spaces.pop(name)
+        self._remove_hard_state(self._spaces.pop(name))
+
+    def _remove_hard_state(self, space: int) -> None:
+        engine, hard_state = self._vnodes.engine, b"exact:%d" % space
         names = [one for one, _ in engine.system_items() if (one + b":").startswith(hard_state + b":")]
         with suppress(StorageError):
             for one in names:
@@ -206,6 +216,44 @@ class ExactService:
                 by_term.setdefault(place, []).append(entry)
         return sum(expiry.collect(term, some, now_ms) for term, some in by_term.items())
 
+    # Conversions.
+
+    def prepare(self, staged: Bucket, *, incarnation: int, stamp: int) -> None:
+        """Make the replicas of a staged copy the voters of its first position. Raises ``StorageError``.
+
+        All replicas have the same records, so the first election copies none.
+        """
+        hard_state, view = self._hard_state_of(staged), self._view
+        hard_state.incarnation, ballot = incarnation, Ballot(0, NodeId(""), incarnation)
+        groups: dict[frozenset[int], list[int]] = {}
+        for partition, replicas in enumerate(view.targets(staged.properties.n).primaries.tolist()):
+            if view.me in replicas:
+                groups.setdefault(frozenset(replicas), []).append(partition)
+        for numbers, partitions in groups.items():
+            voters = tuple(sorted(Voter(view.nodes[number], incarnation) for number in numbers))
+            hard_state.promise(partitions, ballot)
+            hard_state.settle(
+                partitions, hard_state.new_cursor(Position(ballot, stamp, (voters,)), partitions[0])
+            )
+        hard_state.note_opened(hard_state.bits_of(range(len(hard_state.cursors))))
+        hard_state.save()
+
+    async def wait_until_current(self, name: bytes, partitions: list[int]) -> bool:
+        """Wait a moment until this replica has all writes that were confirmed before the call."""
+        bucket, me = self.buckets[name], self._me
+        answers: Answers = {one: {} for one in partitions}
+        others = {node for one in partitions for node in bucket.wanted[one]} - {me}
+        await poll_replicas(bucket, answers, dict.fromkeys(others, partitions), None, lambda: False)
+
+        def is_current() -> bool:
+            copies = zip(partitions, bucket.copies_of(partitions), strict=True)
+            return all(source_of(answers[one] | {me: own}, me) == me for one, own in copies)
+
+        return await until(is_current, _CURRENT_MS + bucket.limits.extra_ms(2))
+
+    def is_sound(self, name: bytes, partitions: Sequence[int]) -> bool:
+        return all(self.buckets[name].hard_state.conditions[one] == SOUND for one in partitions)
+
     # A disk that has lost something.
 
     def on_unreadable(self, digest: bytes) -> None:
@@ -237,6 +285,12 @@ class ExactService:
     def _renew_incarnations(self) -> None:
         for bucket in self.buckets.values():
             bucket.renew_incarnation()
+        for name, one in self._vnodes.buckets.converted.items():
+            if one.staged.is_prepared and (staged := self._vnodes.buckets.staged_form(name)).is_exact:
+                hard_state = self._hard_state_of(staged)
+                hard_state.renew_incarnation()
+                with suppress(StorageError):
+                    hard_state.save()
 
     def _on_new(self, session: ReplicaSession, message: Message) -> None:
         if not isinstance(message, Ask | Join | Compare | NoOwner):

@@ -20,11 +20,11 @@ from collections.abc import Mapping
 from typing import Final
 
 from sadik.comms.endpoint import all_replies
-from sadik.env.awaiting import end
 from sadik.errors import SadikError, Unavailable
 from sadik.ids import NodeId, stamp_at
 from sadik.members.membership import Membership
 from sadik.members.proof_record import NO_PROOF, Proof
+from sadik.node.background import BackgroundWorker
 from sadik.node.forgetting.messages import LEVEL, ProofReply, ProofRequest, ProofStep
 from sadik.node.forgetting.participant import ProofParticipant
 
@@ -38,7 +38,7 @@ _PAUSES_PER_LINE: Final = 60
 Replies = dict[NodeId, ProofReply]
 
 
-class ProofLeader:
+class ProofLeader(BackgroundWorker):
     """Leads the proofs while this node has the least name of all members.
 
     Args:
@@ -51,6 +51,7 @@ class ProofLeader:
     """
 
     def __init__(self, members: Membership, participant: ProofParticipant, margin_ms: int) -> None:
+        super().__init__("proofs")
         self.pause_s = PAUSE_S
         self.waits = ""
         self._members = members
@@ -58,15 +59,6 @@ class ProofLeader:
         self._margin_ms = margin_ms
         self._first: Replies = {}
         self._waited_s = 0.0
-        self._task: asyncio.Task[None] | None = None
-
-    def start(self) -> None:
-        """Start the loop of proofs on the running event loop."""
-        self._task = asyncio.get_running_loop().create_task(self._run(), name="proofs")
-
-    async def stop(self) -> None:
-        """End at once. The next start begins a new proof."""
-        await end(self._task)
 
     async def _run(self) -> None:
         await asyncio.sleep(self.pause_s)
@@ -77,9 +69,6 @@ class ProofLeader:
                     await self._prove()
             except SadikError as error:
                 reason = str(error)
-            except Exception:
-                # A loop that ended would let tombstones pile up unseen.
-                log.exception("a proof broke off")
             await self._wait(self.pause_s, reason)
 
     async def _prove(self) -> None:

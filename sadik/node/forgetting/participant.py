@@ -6,19 +6,19 @@ elements. So a proof counts only until the next restart, broken link, move, rest
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Awaitable, Callable, Collection, Mapping
-from typing import Final
+from collections.abc import Awaitable, Callable, Mapping
 
 import numpy as np
 
 from sadik.comms.endpoint import Endpoint, replies_in
-from sadik.comms.messages import LANES, Kind
+from sadik.comms.messages import Kind
 from sadik.comms.peers import Peers
+from sadik.comms.time_limits import REQUEST_ROUND_TRIPS
 from sadik.errors import InvalidRequest, SadikError
 from sadik.ids import NodeId, stamp_ms
 from sadik.kernels import digest, versions
 from sadik.members.membership import Membership
+from sadik.node.barrier import Barrier
 from sadik.node.data.items import Item
 from sadik.node.data.vnode import Vnodes
 from sadik.node.forgetting.messages import TIMEOUT_MS, ProofReply, ProofRequest, ProofStep
@@ -26,15 +26,11 @@ from sadik.node.moves.moves import MoveService
 from sadik.node.repair.exchange_rounds import Exchanges
 from sadik.node.repair.hints import HintStore
 
-_POLL_S: Final = 0.05
-_POLLS_MAX: Final = 20
-
 
 class ProofParticipant:
     """Answers PROOF calls, and sets ``Vnodes.proven``.
 
     Args:
-        under_way: The batches that this node coordinates at the moment.
         has_cleared: ``Collector.has_cleared``.
         sync: Returns once all writes to the data and to the hints are on disk.
 
@@ -51,7 +47,7 @@ class ProofParticipant:
         hints: HintStore,
         exchange: Exchanges,
         moves: MoveService,
-        under_way: Collection[object],
+        barrier: Barrier,
         has_cleared: Callable[[int], bool],
         sync: Callable[[], Awaitable[None]],
     ) -> None:
@@ -62,13 +58,12 @@ class ProofParticipant:
         self._hints = hints
         self._exchange = exchange
         self._moves = moves
-        self._under_way = under_way
+        self._barrier = barrier
         self._has_cleared = has_cleared
         self._sync = sync
         self._suspensions = self._losses = 0
-        self._earlier: set[object] = set()
         members.subscribe(lambda view: self.suspend())
-        # The step DRAIN asks all nodes on each lane.
+        # The step DRAIN waits for the requests under way, and then probes all nodes.
         self.endpoint = Endpoint(
             peers,
             Kind.PROOF,
@@ -76,14 +71,13 @@ class ProofParticipant:
             ProofReply,
             self._answer,
             timeout_ms=TIMEOUT_MS,
-            round_trips=1 + len(LANES),
+            round_trips=2 + REQUEST_ROUND_TRIPS,
         )
 
     def suspend(self) -> None:
         """Stop removing tombstones until a new proof is complete."""
         self._suspensions += 1
         self._vnodes.proven = 0
-        self._earlier.clear()
         self._exchange.merges_moving = False
 
     def note_loss(self) -> None:
@@ -119,6 +113,9 @@ class ProofParticipant:
             place, name, stored = item
             bucket, view = self._vnodes.buckets.of(name), members.view
             forgotten = max(self._record.forgotten.stamp, horizon, evicted.get(bucket.name, 0))
+            if bucket.life:
+                # The bucket has kept no tombstones while it was exact.
+                forgotten = max(forgotten, bucket.stamp)
             # A cache forgets deletes within seconds, and the nodes that have done so may be gone.
             if versions.stamp_max(stored) >= forgotten and not bucket.properties.evict:
                 return False
@@ -188,21 +185,13 @@ class ProofParticipant:
     async def _drain(self) -> str:
         if not all(self._members.view.up):
             return "does not see all nodes"
-        self._earlier = self._earlier or {*self._under_way}
-        for _ in range(_POLLS_MAX):
-            self._earlier.intersection_update(self._under_way)
-            if not self._earlier:
-                break
-            await asyncio.sleep(_POLL_S)
-        else:
-            return "has earlier requests under way"
         if not self._hints.waiting:
-            # A link keeps the order of messages, so a reply shows that all earlier ones have arrived.
-            others = sorted(self._members.present() - {self._members.me})
-            for lane in LANES:
-                outcomes = await self.endpoint.ask_all(others, ProofRequest(ProofStep.REPORT), lane=lane)
-                if silent := [node for node, one in outcomes.items() if isinstance(one, SadikError)]:
-                    return f"cannot reach node {silent[0]}"
+            try:
+                await self._barrier.drain(
+                    sorted(self._members.present() - {self._members.me}), TIMEOUT_MS // 3
+                )
+            except SadikError as error:
+                return f"waits, because {error}"
         return f"has hints for node {min(self._hints.waiting)}" if self._hints.waiting else ""
 
     def _cluster(self) -> bytes:

@@ -38,6 +38,7 @@ from sadik.node.data.ranges import LAST_DIGEST
 from sadik.node.data.records import Record
 from sadik.node.data.vnode import Vnodes
 from sadik.node.garbage_collection import pruning
+from sadik.node.garbage_collection.pruning import collect
 from sadik.node.garbage_collection.revival import Reviver
 from sadik.node.garbage_collection.sweeping import HiddenElements, TombstoneSweeper
 from sadik.storage.engine import DIGEST_BYTES, Entry, by_space
@@ -66,52 +67,6 @@ class Confirmer(Protocol):
     def is_needed(self) -> bool: ...
 
     def confirm(self, keys: Sequence[Entry], done: Callable[[list[bytes], list[bytes]], None]) -> None: ...
-
-
-def collect(
-    stored: bytes,
-    entries: versions.Entries,
-    values: Sequence[versions.Value],
-    *,
-    floor: int,
-    now_ms: int,
-    tombstone_horizon: int,
-    entry_horizon: int,
-    lww: bool = False,
-) -> bytes:
-    """Prune a string's version set. Returns ``stored`` if nothing goes, and ``b""`` if nothing stays.
-
-    Args:
-        entries, values: ``stored``, decoded.
-        floor: Truncation stamp of the bucket.
-        tombstone_horizon: Tombstones with a smaller stamp go.
-        entry_horizon: Entries without values and with a smaller ``seen`` go.
-        lww: The bucket keeps only the newest of concurrent values. A dropped one may expire later.
-    """
-    visible = [value for value in values if value.stamp > floor]
-    living = [
-        value
-        for value in visible
-        if (value.kind == typed.EXPIRED or not 0 <= value.expires_at_ms <= now_ms)
-        and not (value.flags & versions.TOMBSTONE and value.stamp < tombstone_horizon)
-    ]
-    shown = max(((value.stamp, value.actor) for value in living), default=None)
-    kept = [
-        value
-        for value in visible
-        if shown is not None and (value in living or (value.stamp, value.actor) > shown)
-    ]
-    left = stored if len(kept) == len(values) else versions.encode(entries, kept)
-    if not kept and (len(entries) == 1 or not lww) and versions.all_gone_at(left) == 0:
-        return b""
-    # Values below the floor cannot come back, so their entries may go.
-    left = versions.forget(left, max(entry_horizon, floor + 1))
-    if left and not kept and visible:
-        # Another replica may have an older concurrent value. A tombstone must go on hiding it.
-        newest = max(visible, key=lambda value: (value.stamp, value.actor))
-        if newest.stamp >= tombstone_horizon:
-            return versions.encode(entries, [pruning.expired_string(newest)])
-    return left
 
 
 def _has_expired(stored: bytes, now_ms: int) -> bool:
@@ -228,6 +183,11 @@ class Collector:
         unsettled, self._unsettled = list(self._unsettled), {}
         self._schedule(unsettled, now_ms)
         return True
+
+    def walk_again(self) -> None:
+        """Begin the first round anew, because some keys have other digests now."""
+        self._after, self._is_first_round, self._counting = b"", True, {}
+        self._awaited = self._sibling_keys = self._siblings_max = 0
 
     def walk_first(self) -> bool:
         """Do a ``step`` of the first round. Keys of earlier runs have no deadlines until it has read them."""

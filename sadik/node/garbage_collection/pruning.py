@@ -253,3 +253,49 @@ def _floor(head: versions.Value) -> tuple[int, int, int]:
 
 def _creation(head: versions.Value) -> tuple[int, int, int, int]:
     return int.from_bytes(head.payload[8:16], "little"), head.payload[16], *_age(head)
+
+
+def collect(
+    stored: bytes,
+    entries: versions.Entries,
+    values: Sequence[versions.Value],
+    *,
+    floor: int,
+    now_ms: int,
+    tombstone_horizon: int,
+    entry_horizon: int,
+    lww: bool = False,
+) -> bytes:
+    """Prune a string's version set. Returns ``stored`` if nothing goes, and ``b""`` if nothing stays.
+
+    Args:
+        entries, values: ``stored``, decoded.
+        floor: Truncation stamp of the bucket.
+        tombstone_horizon: Tombstones with a smaller stamp go.
+        entry_horizon: Entries without values and with a smaller ``seen`` go.
+        lww: The bucket keeps only the newest of concurrent values. A dropped one may expire later.
+    """
+    visible = [value for value in values if value.stamp > floor]
+    living = [
+        value
+        for value in visible
+        if (value.kind == typed.EXPIRED or not 0 <= value.expires_at_ms <= now_ms)
+        and not (value.flags & versions.TOMBSTONE and value.stamp < tombstone_horizon)
+    ]
+    shown = max(((value.stamp, value.actor) for value in living), default=None)
+    kept = [
+        value
+        for value in visible
+        if shown is not None and (value in living or (value.stamp, value.actor) > shown)
+    ]
+    left = stored if len(kept) == len(values) else versions.encode(entries, kept)
+    if not kept and (len(entries) == 1 or not lww) and versions.all_gone_at(left) == 0:
+        return b""
+    # Values below the floor cannot come back, so their entries may go.
+    left = versions.forget(left, max(entry_horizon, floor + 1))
+    if left and not kept and visible:
+        # Another replica may have an older concurrent value. A tombstone must go on hiding it.
+        newest = max(visible, key=lambda value: (value.stamp, value.actor))
+        if newest.stamp >= tombstone_horizon:
+            return versions.encode(entries, [expired_string(newest)])
+    return left

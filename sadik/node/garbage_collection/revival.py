@@ -9,13 +9,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from itertools import accumulate, pairwise
 from typing import Final
 
 from sadik.errors import StorageError
 from sadik.kernels import typed, versions
 from sadik.node.buckets.registry import Bucket
 from sadik.node.data.items import Item, has_value
+from sadik.node.data.pages import bounds
 from sadik.node.data.ranges import range_of
 from sadik.node.data.vnode import Vnodes
 from sadik.node.garbage_collection import pruning
@@ -25,11 +25,6 @@ _PAGE_KEYS: Final = 512
 _PAGE_BYTES: Final = 4 * 1024 * 1024
 _SEARCHED_MAX: Final = 32_768
 """The most elements that one merge reads. The removal of hidden elements finds newer ones among the rest."""
-
-
-def bounds(lengths: bytes | bytearray) -> Iterator[tuple[int, int]]:
-    """The start and stop of each item in a packed column."""
-    return pairwise(accumulate(memoryview(lengths).cast("I"), initial=0))
 
 
 def newer_kind(page: PackedScan, key: bytes, bottom: int, now_ms: int) -> int:

@@ -18,10 +18,11 @@ from sadik.kernels import typed, versions
 from sadik.members.copies import Copies
 from sadik.node.buckets.registry import ELEMENTS, Bucket
 from sadik.node.data.items import KEY_DIGEST_BYTES, digest_in, has_value, key_bytes
+from sadik.node.data.pages import bounds
 from sadik.node.data.ranges import LAST_DIGEST, range_of
 from sadik.node.data.vnode import Vnodes
 from sadik.node.garbage_collection.pruning import is_expired, is_unconfirmed, proof_needed
-from sadik.node.garbage_collection.revival import Reviver, bounds, newer_kind
+from sadik.node.garbage_collection.revival import Reviver, newer_kind
 from sadik.storage.engine import DIGEST_BYTES, Entry, PackedScan, by_space
 
 _PAGE_KEYS: Final = 512

@@ -24,11 +24,11 @@ from sadik.ids import NodeId
 from sadik.kernels import versions
 from sadik.kernels.buffers import Buffer
 from sadik.members.copies import Copies, is_within
+from sadik.node.buckets.spaces import SkippedSpaces
 from sadik.node.data.items import Item
 from sadik.node.data.ranges import digest_range
 from sadik.node.data.records import draw_actor
 from sadik.node.data.vnode import Vnodes
-from sadik.node.moves.spaces import SkippedSpaces
 from sadik.node.pace import Pace
 from sadik.node.repair import exchange_messages as messages
 from sadik.node.repair.oversized import OversizedSets

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Iterator
-from contextlib import suppress
 from typing import Final
 
 from sadik.comms.messages import Kind, encode
@@ -14,21 +12,19 @@ from sadik.errors import ProtocolError
 from sadik.ids import NodeId
 from sadik.kernels import packets
 from sadik.node.buckets.registry import BucketRegistry
+from sadik.node.buckets.spaces import SkippedSpaces
+from sadik.node.data import pages
 from sadik.node.data.items import EXCHANGE
 from sadik.node.data.ranges import partition_ranges
 from sadik.node.moves.copy_messages import PARTITIONS_MAX, CopyPage, CopyRequest, decode_request
-from sadik.node.moves.spaces import SkippedSpaces
 from sadik.node.pace import Pace
 from sadik.node.repair.exchange_messages import unpack
-from sadik.storage.engine import Engine, PackedScan
+from sadik.storage.engine import Engine
 
 PAGE_KEYS: Final = 1024
 """The most keys in a page. Each call of the engine counts as a key, too."""
 PAGE_BYTES: Final = 1 << 20
 """Bytes of names and version sets that fill a page; a greater set is the last of its page."""
-_REST_S_MAX: Final = 30.0
-_SPACES_PER_KEY: Final = 16
-"""Skipping this many spaces takes as long as reading one key."""
 
 
 class CopySource:
@@ -65,10 +61,8 @@ class CopySource:
         """Read a page, and rest for it. The caller must send it at once."""
         began_ns = self._clock.monotonic_ns()
         page = self.page(request, reason)
-        # Defer a longer rest to the next page, so that the caller does not time out.
-        with suppress(TimeoutError):
-            async with asyncio.timeout(_REST_S_MAX):
-                await self._pace.rest(self._clock.monotonic_ns() - began_ns, len(page.packet))
+        self._pace.count(self._clock.monotonic_ns() - began_ns, len(page.packet))
+        await self._pace.rest_before_reply()
         # An eviction waits only for the values that were sent, so the page could bring an evicted key back.
         return self.page(request, reason) if self._buckets.caches else page
 
@@ -79,26 +73,14 @@ class CopySource:
             ProtocolError: The partitions are out of range, unsorted, or too many.
             StorageError: The engine cannot answer.
         """
-        scans: list[PackedScan] = []
-        keys_left, bytes_left = PAGE_KEYS, PAGE_BYTES
-        without = self._skipped.for_copies(request.n)
-        for start, end in self._ranges(request):
-            last = max(start, request.after)
-            if last >= end:
-                continue
-            if keys_left > 0 and bytes_left > 0:
-                scan = self._engine.scan_packed(last, end, keys_left, bytes_left, without)
-                keys_left -= scan.taken + 1 + len(without) // _SPACES_PER_KEY
-                bytes_left -= len(scan.names) + len(scan.values)
-                if PAGE_BYTES - bytes_left <= self._bytes_max:
-                    scans.append(scan)
-                elif scan.taken > 1:
-                    # The last set does not fit. The comparison after the pages asks for it alone.
-                    scans.append(self._engine.scan_packed(last, end, scan.taken - 1, PAGE_BYTES, without))
-                last = scan.last
-            if last < end:
-                return CopyPage(packets.join_sets(scans, reason), last)
-        return CopyPage(packets.join_sets(scans, reason), b"")
+        ranges = [(max(start, request.after), end) for start, end in self._ranges(request)]
+        page = pages.read_page(
+            self._engine, ranges, PAGE_KEYS, PAGE_BYTES, self._skipped.for_copies(request.n)
+        )
+        if pages.size_of(page) > self._bytes_max:
+            # The last set does not fit. The comparison after the pages asks for it alone.
+            page = pages.page_of(pages.items_of(page)[:-1], page.last)
+        return CopyPage(packets.join_sets([page], reason), page.last)
 
     def _ranges(self, request: CopyRequest) -> Iterator[tuple[bytes, bytes]]:
         """The digest ranges of the requested partitions. Adjacent partitions are one range."""

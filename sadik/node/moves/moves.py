@@ -11,7 +11,6 @@ nodes. The first node that has the reports takes the step, and gossip spreads it
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Final
@@ -20,13 +19,13 @@ import numpy as np
 
 from sadik.env.awaiting import end, woken
 from sadik.env.clock import Clock
-from sadik.errors import SadikError
 from sadik.ids import NodeId, node_of
 from sadik.members.copies import Copies, in_order
 from sadik.members.layout import COPYING, STEP_NAMES, Layout, owners_of
 from sadik.members.membership import Membership
 from sadik.members.move_reports import CopiesChange, changes_of, incoming, waits_for
 from sadik.members.view import View
+from sadik.node.background import BackgroundWorker, WorkProgress
 from sadik.node.buckets.registry import BucketProperties, BucketRegistry
 from sadik.node.moves.cleanup import PartitionCleanup
 from sadik.node.moves.copying import PartitionFetcher
@@ -37,8 +36,6 @@ from sadik.node.room import Usage
 
 CLEANED_UP: Final = "returned"
 """The name of a stored value: the mark of the last layout whose cleanup this node has completed."""
-
-log = logging.getLogger("sadik.moves")
 
 _POLL_S: Final = 0.2
 """The interval at which a waiting step checks the reports of other nodes."""
@@ -52,7 +49,7 @@ _REST_S: Final = 60.0
 """The interval between two searches for keys that arrived after their cleanup, as by a late hint."""
 
 
-class MoveService:
+class MoveService(BackgroundWorker):
     """Runs this node's part of each move, and advances the layout when all nodes are ready.
 
     Args:
@@ -84,10 +81,12 @@ class MoveService:
         stored: Mapping[str, bytes],
         store: Callable[[str, bytes], None],
     ) -> None:
+        super().__init__("moves")
         self.waits = ""
         self.has_late_writes: Callable[[], bool] = lambda: False
         self.lacks_exact: Callable[[], str] = lambda: ""
         self.usage: Callable[[], Usage | None] = lambda: None
+        self.other_work: Callable[[], list[WorkProgress]] = list
         self.on_loss: Callable[[], None] = lambda: None
         self._members = members
         self._buckets = buckets
@@ -116,15 +115,6 @@ class MoveService:
         self._measured = (clock.monotonic_ns(), 0)
         self._bytes_per_second = 0.0
         self._wake = asyncio.Event()
-        self._task: asyncio.Task[None] | None = None
-
-    def start(self) -> None:
-        """Start the loop of moves on the running event loop."""
-        self._task = asyncio.get_running_loop().create_task(self._run(), name="moves")
-
-    async def stop(self) -> None:
-        """Stop the loop. The move continues after the next start."""
-        await end(self._task)
 
     def on_view(self, view: View) -> None:
         """Note a new view, and wake the loop."""
@@ -143,14 +133,11 @@ class MoveService:
     async def _run(self) -> None:
         while True:
             self._wake.clear()
-            try:
-                pause_s = await self._step()
-            except Exception as error:
-                # Catch everything, because a dead loop would silently stall the move on all nodes.
-                self.waits = f"node {self._members.me}: {error}"
-                log.warning("%s", self.waits, exc_info=None if isinstance(error, SadikError) else error)
-                pause_s = 1.0
-            await woken(self._wake, pause_s)
+            await woken(self._wake, await self._step())
+
+    def _on_error(self, error: Exception) -> float:
+        self.waits = f"node {self._members.me}: {error}"
+        return super()._on_error(error)
 
     async def _step(self) -> float:
         """Do this node's work for the layout's present step; returns the seconds until the next call."""
@@ -165,6 +152,10 @@ class MoveService:
             return pause_s
         if self._oldest_view() < self._since:
             self.waits = f"requests of node {self._members.me} that began before are under way"
+            return _POLL_S
+        if any(bucket.staged.is_prepared for bucket in self._buckets.converted.values()):
+            # The staged copy lies on the old replicas, and may become the bucket.
+            self.waits = "the conversion of a bucket is not decided, as `sadik doctor` shows"
             return _POLL_S
         # Other nodes rely on the report, so the layout must be on disk first.
         await self._sync_layout()
@@ -264,6 +255,7 @@ class MoveService:
             bytes_received_total=progress.bytes,
             bytes_given_back_total=cleaned.bytes,
             usage=self.usage(),
+            work=tuple(self.other_work()),
         )
 
     def _partition_bytes(self) -> int:

@@ -100,6 +100,9 @@ class MoveOverview:
             "bytes_per_second": sum(part.bytes_per_second for part in parts),
             "left_ms": 1000 * left // copying if is_moving and copying else None,
             "bytes_per_second_max": limit,
+            "work": [
+                {"node": node, **one._asdict()} for node, part in answers.items() if part for one in part.work
+            ],
             "nodes": whole_nodes.moves(
                 [
                     {"node": node, "up": part is not None, **_shown(part or MoveStatistics())}

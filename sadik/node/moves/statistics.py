@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from sadik.node.background import WorkProgress
 from sadik.node.room import Usage
 
 
@@ -31,6 +32,7 @@ class MoveStatistics:
         bytes_received_total: By copying, since the process started.
         bytes_given_back_total: Removed by cleanup, since the process started.
         usage: The room and all data of the node. None from earlier versions.
+        work: The node's other work on many keys.
     """
 
     step: str = "settled"
@@ -48,3 +50,4 @@ class MoveStatistics:
     bytes_received_total: int = 0
     bytes_given_back_total: int = 0
     usage: Usage | None = None
+    work: tuple[WorkProgress, ...] = ()

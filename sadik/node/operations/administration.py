@@ -33,7 +33,7 @@ from sadik.node.processes.local_processes import LocalProcesses
 from sadik.node.repair.exchange_rounds import Exchanges
 from sadik.node.repair.hints import HintStore
 from sadik.node.room import shortages
-from sadik.node.whole_buckets.scattering import at_risk, is_scattered, warning
+from sadik.node.whole_buckets.scattering import at_risk, is_scattered, still_whole, warning
 
 log = logging.getLogger("sadik.administration")
 
@@ -213,7 +213,7 @@ class Administration:
             plan_name: The name of the plan that the operator has seen; empty accepts any plan.
         Raises:
             InvalidRequest: They were planned for another version, the plan has changed since, data of the
-                last change still moves, or a node has no room for its new data.
+                last change still moves, a node has no room for its new data, or a bucket needs ``together``.
             QuorumMissed: Too few nodes of the current layout agree.
         """
         plan = await self._plan()
@@ -229,6 +229,11 @@ class Administration:
             raise InvalidRequest(f"{under_way}. Commit when that is over")
         if plan.shortages and not force:
             raise InvalidRequest(f"{plan.shortages[0]}: {_MAKE_ROOM}")
+        for bucket in (
+            () if force or not plan.changes else still_whole(self._buckets, self._members.state.layout)
+        ):
+            if is_scattered(bucket, plan.after):
+                raise InvalidRequest(f"{warning(bucket.name)}. Then commit again")
         await self._members.commit(plan, force=force)
         log.info("layout %d: %s", plan.version, plan.in_words())
         # Durable before the answer: a power cut must not bring back the previous layout.

@@ -455,7 +455,7 @@ def read_items(
 def _check_set(key: bytes, name: bytes, stored: bytes, hasher: Hasher | None) -> None:
     """Raise ``ProtocolError`` unless a peer's version set is valid, and belongs to the requested key."""
     try:
-        if digest.name_digest(name, b"", hasher)[2:] != key[2:]:
+        if digest.name_digest(name, b"", hasher)[8:] != key[8:]:
             raise ProtocolError("a version set of a key that nobody asked for")
         versions.validate(stored)
     except (InvalidRequest, CorruptRecord) as error:

@@ -21,13 +21,14 @@ import numpy.typing as npt
 
 from sadik.comms.messages import BULK, Kind
 from sadik.comms.peers import Peers
-from sadik.env.awaiting import end, woken
+from sadik.env.awaiting import woken
 from sadik.env.clock import Clock
 from sadik.env.entropy import Entropy, random_uint64
 from sadik.errors import SadikError, Unavailable
 from sadik.ids import NodeId
 from sadik.members.copies import Copies, Order
 from sadik.members.view import View
+from sadik.node.background import BackgroundWorker, WorkProgress
 from sadik.node.data.items import Item
 from sadik.node.pace import Pace
 from sadik.node.repair import exchange_messages as messages
@@ -68,7 +69,7 @@ class ExchangeStatistics:
     errors: tuple[str, ...]  # The first few reasons why this round's exchanges have failed.
 
 
-class Exchanges:
+class Exchanges(BackgroundWorker):
     """Runs this node's rounds of anti-entropy after ``start``, and answers other nodes at any time.
 
     Args:
@@ -106,6 +107,7 @@ class Exchanges:
         pace: Pace,
         pause_ms: int = PAUSE_MS,
     ) -> None:
+        super().__init__("exchange")
         self._holdings = holdings
         self._me = me
         self._push = push
@@ -123,7 +125,6 @@ class Exchanges:
         self._view: View | None = None
         self._wanted: list[int | None] = []
         self._wake = asyncio.Event()
-        self._task: asyncio.Task[None] | None = None
         self._running = False
         self._peer = ""
         self._round = ExchangeProgress()
@@ -139,15 +140,9 @@ class Exchanges:
         self.end_doubt: Callable[[], Awaitable[None]] = self._accept_loss
         self._losses_repaired = self._gaps = self._gaps_filled = 0
         self._resumed_ns = 0
+        self._requested_ns: int | None = None
+        self._copies = copies
         peers.serve(Kind.EXCHANGE, self._answer)
-
-    def start(self) -> None:
-        """Start the periodic rounds."""
-        self._task = asyncio.get_running_loop().create_task(self._run(), name="exchange")
-
-    async def stop(self) -> None:
-        """Stop the rounds between two steps. A later round finds the remaining differences."""
-        await end(self._task)
 
     def on_view(self, view: View) -> None:
         """Take a new view. An exchange under an older layout is aborted."""
@@ -208,6 +203,20 @@ class Exchanges:
             errors=tuple(self._errors),
         )
 
+    def progress(self) -> list[WorkProgress]:
+        """The progress of a refill, or of a repair that an operator has asked for."""
+        view, began_ns = self._view, self._requested_ns
+        if view is None or began_ns is None or not self._running:
+            return []
+        # A refill gets nearly all of its keys from the first replica of each partition.
+        shared = [
+            [one for node in view.nodes if node != self._me for one in shared_partitions(view, node, n)]
+            for n in self._copies(0)
+        ]
+        total = sum(len({*some} if self.is_empty else some) for some in shared)
+        part, taken_ns = self._round.partitions_done / max(1, total), self._clock.monotonic_ns() - began_ns
+        return [WorkProgress.of("refill" if self.is_empty else "repair", part, taken_ns)]
+
     def begin(self) -> Begin:
         """The message that opens an exchange. It names this node's present layout and bucket facts."""
         return Begin(self._view.layout.mark if self._view is not None else -1, self._facts())
@@ -242,6 +251,7 @@ class Exchanges:
         self._round = ExchangeProgress()
         self._errors = []
         self._resumed_ns = self._clock.monotonic_ns()
+        self._requested_ns = self._resumed_ns if requested and partition is None else None
         everybody |= requested
         losses, gaps = self._hints.losses, self._gaps
         view = self._view

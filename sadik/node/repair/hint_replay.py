@@ -19,13 +19,14 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
-from sadik.env.awaiting import end, woken
+from sadik.env.awaiting import woken
 from sadik.env.backoff import Backoff
 from sadik.env.clock import Clock
 from sadik.errors import CorruptRecord, LimitReached, SadikError, StorageError
 from sadik.ids import NodeId
 from sadik.kernels import digest, versions
 from sadik.members.view import View
+from sadik.node.background import BackgroundWorker
 from sadik.node.data.items import Item
 from sadik.node.pace import Pace
 from sadik.node.repair.hint_records import Hint
@@ -108,7 +109,7 @@ def sets_to_send(hints: Sequence[Hint], local_sets: LocalSets, bytes_max: int) -
     return sets
 
 
-class HintReplay:
+class HintReplay(BackgroundWorker):
     """Delivers this node's hints in the background, from ``start`` to ``stop``."""
 
     def __init__(
@@ -122,6 +123,7 @@ class HintReplay:
         clock: Clock,
         pace: Pace,
     ) -> None:
+        super().__init__("hint delivery")
         self._store = store
         self._oversized = oversized
         self._push = push
@@ -135,15 +137,6 @@ class HintReplay:
         self._deliveries: dict[NodeId, _HintDelivery] = {}
         self._counts = ReplayStatistics()
         self._wake = asyncio.Event()
-        self._task: asyncio.Task[None] | None = None
-
-    def start(self) -> None:
-        """Start the delivery of hints."""
-        self._task = asyncio.get_running_loop().create_task(self._run(), name="hint replay")
-
-    async def stop(self) -> None:
-        """End all deliveries; hints whose answer has not come stay."""
-        await end(self._task)
 
     def on_view(self, view: View) -> None:
         """Take a new view, and retry at once for owners that are back.

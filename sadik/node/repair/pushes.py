@@ -14,9 +14,9 @@ from sadik.members.view import View
 from sadik.node.data.items import EXCHANGE, HINT, READ_REPAIR, Item, encode_items
 from sadik.node.repair import exchange_messages as messages
 
-REASONS: Final = {"hint": HINT, "exchange": EXCHANGE}
+REASONS: Final = {"hint": HINT, "exchange": EXCHANGE, "conversion": EXCHANGE}
 """Reasons for pushing sets, as packets number them."""
-TIMEOUT_MS: Final = {"hint": 60_000, "exchange": 5_000}
+TIMEOUT_MS: Final = {"hint": 60_000, "exchange": 5_000, "conversion": 60_000}
 """The time-out of a push for each reason. A push of hints waits for a sync."""
 
 

@@ -19,10 +19,12 @@ from sadik.env.on_demand import OnDemand
 from sadik.kernels import merkle, versions
 from sadik.kernels.buffers import Buffer
 from sadik.members.copies import Copies, in_order
-from sadik.node.buckets.registry import Bucket
+from sadik.node.buckets.registry import ELEMENTS, Bucket, BucketRegistry
+from sadik.node.buckets.spaces import SkippedSpaces
+from sadik.node.data.pages import fingerprints_of
 from sadik.node.data.ranges import LAST_DIGEST
 from sadik.node.data.ranges import digest_range as digest_range
-from sadik.storage.engine import DIGEST_BYTES, Engine, Entry
+from sadik.storage.engine import DIGEST_BYTES, Engine, Entry, PackedScan
 
 TREE_BITS_MAX: Final = 20
 """log2 of the leaves of all partitions together: one leaf a key at 1 M keys, 9 MB of memory.
@@ -36,6 +38,8 @@ UNREADABLE_MAX: Final = 4096
 """The most digests of unreadable records that are remembered. A later build finds the others."""
 
 _PAGE_KEYS: Final = 256
+_PACKED_GAIN: Final = 4
+"""A step of building takes this many pages, because it makes no object for a record."""
 _PAGE_BYTES: Final = 4 * 1024 * 1024
 
 
@@ -82,8 +86,8 @@ class Trees:
             digest up to which that is done. Until it is over, no partition can be compared.
     """
 
-    def __init__(self, partition_bits: int, *, page_keys: int = _PAGE_KEYS) -> None:
-        self._page_keys = page_keys
+    def __init__(self, partition_bits: int, *, page_keys: int = 0) -> None:
+        self._page_keys, self._step_keys = page_keys or _PAGE_KEYS, page_keys or _PACKED_GAIN * _PAGE_KEYS
         self.partition_bits = partition_bits
         self.leaf_bits = leaf_bits_for(partition_bits)
         self.partitions = 1 << partition_bits
@@ -92,6 +96,7 @@ class Trees:
         # The partition that is being scanned, or -1, and the last digest that the scan has read.
         self._at = -1
         self._after = b""
+        self._skipped: SkippedSpaces | None = None
         self._rebuilds = 0
         self._corrected = 0
         self._unreadable = 0
@@ -124,12 +129,31 @@ class Trees:
         Raises:
             StorageError: The engine refused.
         """
-        page = engine.scan(b"", LAST_DIGEST, self._page_keys, _PAGE_BYTES, space)
-        if page and engine.scan(page[-1].digest, LAST_DIGEST, 1, _PAGE_BYTES, space):
+        if (page := self._whole_space(engine, space)) is None:
             self.leaving[space] = n, b""
             return
         engine.retire(space)
         self._subtract(n, page)
+
+    def add_bucket(self, engine: Engine, bucket: Bucket) -> None:
+        """Add the records of a bucket that has switched to its staged copy. Many records need a rebuild."""
+        spaces = () if bucket.is_exact else (bucket.space, bucket.space | ELEMENTS)
+        pages = [self._whole_space(engine, space) for space in spaces]
+        if self.leaving or None in pages:
+            # A rebuild is also faster than the subtraction of the old records.
+            while self.leaving:
+                engine.retire(self.leaving.popitem()[0])
+            self.rebuild()
+            return
+        digests, fingerprints = _fingerprints([entry for page in pages for entry in page or ()])
+        self.update(
+            bucket.properties.n, len(fingerprints), digests, bytes(8 * len(fingerprints)), fingerprints
+        )
+
+    def _whole_space(self, engine: Engine, space: int) -> list[Entry] | None:
+        """The records of a space; None if they exceed a page."""
+        page = engine.scan(b"", LAST_DIGEST, self._page_keys, _PAGE_BYTES, space)
+        return None if page and engine.scan(page[-1].digest, LAST_DIGEST, 1, _PAGE_BYTES, space) else page
 
     def note_unreadable(self, digest: bytes) -> None:
         """Remember an unreadable record for repair, even if some version replaces it meanwhile."""
@@ -170,7 +194,7 @@ class Trees:
         self.update(n, 1, digest, array("Q", [held]), array("Q", [total]))
         self._corrected += 1
 
-    def build_step(self, engine: Engine, buckets: Callable[[bytes], Bucket]) -> bool:
+    def build_step(self, engine: Engine, buckets: BucketRegistry) -> bool:
         """Subtract some flushed keys, or scan some keys of unbuilt partitions; False if none is left.
 
         Raises:
@@ -180,24 +204,23 @@ class Trees:
             # This comes first: the scan skips flushed keys, so it must not pass them while they are readable.
             self._subtract_some(engine)
             return True
-        keys_left = self._page_keys
+        keys_left = self._step_keys
         while keys_left > 0 and (partition := self._built.find(0)) >= 0:
             start, last = digest_range(partition, self.partition_bits)
             if partition != self._at:
                 self._at, self._after = partition, start
                 for forest in self.forests.values():
                     forest.begin(partition)
-            # Engines end a page early; only an empty one is the end.
-            page = engine.scan(self._after, last, keys_left, _PAGE_BYTES)
-            keys_left -= len(page) + 1
-            if page:
-                self._extend(partition, page, buckets)
-                self._after = page[-1].digest
-                continue
+            keys_left -= self._extend(engine, buckets, last, keys_left) + 1
+            if self._after < last:
+                return True
             for forest in self.forests.values():
                 forest.finish(partition)
             self._built[partition], self._at = 1, -1
-        return keys_left < self._page_keys
+        return keys_left < self._step_keys
+
+    def part_built(self) -> float:
+        return self.statistics().built / self.partitions
 
     def statistics(self) -> TreeStatistics:
         built = 0 if self.leaving else self._built.count(1)
@@ -216,11 +239,9 @@ class Trees:
 
     def _subtract(self, n: Copies, entries: Sequence[Entry]) -> None:
         """Subtract entries from the trees after the engine has retired them."""
-        readable = [(entry.digest, entry.value) for entry in entries if entry.value is not None]
-        if readable:
-            fingerprints = array("Q", [versions.fingerprint(digest, value) for digest, value in readable])
-            digests = b"".join([digest for digest, _ in readable])
-            self.update(n, len(readable), digests, fingerprints, bytes(8 * len(readable)))
+        digests, fingerprints = _fingerprints(entries)
+        if digests:
+            self.update(n, len(fingerprints), digests, fingerprints, bytes(8 * len(fingerprints)))
 
     def _new_forest(self, n: Copies) -> merkle.Forest:
         """Make an empty forest for a new N, with the same build progress as the other forests."""
@@ -235,24 +256,41 @@ class Trees:
                 forest.extend(self._at, self._after, 0, b"", b"")
         return forest
 
-    def _extend(self, partition: int, entries: list[Entry], buckets: Callable[[bytes], Bucket]) -> None:
-        digests: dict[Copies, list[bytes]] = {n: [] for n in self.forests}
-        fingerprints: dict[Copies, array[int]] = {n: array("Q") for n in self.forests}
-        for entry in entries:
-            if entry.value is None:
-                self._unreadable += 1
-                self.note_unreadable(entry.digest)
-                continue
-            bucket = bucket_of(entry, buckets)
-            if bucket is None:
-                continue
-            n = bucket.properties.n
-            if n not in digests:
-                self.forests[n] = self._new_forest(n)
-                digests[n], fingerprints[n] = [], array("Q")
-            digests[n].append(entry.digest)
-            fingerprints[n].append(versions.fingerprint(entry.digest, entry.value))
-        for n, forest in self.forests.items():
-            forest.extend(
-                partition, entries[-1].digest, len(fingerprints[n]), b"".join(digests[n]), fingerprints[n]
+    def _extend(self, engine: Engine, buckets: BucketRegistry, last: bytes, count: int) -> int:
+        """Add the next page of the partition that is being built; returns the number of its records."""
+        if self._skipped is None or self._skipped.buckets is not buckets:
+            self._skipped = SkippedSpaces(buckets)
+        skipped = {
+            n: self._skipped.for_copies(n) for n in sorted({*buckets.copies(), *self.forests}, key=in_order)
+        }
+        pages: dict[Copies, PackedScan] = {}
+        # All forests advance together, so a page that reaches further than another one is read again.
+        while stale := [n for n in skipped if n not in pages or pages[n].last > last]:
+            pages[stale[0]] = page = engine.scan_packed(
+                self._after, last, count, _PAGE_BYTES, skipped[stale[0]]
             )
+            last = page.last
+        if engine.losses or any(page.unreadable for page in pages.values()):
+            self._note_unreadable_in(engine, last)
+        for n, page in pages.items():
+            if page.taken or n in self.forests:
+                self.forests[n].extend(self._at, last, page.taken, page.digests, fingerprints_of(page))
+        self._after = last
+        return sum([page.taken for page in pages.values()])
+
+    def _note_unreadable_in(self, engine: Engine, last: bytes) -> None:
+        """Find the unreadable records of a page, also those of exact buckets."""
+        after = self._after
+        while entries := engine.scan(after, last, self._page_keys, _PAGE_BYTES):
+            after = entries[-1].digest
+            for entry in entries:
+                if entry.value is None:
+                    self._unreadable += 1
+                    self.note_unreadable(entry.digest)
+
+
+def _fingerprints(entries: Sequence[Entry]) -> tuple[bytes, array[int]]:
+    """The digests and the fingerprints of the readable entries."""
+    readable = [(entry.digest, entry.value) for entry in entries if entry.value is not None]
+    fingerprints = array("Q", [versions.fingerprint(digest, value) for digest, value in readable])
+    return b"".join([digest for digest, _ in readable]), fingerprints

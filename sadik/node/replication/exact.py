@@ -80,7 +80,7 @@ class ExactReplication:
     # Routes.
 
     def state(self, bucket: Bucket) -> object:
-        return self._buckets[bucket.name].places(), bucket.is_paused, bucket.conversion
+        return self._buckets[bucket.name].places(), bucket.is_paused, bucket.is_sealed, bucket.conversion
 
     def is_local(self, bucket: Bucket) -> bool:
         return False

@@ -100,7 +100,7 @@ class QuorumReplication:
     # Routes.
 
     def state(self, bucket: Bucket) -> object:
-        return self._batches.routes, bucket.properties, bucket.is_paused, bucket.conversion
+        return self._batches.routes, bucket.properties, bucket.is_paused, bucket.is_sealed, bucket.conversion
 
     def is_local(self, bucket: Bucket) -> bool:
         return self._batches.view.alone

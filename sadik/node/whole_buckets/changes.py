@@ -18,12 +18,13 @@ from sadik.node.buckets.facts import SPARE_PREFIX
 from sadik.node.buckets.key_placement import are_placed_alike, least_used
 from sadik.node.buckets.registry import BucketProperties, check_properties
 from sadik.node.caches.messages import LEVEL as CACHES_LEVEL
+from sadik.node.conversions.driver import Conversions
+from sadik.node.conversions.messages import LEVEL as GENERATIONS_LEVEL
 from sadik.node.data.vnode import Vnodes
 from sadik.node.exact.records import ExactRecords
 from sadik.node.exact.service import BUCKETS_MAX
 from sadik.node.quorums.options import RequestOptions
 from sadik.node.whole_buckets import pauses
-from sadik.node.whole_buckets.conversions import Conversions
 from sadik.node.whole_buckets.pauses import WritePauses, being_converted
 from sadik.node.whole_buckets.requests import NOTHING_DONE, BucketRequests
 from sadik.storage.service import SyncService
@@ -63,6 +64,8 @@ class BucketChanges:
 
     def level_needed(self) -> int:
         """The feature level of nodes that can read the properties of all buckets."""
+        if any(one.generation or one.staged.stamp for one in self._buckets.by_name.values()):
+            return GENERATIONS_LEVEL
         kinds = self._buckets.kinds()
         if any(one.evict for one in kinds):
             return CACHES_LEVEL
@@ -77,6 +80,8 @@ class BucketChanges:
 
         The buckets are flushed at the same time, so they share the syncs of the disks.
         """
+        for one in buckets:
+            await pauses.outlast_switch(self._buckets, one)
         flushes = (
             self._exact.clear(one, RequestOptions())
             if self._buckets.get(one).is_exact
@@ -102,7 +107,7 @@ class BucketChanges:
         """Replace a bucket's properties on this node's disk. Gossip spreads them.
 
         If N changes, the bucket's data begins to move. If the keys get other digests or another protocol, the
-        bucket is converted before this returns (``conversions.py``).
+        bucket is converted before this returns (``node/conversions``).
 
         Raises:
             InvalidRequest: A property is out of range, this node lacks the resolver, or N changes while data

@@ -11,7 +11,7 @@ The owner lists a partition of an exact bucket, and a majority confirms the list
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -31,7 +31,7 @@ from sadik.members.view import NOBODY, View
 from sadik.node.buckets.registry import Bucket
 from sadik.node.coordinator.batches import Batches
 from sadik.node.data.items import HashedKey, digest_in_bucket
-from sadik.node.data.ranges import LAST_DIGEST, partition_ranges
+from sadik.node.data.ranges import partition_ranges
 from sadik.node.data.vnode import Vnodes
 from sadik.node.exact.places import PartitionRoute
 from sadik.node.exact.service import ExactService
@@ -39,6 +39,7 @@ from sadik.node.exact.term import Term, outcome_of
 from sadik.node.repair.exchange_messages import pack, unpack
 from sadik.node.repair.trees import digest_range
 from sadik.node.whole_buckets.messages import BucketPage, ListingGaps, ScanReply, ScanRequest
+from sadik.node.whole_buckets.pauses import outlast_switch
 from sadik.storage.engine import DIGEST_BYTES, Entry
 
 CURSOR_BITS: Final = 52
@@ -50,6 +51,7 @@ COUNT_MAX: Final = 10_000
 """The most keys of a page."""
 PAGE_BYTES: Final = 1 << 20
 """Bytes of keys that fill a page; keys may be 64 KiB each."""
+_RETRY_S: Final = 0.05
 _ROUNDS_MAX: Final = 256
 """A page ends after this many rounds, even if it is empty.
 
@@ -143,10 +145,20 @@ class BucketLister:
             raise InvalidRequest("invalid cursor")
         if count < 1:
             raise InvalidRequest("count must be at least 1")
+        deadline_ns = 0
         while True:
-            # The next phase of a conversion may empty the bucket that is being read.
-            conversion, readable = self._buckets.get(bucket).conversion, self._buckets.readable(bucket)
-            page = await self._page(readable, cursor, min(count, COUNT_MAX), only, asks_all=asks_all)
+            await outlast_switch(self._buckets, bucket)
+            conversion = self._buckets.get(bucket).conversion
+            try:
+                page = await self._page(bucket, cursor, min(count, COUNT_MAX), only, asks_all=asks_all)
+            except Unavailable:
+                # An exact partition may be in an election, as after each conversion.
+                deadline_ns = deadline_ns or self._batches.deadline_ns()
+                if bucket not in self._exact or self._batches.now_ns() >= deadline_ns:
+                    raise
+                await asyncio.sleep(_RETRY_S)
+                continue
+            # A node that has switched meanwhile has listed its keys in another order.
             if self._buckets.get(bucket).conversion == conversion:
                 return page
 
@@ -191,32 +203,6 @@ class BucketLister:
                 break
             width += width * is_whole
         return BucketPage(keys, cursor)
-
-    async def all_keys(self, bucket: bytes) -> AsyncGenerator[list[bytes], None]:
-        """Pages of the keys that may have a value on any replica of a bucket without writes.
-
-        Raises:
-            Unavailable: A node does not answer, or has lost data.
-        """
-        if bucket in self._exact:
-            page = await self.page(bucket, 0, _STEP_KEYS)
-            while page.cursor:
-                yield page.keys
-                page = await self.page(bucket, page.cursor, _STEP_KEYS)
-            yield page.keys
-            return
-        request = ScanRequest(bucket, b"", LAST_DIGEST, _STEP_KEYS, with_hidden=True)
-        while request.after != LAST_DIGEST:
-            nodes, me = self._batches.view.nodes, self._batches.node
-            pages = await asyncio.gather(
-                *(self._list_local(request) if one == me else self._ask(one, request) for one in nodes)
-            )
-            for node, one in zip(nodes, pages, strict=True):
-                if one.gaps == ListingGaps.LOST:
-                    raise Unavailable(f"node {node} has lost data that is not repaired yet")
-            last = min(one.last or LAST_DIGEST for one in pages)
-            yield list({key: None for one in pages for place, key in one.found.items() if place <= last})
-            request = msgspec.structs.replace(request, after=last)
 
     def _shares(self, view: View, bucket: bytes, wanted: npt.NDArray[np.int64], width: int) -> Shares:
         """Assign the first ``wanted`` partitions to the nodes that list them. Keys are numbers of nodes.

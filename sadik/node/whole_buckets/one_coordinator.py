@@ -41,7 +41,7 @@ class OneCoordinator:
 
     def is_needed(self, bucket: Bucket, keys: Sequence[bytes]) -> bool:
         """Return True if a transaction on some keys must come after ``switch``."""
-        if not bucket.is_undecided or bucket.is_converted or self._now_ns() < self._unable_until_ns:
+        if not bucket.is_undecided or bucket.stops_writes or self._now_ns() < self._unable_until_ns:
             return False
         partition_of = self._view().partition_of
         first = partition_of(digest_in_bucket(bucket, keys[0]))
@@ -61,7 +61,7 @@ class OneCoordinator:
         """
         try:
             bucket = self._buckets.for_write(name)
-            if bucket.is_undecided and not bucket.is_converted:
+            if bucket.is_undecided and not bucket.stops_writes:
                 # The least stamp, so that this change never undoes one of an operator.
                 self._buckets.set_properties(name, msgspec.structs.replace(bucket.properties, updates="one"))
                 log.info("bucket %s has transactions on several partitions: updates=one", repr(name)[1:])

@@ -17,11 +17,9 @@ from sadik.comms.peers import Peers
 from sadik.env.awaiting import until
 from sadik.errors import SadikError, Unavailable
 from sadik.ids import NodeId
-from sadik.node.buckets.registry import ELEMENTS, Bucket
-from sadik.node.coordinator.calls import CommandForwarder
-from sadik.node.data.ranges import LAST_DIGEST
+from sadik.node.barrier import Barrier
+from sadik.node.buckets.registry import ELEMENTS, Bucket, BucketRegistry
 from sadik.node.data.vnode import Vnodes
-from sadik.node.elements.loans import Loans
 from sadik.node.repair.hints import HintStore
 from sadik.node.room import UsageMeter
 from sadik.node.whole_buckets.messages import PauseReply, PauseRequest
@@ -30,6 +28,8 @@ from sadik.storage.service import SyncService
 LEVEL: Final = 5
 """Feature level of nodes that know pauses, conversions, ``together`` and ``updates=one``."""
 
+PATIENCE_MS: Final = 30_000
+"""The longest wait of a request that has no time limit of its own."""
 _HOLD_MS: Final = 250
 """A hold waits this long for the requests under way. One of them may be waiting for the hold itself."""
 _LEASE_MS: Final = 1000
@@ -47,27 +47,24 @@ class WritePauses:
 
     def __init__(
         self,
-        calls: CommandForwarder,
+        barrier: Barrier,
         vnodes: Vnodes,
         sync: SyncService,
         peers: Peers,
         hints: HintStore,
-        loans: Loans,
         meter: UsageMeter,
         timeout_ms: int,
     ) -> None:
         self.on_told: Callable[[bytes], Awaitable[None]] | None = None
-        self._calls, self._batches = calls, calls.batches
+        self._barrier = barrier
         self._vnodes, self._buckets = vnodes, vnodes.buckets
         self._sync = sync
         self._peers = peers
         self._hints = hints
-        self._loans = loans
         self._meter = meter
         self._timeout_ms = timeout_ms
         self._leases: dict[bytes, asyncio.TimerHandle] = {}
         self._changed: dict[bytes, asyncio.Event] = {}
-        self._writers: set[object] = set()
         self._endpoint = Endpoint(
             peers,
             Kind.PAUSE,
@@ -105,40 +102,38 @@ class WritePauses:
             self.on_bucket(bucket.name)
 
     def mark(self) -> str:
-        """A tag that changes with each conversion. Raises ``Unavailable`` while one is under way."""
+        """A tag that changes with each conversion. Raises ``Unavailable`` during the pause of one."""
         with self.writing(self._buckets.paused):
-            return str(sum(one.conversion.stamp for one in self._buckets.by_name.values() if one.conversion))
+            known = [one for one in self._buckets.by_name.values() if one.conversion]
+            return str(sum(one.generation + one.conversion.stamp for one in known if one.conversion))
 
     @contextmanager
     def writing(self, names: Collection[bytes]) -> Iterator[None]:
         """Count work that writes without commands, such as a restore, as a request that pauses wait for.
 
         Raises:
-            Unavailable: One of the buckets is being converted.
+            Unavailable: A conversion has paused one of the buckets.
         """
         for name in names:
-            if self._buckets.get(name).is_converted:
+            if self._buckets.get(name).stops_writes:
                 raise being_converted(name)
-        self._writers.add(token := object())
-        try:
+        with self._barrier.under_way():
             yield
-        finally:
-            self._writers.remove(token)
 
     # For the node that changes a bucket.
 
-    async def hold(self, name: bytes, nodes: Collection[NodeId]) -> None:
+    async def hold(self, name: bytes, nodes: Collection[NodeId]) -> dict[NodeId, PauseReply]:
         """Pause a bucket until the next ``tell``, or the end of its lease. Commands that have begun go on.
 
         Raises:
             Unavailable: A node does not answer. The other nodes have answered.
         """
-        await self._ask_all(nodes, PauseRequest(name, holds=True))
+        return await self._ask_all(nodes, PauseRequest(name, holds=True))
 
     async def tell(self, name: bytes, nodes: Collection[NodeId]) -> dict[NodeId, PauseReply]:
         """Exchange the facts of a bucket with some nodes, and end their holds.
 
-        During a conversion each node answers when its requests have ended, and all of its data is on disk.
+        In the pause of a conversion each node answers when its requests have ended.
         Raises as ``hold``.
         """
         return await self._ask_all(nodes, PauseRequest(name, self._buckets.export([name])))
@@ -147,7 +142,7 @@ class WritePauses:
         timeout_ms = 2 * self._drain_ms if self._buckets.get(request.bucket).is_converted else None
         outcomes = await self._endpoint.ask_all(sorted(nodes), request, timeout_ms=timeout_ms)
         for node, reply in replies_in(outcomes).items():
-            if node != self._batches.node:
+            if node != self._peers.node:
                 self._buckets.merge(reply.facts)
         return all_replies(outcomes, _unconfirmed)
 
@@ -160,20 +155,21 @@ class WritePauses:
             buckets.merge(request.facts)
         self._set_hold(name, is_held=request.holds)
         if request.holds:
-            await self._drain(_HOLD_MS + self._peers.limits.extra_ms(_HOLD_ROUND_TRIPS))
-        elif bucket.is_converted:
+            await self._barrier.requests_ended(_HOLD_MS + self._peers.limits.extra_ms(_HOLD_ROUND_TRIPS))
+        elif (conversion := bucket.conversion) is not None and conversion.stops_writes:
             if self.on_told is not None:
                 await self.on_told(name)
-            if not await self._drain(self._drain_ms):
+            if not (conversion.is_switching or await self._barrier.requests_ended(self._drain_ms)):
                 raise Unavailable("its requests under way do not end")
-            # The log keeps its order, so a sync of this record takes all earlier ones along.
-            await self._sync.on_disk(buckets.store(bucket))
+            if conversion.is_switching or not conversion.generation:
+                # The log keeps its order, so a sync of this record takes all earlier ones along.
+                await self._sync.on_disk(buckets.store(bucket))
         spaces = bucket.space, bucket.space | ELEMENTS
         return PauseReply(
             buckets.export([name]),
             self._vnodes.actor,
-            any(engine.scan(b"", LAST_DIGEST, 1, 1, space) for space in spaces),
-            bool(self._hints.statistics().present),
+            any(map(engine.count_bytes, spaces)),
+            self._hints.has_sets,
             self._meter.usage(bucket),
         )
 
@@ -188,23 +184,17 @@ class WritePauses:
         self._buckets.hold(name, is_held=is_held)
         self.on_bucket(name)
 
-    async def _drain(self, timeout_ms: int) -> bool:
-        """Wait for the end of the requests and loans that exist now; False if the time is over first."""
-        flying, sent = self._batches.quorums.flying, self._calls.under_way
-        flights, messages, writers, loans = {*flying}, {*sent}, {*self._writers}, self._loans.all()
-        return await until(
-            lambda: (
-                flights.isdisjoint(flying)
-                and messages.isdisjoint(sent)
-                and writers.isdisjoint(self._writers)
-                and not (loans and loans & self._loans.all())
-            ),
-            timeout_ms,
-        )
-
 
 def _unconfirmed(node: NodeId, error: SadikError) -> Unavailable:
     return Unavailable(f"node {node} does not confirm: {str(error).partition(';')[0]}")
+
+
+async def outlast_switch(buckets: BucketRegistry, name: bytes) -> None:
+    """Return once all nodes agree on the digests of a bucket's keys. Raises ``Unavailable`` after a while."""
+    if buckets.get(name).stops_reads and not await until(
+        lambda: not buckets.get(name).stops_reads, PATIENCE_MS
+    ):
+        raise being_converted(name)
 
 
 def being_converted(name: bytes) -> Unavailable:

@@ -43,6 +43,7 @@ from sadik.node.whole_buckets.messages import (
     TruncateReply,
     TruncateRequest,
 )
+from sadik.node.whole_buckets.pauses import outlast_switch
 from sadik.node.whole_buckets.sampling import KeySampler
 from sadik.storage.service import SyncService
 
@@ -104,7 +105,8 @@ class BucketRequests:
         The number is the stored keys of all live nodes, divided by the replicas of a key. Expired keys count
         until they are removed, and replicas may differ.
         """
-        view, bucket = self._batches.view, self._buckets.readable(bucket)
+        await outlast_switch(self._buckets, bucket)
+        view = self._batches.view
         if view.alone:
             return self.keys_here(bucket)
         # While data moves, new replicas have only a part of their keys. So only the nodes of reads count.

@@ -28,10 +28,16 @@ def is_scattered(bucket: Bucket, layout: Layout) -> bool:
     )
 
 
+def still_whole(buckets: BucketRegistry, layout: Layout) -> list[Bucket]:
+    """The buckets whose transactions work only because each node of a layout holds all of their keys."""
+    return [one for one in at_risk(buckets) if not is_scattered(one, layout)]
+
+
 def warning(name: bytes | None) -> str:
     """A text for people about a bucket that a change of the layout will scatter. None leaves its name out."""
     subject = "a bucket" if name is None else f"bucket {repr(name)[1:]}"
     return (
         f"{subject} has scripts or transactions on keys of several partitions, which will be "
-        f"refused with CROSSSLOT or not isolated: run `{together_command(name or b'NAME')}`"
+        f"refused with CROSSSLOT or not isolated: run `{together_command(name or b'NAME')}`, or set "
+        "updates=spread if they need no isolation"
     )

@@ -517,14 +517,21 @@ class Nemesis:
         )
 
     async def convert(self, rng: random.Random) -> bool:
-        """Convert a bucket to another placement, and perhaps between plain and exact."""
+        """Convert a bucket to another placement, and perhaps between plain and exact. Call some off."""
         bucket = rng.choice(self._trial.plan.buckets)
         properties = dict(PLACEMENTS[rng.choice(bucket.placements[1:] or bucket.placements)])
         # Any other property is there for a workload that needs a plain bucket.
         if rng.random() < 0.4 and bucket.properties.keys() <= {"consistent"}:
             properties["consistent"] = not bucket.properties
             self._trial.ever_plain.add(bucket.name)
-        return await self.operator.set_properties(bucket.name, properties)
+        work = [self.operator.set_properties(bucket.name, properties)]
+        if rng.random() < 0.15:
+            work.append(self._call_off(bucket.name, rng))
+        return any(await asyncio.gather(*work))
+
+    async def _call_off(self, bucket: str, rng: random.Random) -> bool:
+        await self._trial.wait(rng.choice((0.02, 0.1, 1)) * rng.random())
+        return (await self.operator.ask("DELETE", f"/v1/conversions/{bucket}")).ok
 
     async def properties(self, rng: random.Random) -> bool:
         """Change a property that needs no conversion."""

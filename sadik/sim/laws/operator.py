@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import re
 from collections.abc import Awaitable, Callable, Mapping
 from itertools import chain
 from typing import Any, Final
@@ -77,6 +78,9 @@ class Operator:
             if status.document["hints"]:
                 return f"{node} keeps hints"
             versions.add(layout.document["version"])
+        moves = await self.ask("GET", "/v1/moves", node=node)
+        if moves.ok and any(one["name"] == "conversion" for one in moves.document["work"]):
+            return "a conversion does not end"
         return "" if len(versions) == 1 else f"the nodes have the layouts {sorted(versions)}"
 
     async def repair(self) -> str:
@@ -119,8 +123,10 @@ class Operator:
             node = self._rng.choice(list(self._trial.ports))
             if (plan := await self.ask("POST", "/v1/layout/stage", change, node)).ok:
                 order = {"version": plan.document["version"]}
-                if (await self.ask("POST", "/v1/layout/commit", order, node)).ok:
+                if (commit := await self.ask("POST", "/v1/layout/commit", order, node)).ok:
                     return True
+                if advice := re.search(rb"sadik bucket set (\S+) together=true", commit.body):
+                    await self.set_properties(advice[1].decode(), {"together": True})
             await self._trial.wait(0.5)
         return False
 

@@ -120,7 +120,7 @@ class Trial:
                 plain, because the breach may follow from a split, a sloppy read or an unknown outcome.
         """
         must_hold = bucket not in self.ever_plain if must_hold is None else must_hold
-        is_counted = law is Law.NO_TRAP or (law is Law.ORDER and not must_hold)
+        is_counted = law is Law.ORDER and not must_hold
         findings = self.verdict.counted if is_counted else self.verdict.violations
         if sum(one.law is law for one in findings) < _FINDINGS_MAX:
             findings.append(Finding(law, text))

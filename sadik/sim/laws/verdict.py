@@ -36,8 +36,8 @@ class Verdict:
 
     Attributes:
         violations: The breaches that fail the trial.
-        counted: The breaches of law 5, which Sadik does not keep yet. Also those of law 4 in plain buckets
-            that follow from a split, a sloppy read or an unknown outcome.
+        counted: The breaches of law 4 in plain buckets that follow from a split, a sloppy read or an
+            unknown outcome.
         counts: The numbers of requests by outcome, of acts by kind, and of checks by law.
         hash: The hash of a simulated trial's events, which is the same whenever the trial runs.
     """

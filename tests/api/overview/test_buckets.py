@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
 from sadik.api.disk import Disk
@@ -10,7 +12,7 @@ from sadik.node.buckets.facts import ConversionPhase
 from tests.api.node_reports import by_name, overview_of
 from tests.commands.nodes import serving
 from tests.node.cluster import run
-from tests.node.whole_buckets.stories import filled, set_properties, wait_for_phase
+from tests.node.whole_buckets.stories import begin_slowly, filled, set_properties, wait_for_phase
 
 
 def watch(nodes, disk=None):
@@ -71,8 +73,8 @@ def test_a_conversion_that_waits_names_the_node():
     async def story():
         async with serving(3, "plain") as nodes:
             await filled(nodes)
-            await nodes.caller("n1").send(["SADIK.BUCKET", "SET", '{"together": true}'])
-            await wait_for_phase(nodes, "n3", ConversionPhase.FILLING)
+            await nodes.caller("n3").send(["SADIK.BUCKET", "SET", '{"together": true}'])
+            await wait_for_phase(nodes, "n1", ConversionPhase.PREPARED)
             await nodes.kill("n3")
             await nodes.pass_s(5)
             ((level, text, _),) = map(dict.values, (await looked_at(watch(nodes)))[1])
@@ -86,13 +88,15 @@ def test_a_conversion_under_way_shows_its_progress_at_any_node_and_counts_no_hit
         async with serving(3, "plain") as nodes:
             await filled(nodes)
             hits = [nodes.server(name).instruments.hits.value for name in nodes.names]
-            overview, caller = watch(nodes), nodes.caller("n2")
-            await caller.send(["SADIK.BUCKET", "SET", '{"together": true}'])
+            overview, converting = watch(nodes), await begin_slowly(nodes, "n2", 3000, together=True)
             conversions = nodes.node("n2").coordinator.conversions
-            await nodes.wait_until(lambda: [one.step for one in conversions.progress()] == [3])
+            await nodes.pass_s(1)
             ((level, text, advice),) = map(dict.values, (await looked_at(overview))[1])
-            assert (level, "step 3 of 4" in text, "replace" in advice) == ("warning", True, False), text
-            await caller.take()
+            assert (level, "replace" in advice) == ("warning", False)
+            assert re.search(r"converted by node n2: \d+ %, about .+ left", text), text
+            (work,) = (await nodes.node("n3").administration.moves())["work"]
+            assert (work["node"], work["name"], 0 < work["percent"] < 100) == ("n2", "conversion", True)
+            await converting
             assert conversions.progress() == []
             assert [nodes.server(name).instruments.hits.value for name in nodes.names] == hits
 

@@ -259,7 +259,7 @@ def test_conversion_keeps_siblings_and_resolves_them_meanwhile() -> None:
                 conversion = nodes.node("n2").buckets.get(b"0").conversion
                 phases.add(conversion and conversion.phase)
                 assert await client("GET", "k") == "bread, milk"
-            assert ConversionPhase.FILLING in phases
+            assert ConversionPhase.COPYING in phases
             assert json.loads(operator.arrived()[0])["resolver"] == "cart"
             assert await siblings(client, "k") == ["bread", "milk"]
 

@@ -101,14 +101,14 @@ def test_each_bucket_of_a_batch_counts_in_the_trees_of_its_own_n() -> None:
     here, there = separate_vnodes(2)
     here.trees = Trees(2)
     here.buckets.set_properties(b"two", BucketProperties(n=2))
-    while here.trees.build_step(here.engine, here.buckets.get):
+    while here.trees.build_step(here.engine, here.buckets):
         pass
     (sent,) = written_items(there)
     names = [digest.address_name(b"two", b"k%d" % number) for number in range(3)]
     other = [(digest.digest(name), name, one) for name, (_, _, one) in zip(names, sent, strict=True)]
     here.merge_items([sent[0], *other, *sent[1:]])
     built = Trees(2)
-    while built.build_step(here.engine, here.buckets.get):
+    while built.build_step(here.engine, here.buckets):
         pass
     assert built.counts == here.trees.counts == [2, 3]
     for n, partition in product((2, 3), range(4)):

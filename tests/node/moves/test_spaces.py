@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from sadik.node.buckets.registry import ELEMENTS, BucketProperties, BucketRegistry
-from sadik.node.moves.spaces import SkippedSpaces
+from sadik.node.buckets.spaces import SkippedSpaces
 from sadik.storage.memory_engine import MemoryEngine
 
 

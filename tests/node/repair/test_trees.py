@@ -76,7 +76,7 @@ class Store:
         self.trees.update(n, 1, address, array("Q", [before]), array("Q", [after]))
 
     def step(self) -> bool:
-        return self.trees.build_step(self.engine, self.buckets.get)
+        return self.trees.build_step(self.engine, self.buckets)
 
     def build(self) -> None:
         while self.step():
@@ -88,7 +88,7 @@ class Store:
     def rebuilt_roots(self) -> tuple[bytes, bytes]:
         """What trees would say that are built from what is stored now."""
         trees = Trees(BITS)
-        while trees.build_step(self.engine, self.buckets.get):
+        while trees.build_step(self.engine, self.buckets):
             pass
         return trees.roots(2, ALL), trees.roots(3, ALL)
 

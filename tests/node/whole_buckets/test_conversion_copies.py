@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import json
-from unittest import mock
 
 import pytest
 
-from sadik.commands.keyspace import bucket_copies
+from sadik.node.conversions.sender import CopySender
+from sadik.node.data import pages
 from tests.commands.nodes import Error, Nodes, serving
 from tests.node.cluster import BUCKET, run
-from tests.node.whole_buckets.stories import contents, filled, set_properties
+from tests.node.whole_buckets.stories import begin_slowly, contents, filled, set_properties
 
 
 async def siblings(caller, key):
@@ -21,49 +21,33 @@ async def siblings(caller, key):
     ("seed", "count", "properties"),
     [(102, 3, {"together": True}), (119, 4, {"consistent": True}), (124, 4, {"slots": False})],
 )
-@pytest.mark.parametrize("is_in_resp", [False, True])
-def test_a_driver_that_has_just_started_keeps_all_keys(seed, count, properties, is_in_resp):
-    """The other nodes answer it in RESP if it has heard of an early version."""
-
+def test_a_driver_that_has_just_started_keeps_all_keys(seed, count, properties):
     async def story():
         async with serving(count, "plain", seed) as nodes:
             before = await filled(nodes, seed)
             await nodes.kill("n1")
             await nodes.restart("n1")
-            driver = nodes.node("n1").coordinator
-            if is_in_resp:
-                driver._note_versions = lambda: None
-                driver.takes_calls = driver.takes_transactions = False
-            with mock.patch.object(driver, "forward_command", wraps=driver.forward_command) as in_resp:
-                shown = await set_properties(nodes.caller("n1"), **properties)
-            assert (b"SADIK.DUMP" in [call.args[3][0] for call in in_resp.call_args_list]) == is_in_resp
+            shown = await set_properties(nodes.caller("n1"), **properties)
             assert {name: shown.get(name, False) for name in properties} == properties
             assert await contents(nodes.caller("n2")) == before
 
     run(story())
 
 
-@pytest.mark.parametrize("is_second_copy", [False, True])
-def test_a_node_that_starts_during_a_copy_costs_no_key(is_second_copy):
+def test_a_node_that_starts_during_a_copy_costs_no_key():
     async def story():
         nodes = Nodes(4, "plain")
         nodes.names.remove("n4")
         await nodes.start()
         await nodes.rest()
         before, driver = await filled(nodes), nodes.node("n2").coordinator
-        copy_keys = driver.conversions.copy_keys
-
-        async def copy_beside_a_new_node(copy):
-            if (copy.destination == BUCKET) == is_second_copy:
-                nodes.cut("n4", "n2")
-                # A node that misses the driver for a second would call the first copy off.
-                (await nodes.open("n4")).coordinator.conversions.on_tick = lambda now_ns: None
-                await nodes.wait_until(lambda: "n4" in driver.present_members(), "the driver hears of n4")
-            await copy_keys(copy)
-            await nodes.heal()
-
-        driver.conversions.copy_keys = copy_beside_a_new_node
-        shown = await set_properties(nodes.caller("n2"), together=True)
+        converting = await begin_slowly(nodes, "n2", together=True)
+        nodes.cut("n4", "n2")
+        await nodes.open("n4")
+        await nodes.wait_until(lambda: "n4" in driver.present_members(), "the driver hears of n4")
+        await nodes.pass_s(1.5)
+        await nodes.heal()
+        shown = await converting
         assert not isinstance(shown, Error), shown
         assert await contents(nodes.caller("n4")) == before
         await nodes.close()
@@ -72,23 +56,20 @@ def test_a_node_that_starts_during_a_copy_costs_no_key(is_second_copy):
 
 
 @pytest.mark.parametrize("victim", [b"string", b"set", b"list"])
-@pytest.mark.parametrize("is_second_copy", [False, True])
-def test_a_source_stays_until_its_copy_is_equal(monkeypatch, victim, is_second_copy):
-    write, dropped = bucket_copies._BucketSession.write, []
+def test_a_source_stays_until_its_copy_is_equal(monkeypatch, victim):
+    send = CopySender._send
 
-    async def drop_one_page(self, pages):
-        is_due = not dropped and (self._session.bucket == BUCKET) == is_second_copy
-        dropped.extend(one for one in pages if is_due and one[0] == victim and not one[1].following)
-        await write(self, [one for one in pages if not (is_due and one in dropped)])
+    def lose_a_key(self, page, window):
+        send(self, pages.page_of([one for one in pages.items_of(page) if victim not in one[1]]), window)
 
     async def story():
         async with serving(3, "plain") as nodes:
             before = await filled(nodes)
-            monkeypatch.setattr(bucket_copies._BucketSession, "write", drop_one_page)
+            monkeypatch.setattr(CopySender, "_send", lose_a_key)
             reply = await set_properties(nodes.caller("n1"), together=True)
             assert f"the copy of key '{victim.decode()}' differs from its source" in reply.text
             await nodes.wait_until(lambda: not nodes.node("n1").buckets.paused, "the conversion has ended")
-            assert bool(nodes.node("n1").coordinator.properties(BUCKET).together) == is_second_copy
+            assert not nodes.node("n1").coordinator.properties(BUCKET).together
             assert await contents(nodes.caller("n2")) == before
 
     run(story())
@@ -101,16 +82,15 @@ def test_a_record_that_the_disk_does_not_give_at_the_moment_is_no_missing_key(ki
             caller = nodes.caller("n1")
             await caller("SET", "k", "v")
             engine, digest = nodes.node(nodes.preference(b"k")[0]).engine, nodes.digest(b"k")
-            scan = type(engine).scan
+            scan = type(engine).scan_packed
 
-            def failing_scan(self, *bounds):
-                spoiled = digest if self is engine else None
-                return [
-                    one._replace(value=None) if one.digest == spoiled else one for one in scan(self, *bounds)
-                ]
+            def failing_scan(self, *bounds, **options):
+                page = scan(self, *bounds, **options)
+                is_spoiled = self is engine and digest in page.digests
+                return pages.page_of([], page.last)._replace(unreadable=1) if is_spoiled else page
 
             with monkeypatch.context() as patch:
-                patch.setattr(type(engine), "scan", failing_scan)
+                patch.setattr(type(engine), "scan_packed", failing_scan)
                 await set_properties(caller, together=True)
             await nodes.pass_s(5)
             assert await caller("GET", "k") == "v"
@@ -231,7 +211,7 @@ def test_an_exact_bucket_gets_the_value_that_the_resolver_has_shown():
 
 
 @pytest.mark.parametrize("limit", [{"siblings_max": 1}, {"lww": True}])
-def test_a_limit_on_siblings_does_not_stop_the_second_copy(limit):
+def test_a_limit_on_siblings_does_not_stop_the_copy(limit):
     async def story():
         async with serving(3, "plain") as nodes:
             caller = nodes.caller("n1")

@@ -10,8 +10,8 @@ from collections import Counter
 import pytest
 
 from sadik.errors import SadikError
-from sadik.node.buckets.facts import ConversionPhase
-from sadik.node.buckets.registry import ELEMENTS, BucketProperties, spare_of
+from sadik.node.buckets.facts import ConversionPhase, spare_of
+from sadik.node.buckets.registry import ELEMENTS, BucketProperties
 from tests.commands.nodes import OK, Error, serving
 from tests.node.cluster import BUCKET, run
 from tests.node.whole_buckets.stories import (
@@ -25,7 +25,7 @@ from tests.node.whole_buckets.stories import (
 
 def is_at_rest(nodes):
     spares = [nodes.node(name).buckets.get(spare_of(BUCKET)) for name in nodes.lives]
-    is_paused = any(nodes.node(name).buckets.paused for name in nodes.lives)
+    is_paused = any(nodes.node(name).buckets.converted for name in nodes.lives)
     return not is_paused and all(one.is_removed or not one.stored for one in spares)
 
 
@@ -67,9 +67,7 @@ def test_each_change_keeps_every_kind_of_key_while_clients_read_and_count(count)
             is_over = True
             await clients
             assert sorted(counts) == list(range(1, len(counts) + 1))
-            assert count == 1 or {ConversionPhase.SAVING, ConversionPhase.FILLING} <= phases, (
-                "reads have waited"
-            )
+            assert count == 1 or ConversionPhase.COPYING in phases, "reads have waited"
             caller = nodes.caller(last)
             assert isinstance(await caller("XADD", "stream", "6-1", "f", "again"), Error)
             assert await caller("HINCRBY", "{t}hash", "n", 1) == 6
@@ -79,15 +77,15 @@ def test_each_change_keeps_every_kind_of_key_while_clients_read_and_count(count)
     run(story())
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", range(30))
 def test_nodes_that_die_in_any_phase_lose_nothing(seed):
     rng = random.Random(seed)
     phase = [
-        ConversionPhase.SAVING,
-        ConversionPhase.SAVED,
-        ConversionPhase.FILLING,
-        ConversionPhase.FILLING,
-        ConversionPhase.FILLED,
+        ConversionPhase.COPYING,
+        ConversionPhase.PAUSED,
+        ConversionPhase.PREPARED,
+        ConversionPhase.SWITCHED,
+        ConversionPhase.OVER,
     ][seed % 5]
     kind, properties = rng.choice(
         [("plain", {"together": True}), ("plain", {"consistent": True}), ("exact", {"together": True})]
@@ -99,7 +97,7 @@ def test_nodes_that_die_in_any_phase_lose_nothing(seed):
             await nodes.pass_s(2)
             await nodes.caller("n1").send(["SADIK.BUCKET", "SET", json.dumps(properties)])
             await wait_for_phase(nodes, "n1", phase)
-            await nodes.pass_s(rng.uniform(0, 0.05) if phase == ConversionPhase.FILLING else 0)
+            await nodes.pass_s(rng.choice([0, 0.002, 0.01]) * rng.random())
             victims = rng.choice([["n1"], ["n3"], list(nodes.names)])
             for name in victims:
                 nodes.crash(name).power_cut(rng)
@@ -116,12 +114,13 @@ def test_nodes_that_die_in_any_phase_lose_nothing(seed):
     run(story())
 
 
-def test_writes_go_on_when_the_driver_dies_before_the_bucket_is_touched():
+@pytest.mark.parametrize("phase", [ConversionPhase.COPYING, ConversionPhase.PAUSED])
+def test_writes_go_on_when_the_driver_dies_before_the_bucket_is_touched(phase):
     async def story():
         async with serving(3, "plain") as nodes:
             before = await filled(nodes)
             await nodes.caller("n1").send(["SADIK.BUCKET", "SET", '{"together": true}'])
-            await wait_for_phase(nodes, "n2", ConversionPhase.SAVING)
+            await wait_for_phase(nodes, "n2", phase)
             await nodes.kill("n1")
             assert await nodes.caller("n2")("SET", "turns", 1) == OK
             assert await contents(nodes.caller("n3")) == before
@@ -204,15 +203,15 @@ def test_a_removed_bucket_leaves_no_key_and_no_property_and_can_be_used_again(ki
     run(story())
 
 
-def test_flushes_and_other_changes_are_refused_during_a_conversion():
+def test_other_changes_are_refused_during_a_conversion():
     async def story():
         async with serving(3, "plain") as nodes:
             before = await filled(nodes)
             converting = asyncio.ensure_future(set_properties(nodes.caller("n1"), together=True))
-            await wait_for_phase(nodes, "n2", ConversionPhase.FILLING)
+            await wait_for_phase(nodes, "n2", ConversionPhase.COPYING)
             coordinator = nodes.node("n2").coordinator
             for work in (
-                coordinator.flush([BUCKET]),
+                coordinator.remove_bucket(BUCKET),
                 coordinator.set_properties(BUCKET, BucketProperties(r=1)),
             ):
                 with pytest.raises(SadikError, match="is being converted"):
@@ -241,14 +240,13 @@ def test_buckets_that_are_together_spread_evenly():
     run(story())
 
 
-def test_another_node_goes_on_when_the_driver_is_removed_for_good():
+def test_another_node_ends_the_commit_when_the_driver_is_removed_for_good():
     async def story():
         async with serving(4, "plain") as nodes:
             before = await filled(nodes)
             await nodes.caller("n4").send(["SADIK.BUCKET", "SET", '{"together": true}'])
-            await wait_for_phase(nodes, "n1", ConversionPhase.FILLING)
+            await wait_for_phase(nodes, "n1", ConversionPhase.PREPARED)
             await nodes.kill("n4")
-            assert await nodes.caller("n2")("GET", "string") == "text"
             reply = await nodes.caller("n2")("SADIK.PUT", "k", "", "v", "TIMEOUT_MS", 100)
             assert reply.text.endswith("is being converted, as `sadik doctor` shows; nothing was done")
             operator = nodes.node("n1").administration
@@ -258,7 +256,8 @@ def test_another_node_goes_on_when_the_driver_is_removed_for_good():
             await nodes.pass_s(5)
             operator.remove("n4")
             await nodes.wait_until(lambda: is_at_rest(nodes), "the conversion has ended", within_s=120)
-            assert nodes.node("n2").coordinator.properties(BUCKET).together
+            await nodes.wait_until(lambda: nodes.node("n2").members.view.layout.is_settled, within_s=120)
+            assert (await set_properties(nodes.caller("n2"), together=True))["together"]
             assert await contents(nodes.caller("n3")) == before
 
     run(story())

@@ -41,7 +41,8 @@ def test_a_node_with_a_new_disk_lists_the_keys_of_the_other_replicas():
             assert sorted(await nodes.caller("n3")("KEYS", "*")) == KEYS
             assert node.coordinator.keys_here(BUCKET) == 0
             reply = await set_properties(nodes.caller("n1"), together=True)
-            assert reply.text.endswith("node n3 has lost data that is not repaired yet; nothing was done")
+            assert reply["together"]
+            assert sorted(await nodes.caller("n3")("KEYS", "*")) == KEYS
 
     run(story())
 
@@ -103,7 +104,7 @@ def test_an_export_does_not_go_on_with_the_cursor_of_another_order():
             lines = lines_at(nodes, "n2")
             before = lines.key_order(BUCKET)
             converting = asyncio.ensure_future(set_properties(nodes.caller("n1"), together=True))
-            await wait_for_phase(nodes, "n2", ConversionPhase.FILLING)
+            await wait_for_phase(nodes, "n2", ConversionPhase.PAUSED)
             with pytest.raises(Unavailable, match="is being converted"):
                 await lines.page(BUCKET, 0)
             await converting

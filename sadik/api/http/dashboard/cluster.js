@@ -4,7 +4,7 @@ import { h } from "./elements.js";
 import { health } from "./health.js";
 import { history } from "./history.js";
 import { stateLabel } from "./members.js";
-import { moves } from "./moves.js";
+import { moves, otherWork } from "./moves.js";
 import { pageOf } from "./node.js";
 import { head, row, table } from "./tables.js";
 import { bytes, count, counted, duration, listed, milliseconds, plural, rate, share, time } from "./units.js";
@@ -239,6 +239,7 @@ function underWay(overview) {
   }
   const found = [
     overview.moves.running && moves(overview.moves),
+    ...overview.moves.work.map(otherWork),
     ...[...owners].map(([owner, { hints, oldest_ms }]) =>
       h(
         "li",

@@ -24,3 +24,13 @@ export function moves(one) {
     one.waits_for && h("p", { class: "warning" }, `Waits: ${one.waits_for}`),
   );
 }
+
+export function otherWork({ node, name, percent, left_ms }) {
+  return h(
+    "li",
+    {},
+    h("b", {}, `${node}: ${name}`),
+    h("progress", { max: 100, value: percent }),
+    `${percent} %${left_ms ? `, about ${duration(left_ms)} left` : ""}`,
+  );
+}

@@ -1,0 +1,95 @@
+"""The proof that nothing older is under way: no request, no message, and no hint with a value.
+
+Forgetting, eviction, the floor of a range removal and the pause of a bucket all need a part of it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import contextmanager
+from typing import Final
+
+from sadik.comms.messages import LANES, Kind, encode
+from sadik.comms.peers import Peers
+from sadik.env.awaiting import until
+from sadik.errors import Unavailable
+from sadik.ids import NodeId
+from sadik.node.background import wait_all
+from sadik.node.caches.messages import EvictRequest, Probe
+from sadik.node.repair.hints import HintStore
+
+Work = Callable[[], Collection[object]]
+"""Gives the pieces of one kind of work that are under way."""
+
+_PROBE: Final = encode(EvictRequest(Probe()))
+"""A probe has the form of a step of eviction, because earlier versions know it as that."""
+
+
+class Barrier:
+    """Waits for the work that this node has begun so far.
+
+    Args:
+        batches: The batches that this node coordinates. A read among them may still repair other replicas.
+        commands: Further work for this node's clients, which sends no version set by itself.
+    """
+
+    def __init__(self, peers: Peers, hints: HintStore, batches: Work, commands: Sequence[Work]) -> None:
+        self._peers, self._hints = peers, hints
+        self._held: set[object] = set()
+        self._senders, self._commands = (batches, lambda: self._held), commands
+        self._draining = asyncio.Lock()
+        self._drains_begun = self._drain_done = 0
+        self._drained: Collection[NodeId] = ()
+
+    @contextmanager
+    def under_way(self) -> Iterator[None]:
+        """Make barriers wait for work that sends version sets without a batch, such as a restore."""
+        self._held.add(token := object())
+        try:
+            yield
+        finally:
+            self._held.remove(token)
+
+    async def requests_ended(self, timeout_ms: int) -> bool:
+        """Wait for the end of all requests and loans that exist now; False if the time is over first."""
+        return await _ended([*self._senders, *self._commands], timeout_ms)
+
+    async def drain(self, others: Collection[NodeId], timeout_ms: int) -> None:
+        """Return once each value that this node has read so far is at the node that it is meant for.
+
+        Concurrent callers share one wait. Raises as ``probe``, also if the requests do not end.
+        """
+        begun = self._drains_begun
+        async with self._draining:
+            if self._drain_done > begun and {*others} <= {*self._drained}:
+                return
+            self._drains_begun += 1
+            if not await _ended(self._senders, timeout_ms + self._peers.limits.request_extra_ms):
+                raise Unavailable(f"the requests of node {self._peers.node} do not end")
+            await self.probe(others, timeout_ms)
+            self._drain_done, self._drained = self._drains_begun, others
+
+    async def probe(self, others: Collection[NodeId], timeout_ms: int) -> None:
+        """Return once this node's messages have arrived. A link keeps their order, so a reply shows that.
+
+        Raises:
+            SadikError: A node does not answer, or has a hint with a value.
+        """
+        self.check_hints()
+        call = self._peers.call
+        await wait_all(
+            call(node, Kind.EVICT, _PROBE, timeout_ms=timeout_ms, lane=lane)
+            for lane in LANES
+            for node in others
+        )
+
+    def check_hints(self) -> None:
+        """Answer a probe. Other hints only name a record, and read it when they leave."""
+        if self._hints.has_sets:
+            raise Unavailable(f"node {self._peers.node} has hints to deliver")
+
+
+async def _ended(kinds: Sequence[Work], timeout_ms: int) -> bool:
+    earlier = [(pieces, work) for work in kinds if (pieces := {*work()})]
+    return await until(lambda: all(pieces.isdisjoint(work()) for pieces, work in earlier), timeout_ms)

@@ -1,0 +1,127 @@
+"""Pages of records in packed columns, as moves, refills, conversions and restores carry them."""
+
+from __future__ import annotations
+
+from array import array
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from itertools import accumulate, pairwise
+from typing import Final
+
+import numpy as np
+from numpy.typing import NDArray
+
+from sadik.ids import NodeId
+from sadik.kernels import batch as columns
+from sadik.kernels import digest, replica, versions
+from sadik.members.view import View
+from sadik.node.buckets.facts import Bucket
+from sadik.node.data.items import Item
+from sadik.storage.engine import ABSENT, DIGEST_BYTES, Engine, PackedScan
+
+_SPACES_PER_KEY: Final = 16
+"""Skipping this many spaces takes as long as reading one key."""
+
+
+def read_page(
+    engine: Engine, ranges: Iterable[tuple[bytes, bytes]], keys: int, size: int, without: Collection[int]
+) -> PackedScan:
+    """Read the first records of some ascending ranges. ``last`` is empty if the page has all of them.
+
+    Args:
+        keys: The most records. Each call of the engine counts as a record, too.
+        size: The page ends with the record that brings names and values to this many bytes.
+    """
+    scans: list[PackedScan] = []
+    for last, end in ranges:
+        if last < end and keys > 0 and size > 0:
+            scans.append(scan := engine.scan_packed(last, end, keys, size, without))
+            keys -= scan.taken + 1 + len(without) // _SPACES_PER_KEY
+            last, size = scan.last, size - size_of(scan)
+        if last < end:
+            return _joined(scans, last)
+    return _joined(scans, b"")
+
+
+def _joined(scans: Sequence[PackedScan], last: bytes) -> PackedScan:
+    return PackedScan(
+        sum([one.taken for one in scans]),
+        b"".join([one.digests for one in scans]),
+        b"".join([one.name_lengths for one in scans]),
+        b"".join([one.value_lengths for one in scans]),
+        b"".join([one.names for one in scans]),
+        b"".join([one.values for one in scans]),
+        last,
+        sum([one.unreadable for one in scans]),
+    )
+
+
+def size_of(page: PackedScan) -> int:
+    return len(page.names) + len(page.values)
+
+
+def bounds(lengths: bytes | bytearray) -> Iterator[tuple[int, int]]:
+    """The start and stop of each item in a packed column."""
+    return pairwise(accumulate(memoryview(lengths).cast("I"), initial=0))
+
+
+def offsets(lengths: bytes | bytearray) -> NDArray[np.int64]:
+    """The start of each item in a packed column, and the end of the last one."""
+    found = np.zeros(len(lengths) // 4 + 1, np.int64)
+    np.cumsum(np.frombuffer(lengths, np.uint32), out=found[1:])
+    return found
+
+
+def split_digests(digests: bytes | bytearray) -> list[bytes]:
+    packed = bytes(digests)
+    return [packed[at : at + DIGEST_BYTES] for at in range(0, len(packed), DIGEST_BYTES)]
+
+
+def items_of(page: PackedScan) -> list[Item]:
+    names = [page.names[start:stop] for start, stop in bounds(page.name_lengths)]
+    values = [page.values[start:stop] for start, stop in bounds(page.value_lengths)]
+    return list(zip(split_digests(page.digests), names, values, strict=True))
+
+
+def page_of(items: Sequence[Item], last: bytes = b"") -> PackedScan:
+    digests, names, values = zip(*items, strict=True) if items else ((), (), ())
+    name_lengths, value_lengths = (array("I", map(len, one)).tobytes() for one in (names, values))
+    return PackedScan(
+        len(items), b"".join(digests), name_lengths, value_lengths, b"".join(names), b"".join(values), last
+    )
+
+
+def fingerprints_of(page: PackedScan) -> bytearray:
+    """The fingerprint of each record, as uint64."""
+    return versions.fingerprints(page.taken, page.digests, page.values, offsets(page.value_lengths).tobytes())
+
+
+def placed_in(bucket: Bucket, page: PackedScan) -> PackedScan:
+    """A page with the digests that its names have in a bucket."""
+    starts, digests = offsets(page.name_lengths), bytearray(DIGEST_BYTES * page.taken)
+    names = page.taken, page.names, starts.tobytes(), np.diff(starts).tobytes(), digests
+    digest.name_digests(*names, bucket.hasher)
+    digest.apply_tags(*names, bucket.rule, bucket.hasher)
+    return page._replace(digests=digests)
+
+
+def as_replacements(batch: columns.Batch, space: int, stamp_limit: int) -> int:
+    """Make decoded version sets into writes that replace the stored sets; returns their greatest stamp.
+
+    A set that is invalid, or beyond the limit, gets another status than ``replica.MERGED``.
+    """
+    count = batch.count
+    batch.set_bucket(0, count, space, 0)
+    # A merge into nothing leaves each set as it is, and fills the columns that the engine needs.
+    batch.previous[:] = b"\xff" * len(batch.previous)
+    nothing = count, bytearray((ABSENT,)) * count, b"", bytearray(8 * (count + 1))
+    return replica.merge(batch, nothing, stamp_limit)[0]
+
+
+def shares(
+    view: View, replicas: NDArray[np.uint16], count: int, digests: bytes | bytearray
+) -> Iterator[tuple[NodeId, NDArray[np.int32]]]:
+    """Each node that holds some of these digests, with their numbers. ``replicas`` has a row a partition."""
+    holds = np.zeros((len(view.nodes), count), np.bool_)
+    holds[replicas[view.partitions_of(count, digests)].T, np.arange(count)] = True
+    for number in np.flatnonzero(holds.any(axis=1)).tolist():
+        yield view.nodes[number], np.flatnonzero(holds[number]).astype(np.int32)
