@@ -39,7 +39,7 @@ from sadik.node.buckets.registry import Bucket, BucketRegistry
 from sadik.node.caches.evictor import Evictor
 from sadik.node.cluster_settings import ClusterSettings
 from sadik.node.coordinator.coordinator import Coordinator
-from sadik.node.data.items import Item
+from sadik.node.data.items import Item, digest_in
 from sadik.node.data.replica import ReplicaService
 from sadik.node.data.vnode import Vnodes
 from sadik.node.forgetting.doubted_keys import end_doubt
@@ -282,7 +282,7 @@ class Node:
             self.hints,
             oversized=self.oversized,
             push=self._push_hints,
-            local_sets=self.vnodes.sets,
+            local_sets=self._hinted_sets,
             primaries_of=self._primaries_of,
             clock=clock,
             pace=Pace(self.admission, busy_share_max=_CATCH_UP_SHARE),
@@ -661,7 +661,28 @@ class Node:
         else:
             self.trees.retire(self.engine, space, n)
 
+    def _hinted_sets(self, digests: Sequence[bytes], bytes_max: int) -> list[bytes | None]:
+        """Read the records that some hints name. A hint stays until an unreadable one is repaired."""
+        found = self.vnodes.sets(digests, bytes_max)
+        for digest in [one for one, stored in zip(digests, found, strict=False) if stored is None]:
+            self.exchange.repair_record(digest)
+        return found
+
     async def _push_hints(self, node: NodeId, items: Sequence[Item]) -> bytes:
+        statuses = await self._store_at(node, items)
+        if not any(statuses):
+            return statuses
+        # An old disk may have hints from before a conversion, which no replica will ever take.
+        buckets = [self.buckets.of(name) for _, name, _ in items]
+        return bytes(
+            0
+            if bucket.is_exact
+            or (bucket.generation and not bucket.is_sealed and digest_in(bucket, name) != digest)
+            else status
+            for bucket, (digest, name, _), status in zip(buckets, items, statuses, strict=True)
+        )
+
+    async def _store_at(self, node: NodeId, items: Sequence[Item]) -> bytes:
         if node != self.coordinator.node_id:
             return await push_missed(self.peers, self.members.view, node, items)
         statuses = self.vnodes.merge_items(items)

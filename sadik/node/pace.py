@@ -106,12 +106,12 @@ class Pace:
         self.bytes_per_second_max = bytes_per_second_max
         self._due_ns = 0
 
-    def count(self, worked_ns: int, bytes_moved: int = 0) -> None:
+    def count(self, worked_ns: int, bytes_moved: int = 0, *, share_min: float = 0.0) -> None:
         """Record some work and the bytes that it has moved. Both lengthen the next rest."""
         self._controller.worked_ns += worked_ns
         is_bound = self._busy_share_max < self._share_max and self._controller.is_busy()
         share_max = self._busy_share_max if is_bound else self._share_max
-        took_ns = worked_ns / min(share_max, max(self._share_min, self._controller.share))
+        took_ns = worked_ns / min(share_max, max(share_min, self._share_min, self._controller.share))
         if self.bytes_per_second_max:
             took_ns = max(took_ns, bytes_moved * 1e9 / self.bytes_per_second_max)
         rested_ns = self._controller.clock.monotonic_ns() - worked_ns - _CREDIT_NS

@@ -30,7 +30,7 @@ from sadik.node.conversions.messages import (
     Records,
     Step,
 )
-from sadik.node.conversions.sender import CopySender
+from sadik.node.conversions.sender import SHARE_MIN, CopySender
 from sadik.node.data import pages
 from sadik.node.data.vnode import Vnodes
 from sadik.node.exact.hard_state import STAMP_LIMIT
@@ -117,7 +117,7 @@ class ConversionParticipant:
         # A page of the source leaves at once, because a barrier waits only for the values that were sent.
         if reply.packet or (isinstance(order, Records) and not order.is_paced):
             return reply
-        self._pace.count(self._vnodes.clock.monotonic_ns() - began_ns)
+        self._pace.count(self._vnodes.clock.monotonic_ns() - began_ns, share_min=SHARE_MIN)
         return self._after_rest(reply)
 
     async def _after_rest(self, reply: ConvertReply) -> ConvertReply:

@@ -37,6 +37,8 @@ from sadik.storage.engine import DIGEST_BYTES, PackedScan
 
 PAGE_KEYS: Final = 2048
 PAGE_BYTES: Final = 1 << 19
+SHARE_MIN: Final = 0.25
+"""The least share of time for pages. Each write costs more until they are done, so rests save little."""
 _CALLS_MAX: Final = 32
 _BYTES_MAX: Final = 4 << 20
 """The sender waits while more calls than ``_CALLS_MAX``, or more bytes than this, have no reply."""
@@ -181,7 +183,8 @@ class CopySender:
             began_ns, page = now_ns(), self._read(ranges)
             covered, ranges = _split(ranges, page.last)
             size = take(page, covered)
-            await self._pace.rest(now_ns() - began_ns, size)
+            self._pace.count(now_ns() - began_ns, size, share_min=SHARE_MIN)
+            await self._pace.rest()
             await self._page_calls.wait(_CALLS_MAX)
             if len(self._changed) > _CALLS_MAX * PAGE_KEYS:
                 await self.catch_up()

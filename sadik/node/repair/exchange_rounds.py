@@ -191,6 +191,11 @@ class Exchanges(BackgroundWorker):
             self._wanted.append(partition)
         self._wake.set()
 
+    def repair_record(self, digest: bytes) -> None:
+        """Ask the other replicas for an unreadable record now."""
+        self._holdings.trees.note_unreadable(digest)
+        self.repair(None if self._holdings.engine.in_doubt else self._holdings.trees.partition_of(digest))
+
     def statistics(self) -> ExchangeStatistics:
         return ExchangeStatistics(
             running=self._running or bool(self._wanted),

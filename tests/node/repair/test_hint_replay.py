@@ -25,6 +25,7 @@ from sadik.storage.engine import Engine
 from sadik.storage.log_engine import LogEngine
 from sadik.storage.memory_engine import MemoryEngine
 from tests.clocks import HandClock
+from tests.node import cluster as nodes
 from tests.node.hint_cases import (
     B,
     C,
@@ -587,3 +588,16 @@ def test_a_hundred_thousand_keys_are_delivered_in_seconds(tmp_path: Path):
         engine.close()
 
     asyncio.run(story())
+
+
+def test_a_hint_of_an_unreadable_record_does_not_wait_for_the_next_exchange():
+    async def story() -> None:
+        async with nodes.cluster(3) as one:
+            await one.isolate("n3", "n1", "n2")
+            assert (await one.set("n1", b"k", b"v")).ok
+            one.node("n1").engine.spoil(one.digest(b"k"))
+            await one.heal()
+            await one.wait_until(one.no_hints, within_s=10)
+            assert one.values("n3", b"k") == [b"v"]
+
+    nodes.run(story())

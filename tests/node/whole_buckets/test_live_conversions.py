@@ -127,7 +127,7 @@ def test_a_flush_during_the_copy_holds(kind, properties):
     run(story())
 
 
-def test_a_late_repair_under_an_old_digest_is_refused():
+def test_a_late_repair_or_hint_under_an_old_digest_is_dropped():
     async def story():
         async with serving(3, "plain") as nodes:
             await filled(nodes)
@@ -136,6 +136,8 @@ def test_a_late_repair_under_an_old_digest_is_refused():
             await caller("DEL", "string")
             await set_properties(caller, slots=False)
             assert list(node.vnodes.merge_items([(old.digest, old.name, old.value)])) == [replica.INVALID]
+            node.hints.add_sets("n3", [(old.digest, old.name, old.value)])
+            await nodes.wait_until(nodes.no_hints)
             assert await caller("KEYS", "str?ng") == []
 
     run(story())
