@@ -147,7 +147,7 @@ class RespConfig(Component):
         64 * MIB,
         "bytes",
         "Maximum size of the replies, or of the waiting requests, of a client that does not read its "
-        "replies. Beyond it the client is disconnected.",
+        "replies. Beyond it the client is disconnected. The default rises with --value-bytes-max.",
         low=64 * KIB,
         high=4 * GIB,
     )
@@ -197,10 +197,11 @@ class RespConfig(Component):
         low=1,
         high=10 * SECOND,
     )
-    script_bytes_max: int = setting(
-        16 * MIB,
+    script_bytes_max: int | None = setting(
+        None,
         "bytes",
-        "Maximum memory of a script. A script that needs more is stopped.",
+        "Maximum memory of a script. A script that needs more is stopped. Default: a fifth of the memory "
+        "that the node has free, from 16 MiB to 1 GiB.",
         low=MIB,
         high=GIB,
     )
@@ -391,8 +392,8 @@ class LimitsConfig(Component):
     collections_bytes_max: int = setting(
         256 * MIB,
         "bytes",
-        "Memory for whole sets, hashes and sorted sets, which commands such as SMEMBERS and ZRANGE need. "
-        "These commands refuse a collection that is larger. The default falls to a quarter of --memory-max.",
+        "Memory for the cache of small collections, and of the long names and values of large ones. It "
+        "limits no collection. The default falls to a quarter of --memory-max.",
         low=MIB,
         high=1 << 44,
     )
@@ -875,6 +876,9 @@ def build(values: Mapping[str, Any]) -> NodeConfig:
     LimitsConfig(value_bytes_max=value_bytes, set_bytes_max=SETTINGS["set_bytes_max"].high)
     for name in ("resp_request_bytes_max", "set_bytes_max"):
         given.setdefault(name, max(SETTINGS[name].default, value_bytes + MIB))
+    if value_bytes > SETTINGS["value_bytes_max"].default:
+        output_bytes = given.setdefault("resp_output_bytes_max", 4 * value_bytes)
+        given.setdefault("resp_output_soft_bytes_max", min(value_bytes, output_bytes))
     request_bytes = given["resp_request_bytes_max"]
     RespConfig(request_bytes_max=request_bytes)
     bulk_bytes = min(SETTINGS["resp_bulk_bytes_max"].default, request_bytes)

@@ -88,6 +88,7 @@ EVENT_LOOP_FILES = (
     "node/replication/exact.py",
     "node/exact/records.py",
     "node/whole_buckets/listing.py",
+    "node/elements/preloading.py",
     "node/elements/reading.py",
     "node/elements/watches.py",
     "node/exact/bucket.py",

@@ -144,10 +144,15 @@ def hits(exponent: float) -> None:
     keys = [b"key:%010d" % number for number in numbers.tolist()]
     with cache(4 << 20) as (_, clients):
         ours, kept = hit_ratio(clients, keys, 30)
+    with cache(4 << 20) as (cluster, clients):
+        hit_ratio(clients, keys[::-1][:150_000], 5)
+        cluster.kill("n3")
+        during_outage, _ = hit_ratio(clients[:2], keys, 30)
     with redis_cache(round(kept)) as client:
         theirs, theirs_kept = hit_ratio([client], keys, 30)
     print(
-        f"Zipf {exponent}: Sadik {ours:.1%} with {kept:.0f} keys, Redis {theirs:.1%} with {theirs_kept:.0f}"
+        f"Zipf {exponent}: Sadik {ours:.1%} with {kept:.0f} keys, Redis {theirs:.1%} with {theirs_kept:.0f}; "
+        f"Sadik with one node down {during_outage:.1%}"
     )
 
 

@@ -5,23 +5,27 @@
 # array of all elements serves random choices. A ranking serves the kinds that have an order. The ranking of a hash
 # holds only the fields that expire, with their expiries as scores.
 #
+# A large collection leaves long values, and long names of members, on disk. A read then works on a whole copy of each
+# element that it needs.
+#
 # Above 600 lines because `Index` writes to the private fields of the collections.
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from cpython.ref cimport Py_INCREF, Py_XDECREF, PyObject
 from libc.math cimport isnan
-from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.stdlib cimport calloc, free, malloc, realloc
 from libc.string cimport memcmp, memcpy
 
 cimport cython
 
 from buffers cimport PyBuffer_Release, acquire
-from element_view cimport Shown, look_at, print_of, step
+from element_view cimport Shown, checksum_of, look_at, print_of, step
 from element_replies cimport ranking_reply, reply_of, text_of_score
 from ranking cimport (
-    Element, Item, Order, clear_order, compare_names, copy_ranks, insert_ordered, name_of, place_of, rank_at, rank_of_score,
-    remove_ordered, value_of,
+    NAME_KEPT, NAME_ON_DISK, ON_DISK, SPARE, VALUE_ON_DISK, Element, Item, Order, clear_order, compare_names, compare_with,
+    copy_ranks, element_bytes, find_place, insert_ordered, name_bytes, name_of, place_of, rank_at, rank_of_score, remove_at,
+    value_of,
 )
 from hasher cimport hash_into
 from slots cimport slot_factor, slot_of
@@ -32,7 +36,7 @@ from version_walk cimport mix
 
 from sadik.kernels.native.batch cimport Batch
 
-from sadik.errors import CorruptRecord
+from sadik.errors import CorruptRecord, LimitReached, Misrouted
 
 cdef extern from "blake3.h" nogil:
     int b3_path
@@ -55,6 +59,7 @@ cdef enum:
     NOTES = 128             # changes that are remembered; a power of two
     WALKED_MAX = 128        # up to this many unordered names are searched linearly, as in Redis
     EXPIRY_BITS = 48        # a stamp has no later time, and a score holds these exactly
+    WALK_MAX = 4096         # a collection that needs a longer walk to find an element is outdated
     PASSES_MAX = 8          # passes of `clearance` over elements that a floor must not split
 
 b3_path = b3_path_best()
@@ -67,8 +72,27 @@ cpdef bytes score_text(double score):
     return text_of_score(score)
 
 
-cdef inline bint is_within(const Element* one, const Limit* bound) noexcept nogil:
-    cdef int order = compare_names(name_of(one), one.name_length, bound.name, bound.length) * bound.side
+cdef int compare_on_disk(
+    void* owner, const Element* one, const char* name, Py_ssize_t length, const Element* sought
+) noexcept with gil:
+    """`Order.compare_on_disk`. A name that cannot be read gives any order, and makes the collection outdated."""
+    cdef CollectionIndex index = <CollectionIndex>owner
+    cdef bytes own
+    try:
+        if sought != NULL:
+            if index.sought_name is None or index.sought_low != sought.low:
+                index.sought_name = index.name(sought)
+                index.sought_low = sought.low
+            name, length = PyBytes_AS_STRING(index.sought_name), PyBytes_GET_SIZE(index.sought_name)
+        own = index.name(one)
+    except Exception:
+        index.is_outdated = True
+        return 1
+    return compare_names(PyBytes_AS_STRING(own), PyBytes_GET_SIZE(own), name, length)
+
+
+cdef inline bint is_within(const Order* ranking, const Element* one, const Limit* bound) noexcept nogil:
+    cdef int order = compare_with(ranking, one, bound.name, bound.length, NULL) * bound.side
     return bound.is_beyond or order > 0 or (order == 0 and not bound.is_open)
 
 
@@ -90,6 +114,7 @@ cdef class CollectionIndex:
         self.buckets = <Element**>calloc(1 << BITS_MIN, sizeof(Element*))
         if self.buckets == NULL:
             raise MemoryError
+        self.order.compare_on_disk, self.order.owner = compare_on_disk, <void*>self
         self.size = 512 + PyBytes_GET_SIZE(key)
 
     def __dealloc__(self):
@@ -122,7 +147,127 @@ cdef class CollectionIndex:
                 raise CorruptRecord("the record of a key is no version set")
             self.record_print = print_of(&source)
 
+    # Bytes on disk.
+
+    def use_disk(self, read, Py_ssize_t long_bytes, Py_ssize_t spare_bytes_max, Py_ssize_t read_bytes_max):
+        self.read, self.long_bytes = read, long_bytes
+        self.spare_bytes_max, self.read_bytes_max = spare_bytes_max, read_bytes_max
+
+    cpdef Py_ssize_t bytes_whole(self) noexcept:
+        return self.bytes_used() + self.disk_bytes
+
+    def free_spare(self):
+        cdef Py_ssize_t i
+        cdef Element* old
+        cdef Element* one
+        cdef Element facts
+        self.spare_bytes_max = 0
+        for i in range(self.count if self.spare_bytes else 0):
+            old = self.all[i]
+            if old.flags & SPARE:
+                facts = old[0]
+                facts.checksum = checksum_of(value_of(old), old.value_length)
+                self.replace(
+                    self.find(old.low), old, old.low, name_of(old), old.name_length, old.score, old.value_length,
+                    self.flags_for(old.name_length, old.value_length),
+                )
+                one = self.all[i]
+                one.print, one.newest, one.oldest, one.checksum = facts.print, facts.newest, facts.oldest, facts.checksum
+                self.fingerprint ^= one.print
+
+    cdef inline uint8_t flags_for(self, Py_ssize_t name_length, Py_ssize_t value_length) noexcept:
+        """The flags of an element that the disk has."""
+        if value_length >= self.long_bytes:
+            return SPARE if self.spare_bytes < self.spare_bytes_max else VALUE_ON_DISK
+        if value_length or name_length < NAME_KEPT + self.long_bytes:
+            return 0
+        return SPARE if self.spare_bytes < self.spare_bytes_max else NAME_ON_DISK
+
+    cdef inline void account(self, const Element* one, int sign) noexcept:
+        cdef Py_ssize_t size = <Py_ssize_t>one.value_length or <Py_ssize_t>one.name_length - NAME_KEPT
+        self.size += sign * element_bytes(one)
+        if one.flags & ON_DISK:
+            self.disk_bytes += sign * size
+        elif one.flags & SPARE:
+            self.spare_bytes += sign * size
+
+    cdef tuple stored(self, const Element* one):
+        """The name and the version set of an element on disk."""
+        cdef uint64_t low = swap_bytes64(one.low)
+        cdef tuple found = self.read((<const char*>&low)[:8])
+        if found is None or len(found[0]) != PyBytes_GET_SIZE(self.key) + 1 + one.name_length:
+            self.fail()
+        return found
+
+    cdef int fail(self) except -1:
+        self.is_outdated = True
+        raise Misrouted("the collection has changed while it was read; nothing was done")
+
+    cdef inline bytes name(self, const Element* one):
+        if one.flags & NAME_ON_DISK:
+            return self.stored(one)[0][PyBytes_GET_SIZE(self.key) + 1:]
+        return name_of(one)[:one.name_length]
+
+    cdef bytes value_on_disk(self, const Element* one):
+        cdef bytes stored = self.stored(one)[1]
+        cdef Set source
+        cdef Shown shown
+        if (
+            stored is None
+            or open_checked(<const uint8_t*>PyBytes_AS_STRING(stored), PyBytes_GET_SIZE(stored), &source) != FAULT_NONE
+            or not look_at(&source, one.low, self.floor, self.expired_at_ms, &shown)
+            or shown.print != one.print
+            or shown.view.value == NULL
+            or payload_bytes(shown.view.value) != one.value_length
+        ):
+            self.fail()
+        return (<const char*>source.bodies + shown.view.body_start + metadata_bytes(shown.view.value))[:one.value_length]
+
+    cdef int check_read(self, Element** elements, Py_ssize_t count, int part) except -1:
+        """Refuse a read of too many bytes, before it takes their memory."""
+        cdef Py_ssize_t i, size = 0
+        for i in range(count if self.disk_bytes > self.read_bytes_max else 0):
+            # The flags on disk have the numbers of their parts.
+            if elements[i].flags & part:
+                size += elements[i].value_length or elements[i].name_length
+                self.check_size(size)
+        return 0
+
+    cdef int check_size(self, Py_ssize_t size) except -1:
+        if size > self.read_bytes_max:
+            raise LimitReached(
+                f"this command would read more than {self.read_bytes_max} bytes of a collection at once; "
+                "ask for a range, or scan it"
+            )
+        return 0
+
+    cdef list make_whole(self, Element** elements, Py_ssize_t count, int part):
+        """Replace elements by copies that have a part in memory. The copies live as long as the result."""
+        cdef list copies = []
+        cdef Py_ssize_t i
+        cdef Element* copy
+        self.check_read(elements, count, part)
+        for i in range(count):
+            if elements[i].flags & part:
+                copies.append(bytearray((<const char*>elements[i])[:sizeof(Element)]) + self.name(elements[i]))
+                if elements[i].flags & VALUE_ON_DISK:
+                    copies[len(copies) - 1] += self.value_on_disk(elements[i])
+                copy = <Element*><char*>copies[len(copies) - 1]
+                copy.flags = 0
+                elements[i] = copy
+        return copies
+
     # Lookups.
+
+    cdef inline void locate(self, const Element* one, Py_ssize_t* block, Py_ssize_t* index) noexcept:
+        # A removal follows the engine's, so a name may be gone. That only costs a walk.
+        cdef bint was_outdated = self.is_outdated
+        self.is_outdated = find_place(&self.order, one, block, index) > WALK_MAX or was_outdated
+
+    cdef inline void unrank(self, const Element* one) noexcept:
+        cdef Py_ssize_t block, index
+        self.locate(one, &block, &index)
+        remove_at(&self.order, block, index)
 
     cdef inline Element** find(self, uint64_t low) noexcept:
         """The link in a bucket's chain that points to the element, or at which to insert it."""
@@ -160,8 +305,8 @@ cdef class CollectionIndex:
             memcpy(whole + start, view.buf, view.len)
             hash_into(self.hasher, whole, length, digest)
             found = self.find(swap_bytes64(load64(digest)))[0]
-            if found != NULL and found.low == swap_bytes64(load64(digest)) and compare_names(
-                name_of(found), found.name_length, <const char*>view.buf, view.len
+            if found != NULL and found.low == swap_bytes64(load64(digest)) and found.name_length == view.len and memcmp(
+                name_of(found), view.buf, name_bytes(found)
             ) == 0:
                 return found
             return NULL
@@ -241,7 +386,7 @@ cdef class CollectionIndex:
         cdef Py_ssize_t own = PyBytes_GET_SIZE(self.key)
         return length > own and name[own] == self.kind and memcmp(name, PyBytes_AS_STRING(self.key), own) == 0
 
-    cdef int take(self, uint64_t low, const char* name, Py_ssize_t name_length, const Set* source) except -1:
+    cdef int take(self, uint64_t low, const char* name, Py_ssize_t name_length, const Set* source, bint is_stored) except -1:
         """Update an element from its version set. `name` does not include the key's name."""
         cdef Shown shown
         cdef Element** place = self.find(low)
@@ -250,6 +395,7 @@ cdef class CollectionIndex:
         cdef const char* value = NULL
         cdef Py_ssize_t length = 0
         cdef object whole
+        cdef uint8_t flags = 0
         if one != NULL and one.low != low:
             one = NULL
         if self.is_marked:
@@ -284,14 +430,16 @@ cdef class CollectionIndex:
                 score = 0
         elif self.has_expiries and shown.view.expires >= 0:
             score = min(shown.view.expires, <int64_t>1 << EXPIRY_BITS)
-        if one == NULL or one.value_length != length:
-            self.replace(place, one, low, name, name_length, score if one == NULL else one.score, length)
+        if is_stored and self.read is not None and not (shown.view.counts and not self.has_scores):
+            flags = self.flags_for(name_length, length)
+        if one == NULL or one.value_length != length or one.flags != flags:
+            self.replace(place, one, low, name, name_length, score if one == NULL else one.score, length, flags)
             one = self.find(low)[0]
         else:
             self.fingerprint ^= one.print
         if one.score != score:
             if self.has_order or one.score:
-                remove_ordered(&self.order, one)
+                self.unrank(one)
             one.score = score
             if self.has_order or score:
                 insert_ordered(&self.order, one)
@@ -299,15 +447,18 @@ cdef class CollectionIndex:
         one.newest = shown.newest
         one.oldest = shown.oldest
         self.fingerprint ^= shown.print
-        memcpy(<char*>value_of(one), value, length)
+        if flags & VALUE_ON_DISK:
+            one.checksum = checksum_of(value, length)
+        elif length:
+            memcpy(<char*>value_of(one), value, length)
         return 0
 
     cdef int replace(
         self, Element** place, Element* old, uint64_t low, const char* name, Py_ssize_t name_length, double score,
-        Py_ssize_t value_length
+        Py_ssize_t value_length, uint8_t flags
     ) except -1:
         """Allocate an element, and replace the old one if there is one. The caller fills in the value."""
-        cdef Py_ssize_t size = <Py_ssize_t>sizeof(Element) + name_length + value_length, room, block, index
+        cdef Py_ssize_t kept = NAME_KEPT if flags & NAME_ON_DISK else name_length, room, block, index
         cdef Element** all
         cdef Element* one
         if old == NULL and self.count == self.room:
@@ -318,17 +469,18 @@ cdef class CollectionIndex:
             self.size += (room - self.room) * <Py_ssize_t>sizeof(Element*)
             self.all = all
             self.room = room
-        one = <Element*>malloc(size)
+        one = <Element*>malloc(sizeof(Element) + kept + (0 if flags & ON_DISK else value_length))
         if one == NULL:
             raise MemoryError
         one.low = low
         one.score = score
         one.name_length = <uint32_t>name_length
         one.value_length = <uint32_t>value_length
-        memcpy(<char*>name_of(one), name, name_length)
+        one.flags = flags
+        memcpy(<char*>name_of(one), name, kept)
         if (self.has_order or score) and old != NULL:
             # Only the value changes.
-            place_of(&self.order, score, name, name_length, &block, &index)
+            self.locate(old, &block, &index)
             self.order.blocks[block][index].one = one
         elif self.has_order or score:
             try:
@@ -337,7 +489,7 @@ cdef class CollectionIndex:
                 free(one)
                 raise
         one.next = place[0]
-        self.size += size
+        self.account(one, 1)
         if old == NULL:
             one.slot = <uint32_t>self.count
             self.count += 1
@@ -345,7 +497,7 @@ cdef class CollectionIndex:
             one.next = old.next
             one.slot = old.slot
             self.fingerprint ^= old.print
-            self.size -= <Py_ssize_t>sizeof(Element) + old.name_length + old.value_length
+            self.account(old, -1)
             free(old)
         self.all[one.slot] = one
         place[0] = one
@@ -360,9 +512,9 @@ cdef class CollectionIndex:
         self.all[one.slot] = self.all[self.count]
         self.all[one.slot].slot = one.slot
         self.fingerprint ^= one.print
-        self.size -= <Py_ssize_t>sizeof(Element) + one.name_length + one.value_length
+        self.account(one, -1)
         if self.has_order or one.score:
-            remove_ordered(&self.order, one)
+            self.unrank(one)
         free(one)
         if self.halves == NULL and self.bits > BITS_MIN and self.count < <Py_ssize_t>1 << self.bits >> SPARSE_BITS:
             count = self.count
@@ -387,7 +539,7 @@ cdef class CollectionIndex:
                         raise CorruptRecord("the record of an element is no version set")
                     self.take(
                         swap_bytes64(load64(<const uint8_t*>digest_view.buf + 8)),
-                        <const char*>name_view.buf + own, name_view.len - own, &source,
+                        <const char*>name_view.buf + own, name_view.len - own, &source, False,
                     )
                     return True
                 finally:
@@ -425,7 +577,7 @@ cdef class CollectionIndex:
                         raise CorruptRecord("the record of an element is no version set")
                     self.take(
                         swap_bytes64(load64(<const uint8_t*>views[0].buf + 16 * i + 8)),
-                        <const char*>name + own, name_length - own, &source,
+                        <const char*>name + own, name_length - own, &source, True,
                     )
                 name += name_length
                 value += value_length
@@ -482,7 +634,7 @@ cdef class CollectionIndex:
                 if one.newest > floor:
                     self.add_again(one)
                 else:
-                    self.size -= <Py_ssize_t>sizeof(Element) + one.name_length + one.value_length
+                    self.account(one, -1)
                     free(one)
             return True
         i = count if gone else 0
@@ -526,20 +678,27 @@ cdef class CollectionIndex:
             free(ranked)
         return highest, gone
 
-    def above(self, uint64_t floor):
+    def above(self, uint64_t floor, bint in_memory=False):
         cdef CollectionIndex made = CollectionIndex(self.key, self.kind, max(self.floor, floor), self.add_up, self.hasher)
         cdef Element* one
         cdef Element* copy
         cdef Py_ssize_t i
+        if in_memory:
+            self.check_read(self.all, self.count, ON_DISK)
+        made.use_disk(self.read, self.long_bytes, self.spare_bytes_max, self.read_bytes_max)
         for i in range(self.count):
             one = self.all[i]
             if one.newest > floor:
+                _copies = self.make_whole(&one, 1, ON_DISK) if in_memory and one.flags & ON_DISK else None
                 made.replace(
-                    made.find(one.low), NULL, one.low, name_of(one), one.name_length, one.score, one.value_length
+                    made.find(one.low), NULL, one.low, name_of(one), one.name_length, one.score, one.value_length, one.flags
                 )
                 copy = made.all[made.count - 1]
                 copy.print, copy.newest, copy.oldest = one.print, one.newest, one.oldest
-                memcpy(<char*>value_of(copy), value_of(one), one.value_length)
+                if one.flags & ON_DISK:
+                    copy.checksum = one.checksum
+                else:
+                    memcpy(<char*>value_of(copy), value_of(one), one.value_length)
                 made.fingerprint ^= one.print
         made.is_whole, made.expired_at_ms = self.is_whole, self.expired_at_ms
         made.is_floor_fixed = self.is_floor_fixed
@@ -594,7 +753,7 @@ cdef class CollectionIndex:
         for rank in range(min(most, self.count_expired(now_ms))):
             copy_ranks(&self.order, rank, 1, &one)
             low = swap_bytes64(one.low)
-            found.append((PyBytes_FromStringAndSize(<const char*>&low, 8), name_of(one)[:one.name_length]))
+            found.append((PyBytes_FromStringAndSize(<const char*>&low, 8), self.name(one)))
         return found
 
     cpdef expire(self, int64_t now_ms):
@@ -609,6 +768,8 @@ cdef class CollectionIndex:
     # Reads of any kind of collection.
 
     cdef bytes value(self, const Element* one):
+        if one.flags & VALUE_ON_DISK:
+            return self.value_on_disk(one)
         return text_of_score(one.score) if self.has_scores else value_of(one)[:one.value_length]
 
     def __contains__(self, name):
@@ -620,19 +781,22 @@ cdef class CollectionIndex:
 
     cpdef list names(self):
         cdef Py_ssize_t i
-        return [name_of(self.all[i])[:self.all[i].name_length] for i in range(self.count)]
+        self.check_read(self.all, self.count, NAME_ON_DISK)
+        return [self.name(self.all[i]) for i in range(self.count)]
 
     cpdef list values(self):
         cdef Py_ssize_t i
+        self.check_read(self.all, self.count, VALUE_ON_DISK)
         return [self.value(self.all[i]) for i in range(self.count)]
 
     def items(self):
         cdef Py_ssize_t i
-        return [(name_of(self.all[i])[:self.all[i].name_length], self.value(self.all[i])) for i in range(self.count)]
+        self.check_read(self.all, self.count, ON_DISK)
+        return [(self.name(self.all[i]), self.value(self.all[i])) for i in range(self.count)]
 
     def page(self, cursor, Py_ssize_t count):
         cdef uint64_t first, position = 0
-        cdef Py_ssize_t i
+        cdef Py_ssize_t i, size = 0
         cdef Element* one
         cdef list found = []
         if count < 1:
@@ -644,15 +808,17 @@ cdef class CollectionIndex:
             one = self.half(i)
             while one != NULL:
                 if one.low >= first:
-                    if len(found) >= count and one.low >> (64 - POSITION) != position:
+                    if (len(found) >= count or size > self.read_bytes_max) and one.low >> (64 - POSITION) != position:
                         return one.low >> (64 - POSITION), found
                     position = one.low >> (64 - POSITION)
-                    found.append((name_of(one)[:one.name_length], self.value(one)))
+                    found.append((self.name(one), self.value(one)))
+                    if one.flags & ON_DISK:
+                        size += one.name_length + one.value_length
                 one = one.next
         return 0, found
 
     cpdef list random(self, Py_ssize_t count, uint64_t seed, bint repeats=False):
-        cdef Py_ssize_t i, chosen, first
+        cdef Py_ssize_t i, chosen, first, size = 0
         cdef uint64_t state = seed
         cdef list found = []
         cdef set taken = set()
@@ -671,7 +837,10 @@ cdef class CollectionIndex:
                 if chosen in taken:
                     chosen = i
                 taken.add(chosen)
-            found.append(name_of(self.all[chosen])[:self.all[chosen].name_length])
+            if self.all[chosen].flags & NAME_ON_DISK:
+                size += self.all[chosen].name_length
+                self.check_size(size)
+            found.append(self.name(self.all[chosen]))
         return found
 
     cpdef bytes encode(self, int part, int protocol):
@@ -695,6 +864,7 @@ cdef class CollectionIndex:
                 count += 1
                 one = one.next
         try:
+            _copies = self.make_whole(found, count, part) if self.disk_bytes else None
             return reply_of(found, count, part, marker)
         finally:
             free(found)
@@ -719,7 +889,7 @@ cdef class CollectionIndex:
         one = self.find_name(name)
         if one == NULL:
             return None
-        place_of(&self.order, one.score, name_of(one), one.name_length, &block, &index)
+        self.locate(one, &block, &index)
         return rank_at(&self.order, block, index)
 
     cpdef tuple by_score(self, double low, double high, bint low_open=False, bint high_open=False):
@@ -739,12 +909,14 @@ cdef class CollectionIndex:
         if self.count == 0:
             return 0
         acquire(name, &view, 0, "name")
-        place_of(&self.order, self.order.blocks[0].score, <const char*>view.buf, view.len, &block, &index)
+        place_of(&self.order, self.order.blocks[0].score, <const char*>view.buf, view.len, NULL, &block, &index)
         rank = rank_at(&self.order, block, index)
         if behind and index < self.order.counts[block]:
             one = self.order.blocks[block][index].one
-            rank += compare_names(name_of(one), one.name_length, <const char*>view.buf, view.len) == 0
+            rank += compare_with(&self.order, one, <const char*>view.buf, view.len, NULL) == 0
         PyBuffer_Release(&view)
+        if self.is_outdated:
+            self.fail()
         return rank
 
     cdef tuple run_of_names(self, const Limit* near, const Limit* far, bint reverse):
@@ -752,22 +924,25 @@ cdef class CollectionIndex:
         cdef Py_ssize_t first = 0, stop = self.count, middle, count = self.count
         cdef Element** found = self.ranked(&first, &stop)
         cdef Py_ssize_t last = count - 1
-        if not (is_within(found[0 if reverse else last], near) and is_within(found[last if reverse else 0], far)):
+        if not (
+            is_within(&self.order, found[0 if reverse else last], near)
+            and is_within(&self.order, found[last if reverse else 0], far)
+        ):
             free(found)
             return 0, 0
         stop = count
         if count <= WALKED_MAX:
-            while first < count and not is_within(found[last - first if reverse else first], near):
+            while first < count and not is_within(&self.order, found[last - first if reverse else first], near):
                 first += 1
         else:
             while first < stop:
                 middle = (first + stop) >> 1
-                if is_within(found[last - middle if reverse else middle], near):
+                if is_within(&self.order, found[last - middle if reverse else middle], near):
                     stop = middle
                 else:
                     first = middle + 1
         stop = first
-        while stop < count and is_within(found[last - stop if reverse else stop], far):
+        while stop < count and is_within(&self.order, found[last - stop if reverse else stop], far):
             stop += 1
         free(found)
         return (count - stop, count - first) if reverse else (first, stop)
@@ -805,7 +980,8 @@ cdef class CollectionIndex:
         cdef Py_ssize_t i
         cdef list items
         try:
-            items = [(name_of(found[i])[:found[i].name_length], found[i].score) for i in range(stop - first)]
+            self.check_read(found, stop - first, NAME_ON_DISK)
+            items = [(self.name(found[i]), found[i].score) for i in range(stop - first)]
         finally:
             free(found)
         if reverse:
@@ -816,7 +992,8 @@ cdef class CollectionIndex:
         cdef Element** found = self.ranked(&first, &stop)
         cdef Py_ssize_t i
         try:
-            return [(name_of(found[i])[:found[i].name_length], self.value(found[i])) for i in range(stop - first)]
+            self.check_read(found, stop - first, ON_DISK)
+            return [(self.name(found[i]), self.value(found[i])) for i in range(stop - first)]
         finally:
             free(found)
 
@@ -826,12 +1003,13 @@ cdef class CollectionIndex:
         if not 0 <= rank < self.count:
             raise IndexError(f"there is no rank {rank}")
         copy_ranks(&self.order, rank, 1, &one)
-        return name_of(one)[:one.name_length]
+        return self.name(one)
 
     def ranks_of(self, bytes value not None, Py_ssize_t most, Py_ssize_t looked_max, bint reverse=False):
         cdef Py_ssize_t i, block, index, count = min(looked_max, self.count)
         cdef const Element* one
         cdef list found = []
+        cdef uint16_t checksum = checksum_of(PyBytes_AS_STRING(value), PyBytes_GET_SIZE(value)) if self.disk_bytes else 0
         if self.kind < LIST:
             raise ValueError("this collection has no values in order")
         block = self.order.count if reverse else 0
@@ -847,7 +1025,10 @@ cdef class CollectionIndex:
                 block += 1
                 index = 0
             one = self.order.blocks[block][index].one
-            if compare_names(value_of(one), one.value_length, PyBytes_AS_STRING(value), PyBytes_GET_SIZE(value)) == 0:
+            if one.value_length == PyBytes_GET_SIZE(value) and (
+                one.checksum == checksum and self.value_on_disk(one) == value if one.flags & VALUE_ON_DISK
+                else memcmp(value_of(one), PyBytes_AS_STRING(value), one.value_length) == 0
+            ):
                 found.append(self.count - 1 - i if reverse else i)
         return found
 
@@ -859,6 +1040,7 @@ cdef class CollectionIndex:
             raise ValueError("there is no such reply")
         found = self.ranked(&first, &stop)
         try:
+            _copies = self.make_whole(found, stop - first, ON_DISK) if self.disk_bytes else None
             if not self.has_scores:
                 return reply_of(found, stop - first, VALUES, c'*')
             return ranking_reply(found, stop - first, reverse, scores, protocol)
@@ -976,7 +1158,7 @@ cdef class Index:
                         try:
                             members.take(
                                 swap_bytes64(load64(digest + 8)),
-                                <const char*>text + starts[i] + own + 1, lengths[i] - own - 1, &source,
+                                <const char*>text + starts[i] + own + 1, lengths[i] - own - 1, &source, True,
                             )
                         except MemoryError:
                             # The write is stored already. The collection is loaded again at its next use.

@@ -1,6 +1,6 @@
 # The visible value of an element, with its stamps and its fingerprint. Inline, for collection_index.pyx.
 
-from libc.stdint cimport int64_t, uint8_t, uint64_t
+from libc.stdint cimport int64_t, uint8_t, uint16_t, uint64_t
 
 from type_view cimport View, is_total, since_of, view_set
 from version_set cimport FLAG_TOMBSTONE, HEAD_BYTES, Set, actor_of, body_bytes, flags_of, stamp_of
@@ -10,8 +10,19 @@ cdef extern from *:
     """
     /* In C because sums of hashes are meant to overflow, which the debug build would report. */
     static inline uint64_t step(uint64_t state) { return state + 0x9E3779B97F4A7C15ull; }
+    static inline uint16_t checksum_of(const char* value, size_t length) {
+        uint64_t state = 0, word;
+        for (; length >= 8; value += 8, length -= 8) {
+            memcpy(&word, value, 8);
+            state = (state ^ state >> 32 ^ word) * 0x9E3779B97F4A7C15ull;
+        }
+        word = 0;
+        memcpy(&word, value, length);
+        return (uint16_t)((state ^ state >> 32 ^ word) * 0x9E3779B97F4A7C15ull >> 48);
+    }
     """
     uint64_t step(uint64_t state) nogil
+    uint16_t checksum_of(const char* value, size_t length) nogil
 
 cdef struct Shown:
     View view

@@ -3,7 +3,7 @@
 # The order is a list of blocks of at most BLOCK_MAX elements. A rank is the sum of the blocks before it, which are counted in one
 # array: 100,000 elements have some 800 blocks, summed in 0.1 us. Whatever changes the order moves at most one block.
 
-from libc.stdint cimport int32_t, uint32_t, uint64_t
+from libc.stdint cimport int32_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.stdlib cimport free, malloc, realloc
 from libc.string cimport memcmp, memmove
 
@@ -11,6 +11,12 @@ cdef enum:
     BLOCK_MIN = 16
     BLOCK_MAX = 256
     BLOCK_SPARSE = 64       # a smaller block is joined with its neighbour, if the two fill two thirds of a block at most
+    NAME_KEPT = 24          # the bytes of a name that stay in memory while the rest is on disk
+    # The flags of an element.
+    NAME_ON_DISK = 1
+    VALUE_ON_DISK = 2
+    ON_DISK = 3
+    SPARE = 4               # its long name or value is in memory, and on disk as well
 
 cdef struct Element:
     uint64_t low            # second half of the digest as a big-endian number
@@ -22,6 +28,8 @@ cdef struct Element:
     uint32_t slot           # index in the array of all elements
     uint32_t name_length
     uint32_t value_length   # the name follows the struct, and then the value
+    uint16_t checksum       # of a value on disk, so that a search reads few of them
+    uint8_t flags
 
 cdef struct Item:
     double score            # a search looks at elements only where scores are equal
@@ -33,6 +41,9 @@ cdef struct Order:
     double* tops            # the last score of each block
     int32_t* counts
     Py_ssize_t count, room  # of blocks
+    # Compares an element with a sought name by reading the disk. `place_of` explains the arguments.
+    int (*compare_on_disk)(void* owner, const Element* one, const char* name, Py_ssize_t length, const Element* sought) noexcept nogil
+    void* owner
 
 
 cdef inline const char* name_of(const Element* one) noexcept nogil:
@@ -48,25 +59,41 @@ cdef inline int compare_names(const char* left, Py_ssize_t left_length, const ch
     return order if order else (left_length > right_length) - (left_length < right_length)
 
 
-cdef inline bint is_before(double own, const Element* one, double score, const char* name, Py_ssize_t length) noexcept nogil:
-    """Whether an element with the score `own` comes before (score, name)."""
-    if own != score:
-        return own < score
-    return compare_names(name_of(one), one.name_length, name, length) < 0
+cdef inline Py_ssize_t name_bytes(const Element* one) noexcept nogil:
+    """The bytes of an element's name that are in memory."""
+    return NAME_KEPT if one.flags & NAME_ON_DISK else one.name_length
+
+
+cdef inline Py_ssize_t element_bytes(const Element* one) noexcept nogil:
+    return <Py_ssize_t>sizeof(Element) + name_bytes(one) + (0 if one.flags & ON_DISK else one.value_length)
+
+
+cdef inline int compare_with(
+    const Order* order, const Element* one, const char* name, Py_ssize_t length, const Element* sought
+) noexcept nogil:
+    cdef int found
+    if not one.flags & NAME_ON_DISK and sought == NULL:
+        return compare_names(name_of(one), one.name_length, name, length)
+    found = memcmp(name_of(one), name, min(name_bytes(one), length))
+    return found if found or one == sought else order.compare_on_disk(order.owner, one, name, length, sought)
 
 
 cdef inline void place_of(
-    const Order* order, double score, const char* name, Py_ssize_t length, Py_ssize_t* block, Py_ssize_t* index
+    const Order* order, double score, const char* name, Py_ssize_t length, const Element* sought, Py_ssize_t* block,
+    Py_ssize_t* index
 ) noexcept nogil:
-    """Find the first element that is not before (score, name), or else the end of the last block."""
+    """Find the first element that is not before (score, name), or else the end of the last block.
+
+    If `sought` is not NULL, `name` is only the beginning of that element's name.
+    """
     cdef Py_ssize_t low = 0, high = order.count, middle
     cdef const Item* items
     # The first block whose last element is not before it.
     while low < high:
         middle = (low + high) >> 1
-        if order.tops[middle] < score or (order.tops[middle] == score and is_before(
-            score, order.blocks[middle][order.counts[middle] - 1].one, score, name, length
-        )):
+        if order.tops[middle] < score or (order.tops[middle] == score and compare_with(
+            order, order.blocks[middle][order.counts[middle] - 1].one, name, length, sought
+        ) < 0):
             low = middle + 1
         else:
             high = middle
@@ -80,11 +107,32 @@ cdef inline void place_of(
     low = 0
     while low < high:
         middle = (low + high) >> 1
-        if is_before(items[middle].score, items[middle].one, score, name, length):
+        if items[middle].score < score or (
+            items[middle].score == score and compare_with(order, items[middle].one, name, length, sought) < 0
+        ):
             low = middle + 1
         else:
             high = middle
     index[0] = low
+
+
+cdef inline void place_for(const Order* order, const Element* one, Py_ssize_t* block, Py_ssize_t* index) noexcept nogil:
+    place_of(order, one.score, name_of(one), name_bytes(one), one if one.flags & NAME_ON_DISK else NULL, block, index)
+
+
+cdef inline Py_ssize_t find_place(const Order* order, const Element* one, Py_ssize_t* block, Py_ssize_t* index) noexcept nogil:
+    """Find an element that is in the order, even if the disk has lost some names. Returns the steps of that walk."""
+    cdef Py_ssize_t steps = 0
+    place_for(order, one, block, index)
+    if index[0] < order.counts[block[0]] and order.blocks[block[0]][index[0]].one == one:
+        return 0
+    block[0], index[0] = scores_below(order.tops, 1, order.count, one.score, False), 0
+    while order.blocks[block[0]][index[0]].one != one:
+        steps += 1
+        index[0] += 1
+        if index[0] == order.counts[block[0]]:
+            block[0], index[0] = block[0] + 1, 0
+    return steps
 
 
 cdef inline Py_ssize_t rank_at(const Order* order, Py_ssize_t block, Py_ssize_t index) noexcept nogil:
@@ -189,7 +237,7 @@ cdef inline void set_top(Order* order, Py_ssize_t at) noexcept nogil:
 cdef inline int insert_ordered(Order* order, Element* one) except -1:
     cdef Py_ssize_t block, index, half
     cdef Item* taker
-    place_of(order, one.score, name_of(one), one.name_length, &block, &index)
+    place_for(order, one, &block, &index)
     if order.count == 0:
         insert_block(order, 0)
     elif order.counts[block] == order.block_room < BLOCK_MAX:
@@ -232,11 +280,8 @@ cdef inline void join_blocks(Order* order, Py_ssize_t at) noexcept nogil:
     remove_block(order, at + 1)
 
 
-cdef inline void remove_ordered(Order* order, const Element* one) noexcept nogil:
-    cdef Py_ssize_t block, index
-    cdef Item* giver
-    place_of(order, one.score, name_of(one), one.name_length, &block, &index)
-    giver = order.blocks[block]
+cdef inline void remove_at(Order* order, Py_ssize_t block, Py_ssize_t index) noexcept nogil:
+    cdef Item* giver = order.blocks[block]
     order.counts[block] -= 1
     move_items(giver, index, giver, index + 1, order.counts[block] - index)
     if order.counts[block] == 0:

@@ -18,7 +18,7 @@ from keydir_read cimport (
     read_header, read_headers, read_name_and_body, read_page,
 )
 from keydir_table cimport (
-    SLOT_DEAD, SLOT_REMOVED, SLOT_UNREADABLE, Slot, Table, bit_length, byteswap64, close_gap, home, holds, insert,
+    SLOT_DEAD, SLOT_REMOVED, SLOT_UNREADABLE, Crowd, Slot, Table, bit_length, byteswap64, close_gap, home, holds, insert,
     length_class, prefetch, prefetch_home, rebuild, seek, shrink_table, slot_bytes,
 )
 from record cimport (
@@ -1221,6 +1221,21 @@ cdef class Keydir:
         for i in range(self.partitions):
             largest = max(largest, self.tables[i].allocated)
         return (<uint64_t>largest + (largest >> 3)) * sizeof(Slot)
+
+    def large_crowds(self, uint64_t keys_min):
+        cdef uint32_t i, at
+        cdef uint64_t keys
+        cdef const Table* table
+        cdef const Crowd* crowd
+        found = {}
+        for i in range(self.partitions):
+            table = &self.tables[i]
+            for at in range(table.crowds.count if table.crowds != NULL and table.used >= keys_min else 0):
+                crowd = <const Crowd*>(table.crowds + 1) + at
+                keys = crowd.places * <uint64_t>table.used // table.capacity
+                if keys >= keys_min:
+                    found[int(crowd.high).to_bytes(8, "big")] = keys
+        return found
 
     def bytes_used(self):
         cdef uint32_t i

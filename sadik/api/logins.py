@@ -55,7 +55,7 @@ _FORGET_MS: Final = 60_000
 """Failed log-ins are forgotten after this time."""
 _FAILING_MAX: Final = 10_000
 _WAITING_MAX: Final = 1000
-"""The most log-ins that may wait for a hash or for their delay."""
+"""The most different log-ins that may wait for a hash or for their delay."""
 _WAITING_PER_CLIENT_MAX: Final = 16
 """The most waiting log-ins for one name and address that have had failures."""
 
@@ -117,6 +117,7 @@ class Logins:
         self._failing: OrderedDict[tuple[str, str], _FailedLogins] = OrderedDict()
         self._hashing = asyncio.Lock()
         self._waiting = 0
+        self._running: dict[tuple[str, str, bytes], asyncio.Future[User | None]] = {}
         outcomes = registry.counter(
             "sadik_logins_total", "Log-ins of clients, by outcome: ok or failed.", labels=("outcome",)
         )
@@ -153,6 +154,17 @@ class Logins:
         if failing is None and (user := self._known(name, password)) is not None:
             self._succeeded.add()
             return user
+        attempt = name, who[1] if failing else "", self._fast_hash(password)
+        if (running := self._running.get(attempt)) is None:
+            running = self._running[attempt] = asyncio.ensure_future(self._attempt(who, password))
+            running.add_done_callback(lambda task: self._running.pop(attempt))
+        # The clients of one application all give the same password, and share one attempt.
+        user = await asyncio.shield(running)
+        self._record_attempt(who, user is not None)
+        return user
+
+    async def _attempt(self, who: tuple[str, str], password: bytes) -> User | None:
+        name, failing = who[0], self._failing.get(who)
         if self._waiting >= _WAITING_MAX or (failing and failing.waiting >= _WAITING_PER_CLIENT_MAX):
             raise Overloaded("too many log-ins at once; try again")
         self._waiting += 1
@@ -163,7 +175,6 @@ class Logins:
                 user = await self._check_with_delay(failing, name, password)
         finally:
             self._waiting -= 1
-        self._record_attempt(who, user is not None)
         return user
 
     async def _check_with_delay(self, failing: _FailedLogins, name: str, password: bytes) -> User | None:

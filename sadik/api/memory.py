@@ -18,6 +18,8 @@ from sadik.config import MIB, NodeConfig
 from sadik.env import platforms
 from sadik.errors import InvalidRequest
 from sadik.ids import PROCESSES_MAX
+from sadik.node.buckets.facts import ELEMENTS
+from sadik.node.elements.collection_cache import ORDER_BYTES
 from sadik.node.memory import OVERFULL_SHARE
 from sadik.node.node import Node
 
@@ -41,6 +43,7 @@ _GROWTH_PER_S: Final = 1 << 30
 """The fastest growth of a node, in bytes a second. It sets the time until the next measurement."""
 _PAUSE_MIN_S: Final = 0.01
 _PAUSE_MAX_S: Final = 0.5
+_ALLOWED_NS: Final = 2_000_000_000
 _FREEING_NS: Final = 50_000_000
 _FREEING_REST: Final = 20
 """The pause after freeing memory, as a multiple of its duration. It is at least ``_FREEING_NS``."""
@@ -67,7 +70,15 @@ def budget_of(asked: int | None) -> MemoryBudget:
         if asked:
             raise InvalidRequest("--memory-max needs Linux with /proc, which tells the memory of a process")
         return MemoryBudget()
-    allowed = platforms.allowed_bytes()
+    node = _limit_within(platforms.allowed_bytes(), asked)
+    limited = platforms.resource_limit_bytes(_THREADS)
+    if limited is None:
+        return MemoryBudget(node)
+    # The heap keeps the address space of deleted data, and large tables of later data need new space.
+    return MemoryBudget(node, used + max(0, limited - _OPENING_BYTES - used) // 2)
+
+
+def _limit_within(allowed: int, asked: int | None) -> int:
     node = int(_DEFAULT_SHARE * allowed)
     if asked and 0 < allowed < asked * OVERFULL_SHARE:
         log.warning(
@@ -75,13 +86,8 @@ def budget_of(asked: int | None) -> MemoryBudget:
             allowed // MIB,
             node // MIB,
         )
-    elif asked:
-        node = asked
-    limited = platforms.resource_limit_bytes(_THREADS)
-    if limited is None:
-        return MemoryBudget(node)
-    # The heap keeps the address space of deleted data, and large tables of later data need new space.
-    return MemoryBudget(node, used + max(0, limited - _OPENING_BYTES - used) // 2)
+        return node
+    return asked or node
 
 
 def fit(config: NodeConfig, budget: MemoryBudget) -> NodeConfig:
@@ -122,6 +128,7 @@ class MemoryWatch:
     ) -> None:
         self._node, self._budget, self._shared, self._measure = node, budget, shared, measure
         self._own_bytes = self._freeing_ns = self._ageing_ns = 0
+        self._allowed, self._allowed_ns = platforms.allowed_bytes(), 0
         self._timer: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
@@ -138,6 +145,7 @@ class MemoryWatch:
     def _measure_and_apply(self) -> None:
         limit, pause_s = self._node.vnodes.memory, _PAUSE_MAX_S
         try:
+            self._follow_system()
             used, bytes_max = self._usage_and_limit()
             if (excess := used - int(_TIGHT_SHARE * bytes_max)) > 0 and self._free(excess):
                 used, bytes_max = self._usage_and_limit()
@@ -153,19 +161,42 @@ class MemoryWatch:
         finally:
             self._timer = asyncio.get_running_loop().call_later(pause_s, self._measure_and_apply)
 
+    def _follow_system(self) -> None:
+        """Take over a new limit of the control group, because containers are resized while they run."""
+        if (now_ns := self._node.clock.monotonic_ns()) < self._allowed_ns:
+            return
+        self._allowed_ns = now_ns + _ALLOWED_NS
+        if (allowed := platforms.allowed_bytes()) not in (0, self._allowed):
+            node = _limit_within(allowed, self._node.config.limits.memory_max)
+            self._allowed, self._budget = allowed, self._budget._replace(node=node)
+            log.info("the system allows %d MiB now: the memory limit is %d MiB", allowed // MIB, node // MIB)
+
     def _usage_and_limit(self) -> tuple[int, int]:
         """The memory that the node needs, and its limit."""
         self._own_bytes = self._measure() or self._own_bytes
         own = self._own_bytes
         if self._node.config.storage.engine == "log":
             # A table of the index is copied when it grows. A bucket that is together has only one table.
-            own += int(self._node.engine.statistics().details["index_growth_bytes"])
+            statistics, limit = self._node.engine.statistics(), self._node.vnodes.memory
+            limit.reserved_bytes = self._order_reserve(max(statistics.large_collections.values(), default=0))
+            own += int(statistics.details["index_growth_bytes"]) + limit.reserved_bytes
         others = self._shared.tell(self._node.config.process, own) if self._shared else 0
         bytes_max = self._budget.beside(others)
         if self._budget.process and (limited := platforms.resource_limit_bytes(0)) is not None:
             # Holes in the heap, and maps under ``ulimit -v``, may have taken addresses since the start.
             bytes_max = min(bytes_max, others + max(1, limited - _ADDRESS_RESERVE_BYTES))
         return own + others, bytes_max
+
+    def _order_reserve(self, records: int) -> int:
+        """The memory that the order of the largest collection will take, if it is not loaded yet."""
+        cache = self._node.vnodes.collection_cache
+        if ORDER_BYTES * records <= cache.bytes_max:
+            # The node loads such an order even if it is overfull.
+            return 0
+        # The records include tombstones.
+        spaces = [space for space in self._node.engine.spaces() if space & ELEMENTS]
+        elements = min(records, max(map(self._node.engine.count, spaces), default=0))
+        return max(0, ORDER_BYTES * elements - max(cache.bytes_max, cache.orders_now()))
 
     def _free(self, wanted_bytes: int) -> bool:
         """Drop collections from their cache, and give free pages to the system; False if that is not due."""

@@ -131,6 +131,14 @@ def _process(node: Node) -> MetricTable:
             memory.bytes_max,
             "The limit on the memory of all processes of the node together; 0 if there is none.",
         ),
+        "sadik_limit_hits_total": (
+            by_label("limit", node.coordinator.limit_hits.counts),
+            "Clients cut off, scripts stopped and tracked keys dropped, by the limit that they hit.",
+        ),
+        "sadik_collection_disk_reads_total": (
+            node.vnodes.collection_cache.disk_reads,
+            "Long names and values of elements that were not in the cache of collections.",
+        ),
         "sadik_memory_full": (
             int(memory.is_full),
             "1 while the node is at `--memory-max`, and refuses writes that add data.",

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from typing import Any, Final
+from typing import Any, Final, get_args
 from urllib.parse import unquote_to_bytes
 
 import click
@@ -13,6 +13,7 @@ from sadik.cli import tables
 from sadik.cli.remote import bucket_path
 from sadik.cli.session import CliSession, RemoteCommand
 from sadik.cli.users import LIMIT_TYPES, NO_LIMIT, OptionalNumber, OrderedGroup
+from sadik.node.buckets.properties import Policy
 from sadik.settings import Setting
 
 _COPIES_MAX: Final = 16
@@ -137,7 +138,13 @@ _PROPERTIES: Final = (
     click.Option(
         ["--evict/--no-evict"],
         default=None,
-        help="Make the bucket a cache. At --bytes it drops its coldest keys, and refuses no write.",
+        help="Make the bucket a cache. It drops cold keys at --bytes, and when memory gets short.",
+    ),
+    click.Option(
+        ["--eviction"],
+        type=click.Choice(get_args(Policy)),
+        metavar="POLICY",
+        help="The keys that a cache drops, as maxmemory-policy of Redis names them. Default: allkeys-lru.",
     ),
 )
 

@@ -12,15 +12,23 @@ from sadik.api.http.paths import escape
 from sadik.cli.remote import Document, HttpReply, Remote, RemoteError
 
 _HEADERS: Final = {"Content-Type": "application/x-ndjson"}
+_START: Final = "0:"
 _TIMEOUT_S: Final = 120
 """The timeout of a request. It is long, because one page may have millions of elements."""
 
 
 def pages_of(remote: Remote, bucket: bytes) -> Iterator[bytes]:
-    """The lines of a bucket. All lines of one key are in one page. Raises RemoteError."""
-    cursor, order = "0", ""
+    """The lines of a bucket. A large collection spans several pages. Raises RemoteError."""
+    cursor, order = _START, ""
     while cursor:
-        answer = _ask(remote, "GET", bucket, query={"cursor": cursor})
+        try:
+            answer = _ask(remote, "GET", bucket, query={"cursor": cursor})
+        except RemoteError as error:
+            if cursor != _START or error.status != HTTPStatus.BAD_REQUEST:
+                raise
+            # An earlier version ends no page within a key.
+            cursor = "0"
+            continue
         before, order = order, answer.headers.get(ORDER_HEADER.lower(), order)
         if before not in ("", order):
             detail = f"bucket {escape(bucket)} was converted during its export: export it again"

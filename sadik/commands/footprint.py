@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-from sadik.config import RespConfig
 from sadik.errors import LimitReached
 from sadik.node.data.remote_copies import Unread
 from sadik.node.data.transaction import Transaction
 from sadik.node.exact.expiry import check_entry
 
 
-def check_script_memory(limits: RespConfig, size: int) -> None:
+def check_script_memory(bytes_max: int, size: int) -> None:
     """End a script that makes the node keep too many bytes. One string of Lua may become many copies."""
-    bytes_max = limits.request_bytes_max + 4 * limits.script_bytes_max
     if size > bytes_max:
         raise Unread(
             LimitReached(
@@ -27,7 +25,7 @@ def check_footprint(
     log_first: int,
     read_max: int,
     is_one_entry: bool,
-    limits: RespConfig | None = None,
+    written_max: int = 0,
 ) -> int:
     """End a step that holds too many bytes. Otherwise return the ``Transaction.size`` for the next check.
 
@@ -35,7 +33,7 @@ def check_footprint(
         used_first, log_first: The lengths of the transaction's ``used`` and ``log`` before the step.
         read_max: The limit for the stored values that the step has read or replaced.
         is_one_entry: The writes must fit into one entry of an exact bucket.
-        limits: For a script, whose writes can be much larger than its request.
+        written_max: For a script, whose writes can be much larger than its request.
     Raises:
         Unread: With the error for the client.
     """
@@ -52,7 +50,7 @@ def check_footprint(
             check_entry(written)
         except LimitReached as failure:
             raise Unread(failure) from None
-    if limits is not None:
-        check_script_memory(limits, sum(written))
+    if written_max:
+        check_script_memory(written_max, sum(written))
     # The size of the transaction counts each state of a value. So it only says when to look again.
     return transaction.size + min(transaction.read_bytes_max, max(read_max - read, read_max // 8))

@@ -14,6 +14,7 @@ from sadik.commands.admission import job_of
 from sadik.commands.call import Call
 from sadik.commands.command import Command
 from sadik.commands.job import Job
+from sadik.commands.keyspace.dumps import ENTRIES
 from sadik.commands.services import Services
 from sadik.commands.session import Session
 from sadik.commands.values import Failure, Reply, Special
@@ -21,6 +22,7 @@ from sadik.comms.messages import decoded
 from sadik.errors import LimitReached
 from sadik.kernels import digest, versions
 from sadik.node.coordinator.calls import WriteReply, WriteRequest
+from sadik.node.data.records import Record
 from sadik.node.exact.conditions import Condition, version_of
 from sadik.node.quorums.options import RequestOptions
 from sadik.node.replication.interface import THIS_NODE
@@ -65,6 +67,17 @@ class PlainValues:
 
     def __init__(self, server: Services) -> None:
         self._server = server
+
+    async def entries_after(self, record: Record, position: bytes) -> tuple[bool, list[bytes]]:
+        """Whether a list or stream ends with its next positions and values, and these."""
+        job = Job(ENTRIES, [b"SADIK.ENTRIES", record.key, b"%d" % record.kind, position], [record.key])
+        job.written = job.keys
+        job.need = ENTRIES.need if self._server.coordinator.has_newest_level() else THIS_NODE
+        reply = await self._run(record.bucket, job)
+        if isinstance(reply, Failure):
+            native.write_reply_or_raise(reply)
+        assert isinstance(reply, list)
+        return bool(reply[0]), reply[1:]
 
     async def look(
         self, bucket: bytes, keys: Sequence[bytes], options: RequestOptions, handler: Callable[[Call], T]

@@ -61,6 +61,7 @@ class Session:
         queue_failed: A command was refused while queueing, so EXEC must abort.
         watched: The state of each watched key at its WATCH, by bucket and key.
         channels, patterns, shard_channels: The subscriptions, in order.
+        no_evict: ``maxmemory-clients`` does not count it.
         is_monitor: It has sent MONITOR. is_monitored: A monitor sees its commands.
         allowance: The quota of its user in its bucket; None without limits.
         has_ended: The client sends no more. is_lost: The client gets no more.
@@ -95,7 +96,7 @@ class Session:
         self.channels: dict[bytes, None] = {}
         self.patterns: dict[bytes, None] = {}
         self.shard_channels: dict[bytes, None] = {}
-        self.is_monitor = self.is_monitored = False
+        self.is_monitor = self.is_monitored = self.no_evict = False
         self.allowance: Allowance | None = None
         self.close_after_reply = self.queue_failed = self.has_ended = self.is_lost = self.from_node = False
         self.tracker: CacheSide | None = None

@@ -185,7 +185,9 @@ class BlockedClients:
                     await asyncio.sleep(_PAUSE_S)
                 await waiter.call.wait()
                 length = None if pops is None or misses > _MISSES_MAX else pops.length
-                if (found := await _use_turns(session, waiter, queues, attempt, length)) is not None:
+                # Only pops prefer earlier keys.
+                tried = queues if pops is not None else [one for one in queues if one in waiter.turns]
+                if (found := await _use_turns(session, waiter, tried, attempt, length)) is not None:
                     _look_at_client(session)
                     is_put_back = session.has_ended and pops is not None and await pops.put_back(*found)
                     return None if is_put_back else found

@@ -8,22 +8,18 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Final
 
 from sadik.comms.messages import LANES, Kind, encode
 from sadik.comms.peers import Peers
 from sadik.env.awaiting import until
 from sadik.errors import Unavailable
-from sadik.ids import NodeId
+from sadik.ids import NodeId, node_of
 from sadik.node.background import wait_all
 from sadik.node.caches.messages import EvictRequest, Probe
 from sadik.node.repair.hints import HintStore
 
 Work = Callable[[], Collection[object]]
 """Gives the pieces of one kind of work that are under way."""
-
-_PROBE: Final = encode(EvictRequest(Probe()))
-"""A probe has the form of a step of eviction, because earlier versions know it as that."""
 
 
 class Barrier:
@@ -55,7 +51,7 @@ class Barrier:
         """Wait for the end of all requests and loans that exist now; False if the time is over first."""
         return await _ended([*self._senders, *self._commands], timeout_ms)
 
-    async def drain(self, others: Collection[NodeId], timeout_ms: int) -> None:
+    async def drain(self, others: Collection[NodeId], timeout_ms: int, without: str = "") -> None:
         """Return once each value that this node has read so far is at the node that it is meant for.
 
         Concurrent callers share one wait. Raises as ``probe``, also if the requests do not end.
@@ -67,26 +63,27 @@ class Barrier:
             self._drains_begun += 1
             if not await _ended(self._senders, timeout_ms + self._peers.limits.request_extra_ms):
                 raise Unavailable(f"the requests of node {self._peers.node} do not end")
-            await self.probe(others, timeout_ms)
+            await self.probe(others, timeout_ms, without)
             self._drain_done, self._drained = self._drains_begun, others
 
-    async def probe(self, others: Collection[NodeId], timeout_ms: int) -> None:
+    async def probe(self, others: Collection[NodeId], timeout_ms: int, without: str = "") -> None:
         """Return once this node's messages have arrived. A link keeps their order, so a reply shows that.
 
         Raises:
-            SadikError: A node does not answer, or has a hint with a value.
+            SadikError: A node does not answer, or has a hint with a value for another node than ``without``.
         """
-        self.check_hints()
-        call = self._peers.call
+        self.check_hints(without)
+        # A probe has the form of a step of eviction, because earlier versions know it as that.
+        call, probe = self._peers.call, encode(EvictRequest(Probe(without)))
         await wait_all(
-            call(node, Kind.EVICT, _PROBE, timeout_ms=timeout_ms, lane=lane)
+            call(node, Kind.EVICT, probe, timeout_ms=timeout_ms, lane=lane)
             for lane in LANES
             for node in others
         )
 
-    def check_hints(self) -> None:
+    def check_hints(self, without: str = "") -> None:
         """Answer a probe. Other hints only name a record, and read it when they leave."""
-        if self._hints.has_sets:
+        if self._hints.has_sets and any(node_of(owner) != without for owner in self._hints.waiting):
             raise Unavailable(f"node {self._peers.node} has hints to deliver")
 
 

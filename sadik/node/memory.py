@@ -31,14 +31,15 @@ class MemoryLimit:
 
     Attributes:
         bytes_max: The limit of all processes of the node together; 0 if there is none.
+        reserved_bytes: The part of ``used_bytes`` that is kept free for the order of a large collection.
         full_terms: This node's terms of exact partitions whose majority needs a full follower. They refuse
             like a full node, because an entry that no majority takes would stop their reads, too.
     """
 
-    __slots__ = ("bytes_max", "full_terms", "is_full", "is_overfull", "used_bytes")
+    __slots__ = ("bytes_max", "full_terms", "is_full", "is_overfull", "reserved_bytes", "used_bytes")
 
     def __init__(self) -> None:
-        self.used_bytes = self.bytes_max = 0
+        self.used_bytes = self.reserved_bytes = self.bytes_max = 0
         self.is_full = self.is_overfull = False
         self.full_terms: set[object] = set()
 
@@ -83,7 +84,7 @@ def _value_bytes(stored: bytes) -> int:
 def growing(engine: Engine, batch: columns.Batch) -> list[int]:
     """The places of those version sets of another node that would take more memory here.
 
-    The delete of a key that is not stored counts, because its tombstone needs a place in the index.
+    A delete never counts. No node can forget it, and so get room, before all replicas have it.
     """
     found, first, digests = [], 0, bytes(batch.digests)
     while first < batch.count:
@@ -93,11 +94,7 @@ def growing(engine: Engine, batch: columns.Batch) -> list[int]:
             before = bytes(stored.data[offsets[at] : offsets[at + 1]])
             name, new = batch.name(first + at), batch.payload(first + at)
             try:
-                if (
-                    adds_data(name, before, versions.merge(before, new))
-                    if before
-                    else not _is_deleted_id(name)
-                ):
+                if adds_data(name, before, versions.merge(before, new)):
                     found.append(first + at)
             except (CorruptRecord, WrongFormat, LimitReached):
                 # The merge refuses this set, and gives the reason.

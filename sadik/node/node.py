@@ -42,6 +42,7 @@ from sadik.node.coordinator.coordinator import Coordinator
 from sadik.node.data.items import Item, digest_in
 from sadik.node.data.replica import ReplicaService
 from sadik.node.data.vnode import Vnodes
+from sadik.node.elements.preloading import Preloader
 from sadik.node.forgetting.doubted_keys import end_doubt
 from sadik.node.forgetting.horizon import Horizon
 from sadik.node.forgetting.leader import ProofLeader
@@ -362,6 +363,7 @@ class Node:
         self._connect_proofs()
         self._connect_collector()
         self.evictor = Evictor(self.coordinator, self.peers, self.moves.is_over)
+        self.evictor.exclusions.drop_copies = self._drop_copies
         self.proofs.evicted = self.evictor.forgotten
         self.administration = Administration(
             overview=MoveOverview(
@@ -579,6 +581,7 @@ class Node:
                 self.proofs.note_loss()
         for worker in (self.replay, self.exchange, self.moves, self.proof_leader, self.evictor):
             self.background.start(worker)
+        self.background.start(Preloader(self.coordinator))
         self._started = True
         self.coordinator.start()
 
@@ -642,6 +645,24 @@ class Node:
         if bucket.space != before.staged.space and self.members.view.me >= 0:
             # The disk is from before the conversion.
             self.exchange.note_gap()
+
+    def _drop_copies(self, names: list[bytes]) -> None:
+        """Drop this node's records of some buckets, and have the other replicas refill them."""
+        if not (names := [name for name in names if not self.buckets.get(name).is_exact]):
+            return
+        self.exchange.is_empty = True
+        self.exchange.note_gap()
+        try:
+            for name in names:
+                self.buckets.truncate(name, 0)
+            # A power cut would turn a lost entry into a flush on all nodes.
+            self.engine.sync()
+        except StorageError as error:
+            self.on_fault(f"the outdated copy of a cache cannot be dropped: {error}")
+            raise
+        self.trees.drop_leaving(self.engine)
+        self.vnodes.collection_cache.clear()
+        self.vnodes.redraw_actor()
 
     def _set_horizon(self) -> None:
         self.proofs.check()

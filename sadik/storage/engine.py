@@ -24,7 +24,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final, NamedTuple, Protocol
 
 from sadik.kernels.buffers import Buffer
@@ -134,6 +134,8 @@ class Statistics:
     quarantined_segments: int
     writable: bool
     details: dict[str, int | str]
+    large_collections: dict[bytes, int] = field(default_factory=dict)
+    """The first halves of digests that many records share, with their rough numbers. It may be empty."""
 
 
 class Engine(Protocol):

@@ -25,6 +25,8 @@ _SWEEP_STEP_NS: Final = 2_000_000
 _SWEEP_STEPS_MAX: Final = 1000
 """After so many steps a sweep gives way to compaction, even if retired keys are left."""
 
+_LARGE_RECORDS = 10_000
+
 
 class Maintenance:
     """Chooses the next background job of a log, and runs it step by step.
@@ -105,6 +107,7 @@ class Maintenance:
                 "index_growth_bytes": log.index.growth_bytes(),
                 "failure": failure or "",
             },
+            large_collections=log.index.large_crowds(_LARGE_RECORDS),
         )
 
     def stop(self) -> None:

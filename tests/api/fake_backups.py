@@ -44,6 +44,9 @@ class FakeLines:
     def __init__(self, administration: FakeAdministration) -> None:
         self._fail = administration._fail
 
+    async def part(self, bucket: bytes, cursor: int, within: bytes) -> tuple[bytes, int, bytes]:
+        return *await self.page(bucket, cursor), b""
+
     async def page(self, bucket: bytes, cursor: int) -> tuple[bytes, int]:
         self._fail()
         return b'{"bucket":"b","key":"one","value":"v"}\n', 0 if cursor else 5

@@ -131,7 +131,7 @@ def test_good_password_is_hashed_once() -> None:
 
         known._slow = counted  # type: ignore[method-assign]
         await known.store(Account("ann", 0, await known.keep_password(PASSWORD)))
-        found = await asyncio.gather(*(known.log_in(b"ann", PASSWORD, f"h:{n}") for n in range(500)))
+        found = await asyncio.gather(*(known.log_in(b"ann", PASSWORD, f"h{n}:1") for n in range(2000)))
         assert {user.name for user in found if user} == {"ann"}
         assert hashed == 2
         await known.store(Account("ann", 0, await known.keep_password(b"another password")))

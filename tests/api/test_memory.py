@@ -83,3 +83,18 @@ def test_collections_leave_their_cache_unless_they_are_large_and_in_use() -> Non
             assert await client("LLEN", "cold") == 300
 
     run(story())
+
+
+def test_the_limit_follows_a_container_that_is_resized(monkeypatch):
+    async def story():
+        async with serving(1, BUCKETS[0]) as nodes:
+            node = nodes.node("n1")
+            watch = MemoryWatch(node, MemoryBudget(1000 * MIB), None, lambda: 800 * MIB)
+            watch.start()
+            for allowed, is_full in ((GIB, True), (2 * GIB, False)):
+                monkeypatch.setattr("sadik.env.platforms.allowed_bytes", lambda allowed=allowed: allowed)
+                await nodes.pass_s(3)
+                assert node.vnodes.memory.is_full == is_full
+            watch.stop()
+
+    run(story())

@@ -33,7 +33,11 @@ def test_export_goes_through_all_pages(scripted: ScriptedNode, sadik: Callable[.
     pages = [Answer(body=b"1\n", headers={"X-Sadik-Cursor": "7"}), Answer(body=b"2\n"), Answer(body=b"3\n")]
     scripted.answers["GET", "/v1/lines/a%20b"] = pages
     assert sadik("export", "a b", "a b").out == "1\n2\n3\n"
-    assert [asked.path.partition("?")[2] for asked in scripted.asked] == ["cursor=0", "cursor=7", "cursor=0"]
+    assert [asked.path.partition("?")[2] for asked in scripted.asked] == [
+        "cursor=0%3A",
+        "cursor=7",
+        "cursor=0%3A",
+    ]
 
 
 def test_an_export_without_lines_says_why(scripted: ScriptedNode, sadik: Callable[..., Ran]) -> None:

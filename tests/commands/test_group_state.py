@@ -213,15 +213,15 @@ def test_groups_wait_until_all_members_know_them():
     run(story())
 
 
-def test_pending_entries_cannot_push_a_stream_out_of_memory():
+def test_a_stream_and_its_pending_entries_grow_beyond_the_cache():
     async def story():
         async with cluster(1, limits={"collections_bytes_max": 1 << 20}) as nodes:
             call = Caller(nodes, "n1")
             await fill(call, 0)
             replies = await call.pipeline([["XADD", "s", one + 1, "f", "v" * 700] for one in range(1100)])
-            assert replies[-1].text.startswith("LIMIT")
+            assert replies[-1] == "1100-0"
             first, *_, last = await call.pipeline([[*READ, "COUNT", 50, *NEW]] * 20)
-            assert (len(first[0][1]), last.text[:5]) == (50, "LIMIT")
+            assert (len(first[0][1]), len(last[0][1])) == (50, 50)
             assert await call("XACK", "s", "g", *range(1, 101)) == 100
             assert len((await call(*READ, "COUNT", 50, *NEW))[0][1]) == 50
 

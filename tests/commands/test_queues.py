@@ -226,8 +226,9 @@ def test_a_list_that_cannot_be_read_fails_no_command_on_another_list():
     async def story():
         async with cluster(1) as one:
             client, index = one.connect("n1"), one.node("n1").coordinator.vnodes.collection_cache
-            await client.call(b"RPUSH", b"large", b"v" * 60_000)
-            index._bytes_max = 50_000
+            await client.call(b"RPUSH", b"large", *[b"v"] * 1000)
+            index.clear()
+            index._bytes_max, one.node("n1").vnodes.memory.is_overfull = 50_000, True
             client.send(command(b"LPOP", b"large") + command(b"LPOP", b"small"))
             large, small = (await client.wait(3))[1:]
             assert (large[:6], small) == (b"-LIMIT", b"$-1\r\n")

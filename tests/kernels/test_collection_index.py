@@ -489,3 +489,27 @@ def test_fields_leave_in_the_order_of_their_expiries(twin) -> None:
         assert {name: (made.expiry(name), value) for name, value in made.items()} == model
         assert made.next_expiry() == min((when for when, _ in model.values() if when >= 0), default=-1)
         assert made.fingerprint == filled(twin, native.HASH, made.items()).fingerprint
+
+
+@TWINS
+@pytest.mark.parametrize("kind", [native.SET, native.HASH, native.SORTED, native.LIST])
+@pytest.mark.parametrize("seed", range(5))
+def test_elements_on_disk_read_like_those_in_memory(twin, kind, seed):
+    rng, disk = random.Random(seed), {}
+    whole, lean = empty(twin, kind), empty(twin, kind)
+    lean.use_disk(disk.get, 8, 2000, 1 << 30)
+    for stamp in range(1, 300):
+        number = rng.randrange(80)
+        place, name = address(kind, b"alike" * (number % 3 * 20) + b"%d" % number)
+        what = float(rng.randrange(3)) if kind == native.SORTED else rng.randbytes(rng.choice((1, 300)))
+        stored = written(stamp, payload_of(kind, what))
+        if rng.random() < 0.2:
+            stored = versions.event(b"", None, 7, stamp, versions.TOMBSTONE)
+        disk[place[8:]] = name, stored
+        for made in (whole, lean):
+            made.load(1, place, name, struct.pack("I", len(name)), stored, struct.pack("I", len(stored)))
+        if stamp == 200:
+            lean.free_spare()
+        if stamp % 50 == 49:
+            assert picture(lean) == picture(whole)
+    assert twin is reference or lean.bytes_used() < whole.bytes_used()

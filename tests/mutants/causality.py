@@ -27,7 +27,7 @@ from tests.mutants.mutant import Shim, mutant, overridden, replaced, wrapped_han
 def actor_kept_after_a_loss() -> Iterator[None]:
     """riak_kv#679, the lost clock. A node has lost its copy of a key, here by rot. It coordinates the next
     write under the same actor. The others take its earlier writes for replaced, and drop them."""
-    with replaced(Vnodes, "_redraw_actor", _note_losses):
+    with replaced(Vnodes, "redraw_actor", _note_losses):
         yield
 
 
@@ -46,7 +46,7 @@ def _note_losses(vnodes: Vnodes) -> None:
 def a_fallback_forgets_its_writes() -> Iterator[None]:
     """riak_kv#679, at a fallback. A fallback delivers its hints and forgets them, with their clock. Its next
     write under the same actor claims to have seen the writes in these hints."""
-    with replaced(FallbackCoordinator, "_redraw_actor", lambda self: None):
+    with replaced(FallbackCoordinator, "redraw_actor", lambda self: None):
         yield
 
 
@@ -58,7 +58,7 @@ def merge_takes_an_error_for_absence() -> Iterator[None]:
     merge = Vnodes._merge
 
     def blind(self: Vnodes, *arguments: Any) -> Any:
-        with replaced(Vnodes, "_redraw_actor", _note_losses):
+        with replaced(Vnodes, "redraw_actor", _note_losses):
             return merge(self, *arguments)
 
     with replaced(Vnodes, "_merge", blind):

@@ -837,7 +837,7 @@ class Cluster:
             for entry in held:
                 node.engine.put(entry.digest, entry.name, entry.value, entry.space)
             # An actor must hold all that it has written.
-            node.vnodes._redraw_actor()
+            node.vnodes.redraw_actor()
 
         return roll_back
 

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import select
 import signal
 import socket
 import subprocess
 import sys
+import urllib.request
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
+from pathlib import Path
 
 READY_TIMEOUT_S = 30
 
@@ -97,3 +101,18 @@ def read_reply(stream: object) -> bytes:
         body: bytes = stream.read(length + 2)  # type: ignore[attr-defined]
         return body[:-2]
     return line.removesuffix(b"\r\n")
+
+
+@contextlib.contextmanager
+def running(directory: Path, options: Sequence[str], *wrapper: str) -> Iterator[NodeProcess]:
+    node = NodeProcess(str(directory), [*options, "--log-level", "error"]).start(*wrapper)
+    try:
+        yield node
+    finally:
+        code, log = node.stop()
+    assert (code, [line for line in log.splitlines() if "sadik.audit" not in line]) == (0, [])
+
+
+def get(node: NodeProcess, path: str) -> str:
+    with urllib.request.urlopen(f"http://127.0.0.1:{node.http_port}{path}", timeout=30) as answer:
+        return answer.read().decode()

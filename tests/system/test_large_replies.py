@@ -65,7 +65,9 @@ class PatientNode(NodeProcess):
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
     directory = str(tmp_path_factory.mktemp("capped") / "data")
-    node = PatientNode(directory, ["--resp-script-max-ms", "5000"]).start()
+    node = PatientNode(
+        directory, ["--resp-script-max-ms", "5000", "--resp-script-bytes-max", "16MiB"]
+    ).start()
     try:
         for words in (
             (b"SADD", b"s", bytes(60_000)),

@@ -2,33 +2,15 @@
 
 from __future__ import annotations
 
-import contextlib
 import json
 import time
-import urllib.request
-from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import pytest
 
-from tests.system.harness import NodeProcess, encode, read_reply
+from tests.system.harness import NodeProcess, encode, get, read_reply, running
 
 REFUSED = b"-OOM the memory is full"
-
-
-@contextlib.contextmanager
-def running(directory: Path, options: Sequence[str], *wrapper: str) -> Iterator[NodeProcess]:
-    node = NodeProcess(str(directory), [*options, "--log-level", "error"]).start(*wrapper)
-    try:
-        yield node
-    finally:
-        code, log = node.stop()
-    assert (code, [line for line in log.splitlines() if "sadik.audit" not in line]) == (0, [])
-
-
-def get(node: NodeProcess, path: str) -> str:
-    with urllib.request.urlopen(f"http://127.0.0.1:{node.http_port}{path}", timeout=30) as answer:
-        return answer.read().decode()
 
 
 def fill(node: NodeProcess, value: bytes = b"v") -> None:

@@ -5,6 +5,7 @@ They serve this node's files, merge version sets, and read and write keys as lin
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Annotated, Final, NamedTuple
 
@@ -115,10 +116,19 @@ async def _lines(lines: Lines, target: Target, method: str, body: bytes) -> web.
         _query(target)
         return _document(await lines.write(target.bucket, body))
     cursor = _query(target, "cursor")["cursor"] if target.query else "0"
-    found, following = await lines.page(target.bucket, _number(cursor, "cursor"))
+    number, takes_parts, within = cursor.partition(":")
+    if not takes_parts:
+        found, following = await lines.page(target.bucket, _number(number, "cursor"))
+    elif re.fullmatch("([0-9a-f]{2})*", within):
+        found, following, place = await lines.part(
+            target.bucket, _number(number, "cursor"), bytes.fromhex(within)
+        )
+        within = place.hex()
+    else:
+        raise InvalidRequest("this is no cursor of an export")
     headers = {"Content-Type": _LINES, ORDER_HEADER: lines.key_order(target.bucket)}
-    if following:
-        headers[CURSOR_HEADER] = str(following)
+    if following or within:
+        headers[CURSOR_HEADER] = f"{following}{takes_parts}{within}"
     return web.Response(body=found, headers=headers)
 
 

@@ -279,6 +279,7 @@ class Report(TypedDict):
         build: A digest of the node's sources, which tells builds of one version apart. Empty before 0.4.0.
         open_files: Number of open files and connections.
         open_files_max: Limit of this number; 0 for none.
+        limits_hit: The labels of `sadik_limit_hits_total` that have risen in the last ten minutes.
         is_open: Whether other machines reach the node, and it wants no secret.
         certificate_ends_ms: Null without TLS.
         resp_cluster: The address that clients of Redis Cluster are told; empty without such a port.
@@ -301,6 +302,7 @@ class Report(TypedDict):
     memory_bytes: int
     open_files: int
     open_files_max: int
+    limits_hit: list[str]
     is_open: bool
     certificate_ends_ms: int | None
     resp_cluster: str

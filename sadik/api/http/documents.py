@@ -11,7 +11,7 @@ from msgspec import UNSET, Meta, Struct, UnsetType
 
 from sadik.api.http.bodies import Siblings
 from sadik.api.http.typed_routes import Score
-from sadik.node.buckets.properties import SIBLINGS_CEILING
+from sadik.node.buckets.properties import SIBLINGS_CEILING, Policy
 from sadik.node.quorums.names import Quorum
 
 Positive = Annotated[int, Meta(ge=1)]
@@ -164,6 +164,7 @@ class BucketProperties(Struct, forbid_unknown_fields=True):
         updates: The coordinators of writes whose answer depends on the old value, such as INCR. ``spread``:
             one for each key. ``one``: the same for all keys. ``anywhere``: any node that holds the key. Null
             is ``spread`` until the first transaction on keys of several partitions, and ``one`` from then on.
+        eviction: The keys that a cache drops, as in maxmemory-policy of Redis. By default allkeys-lru.
         resolver: The installed function that makes one value of siblings, for Redis' commands and the Python
             client. Null is ``newest``, which answers leave out.
         use: Only in answers, for a bucket with limits.
@@ -186,6 +187,7 @@ class BucketProperties(Struct, forbid_unknown_fields=True):
     bytes_max: Positive | None = None
     updates: Literal["anywhere", "one", "spread"] | None = None
     resolver: str | None = None
+    eviction: Policy | None = None
     evict: bool = False
     use: Use | UnsetType = UNSET
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import base64
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
-from contextlib import suppress
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from contextlib import aclosing, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
@@ -53,6 +53,7 @@ FindRefused = Callable[[bytes, Sequence[list[bytes]]], Awaitable[tuple[int, Erro
 PAGE_KEYS: Final = 1000
 PAGE_BYTES: Final = 4 << 20
 """A page ends once its lines have this many bytes."""
+_WHOLE_BYTES_MAX: Final = 1 << 30
 PART_KEYS: Final = 100
 """Keys that are read at once, in about 3 ms."""
 _PART_COMMANDS: Final = 500
@@ -113,13 +114,20 @@ class Lines:
     # Export.
 
     async def page(self, bucket: bytes, cursor: int) -> tuple[bytes, int]:
-        """Lines of some keys from a cursor on, and the next cursor; 0 at the end.
+        """``part`` for a client that needs all lines of a key in one page."""
+        return (await self.part(bucket, cursor, None))[:2]
+
+    async def part(self, bucket: bytes, cursor: int, within: bytes | None) -> tuple[bytes, int, bytes]:
+        """Some lines, and the ``cursor`` and ``within`` of the next part. At the end they are 0 and empty.
+
+        Args:
+            within: The digest and kind of a collection at the cursor, and the place in it at which to go on.
 
         Raises:
             SadikError: A key could not be read, or a conversion has taken the keys away. No key is skipped in
                 silence.
         """
-        order, page = self.key_order(bucket), await self._page(bucket, cursor)
+        order, page = self.key_order(bucket), await self._page(bucket, cursor, within)
         if self.key_order(bucket) != order or self._coordinator.vnodes.buckets.get(bucket).stops_reads:
             raise being_converted(bucket)
         return page
@@ -128,7 +136,7 @@ class Lines:
         """A tag that is the same for all pages of an export, unless a conversion has made its cursor void."""
         return self._coordinator.vnodes.buckets.key_order(bucket)[:8].hex()
 
-    async def _page(self, bucket: bytes, cursor: int) -> tuple[bytes, int]:
+    async def _page(self, bucket: bytes, cursor: int, within: bytes | None) -> tuple[bytes, int, bytes]:
         keys, following = await self._coordinator.scan(bucket, cursor, PAGE_KEYS, asks_all=True)
         lines: list[bytes] = []
         size, count = 0, PART_KEYS
@@ -145,9 +153,16 @@ class Lines:
             scanned = await self._first_scans(bucket, records)
             for record in records:
                 if size >= PAGE_BYTES and (place := self._cursor_of(record)) > cursor:
-                    return b"".join(lines), place
+                    return b"".join(lines), place, b""
+                if within and record.digest < within[: len(record.digest)]:
+                    continue
                 if record.kind:
-                    found = await self._collection_lines(record, scanned.get(record.key))
+                    own = record.digest + bytes((record.kind,))
+                    after = within and (within[len(own) :] if within.startswith(own) else b"")
+                    page = None if after else scanned.get(record.key)
+                    found, reached = await self._collection_lines(record, page, after)
+                    if reached:
+                        return b"".join(lines + found), self._cursor_of(record), own + reached
                 else:
                     values = record.siblings()
                     found = [_line(record, partial(_values, values))] if values else []
@@ -155,7 +170,7 @@ class Lines:
                 size += sum(map(len, found))
             # Let other requests run.
             await asyncio.sleep(0)
-        return b"".join(lines), following
+        return b"".join(lines), following, b""
 
     def _cursor_of(self, record: Record) -> int:
         place = HashedKey.of(self._coordinator.vnodes.buckets.get(record.bucket), record.key).digest
@@ -193,39 +208,54 @@ class Lines:
             return False
         return True
 
-    async def _collection_lines(self, record: Record, page: _ScannedPage | None) -> list[bytes]:
+    async def _collection_lines(
+        self, record: Record, page: _ScannedPage | None, after: bytes | None
+    ) -> tuple[list[bytes], bytes]:
+        """The lines of a collection after an element, and the element at which they stop, or ``b""``."""
+        lines, size = [], 0
         try:
-            return [line async for line in self._elements(record, page)]
+            async with aclosing(self._elements(record, page, after or b"")) as parts:
+                async for line, reached in parts:
+                    lines.append(line)
+                    if (size := size + len(line)) >= PAGE_BYTES and after is not None:
+                        return lines, reached
+                    if size > _WHOLE_BYTES_MAX:
+                        raise LimitReached("it is too large for one page; begin with the cursor 0:")
         except LimitReached as error:
             raise LimitReached(f"key {escape(record.key[:200])}: {error}") from error
+        return lines, b""
 
-    async def _elements(self, record: Record, page: _ScannedPage | None) -> AsyncIterator[bytes]:
-        """Lines of a collection, whose first page may have been read."""
+    async def _elements(
+        self, record: Record, page: _ScannedPage | None, after: bytes
+    ) -> AsyncGenerator[tuple[bytes, bytes], None]:
+        """Each line of a collection, with the place after it. The first page may have been read."""
         kind, expires_at_ms = record.kind, record.expires_at_ms
         if kind >= typed.LIST:
-            async for part in self._list_parts(record):
-                yield _line(record, partial(_collection, kind, part, [], expires_at_ms))
+            async for part in self._list_parts(record, after):
+                yield _line(record, partial(_collection, kind, part, [], expires_at_ms)), part[-2]
             return
         while True:
-            if page is not None:
-                if page.items and set(page.expiries) != {_MISSING_FIELD}:
-                    yield _line(record, partial(_collection, kind, page.items, page.expiries, expires_at_ms))
-                if page.cursor == b"0":
-                    return
-            page = (await self._scan(record.bucket, [record], page.cursor if page else b"0", ELEMENTS))[
-                record.key
-            ]
+            page = page or (await self._scan(record.bucket, [record], after or b"0", ELEMENTS))[record.key]
+            after = b"" if page.cursor == b"0" else page.cursor
+            if page.items and set(page.expiries) != {_MISSING_FIELD}:
+                yield (
+                    _line(record, partial(_collection, kind, page.items, page.expiries, expires_at_ms)),
+                    after,
+                )
+            if not after:
+                return
+            page = None
 
-    async def _list_parts(self, record: Record) -> AsyncIterator[list[bytes]]:
+    async def _list_parts(self, record: Record, after: bytes) -> AsyncIterator[list[bytes]]:
         """The positions and values of a list or stream, in parts. Positions stay valid while clients pop."""
-        members = await self._values.look(
-            record.bucket, [record.key], RequestOptions(), lambda call: call.members(record.kind)
-        )
-        first = 0
-        while members is not None and (part := members.entries(first, first + ELEMENTS)):
-            yield [word for entry in part for word in entry]
-            await asyncio.sleep(0)
-            first = members.by_name(part[-1][0], None, True)[0]
+        while True:
+            is_last, words = await self._values.entries_after(record, after)
+            for first in range(0, len(words), 2 * ELEMENTS):
+                yield words[first : first + 2 * ELEMENTS]
+                await asyncio.sleep(0)
+            if is_last:
+                return
+            after = words[-2]
 
     # Import.
 

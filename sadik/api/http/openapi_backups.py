@@ -80,12 +80,17 @@ def paths() -> Json:
 def _lines() -> Json:
     read: Json = {
         "summary": "Keys with all that they hold, as lines of JSON",
-        "parameters": [{**_query("cursor", "Left out to start.", _INTEGER), "required": False}],
+        "parameters": [
+            {
+                **_query("cursor", "Left out to start. With 0: a page may end in a key.", _TEXT),
+                "required": False,
+            }
+        ],
         "responses": {
             "200": {
                 "description": "Some keys. There are more where the answer has a cursor.",
                 "headers": {
-                    CURSOR_HEADER: {"description": "For the next page.", "schema": _INTEGER},
+                    CURSOR_HEADER: {"description": "For the next page.", "schema": _TEXT},
                     ORDER_HEADER: {
                         "description": "If it changes, a conversion has made the cursor void.",
                         "schema": _TEXT,

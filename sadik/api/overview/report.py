@@ -128,6 +128,7 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
     together: list[BucketShare] = []
     live_replicas: tuple[int, int] | None = None
     build: str = ""
+    limits_hit: list[str] = []
     oversized: list[OversizedKey] = []
     conversions: list[ConversionProgress] = []
 
@@ -174,6 +175,7 @@ def report(
         together=_shares(node),
         oversized=node.oversized.keys(),
         conversions=node.coordinator.conversions.progress(),
+        limits_hit=node.coordinator.limit_hits.recent(),
         open_files=open_files,
         open_files_max=open_files_max,
         is_open=_is_open(node.config),

@@ -26,6 +26,24 @@ UNDELIVERED_MS: Final = 600_000
 """Hints for a node that is up cause a warning after this time."""
 CERTIFICATE_S: Final = 14 * 86_400
 """A certificate that expires within this time causes a warning."""
+_LIMITS: Final = {
+    "client_buffers": (
+        "cut off clients, because their unread replies took too much memory",
+        "The log names the clients. Let them read faster, or raise maxmemory-clients",
+    ),
+    "script_memory": (
+        "stopped a script that took too much memory",
+        "Let the script take fewer elements at once, or raise --resp-script-bytes-max",
+    ),
+    "script_time": (
+        "stopped a script that ran too long",
+        "Let the script take fewer elements at once, or raise --resp-script-max-ms",
+    ),
+    "tracked_keys": (
+        "invalidated unchanged keys in the caches of clients, because it tracks too many",
+        "Make those caches smaller, or raise tracking-table-max-keys and --memory-max",
+    ),
+}
 _PARTITIONS_SHOWN: Final = 8
 _MINUTE_MS: Final = 60_000
 _DAY_MS: Final = 86_400_000
@@ -78,6 +96,7 @@ def troubles(
         *_hints(reports, limits.hint_age_ms, now_ms),
         *_versions(reports, now_ms),
         *_open_files(reports),
+        *_limits(reports),
         *_missing_secrets(reports),
         *_certificates(reports, now_ms),
     ]
@@ -168,6 +187,13 @@ def _memory(reports: Mapping[str, Any]) -> Findings:
         elif most and one["memory_bytes"] > MEMORY_SHARE * most:
             used = f"{one['memory_bytes'] >> 20} of {most >> 20} MiB"
             yield "warning", f"The memory of node {name} is nearly full: {used} are used", advice
+
+
+def _limits(reports: Mapping[str, Any]) -> Findings:
+    for name, one in reports.items():
+        for limit, (what, advice) in _LIMITS.items():
+            if limit in one.get("limits_hit", ()):
+                yield "warning", f"In the last ten minutes node {name} has {what}", advice
 
 
 def _refills(reports: Mapping[str, Any]) -> Findings:

@@ -29,6 +29,7 @@ from sadik.kernels import resp
 from sadik.node.access.rights import Level
 
 if TYPE_CHECKING:
+    from sadik.api.resp.client_budget import ClientBudget
     from sadik.commands.instruments import RespInstruments
     from sadik.config import RespConfig
     from sadik.node.access.quotas import Allowance
@@ -51,6 +52,7 @@ class ConnectionOwner(Protocol):
 
     limits: RespConfig
     events: KeyEvents
+    budget: ClientBudget
     instruments: RespInstruments
 
     @property
@@ -172,6 +174,7 @@ class RespConnection(asyncio.BaseProtocol):
         self.pending.clear()
         self.update_buffer()
         self._note_taken()
+        self.server.budget.note(self)
         self.server.on_close(self)
 
     def pause_writing(self) -> None:
@@ -190,8 +193,16 @@ class RespConnection(asyncio.BaseProtocol):
                 self.backlogged = False
             self.update_buffer()
             self._update_reading()
+        # The transport must not be closed within its own call.
+        asyncio.get_running_loop().call_soon(self.server.budget.note, self)
 
     # Calls of the server.
+
+    def waiting_bytes(self) -> int:
+        """The replies and requests that wait because the client does not read."""
+        if not self.blocked or self.lost or self.transport.is_closing():
+            return 0
+        return self.transport.get_write_buffer_size() + len(self.held or b"") + self.buffer.buffered()
 
     def begin(self, session: Session) -> None:
         """Take the session of a new connection."""
@@ -284,6 +295,8 @@ class RespConnection(asyncio.BaseProtocol):
         self.buffer.queued = True
         if self.blocked and self.transport.get_write_buffer_size() > self.server.limits.output_bytes_max:
             self.cut_off("its replies exceed the output limit")
+        elif self.blocked:
+            self.server.budget.note(self)
 
     def push(self, message: bytes) -> None:
         """Send a published message, behind the confirmations that have not left yet."""
@@ -378,6 +391,8 @@ class RespConnection(asyncio.BaseProtocol):
             self.active_ns = now_ns
             is_stuck = False
         self.unsent = unsent
+        if self.blocked:
+            self.server.budget.note(self)
         if unsent > limits.output_soft_bytes_max or (unsent and self.closing) or is_stuck:
             self.over_soft_since_ns = self.over_soft_since_ns or now_ns
             if now_ns - self.over_soft_since_ns > limits.output_soft_ms * 1_000_000:

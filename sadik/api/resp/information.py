@@ -138,6 +138,7 @@ def sections(
             "rejected_connections": since_reset(instruments.refused),
             "expired_keys": coordinator.about.expired() - instruments.expired_at_reset,
             "evicted_keys": since_reset(coordinator.evicted),
+            "evicted_clients": coordinator.limit_hits.counts["client_buffers"],
             "keyspace_hits": since_reset(instruments.hits),
             "keyspace_misses": since_reset(instruments.misses),
             "total_error_replies": sum(instruments.errors().values()),
@@ -187,6 +188,13 @@ def memory_of(coordinator: Coordinator, name: bytes) -> dict[str, str | int]:
         "maxmemory_policy": bucket_settings(bucket.properties)["maxmemory-policy"],
     }
     if limit := bucket.properties.bytes_max:
+        # Alert rules divide the two, so both describe the whole bucket.
+        view, properties = coordinator.view, bucket.properties
+        part = (
+            1 if properties.together else (view.targets(properties.n).primaries == view.me).any(axis=1).mean()
+        )
+        used = int(int(fields["used_memory_dataset"]) / (part or 1))
+        fields |= {"used_memory": used, "used_memory_human": _human_size(used)}
         fields |= {"maxmemory": limit, "maxmemory_human": _human_size(limit)}
     return fields
 

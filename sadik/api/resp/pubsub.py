@@ -37,6 +37,7 @@ from typing import Annotated, Final
 import msgspec
 from msgspec.structs import replace
 
+from sadik.api.resp.process_subscriptions import CHANNEL, PATTERN, SHARDED, Change, ProcessSubscriptions
 from sadik.api.resp.pubsub_order import MessageOrder
 from sadik.commands.glob import matcher
 from sadik.commands.replies import push
@@ -80,10 +81,12 @@ class PublishedMessage(Packed, frozen=True):
 class ListenRequest(Packed, frozen=True):
     """LISTEN: asks a node for its published messages.
 
-    Earlier versions send no payload, and would take a sharded message for an ordinary one.
+    Earlier versions send no payload, and would take a sharded message for an ordinary one. The processes of a
+    node also tell each other the ``changes`` of their subscriptions.
     """
 
     takes_sharded: bool = False
+    changes: tuple[Change, ...] = ()
 
 
 def subscription_count(session: Session, *, is_sharded: bool) -> int:
@@ -104,6 +107,7 @@ class PubSub:
         listening: Other nodes that want messages: all that have subscribers, and some that had.
         publishers: Session id -> the number of its messages that wait for their delivery here.
         is_first: Tells whether a node is the first to publish the event of an expired or evicted key.
+        may_read: Tells whether a bucket may be read by the user of a name.
         serves_sentinel: A client has asked a node for the master, so Sentinel's channels are reserved.
     """
 
@@ -133,6 +137,8 @@ class PubSub:
         self.listening: set[NodeId] = set()
         self._taking_sharded: set[NodeId] = set()
         self._local_processes: set[NodeId] = set()
+        self._processes = ProcessSubscriptions(lambda process, changes, done: None)
+        self.may_read: Callable[[bytes, str], bool] = lambda bucket, user: True
         self._linked: set[NodeId] = set()
         self._listen: StandingRequest[ListenRequest, None] | None = None
         """Nodes that know, or are being told, that this one wants messages."""
@@ -171,12 +177,16 @@ class PubSub:
         for name in names:
             listeners.setdefault(name, {})[session.id] = session
             own[name] = None
+            self._processes.tell((self._kind_of(listeners), name, session.id), session.user.name)
             counts.append(subscription_count(session, is_sharded=listeners is self.shard_channels))
         return counts
 
+    def _kind_of(self, listeners: object) -> int:
+        return CHANNEL if listeners is self.channels else PATTERN if listeners is self.patterns else SHARDED
+
     def is_telling(self) -> bool:
         """True while some linked node has not answered LISTEN."""
-        return self._listen is not None and not self._listen.is_told
+        return self._listen is not None and not (self._listen.is_told and self._processes.is_told)
 
     async def until_told(self, before_message: Callable[[], None] = lambda: None) -> None:
         """Wait until all linked nodes have answered LISTEN, for ``_LISTEN_MS`` and a round trip at most.
@@ -188,6 +198,7 @@ class PubSub:
             return
         self._unconfirmed.append(before_message)
         try:
+            await self._processes.until_told(_LISTEN_MS / 1000)
             await self._listen.until_told()
         finally:
             self._unconfirmed.remove(before_message)
@@ -198,10 +209,7 @@ class PubSub:
 
     def unsubscribe_patterns(self, session: Session, patterns: Iterable[bytes]) -> list[int]:
         """End subscriptions to patterns; returns how many the session has left after each."""
-        counts = self._unsubscribe(session, patterns, self.patterns, session.patterns)
-        if len(self._matchers) > len(self.patterns):
-            self._matchers = {name: self._matchers[name] for name in self.patterns}
-        return counts
+        return self._unsubscribe(session, patterns, self.patterns, session.patterns)
 
     def unsubscribe_sharded(self, session: Session, channels: Iterable[bytes]) -> list[int]:
         """End subscriptions to sharded channels; returns how many the session has left after each."""
@@ -221,6 +229,9 @@ class PubSub:
                 del listeners[name][session.id]
                 if not listeners[name]:
                     del listeners[name]
+                    if listeners is self.patterns:
+                        del self._matchers[name]
+                self._processes.tell((self._kind_of(listeners), name, session.id), "")
             counts.append(subscription_count(session, is_sharded=listeners is self.shard_channels))
         return counts
 
@@ -289,7 +300,11 @@ class PubSub:
         return self._count(PublishedMessage(channel, b"", bucket, is_sharded))
 
     def _count(self, published: PublishedMessage) -> int:
-        return sum(
+        others = 0
+        if self._local_processes:
+            may_read = partial(self.may_read, published.bucket)
+            others = self._processes.count(published.channel, may_read, is_sharded=published.is_sharded)
+        return others + sum(
             self._may_receive(session, published)
             for _, sessions in self._audiences(published)
             for session in sessions
@@ -358,6 +373,9 @@ class PubSub:
             timeout_ms=_LISTEN_MS,
             empty=ListenRequest(False),
         )
+        self._processes = ProcessSubscriptions(
+            lambda process, changes, done: endpoint.begin(process, ListenRequest(True, changes), done)
+        )
         self._listen = StandingRequest(
             peers, endpoint, lambda node: ListenRequest(True) if node in self._wanted_nodes() else None
         )
@@ -365,7 +383,8 @@ class PubSub:
     def stop(self) -> None:
         """Stop sending to other nodes."""
         self._linked.clear()
-        self._local_processes.clear()
+        while self._local_processes:
+            self._processes.remove_process(self._local_processes.pop())
         if self._listen is not None:
             self._listen.stop()
 
@@ -377,10 +396,18 @@ class PubSub:
         self._linked.add(identity.node)
         if node_of(identity.node) == self._node:
             self._local_processes.add(identity.node)
+            self._processes.add_process(identity.node, self._subscriptions())
+
+    def _subscriptions(self) -> Iterator[Change]:
+        for listeners in (self.channels, self.patterns, self.shard_channels):
+            for name, sessions in listeners.items():
+                for session in sessions.values():
+                    yield (self._kind_of(listeners), name, session.id), session.user.name
 
     def _on_link_down(self, node: NodeId, reason: str) -> None:
         self._linked.discard(node)
         self._local_processes.discard(node)
+        self._processes.remove_process(node)
         self.listening.discard(node)
         self._taking_sharded.discard(node)
 
@@ -388,6 +415,7 @@ class PubSub:
         if request.takes_sharded:
             self._taking_sharded.add(node)
         self.listening.add(node)
+        self._processes.take(node, request.changes)
 
     def _on_published(self, batch: list[tuple[NodeId, Frame]]) -> None:
         for node, frame in batch:

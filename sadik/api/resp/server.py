@@ -14,6 +14,7 @@ from sadik.api.logins import Logins
 from sadik.api.resp import information, metering
 from sadik.api.resp.batcher import Batcher
 from sadik.api.resp.bulk import find_refused
+from sadik.api.resp.client_budget import ClientBudget
 from sadik.api.resp.client_ids import next_id
 from sadik.api.resp.cluster_connection import ClusterConnection
 from sadik.api.resp.cluster_port import ClusterPort
@@ -42,7 +43,7 @@ from sadik.env.ports import SharedPort
 from sadik.ids import NodeId, stamp_at
 from sadik.kernels import resp
 from sadik.node.access.quotas import Allowance, Quotas
-from sadik.node.access.rights import OPERATOR, User
+from sadik.node.access.rights import OPERATOR, Right, User
 from sadik.settings import Address
 
 if TYPE_CHECKING:
@@ -61,6 +62,7 @@ class RespServer:
         logins: Tells who a client is.
         settings: CONFIG names and values: inert ones can be set, real ones are shown.
         limits: The configuration of connections.
+        budget: Limits the buffers of all clients together.
         waiting: The clients that wait for an element.
         cluster: The port for clients of Redis Cluster.
         sentinel: The masters that clients of Redis Sentinel are told.
@@ -102,8 +104,11 @@ class RespServer:
         self._facts = facts
         self._certificates = certificates
         self._ipv6_only = config.ipv6_only
+        self.budget = ClientBudget(coordinator.vnodes.memory, coordinator.limit_hits)
         self.waiting = BlockedClients(coordinator, clock)
-        self.scripts = ScriptStore(self.limits, self._ask_others, clock.monotonic_ns)
+        self.scripts = ScriptStore(
+            self.limits, self._ask_others, clock.monotonic_ns, coordinator.vnodes.memory
+        )
         self.executor = Executor(self, table.COMMANDS, config, clock)
         self.values = PlainValues(self)
         self._connections: dict[int, RespConnection] = {}
@@ -116,6 +121,7 @@ class RespServer:
             lambda: coordinator.keeps_message_order,
         )
         self.pubsub = PubSub(self._connections, coordinator.node_id, barrier.add, order)
+        self.pubsub.may_read = self._may_read
         self.batcher: Batcher = Batcher(coordinator, self.executor, self.pubsub, instruments, config, clock)
         self.monitors = Monitors(self._connections, self.executor.taps, clock)
         self.saved_ms = facts.started_ms
@@ -200,6 +206,7 @@ class RespServer:
         self._ticker = asyncio.get_running_loop().call_later(_TICK_S, self._tick)
         now_ns = self._clock.monotonic_ns()
         self.instruments.rate(now_ns)
+        self.scripts.follow_memory()
         if self.cluster.address is not None:
             self.cluster.look()
         for connection in list(self._connections.values()):
@@ -298,6 +305,10 @@ class RespServer:
 
     def has_user(self, name: str) -> bool:
         return name == OPERATOR.name or self.logins.users.user(name) is not None
+
+    def _may_read(self, bucket: bytes, name: str) -> bool:
+        user = OPERATOR if name == OPERATOR.name else self.logins.users.user(name)
+        return user is not None and user.may(Right.READ, bucket)
 
     def _on_user(self, name: str) -> None:
         """Update the connections of a user whose rights have changed. Close them if the user is removed."""

@@ -34,7 +34,9 @@ CACHING: Final = {b"YES": "optin", b"NO": "optout"}
 """The mode that each word of CLIENT CACHING is for."""
 KEYS_MAX: Final = 1_000_000
 """The default of ``tracking-table-max-keys``."""
-TABLE_BYTES_MAX: Final = 64 << 20
+TABLE_BYTES_MAX: Final = 1 << 30
+_MEMORY_SHARE: Final = 0.2
+"""The table takes at most this part of the node's memory limit."""
 _ENTRY_BYTES: Final = 500
 """The memory of one key of one connection, without the key's own bytes."""
 _BUCKETS_MAX: Final = 64
@@ -129,7 +131,7 @@ class TrackingTable:
 
     Attributes:
         trackers: By the id of their connection.
-        keys_max: The oldest keys are invalidated beyond this number, or beyond ``TABLE_BYTES_MAX``.
+        keys_max: The oldest keys are invalidated beyond this number, or beyond the table's memory.
     """
 
     def __init__(self, coordinator: Coordinator, connections: Mapping[int, RespConnection]) -> None:
@@ -235,7 +237,9 @@ class TrackingTable:
 
     def shrink(self) -> None:
         """Invalidate the oldest keys while the table is too large."""
-        while self._bytes > TABLE_BYTES_MAX or 0 < self.keys_max < len(self._readers):
+        share = _MEMORY_SHARE * self._coordinator.vnodes.memory.bytes_max
+        while self._bytes > TABLE_BYTES_MAX or 0 < share < self._bytes or 0 < self.keys_max < len(self):
+            self._coordinator.limit_hits.note("tracked_keys")
             (bucket, key), trackers = next(iter(self._readers.items()))
             self._invalidate(next(iter(trackers)), bucket, [key])
 

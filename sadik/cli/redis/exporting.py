@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import groupby
+from operator import itemgetter
 from typing import IO, Final
 
 import click
@@ -73,15 +74,17 @@ class RedisExport:
             click.echo(text, err=True)
 
     def _keys(self, bucket: bytes, progress: KeyProgress) -> Iterator[RdbKey]:
-        before: set[bytes] = set()
+        for key, lines in groupby(self._lines(bucket, progress), itemgetter(0)):
+            self.counts[bucket] += 1
+            yield key_of(self._databases[bucket], key, [line for _, line in lines], self._note_loss)
+
+    def _lines(self, bucket: bytes, progress: KeyProgress) -> Iterator[tuple[bytes, ExportLine]]:
+        ended: set[bytes] = set()
         for page in pages_of(self._session.remote, bucket):
-            found = {key: [*lines] for key, lines in groupby(_decoded(page), lambda line: line.raw(line.key))}
-            for key, lines in found.items():
-                # Two pages may overlap, and Redis refuses a file that has a key twice.
-                if key not in before:
-                    self.counts[bucket] += 1
-                    yield key_of(self._databases[bucket], key, lines, self._note_loss)
-            before = set(found)
+            found = [(line.raw(line.key), line) for line in _decoded(page)]
+            # Two pages may overlap, and Redis refuses a file that has a key twice.
+            yield from [one for one in found if one[0] not in ended]
+            ended = {key for key, _ in found} - {key for key, _ in found[-1:]}
             progress.show(self.counts.total())
 
     def _note_loss(self, key: bytes, loss: str) -> None:

@@ -187,8 +187,7 @@ def replace(call: Call) -> Reply:
     rank = parse_integer(index)
     if not -found.length <= rank < found.length:
         raise CommandError("ERR index out of range")
-    ((position, old),) = found.entries(rank % found.length, rank % found.length + 1)
-    found.open([value[len(old) :]])
+    ((position, _),) = found.entries(rank % found.length, rank % found.length + 1)
     found.write([(position, value)])
     return OK
 
@@ -212,7 +211,7 @@ def place(
         raise CommandError("ERR a position or a value is none that an export has")
     check_value_bytes(call.server, max(map(len, values)))
     found, count = OrderedCollection(call, call.record, kind), part_of(values)
-    found.open(values[:count])
+    found.open()
     found.write(list(zip(positions[:count], values, strict=False)))
     return OK if count == len(values) else Partial(OK, [name, key, *pairs[2 * count :]])
 

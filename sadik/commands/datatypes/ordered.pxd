@@ -22,8 +22,8 @@ cdef class OrderedCollection:
     @cython.locals(positions=list, at=Py_ssize_t)
     cpdef push(self, list values, bint left)
     cpdef add(self, bytes position, bytes value)
-    @cython.locals(call=Call, owner=Record, size=Py_ssize_t)
-    cpdef open(self, list values)
+    @cython.locals(call=Call, owner=Record)
+    cpdef open(self)
     cpdef remove(self, entries, bint keeps_key=*)
 
 

@@ -61,7 +61,7 @@ class OrderedCollection:
         """Put a value before the element of a rank."""
         low = self.entries(rank - 1, rank)[0][0] if rank else b""
         high = self.entries(rank, rank + 1)[0][0] if rank < self.length else b""
-        self.open([value])
+        self.open()
         position = between(low, high, self._owner.dot_source.actor, self._owner.dot_source.stamp_above(0))
         if len(position) > POSITION_BYTES_MAX:
             raise LimitReached("there were too many insertions at this place of the list")
@@ -69,7 +69,7 @@ class OrderedCollection:
 
     def push(self, values: list[bytes], left: bool) -> None:
         """Put values at one end, one after the other."""
-        self.open(values)
+        self.open()
         dot_source = self._owner.dot_source
         positions = pushed(self.end(left), len(values), dot_source.actor, dot_source.stamp_above(0), left)
         for at in range(len(values)):
@@ -79,12 +79,9 @@ class OrderedCollection:
         """Write an element at a position that was never used."""
         self._call.transaction.new_element(self._owner, self._kind, position).put(value)
 
-    def open(self, values: list[bytes]) -> None:
-        """Make the key a collection that has room for some more values."""
-        call, owner, size = self._call, self._owner, 0
-        for value in values:
-            size += len(value)
-        call.transaction.index.check_room(self.members, size)
+    def open(self) -> None:
+        """Make the key a collection, unless it is one."""
+        call, owner = self._call, self._owner
         if self.members is None:
             call.server.coordinator.check_lists()
             # The last element may be lent, and not removed yet.

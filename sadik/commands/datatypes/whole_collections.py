@@ -353,7 +353,7 @@ def pick(call: Call, kind: int, with_values: bytes = b"", shown: Callable[[bytes
         return []
     if count < 0:
         draw = partial(_drawn, collection, -count, call.random(), shown if shows_values else None)
-        room = partial(ReplyRoom, call.server.limits.output_bytes_max, collection.bytes_used())
+        room = partial(ReplyRoom, call.server.limits.output_bytes_max, collection.bytes_whole())
         return Computation(_reply_with_repeats(draw, -count, room, call.session.protocol))(call)
     names = collection.random(min(count, len(collection)), call.random())
     shape = partial(_with_values, collection, shown) if shows_values else list

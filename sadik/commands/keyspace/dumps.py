@@ -35,8 +35,9 @@ from sadik.comms.messages import Packed, decoded, encode
 from sadik.errors import InvalidRequest, ProtocolError
 from sadik.kernels import typed, versions
 from sadik.node.data.records import Record
-from sadik.node.replication.interface import LENDER, ONE_NODE
+from sadik.node.replication.interface import LENDER, ONE_NODE, REPLICA
 
+_ENTRIES_BYTES: Final = 2 << 20
 _LONG_AGO_MS: Final = 1
 """The expiry of a value that stands for an expired one, and hides the older siblings."""
 
@@ -113,13 +114,23 @@ def dump(call: Call) -> Reply:
         return encode(Dump(values, is_hidden=not record.exists, single=_single_value(record, values)))
     if (collection := call.members(record.kind)) is None:
         return None
-    count = min(PART_ELEMENTS, max(1, PART_BYTES * len(collection) // collection.bytes_used()))
+    count = min(PART_ELEMENTS, max(1, PART_BYTES * len(collection) // collection.bytes_whole()))
     following, items = stored_page(collection, cursor, count)
     ends = None
     if record.kind in (typed.LIST, typed.STREAM):
         ends = collection.name_at(0), collection.name_at(len(collection) - 1)
     facts = collection.fingerprint, ends, expiries_of(collection, items)
     return encode(Dump((), record.kind, record.expires_at_ms, items, cursor, following, *facts))
+
+
+def entries(call: Call) -> Reply:
+    """SADIK.ENTRIES key kind position: 1 if no more follow, then positions and values after this position."""
+    kind, after = int(call.arguments[2]), call.arguments[3]
+    if kind < typed.LIST or (collection := call.members(kind)) is None:
+        return [1]
+    first = collection.by_name(after, None, True)[0] if after else 0
+    stop = first + 1 + _ENTRIES_BYTES * len(collection) // collection.bytes_whole()
+    return [int(stop >= len(collection)), *(word for one in collection.entries(first, stop) for word in one)]
 
 
 def fill(call: Call) -> Reply:
@@ -187,7 +198,8 @@ FILL: Final = Command("sadik.fill", -3, _WRITE, *_ROW, "Stores a page.", fill, c
 ADD: Final = Command("sadik.add", -3, (*_WRITE, "denyoom"), *_ROW, "Adds a page.", fill, combine=last_reply)
 """A FILL whose source stays. It adds data, so a full node refuses it."""
 DROP: Final = Command("sadik.drop", 3, _WRITE, *_ROW, "Removes a page.", drop, need=ONE_NODE)
-ROWS: Final = (DUMP, FILL, ADD, DROP)
+ENTRIES: Final = Command("sadik.entries", 4, DUMP.flags, *_ROW, "Gives some elements.", entries, need=REPLICA)
+ROWS: Final = (DUMP, ENTRIES, FILL, ADD, DROP)
 """Only nodes send these commands."""
 
 

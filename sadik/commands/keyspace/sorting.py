@@ -207,11 +207,11 @@ def _sorting(
     protocol: int,
 ) -> Steps[Handler]:
     """All steps of a SORT. Returns the handler that replies, or that stores the result."""
-    room, skipped = ReplyRoom(bytes_max, collection.bytes_used()), options.offset
+    room, skipped = ReplyRoom(bytes_max, collection.bytes_whole()), options.offset
     if not options.sorts and collection.kind != typed.SET and 0 <= options.count <= STEP:
         runs, skipped = [_window(options, collection)], 0
     else:
-        runs = yield from _runs(options, collection, lent, ReplyRoom(bytes_max, collection.bytes_used()))
+        runs = yield from _runs(options, collection, lent, ReplyRoom(bytes_max, collection.bytes_whole()))
     count = max(0, sum(map(len, runs)) - skipped)
     left = (count if options.count < 0 else min(count, options.count)) * (len(options.gets) or 1)
     room.check(left * size_of(None))

@@ -27,8 +27,6 @@ from sadik.rdb.writer import payload_parts
 from sadik.storage.engine import NAME_BYTES_MAX
 
 _STEP_BYTES: Final = 1 << 16
-_ELEMENT_BYTES: Final = 128
-"""The approximate memory overhead of one element in a loaded collection."""
 
 _Collection = RdbList | RdbSet | RdbSortedSet | RdbHash | RdbStream
 
@@ -45,7 +43,7 @@ def dump_steps(call: Call) -> Steps[Handler] | None:
     if collection is None:
         return None
     # Other clients may change the collection between two steps.
-    return _encoded(collection.above(0) if len(collection) >= STEP else collection)
+    return _encoded(collection.above(0, True) if len(collection) >= STEP else collection)
 
 
 def _encoded(stored: bytes | kernel.CollectionIndex) -> Steps[Handler]:
@@ -97,7 +95,7 @@ def _hash_of(collection: kernel.CollectionIndex) -> Steps[RdbHash]:
 
 def restore_steps(call: Call, payload: bytes, expires_at_ms: int) -> Steps[Handler]:
     """Check a payload against all limits, and give the handler that replaces the command's key."""
-    server, record, index = call.server, call.record, call.transaction.index
+    server, record = call.server, call.record
     write = record.dot_source.actor, record.dot_source.stamp_above(0)
     value = yield from _decoded(call, payload)
     if isinstance(value, bytes):
@@ -111,14 +109,11 @@ def restore_steps(call: Call, payload: bytes, expires_at_ms: int) -> Steps[Handl
         server.coordinator.check_lists()
     if kind == typed.STREAM:
         server.coordinator.check_groups()
-    name_bytes_max, size = NAME_BYTES_MAX - len(digest.name_under(record.name, kind, b"")), 0
+    name_bytes_max = NAME_BYTES_MAX - len(digest.name_under(record.name, kind, b""))
     for count, (name, text) in enumerate(items, 1):
         if len(name) > name_bytes_max:
             raise LimitReached(f"an element of this key must be at most {name_bytes_max} bytes")
         check_value_bytes(server, len(text))
-        if kind in (typed.LIST, typed.STREAM):
-            size += _ELEMENT_BYTES + len(name) + len(text)
-            index.check_room(None, size)
         if not count % STEP:
             yield
     _, items = _elements(value, write, call.now_ms)

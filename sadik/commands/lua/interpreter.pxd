@@ -11,7 +11,7 @@ cdef object _AS_IS, _OK, _RESP, _ENDED, _ITEMS, _UNUSUAL, _WHOLE_MIN, _WHOLE_MAX
 @cython.final
 cdef class Interpreter:
     cdef object _lua, _host, _host_call, _failure, _memory_error, _memory_used, _too_long
-    cdef object _protocol, _compile, _forget, _run, _is_late, _now_ns, _begun_ns
+    cdef object _protocol, _compile, _forget, _run, _is_late, _limit, _words, _now_ns, _begun_ns
     cdef Py_ssize_t _bytes_max, _memory_max
 
     @cython.locals(size=Py_ssize_t, words=list)

@@ -84,7 +84,7 @@ class Interpreter:
             lua = import_module("lupa.lua51")
         except ImportError as error:
             raise Unavailable("scripts need a package: pip install 'lupa>=2.7'") from error
-        self._bytes_max = bytes_max
+        self._words: list[object] = []
         self._now_ns, self._begun_ns = now_ns, 0
         self._too_long = (
             f"ERR the script has run for longer than {time_ms_max} ms (--resp-script-max-ms), and was "
@@ -107,6 +107,8 @@ class Interpreter:
         numbers = [int(part) for part in version.split(".")]
         host = {
             b"call": self._call,
+            b"add_words": self._add_words,
+            b"call_words": self._call_words,
             b"direct_max": _DIRECT_MAX,
             b"set_protocol": self._set_protocol,
             b"may": self._may,
@@ -116,7 +118,6 @@ class Interpreter:
             b"keep_alive": self._keep_alive,
             b"elapsed": self._elapsed_s,
             b"seconds_max": time_ms_max / 1000,
-            b"kib_max": bytes_max // 1024,
             b"reserve_kib": (_RESERVE_BYTES + 2 * _SLACK_BYTES) // 1024,
             b"too_long": self._too_long.encode(),
             b"sha1": self._sha1,
@@ -132,9 +133,16 @@ class Interpreter:
         replies = self._load("replies")
         # This file replaces Lua's pattern functions. The files above keep the originals.
         self._load("patterns")
-        self._compile, self._forget, self._run, self._is_late = self._load(
+        self._compile, self._forget, self._run, self._is_late, self._limit = self._load(
             "sandbox", self._lua.table_from(host), replies, libraries
         )
+        self.limit_memory(bytes_max)
+
+    def limit_memory(self, bytes_max: int) -> None:
+        """Set the memory of the next runs, and free the garbage of a large one."""
+        self._bytes_max = bytes_max
+        self._make_room(0)
+        self._limit(bytes_max // 1024)
 
     def compile(self, name: bytes, source: bytes) -> str | None:
         """Keep a script under a name. Returns the compiler's error, or None."""
@@ -220,6 +228,14 @@ class Interpreter:
         except Exception as failure:  # noqa: BLE001  Raised again once the script has ended.
             self._failure = failure
             return None, _ENDED
+
+    def _add_words(self, first: int, *words: object) -> None:
+        """Take some words of a long command, because Lua's stack cannot pass them all at once."""
+        self._words[first:] = words
+
+    def _call_words(self) -> object:
+        words, self._words = self._words, []
+        return self._call(*words)
 
     def _for_lua(self, reply: Reply) -> object:
         if reply is OK:

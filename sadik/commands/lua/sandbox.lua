@@ -7,7 +7,7 @@ local host, replies, libraries = ...
 
 local byte, dump, find, format, gsub, match, sub =
   string.byte, string.dump, string.find, string.format, string.gsub, string.match, string.sub
-local ceil, concat, floor = math.ceil, table.concat, math.floor
+local ceil, concat, floor, min = math.ceil, table.concat, math.floor, math.min
 local clock, getinfo, sethook, collect = os.clock, debug.getinfo, debug.sethook, collectgarbage
 local error, getmetatable, loadstring = error, getmetatable, loadstring
 local pairs, pcall, rawget, rawset, select, setfenv = pairs, pcall, rawget, rawset, select, setfenv
@@ -16,6 +16,8 @@ local gcinfo, xpcall = gcinfo, xpcall
 local create, resume = coroutine.create, coroutine.resume
 
 local CHECKED_EVERY = 1000 -- instructions of the virtual machine
+local CHECKED_EVERY_LARGE, LARGE_KIB = 50, 1024 -- one instruction may pass over all of a script's memory
+local WORDS_AT_ONCE = 4000
 local ALIVE_EVERY = 0.1 -- seconds
 local AS_IS, OK, RESP, ENDED, ITEMS, UNUSUAL = 0, 1, 2, 3, 4, 5 -- the forms of a reply
 local DIRECT_MAX = host.direct_max
@@ -31,8 +33,9 @@ local WORDS_FACTOR = 4
 local scripts = {} -- SHA-1 -> compiled function
 local number_text = replies.number_text
 local environment -- global variables of the running script
-local host_call, seconds_max, kib_allowed = host.call, host.seconds_max, host.kib_max
-local direct_kib = WORDS_FACTOR * kib_allowed / DIRECT_MAX -- while Lua has less memory, a few words always fit
+local host_call, seconds_max = host.call, host.seconds_max
+local kib_allowed, kib_kept, checked_every = 0, 0, CHECKED_EVERY
+local direct_kib -- while Lua has less memory, a few words always fit
 local deadline, alive_at, kib_max = nil, 0, 0
 local is_running = false
 local halted -- why the script must end, whatever it catches
@@ -45,7 +48,13 @@ local function halt(reason)
   error(halted, 0)
 end
 
+local check
+
 local function check_memory()
+  if collect("count") > kib_max - kib_allowed + LARGE_KIB then
+    checked_every = CHECKED_EVERY_LARGE
+    sethook(check, "", checked_every)
+  end
   if collect("count") > kib_max then
     collect()
     if collect("count") > kib_max then
@@ -65,7 +74,7 @@ local function clock_of_script()
   return now
 end
 
-local function check()
+function check()
   if not is_running then
     return
   end
@@ -98,7 +107,7 @@ end
 -- A hook belongs to one coroutine.
 local function watched(body)
   local thread = create(body)
-  sethook(thread, check, "", CHECKED_EVERY)
+  sethook(thread, check, "", checked_every)
   return thread
 end
 
@@ -174,12 +183,27 @@ local function repeat_text(text, count)
   elseif size > kib_max * 1024 then
     halt(TOO_LARGE)
   end
-  check()
   local half = repeat_text(text, floor(count / 2))
+  check()
   return floor(count) % 2 == 0 and half .. half or half .. half .. text
 end
 string.rep = placed({ repeat_text })[1]
 string.dump = nil
+
+-- No hook runs within the original either, unless it calls a function of Lua.
+local sort = table.sort
+local function is_less(left, right)
+  return left < right
+end
+table.sort = placed({
+  function(items, order)
+    local count = type(items) == "table" and #items or 0
+    if count > 1000 then
+      check()
+    end
+    sort(items, order == nil and count > 500000 and is_less or order)
+  end,
+})[1]
 getmetatable("").__metatable = false
 
 -- drand48, in halves of 24 bits, as a double holds 53.
@@ -348,7 +372,10 @@ local function caller(raises)
     if form == UNUSUAL then
       local words, failure = words_of(...)
       if words then
-        reply = taken(host_call(unpack(words)))
+        for first = 0, #words - 1, WORDS_AT_ONCE do
+          host.add_words(first, unpack(words, first + 1, min(#words, first + WORDS_AT_ONCE)))
+        end
+        reply = taken(host.call_words())
       else
         reply = { err = failure }
       end
@@ -571,6 +598,10 @@ local function run(sha, client, ...)
   -- The hook may stop the script between its end and the end of `attempt`. It does not come again at once.
   local called, ok, found, form = pcall(attempt, chunk, client)
   is_running, environment = false, nil
+  if checked_every ~= CHECKED_EVERY then
+    checked_every = CHECKED_EVERY
+    sethook(check, "", checked_every)
+  end
   if called and ok then
     return form, found
   elseif halted or found == NO_MEMORY then
@@ -595,4 +626,12 @@ local function is_late()
   return now > deadline
 end
 
-return compile, forget, run, is_late
+local function limit(kib)
+  kib_allowed, direct_kib = kib, WORDS_FACTOR * kib / DIRECT_MAX
+  if collect("count") > 2 * kib_kept + RESERVE_KIB then
+    collect()
+    kib_kept = collect("count")
+  end
+end
+
+return compile, forget, run, is_late, limit

@@ -34,6 +34,8 @@ log = logging.getLogger(LOGGER)
 
 _NOT_ALLOWED: Final = Failure("ERR This Redis command is not allowed from script")
 _READ_ONLY: Final = Failure("ERR Write commands are not allowed from read-only scripts.")
+_TOO_LONG: Final = "ERR the script has run for longer"
+_TOO_LARGE: Final = "ERR the script has taken more memory"
 _REFUSALS: Final = {
     "ERR unknown ": Failure("ERR Unknown Redis command called from script"),
     "ERR wrong number of arg": Failure("ERR Wrong number of args calling Redis command from script"),
@@ -167,6 +169,9 @@ class ScriptRun:
                 self._write_lines()
         if failed:
             assert isinstance(reply, Failure)
+            if reply.value.startswith((_TOO_LONG, _TOO_LARGE)):
+                is_late = reply.value.startswith(_TOO_LONG)
+                call.server.coordinator.limit_hits.note("script_time" if is_late else "script_memory")
             raise CommandError(reply.value)
         if self._deferred_deletes:
             transaction.undo(mark, self._deferred_deletes)
@@ -177,6 +182,7 @@ class ScriptRun:
 
     def _check_progress(self) -> None:
         if (failure := self._call.server.scripts.interpreter.overtime()) is not None:
+            self._call.server.coordinator.limit_hits.note("script_time")
             raise Unread(CommandError(failure))
         self._check_size()
 
@@ -189,13 +195,13 @@ class ScriptRun:
                 self._log_first,
                 transaction.read_bytes_max,
                 self._call.replication.is_linearizable,
-                self._call.server.limits,
+                self._scripts.kept_bytes_max(),
             )
 
     def _check_kept(self, kept: Reply) -> None:
         """Count a message or a listing, which stays in memory until the script has ended."""
         self._kept_bytes += size_of(kept)
-        check_script_memory(self._call.server.limits, self._kept_bytes)
+        check_script_memory(self._scripts.kept_bytes_max(), self._kept_bytes)
 
     # For Lua (``interpreter.Host``).
 

@@ -14,7 +14,8 @@ from sadik.commands.lua.interpreter import Interpreter, sha1
 from sadik.commands.lua.script_flags import body_of, flags_of
 from sadik.commands.session import CommandError, Session
 from sadik.commands.values import Failure, Reply, plain
-from sadik.config import RespConfig
+from sadik.config import GIB, MIB, RespConfig
+from sadik.node.memory import MemoryLimit
 
 SCRIPTS_MAX: Final = 10_000
 """The most scripts that a node keeps. It forgets the least recently used one first."""
@@ -34,9 +35,13 @@ class ScriptStore:
     """
 
     def __init__(
-        self, limits: RespConfig, ask_others: Callable[..., Awaitable[list[Reply]]], now_ns: Callable[[], int]
+        self,
+        limits: RespConfig,
+        ask_others: Callable[..., Awaitable[list[Reply]]],
+        now_ns: Callable[[], int],
+        memory: MemoryLimit,
     ) -> None:
-        self._now_ns = now_ns
+        self._now_ns, self._memory = now_ns, memory
         self._limits = limits
         self._ask_others = ask_others
         self._sources: OrderedDict[bytes, bytes] = OrderedDict()
@@ -55,9 +60,26 @@ class ScriptStore:
         if self._interpreter is None:
             limits = self._limits
             self._interpreter = Interpreter(
-                REDIS_VERSION, limits.script_max_ms, limits.script_bytes_max, self._now_ns
+                REDIS_VERSION, limits.script_max_ms, self.bytes_max(), self._now_ns
             )
         return self._interpreter
+
+    def bytes_max(self) -> int:
+        """The memory that a script may take now. The node may need four times as much for its commands."""
+        if self._limits.script_bytes_max is not None:
+            return self._limits.script_bytes_max
+        if not self._memory.bytes_max:
+            return GIB
+        return min(max((self._memory.bytes_max - self._memory.used_bytes) // 5, 16 * MIB), GIB)
+
+    def kept_bytes_max(self) -> int:
+        """The limit for the writes, messages and listings of a script."""
+        return self._limits.request_bytes_max + 4 * self.bytes_max()
+
+    def follow_memory(self) -> None:
+        """Give the next scripts a limit that fits the node's free memory."""
+        if self._interpreter is not None:
+            self._interpreter.limit_memory(self.bytes_max())
 
     def load(self, source: bytes) -> bytes:
         """Keep a script, and return its name.

@@ -109,15 +109,7 @@ class ConsumerGroup:
         value = self.members.get(name)
         seen_ms, active_ms = (0, -1) if value is None else records.numbers_in(value)
         if value is None or now_ms - seen_ms >= SEEN_STEP_MS or (is_active and active_ms != now_ms):
-            if value is None:
-                self.check_room(len(name))
             self.record(name).put(records.encode_numbers((now_ms, now_ms if is_active else active_ms)))
-
-    def check_room(self, size: int) -> None:
-        """Raise ``LimitReached`` before the stream outgrows the memory, because XACK needs it there."""
-        collection = self.members
-        # Groups may take a sixth more than XADD, so that consumers can empty a full stream.
-        self.call.transaction.index.check_room(collection, size - collection.bytes_used() // 7)
 
     # Pending entries.
 

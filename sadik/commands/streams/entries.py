@@ -300,7 +300,7 @@ def add(call: Call) -> Reply:
     name = _new_name(given, last, call.now_ms, mark_of(dot_source.actor, dot_source.stamp_above(0)))
     if given == b"*" and call.transaction.asks:
         name = _own_id(call, name)
-    stream.open([value])
+    stream.open()
     stream.add(link(call, stream.members, name, last), value)
     is_short = trim.by == b"MAXLEN" and stream.length < trim.threshold
     rest = _trim(call, trim, None)[1] if trim.by and not is_short else None

@@ -86,9 +86,8 @@ def create(call: Call) -> Reply:
         raise CommandError("BUSYGROUP Consumer Group name already exists")
     call.server.coordinator.check_groups()
     if stream.members is None:
-        stream.open([])
+        stream.open()
         stream.write([last_id_record(0)])
-    ConsumerGroup(call, call.record, name).check_room(len(name))
     stream.write([(records.GROUPS + name, GroupProgress(start, entries_read, start, call.now_ms).encode())])
     return OK
 

@@ -103,8 +103,6 @@ def _claim_id(group: ConsumerGroup, number: int, terms: _ClaimTerms) -> tuple[li
     for name, value in group.members.entries(*ranks_of_ids(group.members, number, number)):
         old = latest.pop(name, None)
         if terms.is_forced if old is None else _idle_ms(group.call, old) >= terms.idle_ms:
-            if old is None or len(terms.consumer) > len(old.consumer):
-                group.check_room(2 * len(terms.consumer))
             risen = min((1 if old is None else old.deliveries) + (not terms.ids_only), INT64_MAX)
             deliveries = risen if terms.deliveries < 0 else terms.deliveries
             group.assign(PendingEntry(name, terms.consumer, terms.delivered_ms, deliveries))

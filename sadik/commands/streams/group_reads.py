@@ -33,8 +33,6 @@ from sadik.node.replication.interface import ONE_NODE
 
 _REPLY_BYTES: Final = 4 * PART_BYTES
 """The size at which a reply ends. A reply beyond the output limit would leave entries pending."""
-_PENDING_BYTES: Final = 400
-"""The approximate memory of a pending entry, without the names of its group and consumer."""
 _NOGROUP_SUFFIX: Final = " in XREADGROUP with GROUP option"
 _NEW: Final = -1
 
@@ -97,7 +95,6 @@ def _deliver(group: ConsumerGroup, wanted: StreamRead, portion: EntryPortion) ->
     names = [] if wanted.no_ack else [name for name, _ in portion.entries]
     group.touch(wanted.consumer, bool(names))
     if names:
-        group.check_room(len(names) * (_PENDING_BYTES + 2 * len(wanted.group + wanted.consumer)))
         may_be_pending = count_of(group.pending_ranks(id_in(names[0]), id_in(names[-1])))
         put = group.assign if may_be_pending else group.put_pending
         for name in names:

@@ -46,7 +46,25 @@ cdef class CollectionIndex:
     cdef readonly int64_t expired_at_ms
     cdef uint64_t* notes        # `low` of the latest changes, in a ring; NULL until the first one after a mark
     cdef uint64_t changes, noted_from
+    cdef object read
+    cdef Py_ssize_t long_bytes, spare_bytes_max, read_bytes_max, disk_bytes
+    cdef readonly Py_ssize_t spare_bytes
+    cdef readonly bint is_outdated
+    cdef bytes sought_name      # the name that the latest search has read from disk, and its `low`
+    cdef uint64_t sought_low
 
+    cpdef Py_ssize_t bytes_whole(self) noexcept
+    cdef inline uint8_t flags_for(self, Py_ssize_t name_length, Py_ssize_t value_length) noexcept
+    cdef inline void account(self, const Element* one, int sign) noexcept
+    cdef tuple stored(self, const Element* one)
+    cdef int fail(self) except -1
+    cdef inline bytes name(self, const Element* one)
+    cdef bytes value_on_disk(self, const Element* one)
+    cdef int check_read(self, Element** elements, Py_ssize_t count, int part) except -1
+    cdef int check_size(self, Py_ssize_t size) except -1
+    cdef list make_whole(self, Element** elements, Py_ssize_t count, int part)
+    cdef inline void locate(self, const Element* one, Py_ssize_t* block, Py_ssize_t* index) noexcept
+    cdef inline void unrank(self, const Element* one) noexcept
     cdef inline Element** find(self, uint64_t low) noexcept
     cdef inline Element* half(self, Py_ssize_t number) noexcept
     cdef Element* find_name(self, name) except? NULL
@@ -54,10 +72,10 @@ cdef class CollectionIndex:
     cdef int clear(self) except -1
     cdef int add_again(self, Element* one) except -1
     cdef inline bint is_mine(self, const uint8_t* name, Py_ssize_t length) noexcept
-    cdef int take(self, uint64_t low, const char* name, Py_ssize_t name_length, const Set* source) except -1
+    cdef int take(self, uint64_t low, const char* name, Py_ssize_t name_length, const Set* source, bint is_stored) except -1
     cdef int replace(
         self, Element** place, Element* old, uint64_t low, const char* name, Py_ssize_t name_length, double score,
-        Py_ssize_t value_length
+        Py_ssize_t value_length, uint8_t flags
     ) except -1
     cdef int drop(self, Element** place) except -1
     cpdef Py_ssize_t bytes_used(self) noexcept

@@ -73,6 +73,39 @@ class CollectionIndex:
         """Number of elements."""
 
     def __contains__(self, name: Buffer) -> bool: ...
+    def use_disk(
+        self,
+        read: Callable[[bytes], tuple[bytes, bytes] | None],
+        long_bytes: int,
+        spare_bytes_max: int,
+        read_bytes_max: int,
+    ) -> None:
+        """Allow the collection to leave long values, and long names without a value, on disk.
+
+        This holds for the elements of ``load`` and ``Index.update``, which the engine has. A read of such an
+        element raises ``Misrouted`` if the engine has another version by then.
+
+        Args:
+            read: Takes the second half of a digest. Gives the name and the version set, or None.
+            long_bytes: An element is long if it would save this many bytes, one at least.
+            spare_bytes_max: Long elements stay in memory until ``spare_bytes`` reaches this.
+            read_bytes_max: A call that would read more from disk raises ``LimitReached``.
+        """
+
+    @property
+    def spare_bytes(self) -> int:
+        """The part of ``bytes_used`` that ``free_spare`` would free."""
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether the disk has failed to give an element. The collection must then be loaded again."""
+
+    def free_spare(self) -> None:
+        """Leave all long elements on disk, from now on."""
+
+    def bytes_whole(self) -> int:
+        """``bytes_used`` with the bytes that are on disk only."""
+
     # Fields that expire. A hash shows such a field until ``expire`` removes it.
     @property
     def expired_at_ms(self) -> int:
@@ -140,7 +173,7 @@ class CollectionIndex:
         Cost: a few nanoseconds for each element of the sorted set.
         """
 
-    def above(self, floor: int) -> CollectionIndex:
+    def above(self, floor: int, in_memory: bool = False) -> CollectionIndex:
         """A copy with the elements whose newest part is above a floor. Cost: 0.3 us for each of them."""
 
     def mark(self) -> int:

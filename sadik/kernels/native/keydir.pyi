@@ -47,6 +47,9 @@ class Keydir:
     def growth_bytes(self) -> int:
         """Further memory that the largest table takes for a moment when it grows."""
 
+    def large_crowds(self, keys_min: int) -> dict[bytes, int]:
+        """The first halves of digests that many keys share, with estimates of their numbers of keys."""
+
     def shrink(self, slots: int) -> bool:
         """Shrink tables of which a quarter is empty, about ``slots`` slots; False when all is done."""
 

@@ -112,6 +112,29 @@ class CollectionIndex:
     def fingerprint(self) -> int:
         return int.from_bytes(self.fingerprints(0), "little")
 
+    def use_disk(
+        self,
+        read: Callable[[bytes], tuple[bytes, bytes] | None],
+        long_bytes: int,
+        spare_bytes_max: int,
+        read_bytes_max: int,
+    ) -> None:
+        """The contract only allows the disk. The reference keeps all bytes in memory."""
+
+    @property
+    def spare_bytes(self) -> int:
+        return 0
+
+    @property
+    def is_outdated(self) -> bool:
+        return False
+
+    def free_spare(self) -> None:
+        """No byte is spare."""
+
+    def bytes_whole(self) -> int:
+        return self.bytes_used()
+
     def bytes_used(self) -> int:
         return 512 + len(self.key) + sum(80 + len(one.name) + len(one.value) for one in self._all)
 
@@ -284,7 +307,7 @@ class CollectionIndex:
         gone = [one.newest for one in chosen if one.newest <= floor]
         return max([self.floor, *gone]), len(gone)
 
-    def above(self, floor: int) -> CollectionIndex:
+    def above(self, floor: int, in_memory: bool = False) -> CollectionIndex:
         made = CollectionIndex(self.key, self.kind, max(self.floor, floor), self._add_up, self.hasher)
         made.is_whole, made.expired_at_ms = self.is_whole, self.expired_at_ms
         made._is_floor_fixed = self._is_floor_fixed

@@ -110,6 +110,9 @@ class Keydir:
     def growth_bytes(self) -> int:
         return 0
 
+    def large_crowds(self, keys_min: int) -> dict[bytes, int]:
+        return {}
+
     def shrink(self, slots: int) -> bool:
         return False
 

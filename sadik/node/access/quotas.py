@@ -25,6 +25,7 @@ from sadik.ids import NodeId
 from sadik.metrics.registry import Registry
 from sadik.node.access.rights import Right
 from sadik.node.background import BackgroundJob
+from sadik.node.buckets.properties import keeps_some_keys
 from sadik.node.buckets.registry import ELEMENTS
 from sadik.node.node import Node
 from sadik.node.pace import Pace
@@ -33,6 +34,8 @@ log = logging.getLogger("sadik.quotas")
 
 LIMITS_LEVEL: Final = 1
 """Feature level that limits need (``comms.messages.LEVEL``)."""
+_VOLATILE_SLACK: Final = 1.25
+"""A cache that is this far above its limit has no key with a time to live left."""
 EXCHANGE_S: Final = 1.0
 """The interval between two usage messages to the other nodes."""
 _SHARE_MIN: Final = 0.5
@@ -85,7 +88,7 @@ class Quota:
         what: ``user`` or ``bucket``.
         requests_max: Requests a second in the cluster, 0 for no limit.
         bytes_max: Stored bytes in the cluster, 0 for no limit.
-        evicts: The bucket is a cache, so it is never full.
+        slack: It is full at this multiple of its limit. A cache of all keys is never full.
         buckets: Those whose bytes count: all that the user may write, or the bucket itself.
         share: Requests a second that this node allows.
         asked: Requests since the last exchange.
@@ -100,12 +103,12 @@ class Quota:
         "asked",
         "buckets",
         "bytes_max",
-        "evicts",
         "held",
         "key",
         "name",
         "requests_max",
         "share",
+        "slack",
         "wanted",
         "what",
     )
@@ -115,7 +118,7 @@ class Quota:
         self.what = "user" if key.startswith(b"u") else "bucket"
         self.name = key[1:].decode("latin-1")
         self.requests_max = self.bytes_max = 0
-        self.evicts = False
+        self.slack = 1.0
         self.buckets: dict[bytes, None] = {}
         self.share = self.wanted = 0.0
         self.asked = self.held = 0
@@ -125,7 +128,7 @@ class Quota:
 
     @property
     def is_full(self) -> bool:
-        return 0 < self.bytes_max <= self.held and not self.evicts
+        return self.bytes_max > 0 and self.bytes_max * self.slack <= self.held
 
     def left(self, now_ns: int) -> float:
         """Refill the token bucket, and return its tokens; 0 if there are too few for a request."""
@@ -321,8 +324,11 @@ class Quotas:
             changed |= self._set(b"b" + name, *limits)
             if limits[1]:
                 quota = self._quotas[b"b" + name]
-                changed |= quota.evicts != bool(properties.evict)
-                quota.buckets[name], quota.evicts = None, bool(properties.evict)
+                slack = (
+                    _VOLATILE_SLACK if keeps_some_keys(properties) else math.inf if properties.evict else 1.0
+                )
+                changed |= quota.slack != slack
+                quota.buckets[name], quota.slack = None, slack
         for quota in self._quotas.values():
             if quota.what == "user" and quota.bytes_max:
                 self._add_buckets(quota, names)

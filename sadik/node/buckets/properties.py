@@ -15,6 +15,16 @@ LIMIT_MAX: Final = 1 << 60
 """Greatest limit of requests a second, or of bytes."""
 _NAME_CHARACTERS_MAX: Final = 255
 
+Policy = Literal[
+    "allkeys-lru",
+    "allkeys-lfu",
+    "allkeys-random",
+    "volatile-lru",
+    "volatile-lfu",
+    "volatile-random",
+    "volatile-ttl",
+]
+
 
 class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=False):
     """Properties of a bucket; None takes the cluster's default.
@@ -45,7 +55,8 @@ class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True, 
         resolver: The name of the function that makes one value of siblings (``causality/resolvers.py``). Not
             there: readers see the newest.
         evict: At ``bytes_max`` the bucket drops its coldest keys, and refuses no write (``node/caches``);
-            true, or not there.
+            true, or not there. It also drops keys when a node's memory is nearly full.
+        eviction: The keys that ``evict`` drops, as in ``maxmemory-policy`` of Redis. Not there: allkeys-lru.
     """
 
     n: Copies = 3
@@ -66,6 +77,16 @@ class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True, 
     partition: int | msgspec.UnsetType | None = msgspec.UNSET
     resolver: str | msgspec.UnsetType | None = msgspec.UNSET
     evict: bool | msgspec.UnsetType = msgspec.UNSET
+    eviction: Policy | msgspec.UnsetType | None = msgspec.UNSET
+
+
+def policy_of(properties: BucketProperties) -> str:
+    return (properties.eviction or "allkeys-lru") if properties.evict else "noeviction"
+
+
+def keeps_some_keys(properties: BucketProperties) -> bool:
+    """Whether a cache evicts only keys with a time to live."""
+    return policy_of(properties).startswith("volatile")
 
 
 def are_updates_anywhere(properties: BucketProperties) -> bool:

@@ -83,7 +83,7 @@ class BucketRegistry:
         converted: By name, the buckets with a conversion under way.
         unbatched: By name, the buckets whose commands no kernel may run: paused ones, and those with a
             resolver.
-        caches: By name, the buckets with ``evict`` and ``bytes_max``.
+        caches: By name, the buckets with ``evict``.
         on_caches: Called after a fact of a cache has changed.
         on_use: Takes a bucket with ``evict``, the digests of keys in use, whether some are written, and
             whether they come from another replica.
@@ -309,6 +309,8 @@ class BucketRegistry:
         properties = msgspec.structs.replace(properties, **missing)
         if properties.resolver in (None, resolvers.DEFAULT):
             properties = msgspec.structs.replace(properties, resolver=msgspec.UNSET)
+        if properties.eviction in (None, "allkeys-lru"):
+            properties = msgspec.structs.replace(properties, eviction=msgspec.UNSET)
         if not properties.together:
             properties = msgspec.structs.replace(properties, partition=msgspec.UNSET)
         if properties.together or (properties.w == "local" and known.updates == properties.updates == "one"):
@@ -554,7 +556,7 @@ class BucketRegistry:
         _set_indexed(self.converted, bucket, belongs=bucket.is_converted)
         _set_indexed(self.together, bucket, belongs=bool(properties.together))
         _set_indexed(self.with_one, bucket, belongs=properties.updates == "one")
-        _set_indexed(self.caches, bucket, belongs=bool(properties.evict and properties.bytes_max))
+        _set_indexed(self.caches, bucket, belongs=bool(properties.evict))
         if bucket.name in self.caches:
             self.on_caches()
         self._note_pause(bucket)

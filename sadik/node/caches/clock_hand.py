@@ -11,7 +11,8 @@ from typing import Final, NamedTuple
 import numpy as np
 
 from sadik.env.entropy import Entropy, random_uint64
-from sadik.kernels import versions
+from sadik.kernels import typed, versions
+from sadik.node.buckets.properties import keeps_some_keys, policy_of
 from sadik.node.buckets.registry import ELEMENTS, Bucket
 from sadik.node.caches.recency import Recency
 from sadik.node.data.items import digest_in, key_bytes
@@ -105,10 +106,24 @@ class ClockHand:
             else:
                 dead_bytes += _size_of(entry)
         self.dead_share += ((dead_bytes and dead_bytes / sum(map(_size_of, page))) - self.dead_share) / 8
+        policy, expiries = policy_of(bucket.properties), {}
+        if keeps_some_keys(bucket.properties):
+            expiries = {at: typed.look(page[at].value or b"", floor, 0).expires_at_ms for at in live}
+            live = [at for at in live if expiries[at] >= 0]
+            # Elements without a live key may be waiting for their head.
+            useless = [one for one in useless if one.value and not (element_bytes and self._weigh(one)[0])]
         if (room := -(-len(live) // _SAMPLES) - len(flushed) - len(useless)) <= 0:
             return self._take(flushed, useless, [], wanted)
-        ticks = self._recency.ticks(b"".join([page[at].digest for at in live]))
-        order = np.lexsort((np.array(stamps, np.uint64)[live], ticks))[:room]
+        digests = b"".join([page[at].digest for at in live])
+        # The last of these decides first.
+        ranks = [np.array(stamps, np.uint64)[live], self._recency.ticks(digests)]
+        if policy.endswith("lfu"):
+            ranks.append(self._recency.counts(digests))
+        elif policy.endswith("ttl"):
+            ranks.append(np.array([expiries[at] for at in live]))
+        elif policy.endswith("random"):
+            ranks.append(np.frombuffer(self._entropy.random_bytes(8 * len(live)), np.int64))
+        order = np.lexsort(ranks)[:room]
         return self._take(flushed, useless, [page[live[at]] for at in order.tolist()], wanted)
 
     def _take(

@@ -8,7 +8,6 @@ if it falls behind. A node without caches runs nothing of this.
 from __future__ import annotations
 
 import asyncio
-import logging
 import math
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -19,6 +18,7 @@ from sadik.env.awaiting import end, woken
 from sadik.ids import NodeId
 from sadik.kernels.buffers import Buffer
 from sadik.node.background import BackgroundWorker
+from sadik.node.buckets.properties import keeps_some_keys, policy_of
 from sadik.node.buckets.registry import Bucket
 from sadik.node.caches.clock_hand import ClockHand
 from sadik.node.caches.messages import Bury
@@ -28,8 +28,6 @@ from sadik.node.caches.uses import UseReporter
 from sadik.node.coordinator.coordinator import Coordinator
 from sadik.node.quorums.sizes import quorum_sizes_of
 from sadik.storage.engine import DIGEST_BYTES
-
-log = logging.getLogger("sadik.caches")
 
 # These constants are fractions of a node's share.
 _OVERSHOOT: Final = 0.004
@@ -42,10 +40,21 @@ _PAUSE_AT: Final = 0.08
 """The excess at which the writes of clients wait."""
 _HEADROOM: Final = 0.08
 """A node keeps this much free for a while after writes had to wait, because more of them will come."""
+_EXCLUDE_AT: Final = 0.1
+"""A cache goes on without a node that is away when tombstones take this much. That costs a refill."""
 _EMPTY_AT: Final = 0.5
 """A cache is emptied when tombstones that must stay take this much."""
 
+# These constants are fractions of a node's limit of memory.
+_GROW_BELOW: Final = 0.75
+_HOLD_AT: Final = 0.8
+"""Caches stop growing here, because the index keeps an evicted key until compaction."""
+_SHRINK_AT: Final = 0.92
+_SECOND_FACTOR: Final = 1.05
+"""By this factor a cache shrinks in a second."""
+
 _OVERSHOOT_BYTES_MAX: Final = 1 << 18
+_ROOM_BYTES_MIN: Final = 1 << 20
 _PAUSE_BYTES_MIN: Final = 1 << 14
 _PAUSE_NS: Final = 2_000_000_000
 """Writes wait this long at most, because a node may have fallen silent."""
@@ -64,6 +73,8 @@ class _CacheState:
         part: The part of the keys that this node holds.
         helpers: About how many replicas evict the same keys; 0 if too few nodes are up for a write.
         share: This node's part of the limit, in bytes.
+        room: The bytes for which the node has memory.
+        excludes: The cache goes on without a node that is away.
         written: The operations in batches with writes since the latest step.
         ceiling: Writes wait above this many bytes. It follows a cache down whose limit was lowered.
     """
@@ -78,6 +89,8 @@ class _CacheState:
     paused_ns: int = 0
     pressed_until_ns: int = 0
     written: int = 0
+    room: float = math.inf
+    excludes: bool = False
 
 
 class Evictor(BackgroundWorker):
@@ -99,6 +112,7 @@ class Evictor(BackgroundWorker):
         )
         self._tombstones = self._replicas.tombstones
         self.forgotten = self._tombstones.forgotten
+        self.exclusions = self._replicas.exclusions
         self._recency = Recency()
         self._caches: dict[bytes, _CacheState] = {}
         self._settling: asyncio.Task[None] | None = None
@@ -166,8 +180,12 @@ class Evictor(BackgroundWorker):
             self._told_at = self._recency.now
             self._uses.tell()
         is_urgent = False
+        policies = [policy_of(cache.bucket.properties) for cache in self._caches.values()]
+        self._recency.keeps_frequent = any(one.endswith("lfu") for one in policies)
         for name, cache in self._caches.items():
+            self._fit_memory(cache, is_due=is_due)
             self._compute_share(cache)
+            cache.excludes = cache.excludes and replicas.can_exclude(cache.bucket)
             if cache.helpers and not cache.bucket.stops_writes and name not in replicas.sweeping:
                 await self._evict(cache)
             cache.written = 0
@@ -175,7 +193,8 @@ class Evictor(BackgroundWorker):
             is_urgent |= self._tombstones.leaving_bytes[name] > _SETTLE_AT * cache.share
         if self._settling is not None and not self._settling.done():
             return
-        tries_again = is_due and replicas.has_failed and replicas.are_all_replicas_up
+        may_settle = replicas.are_all_replicas_up or any(cache.excludes for cache in self._caches.values())
+        tries_again = is_due and replicas.has_failed and may_settle
         if tries_again or ((is_due or is_urgent or replicas.is_busy) and replicas.has_buried):
             self._settling = asyncio.get_running_loop().create_task(replicas.settle(), name="settling")
             self._settling.add_done_callback(lambda task: self._wake.set())
@@ -189,11 +208,22 @@ class Evictor(BackgroundWorker):
             else:
                 self._coordinator.pauses.brake(self._caches.pop(name).bucket, is_on=False)
 
+    def _fit_memory(self, cache: _CacheState, *, is_due: bool) -> None:
+        """Stop the growth of a cache before the node's memory is full."""
+        memory, stored = self._vnodes.memory, self._replicas.bytes_of(cache.bucket)
+        used = memory.used_bytes / (memory.bytes_max or math.inf)
+        if used >= _HOLD_AT and cache.room == math.inf:
+            cache.room = max(stored, _ROOM_BYTES_MIN)
+        elif is_due and used >= _SHRINK_AT:
+            cache.room = max(min(cache.room, stored) / _SECOND_FACTOR, _ROOM_BYTES_MIN)
+        elif is_due and used < _GROW_BELOW:
+            cache.room = math.inf
+
     def _compute_share(self, cache: _CacheState) -> None:
         """Compute this node's share of a cache."""
         view, bucket, is_over = self._coordinator.view, cache.bucket, self._is_move_over()
         properties = bucket.properties
-        if cache.basis == (basis := (view.number, properties, is_over, bucket.floor)):
+        if cache.basis == (basis := (view.number, properties, is_over, bucket.floor, cache.room)):
             return
         targets = view.targets(properties.n, bucket.name)
         held = ((targets.also or targets).primaries == view.me).any(1) | (targets.primaries == view.me).any(1)
@@ -204,7 +234,7 @@ class Evictor(BackgroundWorker):
         # A node that is cut off would evict keys that are hot on the other side.
         takes_writes = held.any() and sum(view.up) >= quorum_sizes_of(properties, None, targets.n).write
         cache.helpers = min(targets.n, sum(view.up)) if takes_writes else 0
-        share = cache.part * (properties.bytes_max or 0)
+        share = min(cache.room, cache.part * properties.bytes_max if properties.bytes_max else math.inf)
         if share != cache.share:
             cache.share, cache.ceiling = share, math.inf
         cache.basis, cache.hand.dead_share = basis, 0.0
@@ -214,9 +244,14 @@ class Evictor(BackgroundWorker):
         replicas, tombstones, bucket = self._replicas, self._tombstones, cache.bucket
         excess = replicas.bytes_of(bucket) - tombstones.leaving_bytes[bucket.name] - cache.share
         room = _HEADROOM * cache.share if self._clock.monotonic_ns() < cache.pressed_until_ns else 0
-        if excess + room <= 0:
+        is_volatile = keeps_some_keys(bucket.properties)
+        # A node that is behind may not know that a key has lost its time to live.
+        is_behind = (
+            is_volatile and self._coordinator.takeover.is_passed_over and not self._vnodes.memory.is_full
+        )
+        if cache.share == math.inf or excess + room <= 0 or is_behind:
             return
-        forgets = replicas.are_all_replicas_up and not replicas.has_failed
+        forgets = (replicas.are_all_replicas_up or cache.excludes) and not replicas.has_failed
         excess += room if forgets else -_OUTAGE_EXCESS * cache.share
         if excess <= 0:
             return
@@ -235,7 +270,12 @@ class Evictor(BackgroundWorker):
                 return
             choice = cache.hand.choose(wanted + ahead, tombstones.leaving, takes_tombstones=forgets)
             dead_bytes = cache.hand.dead_share * self._vnodes.engine.count_bytes(bucket.space)
-            if not forgets and dead_bytes > _EMPTY_AT * replicas.bytes_of(bucket):
+            if not (forgets or cache.excludes) and dead_bytes > _EXCLUDE_AT * replicas.bytes_of(bucket):
+                cache.excludes = replicas.can_exclude(bucket)
+                if cache.excludes:
+                    replicas.has_failed = False
+                    return
+            if not (forgets or is_volatile) and dead_bytes > _EMPTY_AT * replicas.bytes_of(bucket):
                 replicas.empty(bucket, "it is full of tombstones that not all nodes can confirm")
                 return
             if choice.flushed:

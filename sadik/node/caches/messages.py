@@ -5,11 +5,14 @@ from __future__ import annotations
 from typing import Final
 
 from sadik.comms.messages import Packed, Unsigned
+from sadik.ids import NodeId
 from sadik.node.data.items import BucketName, Digest, key_bytes
 from sadik.storage.engine import DIGEST_BYTES
 
 LEVEL: Final = 7
 """Feature level of nodes that know the property ``evict``."""
+POLICIES_LEVEL: Final = 9
+"""Feature level of nodes that know the property ``eviction``."""
 
 
 class Bury(Packed, frozen=True, tag=0):
@@ -30,15 +33,30 @@ class Bury(Packed, frozen=True, tag=0):
                 raise ValueError("a name is not that of a key of the bucket")
 
 
+class Exclusion(Packed, frozen=True, tag=6):
+    """Some caches forget their tombstones without a node, as of a stamp. As an order it asks for consent."""
+
+    node: NodeId
+    stamp: Unsigned
+    buckets: tuple[BucketName, ...]
+
+
 class Settle(Packed, frozen=True, tag=1):
     """Asks a node to reply once its writes are on disk, and its messages have arrived."""
 
     layout: Unsigned
     stamp: Unsigned
+    exclusion: Exclusion | None = None
 
 
 class Probe(Packed, frozen=True, tag=2):
-    """A barrier behind all earlier messages of its lane. A node with hinted values refuses it."""
+    """A barrier behind all earlier messages of its lane. A node with hinted values refuses it.
+
+    Attributes:
+        without: The hints for this node do not count.
+    """
+
+    without: str = ""
 
 
 class Forget(Packed, frozen=True, tag=3):
@@ -72,12 +90,13 @@ class Past(Packed, frozen=True, tag=5):
 
     facts: bytes
     stamp: Unsigned
+    exclusion: Exclusion | None = None
 
 
 class EvictRequest(Packed, frozen=True):
     """The payload of EVICT: one step of an eviction."""
 
-    order: Bury | Settle | Probe
+    order: Bury | Settle | Probe | Exclusion
 
 
 class Notice(Packed, frozen=True):

@@ -1,4 +1,4 @@
-"""The recency of the keys of caches, for an approximate LRU order.
+"""The recency of the keys of caches, for an approximate LRU or LFU order.
 
 The order is in memory only, so a read writes nothing. It is a set-associative table: a key belongs to one
 set of a few slots, and takes the slot that was used longest ago. A key that the table lacks is cold.
@@ -22,17 +22,25 @@ _SETS_MIN: Final = 1024
 _TAG_BITS: Final = 24
 """A slot has the tick of a use, and below it this many bits of the key's digest."""
 _TAG: Final = (1 << _TAG_BITS) - 1
+_COUNT_MAX: Final = 255
+_HALVED_AFTER: Final = 8
+"""The counts are halved after this many uses for each slot."""
+_FREQUENT_TICKS: Final = 64
+"""With ``keeps_frequent``, each counted use keeps a key in the table for this many more ticks."""
 _NOTED_MAX: Final = 4096
 
 
 class Recency:
-    """A table of each key's last use, with 13 to 26 bytes a key. An element counts as its key."""
+    """A table of each key's last use, with 15 to 29 bytes a key. An element counts as its key."""
 
     def __init__(self) -> None:
         self._slots: _Numbers = np.zeros((_SETS_MIN, _WAYS), np.int64)
         self._noted = bytearray()
         self._noted_max = 0
         self._tick = 0
+        # The uses of each slot's key. They are halved now and then, so that old ones count less.
+        self._counts, self._counted = np.zeros((_SETS_MIN, _WAYS), np.uint8), 0
+        self.keeps_frequent = False
         self.fit(0)
 
     @property
@@ -44,6 +52,7 @@ class Recency:
         """Grow the table for a number of keys."""
         while keys > _KEYS_PER_SET_MAX * len(self._slots):
             self._slots = np.concatenate((self._slots, self._slots))
+            self._counts = np.concatenate((self._counts, self._counts))
         # The uses of one tick have no order, so they must be few beside the keys.
         self._noted_max = DIGEST_BYTES * min(max(keys // 16, 64), _NOTED_MAX)
 
@@ -60,11 +69,22 @@ class Recency:
         sets, tags = self._places(bytes(self._noted))
         self._noted.clear()
         self._tick += 1
+        self._counted += len(sets)
+        if self._counted > _HALVED_AFTER * self._counts.size:
+            self._counts >>= np.uint8(1)
+            self._counted = 0
         for _ in range(_WAYS):
             found, entered = self._slots[sets], tags | self._tick << _TAG_BITS
-            found[found & _TAG == tags[:, None]] = -1
+            is_own = found & _TAG == tags[:, None]
+            if self.keeps_frequent:
+                found += self._counts[sets].astype(np.int64) * (_FREQUENT_TICKS << _TAG_BITS)
+            found[is_own] = -1
             ways = found.argmin(axis=1)
-            self._slots[sets, ways] = entered
+            counts = np.where(found.min(axis=1) < 0, self._counts[sets, ways], 0)
+            self._slots[sets, ways], self._counts[sets, ways] = (
+                entered,
+                np.minimum(counts, _COUNT_MAX - 1) + 1,
+            )
             # Two keys of one set may have chosen the same slot.
             lost = self._slots[sets, ways] != entered
             if not lost.any():
@@ -78,6 +98,12 @@ class Recency:
         found = self._slots[sets]
         ticks: _Numbers = (found * (found & _TAG == tags[:, None])).max(axis=1) >> _TAG_BITS
         return ticks
+
+    def counts(self, digests: bytes) -> _Numbers:
+        """The number of recent ticks in which each key was used."""
+        sets, tags = self._places(digests)
+        counts: _Numbers = (self._counts[sets] * (self._slots[sets] & _TAG == tags[:, None])).max(axis=1)
+        return counts
 
     def _places(self, digests: bytes) -> tuple[_Numbers, _Numbers]:
         # Bytes 2 to 7 are the same for a key and its elements, and do not depend on its placement.

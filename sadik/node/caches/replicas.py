@@ -4,7 +4,8 @@
 2. *Settle*: all nodes confirm that the tombstones are on disk, and that no older value is on its way.
 3. *Forget*: each replica removes the tombstones.
 
-If a step fails, the tombstones stay, and repair spreads them like any others.
+If a step fails, the tombstones stay, and repair spreads them like any others. While one node is away, the
+steps can go on without it (``exclusion.py``).
 """
 
 from __future__ import annotations
@@ -22,11 +23,23 @@ from sadik.comms.peers import Peers
 from sadik.comms.time_limits import REQUEST_ROUND_TRIPS
 from sadik.comms.transport import Frame
 from sadik.errors import SadikError, Unavailable
-from sadik.ids import NodeId
+from sadik.ids import NodeId, node_of
 from sadik.metrics.instruments import CounterChild
 from sadik.node.background import wait_all
+from sadik.node.buckets.properties import keeps_some_keys
 from sadik.node.buckets.registry import ELEMENTS, Bucket
-from sadik.node.caches.messages import Bury, EvictRequest, Forget, Notice, Past, Probe, Settle, Used
+from sadik.node.caches.exclusion import Exclusions
+from sadik.node.caches.messages import (
+    Bury,
+    EvictRequest,
+    Exclusion,
+    Forget,
+    Notice,
+    Past,
+    Probe,
+    Settle,
+    Used,
+)
 from sadik.node.caches.tombstones import EvictionTombstones
 from sadik.node.caches.uses import other_replicas
 from sadik.node.coordinator.coordinator import Coordinator
@@ -67,6 +80,7 @@ class EvictionProtocol:
         self.tombstones = EvictionTombstones(coordinator.vnodes, evicted)
         self.on_buried: Callable[[NodeId, Bury], None] = lambda node, order: None
         self.on_used: Callable[[bytes], None] = lambda digests: None
+        self.exclusions = Exclusions(coordinator, peers)
         self.has_failed = False
         self.sweeping: list[bytes] = []
         self._coordinator, self._me = coordinator, coordinator.node_id
@@ -77,6 +91,7 @@ class EvictionProtocol:
         self._on_change = on_change
         # This node's lots, each with the replicas that have not answered, and the number of its view.
         self._lots: dict[int, tuple[set[NodeId], int]] = {}
+        self._with_lots: set[bytes] = set()
         self._unanswered = 0
         self._stamps = dict.fromkeys((_SETTLED, _FORGOTTEN), 0)
         self._stamps |= {
@@ -105,8 +120,18 @@ class EvictionProtocol:
     def are_all_replicas_up(self) -> bool:
         """Whether all nodes are up, and no former replica may still have a copy of a key."""
         view = self._coordinator.view
-        if not (view.holds_alone or all(view.up)):
-            return False
+        return (view.holds_alone or all(view.up)) and self._has_no_former_replica()
+
+    def can_exclude(self, bucket: Bucket) -> bool:
+        """Whether a cache can forget its tombstones without the node that is away."""
+        return (
+            bool(self.exclusions.absent())
+            and self.exclusions.allows(bucket)
+            and self._has_no_former_replica()
+        )
+
+    def _has_no_former_replica(self) -> bool:
+        view = self._coordinator.view
         if self._is_move_over():
             return True
         # There is no former replica if each member holds all keys.
@@ -132,7 +157,10 @@ class EvictionProtocol:
             return
         view, lot = self._coordinator.view, self._peers.next_request() if forgets else 0
         others = dict(other_replicas(view, bucket, b"".join([item[0] for item in items])))
+        absent = self.exclusions.absent()
+        others = {node: theirs for node, theirs in others.items() if node_of(node) != absent}
         if lot:
+            self._with_lots.add(bucket.name)
             self.tombstones.add_lot(self._me, lot, bucket, items)
             self._lots[lot] = {self._me, *others}, view.number
         for node, theirs in others.items():
@@ -158,9 +186,15 @@ class EvictionProtocol:
         view = self._coordinator.view
         lots = {lot: number for lot, (waiting, number) in self._lots.items() if not waiting}
         try:
-            order = Settle(view.layout.mark, self._coordinator.vnodes.stamp_above(0))
+            stamp, exclusion = self._coordinator.vnodes.stamp_above(self.exclusions.latest.stamp), None
+            nodes = [self._me, *self._others(absent := self.exclusions.absent())]
+            if absent:
+                exclusion = Exclusion(absent, stamp, tuple(sorted(self._with_lots)))
+                # Two nodes that only lack their own link must not exclude each other.
+                all_replies(await self._endpoint.ask_all(nodes, EvictRequest(exclusion)))
+            order = Settle(view.layout.mark, stamp, exclusion)
             if not view.holds_alone:
-                all_replies(await self._endpoint.ask_all([self._me, *self._others()], EvictRequest(order)))
+                all_replies(await self._endpoint.ask_all(nodes, EvictRequest(order)))
             # A replica that has restarted since its answer may have lost the tombstones.
             sound = [lot for lot, number in lots.items() if number == self._coordinator.view.number]
             self._end([lot for lot in lots if lot not in sound], 0)
@@ -189,22 +223,25 @@ class EvictionProtocol:
         log.warning("cache %s is emptied, because %s", repr(bucket.name)[1:], reason)
         self._tell_past(self._others())
 
-    def _others(self) -> list[NodeId]:
-        return sorted({*self._coordinator.view.nodes, *self._coordinator.linked_members()} - {self._me})
+    def _others(self, without: str = "") -> list[NodeId]:
+        nodes = {*self._coordinator.view.nodes, *self._coordinator.linked_members()} - {self._me}
+        return sorted(node for node in nodes if node_of(node) != without)
 
     def tell(self, node: NodeId, news: Forget | Used | Past) -> None:
         """Send a notice. It may be lost with its link."""
         self._peers.send(node, Kind.CACHE, self._peers.next_request(), (encode(Notice(news)),))
 
     def _tell_past(self, nodes: Iterable[NodeId]) -> None:
-        if self._buckets.caches:
-            past = Past(self._buckets.export(self._buckets.caches), self._stamps[_FORGOTTEN])
+        exclusion = self.exclusions.latest if self.exclusions.latest.node else None
+        if self._buckets.caches or exclusion:
+            past = Past(self._buckets.export(self._buckets.caches), self._stamps[_FORGOTTEN], exclusion)
             for node in sorted(self._coordinator.present_members().intersection(nodes)):
                 self.tell(node, past)
 
     def _on_link_down(self, node: NodeId, reason: str) -> None:
         if node in self._coordinator.view.nodes:
             self._end(list(self._lots), 0)
+            self._with_lots.clear()
             self.tombstones.give_up_overdue(all_of_them=True)
             self._on_change()
 
@@ -217,7 +254,9 @@ class EvictionProtocol:
             case Settle():
                 return self._settle_here(order)
             case Probe():
-                self._coordinator.barrier.check_hints()
+                self._coordinator.barrier.check_hints(order.without)
+            case Exclusion():
+                self.exclusions.check(order)
         return None
 
     def _bury_here(self, peer: NodeId, order: Bury) -> Coroutine[Any, Any, None] | None:
@@ -240,17 +279,22 @@ class EvictionProtocol:
 
     async def _settle_here(self, order: Settle) -> None:
         coordinator = self._coordinator
-        if order.layout != coordinator.view.layout.mark or not self.are_all_replicas_up:
+        exclusion, without, ticket = order.exclusion, "", 0
+        is_able = self._has_no_former_replica() if exclusion else self.are_all_replicas_up
+        if order.layout != coordinator.view.layout.mark or not is_able:
             raise Unavailable(f"node {self._me} does not see all nodes, or data moves")
-        ticket = max(self._record(_SETTLED, order.stamp), coordinator.vnodes.ticket_last)
-        await wait_all(
-            [coordinator.sync.secure(ticket), coordinator.barrier.drain(self._others(), _TIMEOUT_MS)]
-        )
+        if exclusion is not None:
+            self.exclusions.check(exclusion)
+            without, ticket = exclusion.node, self.exclusions.record(exclusion)
+        ticket = max(ticket, self._record(_SETTLED, order.stamp), coordinator.vnodes.ticket_last)
+        drained = coordinator.barrier.drain(self._others(without), _TIMEOUT_MS, without)
+        await wait_all([coordinator.sync.secure(ticket), drained])
 
     def _forget(self, peer: NodeId, order: Forget) -> None:
         # Only a stamp that the nodes have settled says something about their disks.
         if order.stamp <= self._stamps[_SETTLED]:
             self._record(_FORGOTTEN, order.stamp)
+            self.exclusions.end(order.stamp)
         for lot in order.lots:
             (self.tombstones.forget if order.stamp else self.tombstones.give_up)(peer, lot)
         self._on_change()
@@ -270,13 +314,27 @@ class EvictionProtocol:
 
     def _catch_up(self, past: Past) -> None:
         self._buckets.merge(past.facts)
+        if past.exclusion is not None and self.exclusions.is_news(past.exclusion):
+            self._return_from(past.exclusion)
         if past.stamp > self._stamps[_SETTLED]:
             # This disk has lost tombstones that the others have forgotten, so its values may be outdated.
             for bucket in self._from_disk:
-                if bucket.name in self._buckets.caches:
+                if keeps_some_keys(bucket.properties):
+                    self.exclusions.drop_copies(
+                        [bucket.name] * (self._coordinator.effective_n(bucket.name) > 1)
+                    )
+                elif bucket.name in self._buckets.caches:
                     self.empty(bucket, "this node has started on an old copy of its disk")
             self._from_disk = []
             self._record(_SETTLED, past.stamp)
+
+    def _return_from(self, exclusion: Exclusion) -> None:
+        caches = [self._buckets.caches[name] for name in exclusion.buckets if name in self._buckets.caches]
+        for bucket in caches if self._coordinator.hints.has_sets else ():
+            if not keeps_some_keys(bucket.properties):
+                self.empty(bucket, "this node was away, and has hints that may be older than an eviction")
+        self.exclusions.take(exclusion)
+        self._record(_SETTLED, exclusion.stamp)
 
     def _record(self, name: bytes, stamp: int) -> int:
         """Raise a stamp in the system table; returns the ticket, or 0."""

@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 from sadik.ids import NodeId, stamp_at
 from sadik.kernels import replica, typed, versions
 from sadik.metrics.instruments import CounterChild
+from sadik.node.buckets.properties import keeps_some_keys
 from sadik.node.buckets.registry import ELEMENTS, Bucket
 from sadik.node.caches.clock_hand import RECORD_BYTES, EvictionChoice
 from sadik.node.data.items import Item
@@ -62,6 +63,9 @@ class EvictionTombstones:
         """A tombstone for each cold key. Raises ``ClockError``."""
         now = self._vnodes.stamp_above(bucket.floor)
         earlier = max(now - stamp_at(_BACKDATE_MS), bucket.floor + 1)
+        if keeps_some_keys(bucket.properties):
+            # Any newer value must win, because it may have no time to live.
+            earlier = bucket.floor + 1
         items = []
         for digest, _, _, name, value in choice.cold:
             stored = value or b""

@@ -1,7 +1,8 @@
 """Version numbers of watched keys, called marks. A key gets a new mark when it really changes.
 
 A set stores a member again that it has already, so that the member survives a concurrent remove. A sorted set
-does the same for an unchanged score. As in Redis, these writes are no changes.
+does the same for an unchanged score. As in Redis, these writes are no changes, nor are those of a stream's
+consumer groups.
 """
 
 from __future__ import annotations
@@ -14,8 +15,10 @@ from sadik.kernels import collection_index as kernel
 from sadik.kernels import typed
 from sadik.node.changes.feed import ChangeFeed
 from sadik.node.data import amounts
+from sadik.node.data.items import key_bytes
 from sadik.node.elements.collection_cache import CollectionCache
 from sadik.node.elements.loans import token_of
+from sadik.node.elements.stream_records import is_of_group
 
 MARKS_MAX: Final = 65_536
 """The most marks that a node keeps. It forgets the oldest one first, and that mark's EXEC then fails."""
@@ -66,7 +69,7 @@ class WatchMarks:
             self._feed.leave(token, self._on_change)
 
     def _on_change(self, digest: bytes, name: bytes, stored: bytes) -> None:
-        if not (stored and self._is_same(digest, name, stored)):
+        if not (stored and (is_of_group(name[key_bytes(name) :]) or self._is_same(digest, name, stored))):
             self.forget(digest)
 
     def _is_same(self, digest: bytes, name: bytes, stored: bytes) -> bool:

@@ -15,6 +15,7 @@ import numpy as np
 
 from sadik.causality.context import decode_whole, encode_context, is_flush
 from sadik.comms.endpoint import Endpoint
+from sadik.comms.messages import LEVEL as OWN_LEVEL
 from sadik.comms.messages import Kind
 from sadik.comms.peers import Peers
 from sadik.config import NodeConfig
@@ -47,6 +48,7 @@ from sadik.node.elements.watches import Watches
 from sadik.node.exact.records import ExactRecords
 from sadik.node.exact.service import ExactService
 from sadik.node.instruments import CoordinatorInstruments
+from sadik.node.limit_hits import LimitHits
 from sadik.node.operations.status_documents import StatusDocuments
 from sadik.node.pace import Pace
 from sadik.node.quorums.options import RequestOptions
@@ -163,6 +165,7 @@ class Coordinator(CommandForwarder):
             instruments=instruments,
         )
         self._collections = CollectionReader(batches, vnodes, hints, peers)
+        self.limit_hits = LimitHits(vnodes.clock)
         self.load_collection = self._collections.indexed
         self.exact_records = ExactRecords(
             self.exact, vnodes, peers, self.load_collection, batches.deadline_ns
@@ -384,6 +387,10 @@ class Coordinator(CommandForwarder):
     def takes_dumps(self) -> bool:
         """Whether all known versions have the commands of ``commands/keyspace/dumps.py``."""
         return self._have_all_level(PAUSES_LEVEL, told_only=True)
+
+    def has_newest_level(self) -> bool:
+        """Whether all known versions have the feature level of this one."""
+        return self._have_all_level(OWN_LEVEL, told_only=True)
 
     def check_transfers(self) -> None:
         """Raise ``Unavailable`` if a member has told of a version that keeps each key in its database."""

@@ -46,10 +46,10 @@ class FallbackCoordinator(DotSource):
         self._vnodes = vnodes
         self._hints = hints
         self._entropy = entropy
-        hints.on_sets_lost = self._redraw_actor
+        hints.on_sets_lost = self.redraw_actor
         vnodes.before_leaving = self.keep_hinted
 
-    def _redraw_actor(self) -> None:
+    def redraw_actor(self) -> None:
         self.actor = draw_actor(self._entropy)
 
     def stamp_above(self, stamp: int) -> int:

@@ -88,7 +88,7 @@ class Store(RecordOwner):
         self._entropy = entropy
         self.deadlines = deadlines.Deadlines()
         self.collection_cache = CollectionCache(
-            engine, collections_bytes_max, entropy, self._note_unreadable, buckets.hasher
+            engine, collections_bytes_max, entropy, self._note_unreadable, buckets.hasher, self.memory
         )
         self.changes = ChangeFeed(engine)
         self._losses_known = engine.losses
@@ -163,7 +163,7 @@ class Store(RecordOwner):
         An actor may mint for a key only while its node holds all that it has minted there.
         """
         if self.engine.losses != self._losses_known:
-            self._redraw_actor()
+            self.redraw_actor()
 
     def _answerable(self, batch: columns.Batch) -> int:
         """The number of operations whose replies stay within the read limit together.
@@ -186,7 +186,7 @@ class Store(RecordOwner):
         if self.trees is not None:
             self.trees.note_unreadable(digest)
 
-    def _redraw_actor(self) -> None:
+    def redraw_actor(self) -> None:
         self._losses_known = self.engine.losses
         self.actor = draw_actor(self._entropy)
         if self.trees is not None:

@@ -384,7 +384,7 @@ class Transaction(RecordOwner):
             return cached.collection
         if copy is None and self.loaded is not None:
             copy = self.loaded.get(owner.digest)
-        if copy is not None and copy.kind == kind and copy.floor == floor:
+        if copy is not None and copy.kind == kind and copy.floor == floor and not copy.is_outdated:
             return copy
         collection = self.index.read_small(owner.name, owner.digest, kind, floor)
         if collection is None:

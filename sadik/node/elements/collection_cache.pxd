@@ -16,7 +16,7 @@ cdef class CacheEntry:
     cdef public CollectionIndex collection
     cdef public object _record, _view
     cdef readonly uint64_t incarnation
-    cdef public Py_ssize_t size
+    cdef public Py_ssize_t size, order_bytes
     cdef public bint is_used
     cdef public PeerProgress known
 
@@ -35,10 +35,10 @@ cdef class CollectionLoad:
 
 @cython.final
 cdef class CollectionCache:
-    cdef public object update, _engine, _entropy, _incarnation, _on_unreadable, _hasher
+    cdef public object update, _engine, _entropy, _incarnation, _on_unreadable, _hasher, _memory
     cdef Index _index
-    cdef public object _entries
-    cdef public Py_ssize_t bytes_used, _bytes_max
+    cdef public object _entries, _large
+    cdef public Py_ssize_t bytes_used, disk_reads, _bytes_max
 
     @cython.locals(cached=CacheEntry, collection=CollectionIndex)
     cpdef CacheEntry get(self, bytes digest)
@@ -48,15 +48,15 @@ cdef class CollectionCache:
     cpdef CacheEntry find(self, bytes name, bytes digest, int kind, uint64_t floor)
     @cython.locals(reading=CollectionLoad, found=CollectionIndex)
     cpdef CollectionIndex read_small(self, bytes name, bytes digest, kind, floor, bint first_page_only=*)
-    @cython.locals(limit=Py_ssize_t, size=Py_ssize_t)
-    cpdef check_room(self, CollectionIndex collection, Py_ssize_t more)
     cdef bint _raise_floor(self, CollectionIndex found, uint64_t floor) except -1
     cdef CollectionLoad _begin(self, bytes name, bytes digest, kind, floor)
     @cython.locals(made=CollectionIndex)
     cdef bint _read_page(self, CollectionLoad reading, count) except -1
     cdef bint _read_record(self, key, CollectionIndex found) except -1
-    @cython.locals(size=Py_ssize_t, oldest=CacheEntry)
+    @cython.locals(oldest=CacheEntry)
     cdef _touch(self, bytes digest, CacheEntry cached)
-    cdef _check_size(self, bytes digest, Py_ssize_t size)
+    @cython.locals(size=Py_ssize_t, order_bytes=Py_ssize_t)
+    cdef _count(self, CacheEntry cached)
+    cdef _free_spare(self, CacheEntry cached)
     @cython.locals(cached=CacheEntry)
     cdef _forget(self, bytes digest)

@@ -1,8 +1,9 @@
 """The cache of whole collections, for commands that need all elements or their order.
 
 A collection is read from the engine when it is first asked for, and kept up to date by each write from then
-on (``kernels.collection_index``). When memory is short, the cache evicts collections by the second-chance
-algorithm.
+on (``kernels.collection_index``). The order of a large collection is an index like that of the keys, so only
+``--memory-max`` limits it. Small collections, and long names and values, are a cache with a limit of its own,
+which the second-chance algorithm keeps.
 
 This module is compiled (``collection_cache.pxd``).
 """
@@ -11,6 +12,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from itertools import islice
 from typing import Final
 
@@ -23,6 +25,7 @@ from sadik.kernels.buffers import Hasher
 from sadik.node.data import amounts
 from sadik.node.data.items import HashedKey
 from sadik.node.data.ranges import range_of as range_of
+from sadik.node.memory import MemoryLimit
 from sadik.storage.engine import Engine
 
 _PAGE_KEYS: Final = 2048
@@ -33,7 +36,16 @@ _PAGE_BYTES: Final = 1024 * 1024
 _SHED_MAX: Final = 4096
 _LARGE_BYTES: Final = 256 * 1024
 """A collection of this size counts as large. A smaller one is loaded again within a millisecond."""
-
+_LONG_BYTES: Final = 32
+"""A name or value is worth a read of the disk if that saves this much memory."""
+_KEPT_BYTES: Final = 16 << 20
+"""One collection keeps at most this many bytes of long names and values in memory."""
+_SPARE_BYTES_MIN: Final = 64 * 1024
+"""With this many bytes of long names and values, a cold collection loses these and keeps its order."""
+_READ_BYTES_MIN: Final = 256 << 20
+"""One command may read this much of a collection, or the size of the cache if that is more."""
+ORDER_BYTES: Final = 150
+"""The approximate memory of one element in the order of a large collection."""
 
 _NOTHING: Final = typed.View(0, -1, -1, None, None)
 
@@ -56,7 +68,8 @@ class CacheEntry:
     """A collection in memory.
 
     Attributes:
-        size: Memory that it took when it was asked for last.
+        size: Its part of ``CollectionCache.bytes_used``, when it was asked for last.
+        order_bytes: The memory of its order at that time, if that is large.
         is_used: A command has used the collection again, so the next eviction skips it.
         incarnation: The incarnation of this entry. Sequence numbers (``CollectionIndex.mark``) count only
             within it.
@@ -66,7 +79,7 @@ class CacheEntry:
     def __init__(self, collection: kernel.CollectionIndex, incarnation: int) -> None:
         self.collection = collection
         self.incarnation = incarnation
-        self.size = 0
+        self.size = self.order_bytes = 0
         self.is_used = False
         self.known: PeerProgress | None = None
         self._record: bytes | None = None
@@ -113,12 +126,14 @@ class CollectionCache:
     """Keeps whole collections in memory, within a limit of bytes.
 
     Args:
-        bytes_max: Memory for all collections together. A collection that needs more by itself is refused.
+        bytes_max: The limit of ``bytes_used``.
         on_unreadable: Called with the digest of a record that cannot be read.
         hasher: ``BucketRegistry.hasher``.
 
     Attributes:
         update: Takes over the writes of a batch (``update`` of the kernel's ``Index``).
+        bytes_used: The memory of small collections, and of long names and values.
+        disk_reads: The elements that commands have read from the engine.
     """
 
     def __init__(
@@ -128,7 +143,9 @@ class CollectionCache:
         entropy: Entropy,
         on_unreadable: Callable[[bytes], None],
         hasher: Hasher | None,
+        memory: MemoryLimit | None = None,
     ) -> None:
+        self._memory = memory or MemoryLimit()
         self._engine = engine
         self._bytes_max = bytes_max
         self._entropy = entropy
@@ -139,7 +156,8 @@ class CollectionCache:
         self.update = self._index.update
         # By the first half of their elements' digests; the next one to go comes first.
         self._entries: OrderedDict[bytes, CacheEntry] = OrderedDict()
-        self.bytes_used = 0
+        self._large: dict[bytes, kernel.CollectionIndex] = {}
+        self.bytes_used = self.disk_reads = 0
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -148,18 +166,9 @@ class CollectionCache:
     def bytes_max(self) -> int:
         return self._bytes_max
 
-    def check_room(self, collection: kernel.CollectionIndex | None, more: int) -> None:
-        """Raise ``LimitReached`` if a list may not grow by this many bytes.
-
-        Pops need the whole list in memory. So a part of the memory stays free for pushes in a split.
-        """
-        limit = self._bytes_max // 4 * 3
-        size = 0 if collection is None else collection.bytes_used()
-        if size + more > limit:
-            raise LimitReached(
-                f"the collection would take more than {limit} bytes, which is three quarters of "
-                "--collections-bytes-max; nothing was done"
-            )
+    def orders_now(self) -> int:
+        """The memory of the large collections at this moment, also of those that are being loaded."""
+        return sum([one.bytes_used() for one in self._large.values()])
 
     def forget_empty(self, digest: bytes) -> None:
         """Forget the collection of a key that has ended, once it has no elements."""
@@ -176,6 +185,8 @@ class CollectionCache:
             if not found.remove(digest):
                 # It may be the key's own record.
                 found.record = None
+            elif found.is_outdated:
+                self._forget(digest)
             elif (cached := self._entries.get(digest[:8])) is not None:
                 # The peers still have the element, and their deltas would not bring it again.
                 cached.known = None
@@ -194,13 +205,14 @@ class CollectionCache:
         for half in list(islice(self._entries, _SHED_MAX)):
             cached = self._entries[half]
             size = cached.collection.bytes_used()
-            if size < _LARGE_BYTES or (ages and not cached.is_used):
+            if cached.collection.bytes_whole() < _LARGE_BYTES or (ages and not cached.is_used):
                 self._forget(half + bytes(8))
                 wanted_bytes -= size
                 if wanted_bytes <= 0:
                     return
-            elif ages:
-                cached.is_used = False
+            else:
+                self._free_spare(cached)
+                cached.is_used &= not ages
 
     def get(self, digest: bytes) -> CacheEntry | None:
         """Return a cached collection by its key's digest. It may have elements below the present floor."""
@@ -209,11 +221,7 @@ class CollectionCache:
         return cached
 
     def current(self, key: HashedKey, kind: int, now_ms: int) -> CacheEntry | None:
-        """Return a cached collection, checked against its key's record; None if absent or outdated.
-
-        Raises:
-            LimitReached: It takes too much memory.
-        """
+        """Return a cached collection, checked against its key's record; None if absent or outdated."""
         cached = self.get(key.digest)
         if cached is None:
             return None
@@ -229,10 +237,7 @@ class CollectionCache:
         return cached
 
     def find(self, name: bytes, digest: bytes, kind: int, floor: int) -> CacheEntry | None:
-        """Return a cached collection above ``floor``; None if it must be loaded.
-
-        Raises as ``current``.
-        """
+        """Return a cached collection above ``floor``; None if it must be loaded."""
         cached = self.get(digest)
         if cached is None or cached.collection.kind != kind or cached.collection.key != name:
             return None
@@ -244,7 +249,7 @@ class CollectionCache:
     def read_small(
         self, name: bytes, digest: bytes, kind: int, floor: int, first_page_only: bool = False
     ) -> kernel.CollectionIndex | None:
-        """Read a collection in one step; None if it is too large for that. Raises as ``current``."""
+        """Read a collection in one step; None if it is too large for that. Raises as ``read``."""
         found = self._index.get(digest)
         if found is not None and found.holder is None:
             # Another reader has begun.
@@ -258,22 +263,27 @@ class CollectionCache:
         return None
 
     def _raise_floor(self, found: kernel.CollectionIndex, floor: int) -> bool:
-        return floor == found.floor or (floor > found.floor and found.raise_floor(floor))
+        is_raised = floor == found.floor or (floor > found.floor and found.raise_floor(floor))
+        return is_raised and not found.is_outdated
 
     def read(self, key: HashedKey, kind: int, floor: int) -> Iterator[tuple[kernel.CollectionIndex, bool]]:
         """Read a collection in steps. Each step gives the elements so far, and says if it is the last one.
 
         The result is not ``is_whole`` if some record is unreadable, or another reader has replaced it. Raises
-        as ``current``.
+        ``LimitReached`` if the node has no memory for its order.
         """
         reading = self._begin(key.name, key.digest, kind, floor)
         is_done = self._read_page(reading, _FIRST_KEYS)
         while not (is_done or self._read_page(reading, _PAGE_KEYS)):
+            if self._index.get(key.digest) is reading.collection:
+                self._large[key.digest[:8]] = reading.collection
             yield reading.collection, False
         yield reading.collection, True
 
     def _begin(self, name: bytes, digest: bytes, kind: int, floor: int) -> CollectionLoad:
         made = kernel.CollectionIndex(name, kind, floor, amounts.add_up, self._hasher)
+        read, kept = partial(self._read_element, digest[:8]), min(_KEPT_BYTES, self._bytes_max // 4)
+        made.use_disk(read, _LONG_BYTES, kept, max(_READ_BYTES_MIN, self._bytes_max))
         if self._index.get(digest) is not None:
             self._forget(digest)
         # Before the first page: writes that come in between must not be missed.
@@ -291,7 +301,12 @@ class CollectionCache:
             reading.is_sound = False
             self._report_unreadable(reading.after, last)
         reading.after = last
-        self._check_size(digest, made.bytes_used())
+        if self._memory.is_overfull and made.bytes_used() > self._bytes_max:
+            self._forget(digest)
+            raise LimitReached(
+                "the node has no memory for the order of this collection: raise --memory-max, delete keys, "
+                "or ask for single elements"
+            )
         if last < reading.last:
             return False
         if reading.is_sound and self._index.get(digest) is made:
@@ -315,11 +330,12 @@ class CollectionCache:
 
     def _touch(self, digest: bytes, cached: CacheEntry) -> None:
         """Mark a collection as used, and evict others if the cache is over its limit."""
-        size = cached.collection.bytes_used()
-        if size != cached.size:
-            self._check_size(digest, size)
-            self.bytes_used += size - cached.size
-            cached.size = size
+        self._count(cached)
+        if cached.order_bytes:
+            self._large[digest[:8]] = cached.collection
+            if cached.order_bytes > _KEPT_BYTES and cached.size:
+                # Its values in memory are too few to matter.
+                self._free_spare(cached)
         if cached.collection.holder is None:
             self._entries[digest[:8]] = cached.collection.holder = cached
         else:
@@ -327,23 +343,41 @@ class CollectionCache:
         while self.bytes_used > self._bytes_max:
             half = next(iter(self._entries))
             oldest = self._entries[half]
-            if oldest.is_used or oldest is cached:
+            if oldest.is_used:
                 oldest.is_used = False
-                self._entries.move_to_end(half)
+            elif oldest.collection.spare_bytes >= _SPARE_BYTES_MIN or oldest.order_bytes or oldest is cached:
+                self._free_spare(oldest)
             else:
                 self._forget(half + bytes(8))
+                continue
+            self._entries.move_to_end(half)
+            if self.bytes_used == cached.size and not cached.collection.spare_bytes:
+                return
 
-    def _check_size(self, digest: bytes, size: int) -> None:
-        if size > self._bytes_max:
-            self._forget(digest)
-            raise LimitReached(
-                f"this collection takes more than the {self._bytes_max} bytes of memory that there are for "
-                "whole collections (--collections-bytes-max); ask for single elements"
-            )
+    def _count(self, cached: CacheEntry) -> None:
+        size = cached.collection.bytes_used()
+        order_bytes = size - cached.collection.spare_bytes
+        if order_bytes < _LARGE_BYTES:
+            order_bytes = 0
+        self.bytes_used += size - order_bytes - cached.size
+        cached.size, cached.order_bytes = size - order_bytes, order_bytes
+
+    def _free_spare(self, cached: CacheEntry) -> None:
+        cached.collection.free_spare()
+        self._count(cached)
+
+    def _read_element(self, half: bytes, low: bytes) -> tuple[bytes, bytes] | None:
+        self.disk_reads += 1
+        for entry in self._engine.entries(half + low):
+            if entry.value is not None:
+                return entry.name, entry.value
+            self._on_unreadable(entry.digest)
+        return None
 
     def _forget(self, digest: bytes) -> None:
         cached = self._entries.pop(digest[:8], None)
         if cached is not None:
             self.bytes_used -= cached.size
             cached.collection.holder = None
+        self._large.pop(digest[:8], None)
         self._index.discard(digest)

@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
 from sadik.kernels import collection_index as kernel
-from sadik.kernels import resp
+from sadik.kernels import resp, typed
 
 ID_BYTES: Final = 16
 ID_MAX: Final = (1 << 128) - 1
@@ -157,6 +157,11 @@ def entries_added(collection: kernel.CollectionIndex) -> int:
 def group_prefix(group: bytes) -> bytes:
     """The beginning of the names of a group's consumers, gaps and pending entries."""
     return _OF_GROUPS + _sized(group)
+
+
+def is_of_group(element: bytes) -> bool:
+    """Whether an element is a record of a consumer group. ``element`` is its kind and its name."""
+    return element.startswith((GROUPS, _OF_GROUPS), 1) and element[0] == typed.STREAM
 
 
 def owner_prefix(prefix: bytes, consumer: bytes) -> bytes:

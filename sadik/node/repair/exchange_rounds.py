@@ -131,7 +131,7 @@ class Exchanges(BackgroundWorker):
         self._total = ExchangeProgress()
         self._errors: list[str] = []
         self._rounds = self._exchanges = self._failures = self.whole_rounds = 0
-        self.rounds_begun = self.last_complete = 0
+        self.rounds_begun = self.last_complete = self._rounds_when_empty = 0
         self._is_empty = self.merges_moving = False
         self.on_empty: Callable[[bool], None] = lambda is_empty: None
         self.refill: Callable[[NodeId, ExchangeProgress, Callable[[], None]], PageCopier | None] = (
@@ -159,7 +159,7 @@ class Exchanges(BackgroundWorker):
     @is_empty.setter
     def is_empty(self, is_empty: bool) -> None:
         if is_empty != self._is_empty:
-            self._is_empty = is_empty
+            self._is_empty, self._rounds_when_empty = is_empty, self._rounds
             self.on_empty(is_empty)
 
     @property
@@ -234,7 +234,7 @@ class Exchanges(BackgroundWorker):
             share = 0.75 + 0.5 * random_uint64(self._entropy) / (1 << 64)
             pause_ms = self._interval_ms or _LOSSES_CHECK_MS
             if self.is_empty:
-                pause_ms = min(pause_ms, _EMPTY_MS << min(self._rounds, 16))
+                pause_ms = min(pause_ms, _EMPTY_MS << min(self._rounds - self._rounds_when_empty, 16))
             elif self._lacks_data:
                 pause_ms = min(pause_ms, _GAP_MS)
             await woken(self._wake, pause_ms / 1000 * share)
@@ -276,7 +276,7 @@ class Exchanges(BackgroundWorker):
             self._rounds += 1
             if everybody and partition is None and not self._errors and not self._round.unbuilt:
                 self.whole_rounds += 1
-                self.is_empty = False
+                self.is_empty &= gaps != self._gaps
                 self._losses_repaired, self._gaps_filled = losses, gaps
             if has_all and view is self._view and not self._has_left_out_keys():
                 self.last_complete = self.rounds_begun

@@ -289,6 +289,11 @@ class HintReplay(BackgroundWorker):
                 for hint, one in zip(part, sets, strict=True)
             ]
             await self._pace.rest(self._clock.monotonic_ns() - began_ns)
+            is_void = self._store.is_void
+            sets = [
+                b"" if hint.set and is_void(hint.owner, hint.name) else one
+                for hint, one in zip(part, sets, strict=True)
+            ]
             taken = await self._send(
                 delivery, [(hint, one) for hint, one in zip(part, sets, strict=True) if one]
             )

@@ -125,6 +125,7 @@ class HintStore:
     Attributes:
         on_sets_lost: Called after hints with version sets were removed or found unreadable. This node may
             then lack writes that it has minted as a fallback.
+        is_void: Tells by the owner and the name of a hint that nobody may use its version set.
         has_sets: Some hint has a version set, so reads must consult the hints, too.
         given_up: The number of refused hints that no other node keeps. The callers count them.
     """
@@ -149,6 +150,7 @@ class HintStore:
         # The statistics take milliseconds, which the first hint of an outage should not cost.
         self._room = bytes_max - engine.statistics().live_bytes
         # By the first two bytes of a digest, whether a hint may have a set. A partition shares no prefix.
+        self.is_void: Callable[[NodeId, bytes], bool] = lambda owner, name: False
         self._prefixes = bytearray((self.has_sets,)) * _PREFIXES
         self._stored = sum(map(self._count, self._owners.values()))
         self._ended: dict[Ending, int] = {"delivered": 0, "expired": 0, "dropped": 0}
@@ -325,12 +327,18 @@ class HintStore:
                     # A read must not write, so ``take`` or the key's next write removes the record.
                     self.on_sets_lost()
                 elif hint.set and (hint.owner, hint.digest) == (owner.owner, digests[index]):
+                    if self._is_void_at(owner, hint.digest):
+                        continue
                     found[index] = versions.merge(found[index], hint.set)
                     size += len(hint.set)
                     if bytes_max is not None and size >= bytes_max:
                         del found[index + 1 :]
                         break
         return found
+
+    def _is_void_at(self, owner: _HintOwner, digest: bytes) -> bool:
+        entries = self._engine.entries(owner.place(digest))
+        return any(one.name and self.is_void(owner.owner, one.name) for one in entries)
 
     def elements(self, digest: bytes) -> dict[bytes, tuple[bytes, bytes]]:
         """The hinted elements of a key: their names and version sets, by digest."""
@@ -344,6 +352,8 @@ class HintStore:
                     if hint is None:
                         self.on_sets_lost()
                     elif (hint.owner, hint.digest[:8]) == (owner.owner, digest[:8]) and hint.digest != digest:
+                        if self.is_void(hint.owner, hint.name):
+                            continue
                         known = found.get(hint.digest, (b"", b""))[1]
                         found[hint.digest] = (hint.name, versions.merge(known, hint.set))
                 after = page[-1].digest

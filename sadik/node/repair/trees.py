@@ -141,14 +141,18 @@ class Trees:
         pages = [self._whole_space(engine, space) for space in spaces]
         if self.leaving or None in pages:
             # A rebuild is also faster than the subtraction of the old records.
-            while self.leaving:
-                engine.retire(self.leaving.popitem()[0])
-            self.rebuild()
+            self.drop_leaving(engine)
             return
         digests, fingerprints = _fingerprints([entry for page in pages for entry in page or ()])
         self.update(
             bucket.properties.n, len(fingerprints), digests, bytes(8 * len(fingerprints)), fingerprints
         )
+
+    def drop_leaving(self, engine: Engine) -> None:
+        """Retire the spaces of flushed buckets at once, and build all trees anew."""
+        while self.leaving:
+            engine.retire(self.leaving.popitem()[0])
+        self.rebuild()
 
     def _whole_space(self, engine: Engine, space: int) -> list[Entry] | None:
         """The records of a space; None if they exceed a page."""

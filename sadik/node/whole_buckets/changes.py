@@ -18,6 +18,7 @@ from sadik.node.buckets.facts import SPARE_PREFIX
 from sadik.node.buckets.key_placement import are_placed_alike, least_used
 from sadik.node.buckets.registry import BucketProperties, check_properties
 from sadik.node.caches.messages import LEVEL as CACHES_LEVEL
+from sadik.node.caches.messages import POLICIES_LEVEL
 from sadik.node.conversions.driver import Conversions
 from sadik.node.conversions.messages import LEVEL as GENERATIONS_LEVEL
 from sadik.node.data.vnode import Vnodes
@@ -67,6 +68,8 @@ class BucketChanges:
         if any(one.generation or one.staged.stamp for one in self._buckets.by_name.values()):
             return GENERATIONS_LEVEL
         kinds = self._buckets.kinds()
+        if any(one.eviction for one in kinds):
+            return POLICIES_LEVEL
         if any(one.evict for one in kinds):
             return CACHES_LEVEL
         if any(one.resolver for one in kinds):
@@ -123,6 +126,8 @@ class BucketChanges:
         if properties.resolver and properties.resolver != known.properties.resolver:
             load_resolver(properties.resolver)
             self.check_level(resolving.LEVEL, "buckets with a resolver")
+        if properties.eviction:
+            self.check_level(POLICIES_LEVEL, "other policies than allkeys-lru")
         if properties.evict and not known.properties.evict:
             self.check_level(CACHES_LEVEL, "buckets with evict")
         if properties.updates == "anywhere":

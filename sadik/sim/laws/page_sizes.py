@@ -17,7 +17,7 @@ from typing import Final
 _PACKAGES: Final = ("sadik.node.", "sadik.commands.", "sadik.backup.", "sadik.api.")
 _NAME: Final = re.compile(
     r"_?((PAGE|STEP)_(KEYS|HINTS|RECORDS|ELEMENTS|COLLECTIONS|FIELDS|BYTES)(_MAX)?"
-    r"|KEYS_AT_ONCE|KEYS_PAGE|RECORDS_PER_READ|PAGE)"
+    r"|KEYS_AT_ONCE|KEYS_PAGE|RECORDS_PER_READ|PAGE|LONG_BYTES|KEPT_BYTES)"
 )
 
 

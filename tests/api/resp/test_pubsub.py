@@ -153,3 +153,19 @@ async def end(two: PeerPair) -> None:
         await peers.stop()
     for transport in two.transports:
         await transport.stop()
+
+
+def test_the_largest_buffer_goes_first_when_all_together_exceed_the_budget():
+    async def story():
+        async with running(configuration()) as world:
+            publisher, *clients = (world.connect() for _ in range(4))
+            await publisher.call(b"CONFIG", b"SET", b"maxmemory-clients", b"3mb")
+            await clients[0].call(b"CLIENT", b"NO-EVICT", b"ON")
+            for client, count in zip(clients, (40, 25, 10), strict=True):
+                await client.call(b"SUBSCRIBE", b"%d" % count)
+                client.transport.taking = False
+                for _ in range(count):
+                    await publisher.call(b"PUBLISH", b"%d" % count, bytes(100_000))
+            assert [client.transport.aborted for client in clients] == [False, True, False]
+
+    asyncio.run(story())

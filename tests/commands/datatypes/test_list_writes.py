@@ -190,14 +190,14 @@ def test_a_move_needs_both_lists_on_the_same_nodes():
     run(story())
 
 
-def test_pushes_are_refused_while_pops_still_have_room():
+def test_a_list_grows_beyond_the_cache_of_collections():
     async def story():
         async with cluster(1) as one:
             client = one.connect("n1")
             one.node("n1").coordinator.vnodes.collection_cache._bytes_max = 100_000
-            pushed = [await client.call(b"RPUSH", b"l", b"v" * 10_000) for _ in range(9)]
+            pushed = [await client.call(b"RPUSH", b"l", b"v" * 10_000) for _ in range(19)]
             assert pushed[5] == b":6\r\n"
-            assert pushed[-1].startswith(b"-LIMIT the collection would take more than 75000 bytes")
+            assert pushed[-1] == b":19\r\n"
             assert await client.call(b"LTRIM", b"l", b"1", b"0") == OK
             assert await client.call(b"RPUSH", b"l", b"v") == b":1\r\n"
 

@@ -193,7 +193,7 @@ def test_a_write_that_the_evicting_node_has_missed_wins() -> None:
     [(2, "GET k"), (7, "GET k"), (7, "EVAL_RO return(redis.call(ARGV[1],KEYS[1])) 1 k GET")],
 )
 def test_a_node_that_was_away_brings_no_older_value_back(times: int, read: str) -> None:
-    """Not even in the moment of its return. Only a long outage empties the cache."""
+    """Not even in the moment of its return. After a long outage the node is refilled."""
 
     async def story() -> None:
         async with cache_on(3) as cache:
@@ -202,7 +202,7 @@ def test_a_node_that_was_away_brings_no_older_value_back(times: int, read: str) 
             await one.isolate("n3")
             await one.set("n1", b"k", b"new")
             assert await cache.fill(times) * 3 / 2 < 1.2
-            assert cache.was_emptied() == (times == 7)
+            assert not cache.was_emptied()
             client = one.connect("n3")
             one.node("n3").members.subscribe(lambda view: client.send(read.encode() + b"\r\n"))
             one.delay = lambda: 0.002
@@ -325,5 +325,52 @@ def test_the_bytes_of_a_bucket_include_its_tombstones() -> None:
             await Cache(one).send("n1", "DEL k")
             await one.pass_s(0.1)
             assert 60 < Cache(one).size() * LIMIT < 150
+
+    run(story())
+
+
+@pytest.mark.parametrize("nodes", [3, 5])
+def test_busy_keys_stay_through_a_long_outage(nodes):
+    async def story():
+        async with cache_on(nodes) as cache:
+            one, keys = cache.one, " ".join(f"f{number}" for number in range(20))
+            await cache.send("n1", f"MSET {pairs(range(20))}", "SET cold old")
+            await one.stop("n3")
+            await one.pass_s(1)
+            await cache.send("n1", "SET cold new")
+            await cache.fill(15, f"MGET {keys}")
+            await one.restart("n3")
+            await one.settle()
+            assert await cache.read_everywhere(f"EXISTS {keys}") == {b":20\r\n"}
+            assert (await cache.read_everywhere("GET cold"), cache.was_emptied()) == ({NULL}, False)
+
+    run(story())
+
+
+@pytest.mark.parametrize("policy", ["volatile-lru", "volatile-lfu", "volatile-random", "volatile-ttl"])
+def test_a_volatile_policy_keeps_the_keys_without_a_time_to_live(policy):
+    async def story():
+        async with cache_on(3) as cache:
+            await cache.send("n1", f"CONFIG SET maxmemory-policy {policy}")
+            await cache.one.pass_s(1)
+            await cache.send("n1", "RPUSH queue a b", "SET k v", "SET late v EX 9999")
+            for _ in range(80):
+                assert set(await cache.send("n1", *(f"{one} EX 999" for one in cache.writes()))) == {OK}
+            assert cache.size() < 1.2
+            assert await cache.send("n2", "LLEN queue", "EXISTS k") == [b":2\r\n", b":1\r\n"]
+            if policy != "volatile-random":
+                assert await cache.send("n2", "EXISTS late") == [b":%d\r\n" % (policy == "volatile-ttl")]
+
+    run(story())
+
+
+@pytest.mark.parametrize("policy", ["allkeys-lru", "allkeys-lfu"])
+def test_only_lfu_keeps_a_frequent_key_through_a_scan(policy):
+    async def story():
+        async with cache_on(3) as cache:
+            await cache.send("n1", f"CONFIG SET maxmemory-policy {policy}", "SET k v")
+            await cache.fill(3, "GET k")
+            await cache.fill(3)
+            assert await cache.send("n1", "EXISTS k") == [b":%d\r\n" % (policy == "allkeys-lfu")]
 
     run(story())

@@ -5,9 +5,6 @@ from __future__ import annotations
 import random
 from typing import Any
 
-import pytest
-
-from sadik.errors import LimitReached
 from sadik.kernels import typed
 from sadik.node.data.items import HashedKey
 from sadik.node.data.vnode import Vnodes
@@ -65,15 +62,13 @@ def test_what_became_another_type_is_not_shown() -> None:
     assert count_of(vnodes, b"k") is None
 
 
-def test_one_too_big_is_refused_with_the_option_that_allows_it() -> None:
+def test_one_that_is_larger_than_the_cache_is_read() -> None:
     vnodes = vnodes_of(HandClock(), collections_bytes_max=20_000)
     add(vnodes, b"small", typed.HASH, {b"a": b"1"})
     read(vnodes, b"small")
     add(vnodes, b"big", typed.HASH, {b"%d" % number: bytes(200) for number in range(200)})
-    with pytest.raises(LimitReached, match="--collections-bytes-max"):
-        read(vnodes, b"big")
-    assert count_of(vnodes, b"big") is None
-    assert count_of(vnodes, b"small") == 1
+    assert read(vnodes, b"big").get(named(vnodes, b"big").digest).collection.values() == [bytes(200)] * 200
+    assert count_of(vnodes, b"big") == 200
 
 
 def test_those_asked_for_longest_ago_make_room() -> None:

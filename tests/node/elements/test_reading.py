@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from sadik.errors import LimitReached, QuorumMissed, SadikError, WrongType
+from sadik.errors import QuorumMissed, SadikError, WrongType
 from sadik.kernels import typed
 from sadik.node.buckets.registry import BucketProperties
 from sadik.node.quorums.options import RequestOptions
@@ -156,8 +156,7 @@ def test_refusals():
                     await members(one, "n1", key, kind)
             for first in range(0, 1200, 100):
                 await command(one, "n1", b"HSET", b"big", *fields(first, first + 100, b"v" * 1000))
-            with pytest.raises(LimitReached, match="--collections-bytes-max"):
-                await members(one, "n1", b"big")
+            assert await members(one, "n1", b"big") == {b"f%d" % at: b"v" * 1000 for at in range(1200)}
             assert one.node("n1").vnodes.collection_cache.bytes_used < 1 << 20
             one.crash("n2")
             one.crash("n3")
@@ -359,5 +358,23 @@ def test_a_fallback_does_not_outrun_a_primary_that_is_up():
 
             requests._local_copy = slowly
             assert await members(one, behind, b"h") == {b"old": b"1", b"new": b"2"}
+
+    run(story())
+
+
+def test_a_large_sorted_set_is_loaded_before_its_first_read(monkeypatch):
+    monkeypatch.setattr("sadik.node.elements.preloading._RECORDS_MIN", 10_000)
+
+    async def story():
+        async with cluster(1, engine="log") as one:
+            for first in range(0, 12_000, 1000):
+                await command(one, "n1", b"ZADD", b"z", *fields(first, first + 1000, b"1")[::-1])
+                await command(one, "n1", b"HSET", b"h", *fields(first, first + 1000))
+            await one.stop("n1")
+            await one.restart("n1")
+            await one.pass_s(2)
+            cache = one.node("n1").vnodes.collection_cache
+            assert len(cache) == 1
+            assert (await command(one, "n1", b"ZCARD", b"z"), len(cache)) == (b":12000\r\n", 1)
 
     run(story())

@@ -595,7 +595,9 @@ def test_a_hint_of_an_unreadable_record_does_not_wait_for_the_next_exchange():
         async with nodes.cluster(3) as one:
             await one.isolate("n3", "n1", "n2")
             assert (await one.set("n1", b"k", b"v")).ok
-            one.node("n1").engine.spoil(one.digest(b"k"))
+            engine, digest = one.node("n1").engine, one.digest(b"k")
+            engine.remove(digest)
+            engine.spoil(digest)
             await one.heal()
             await one.wait_until(one.no_hints, within_s=10)
             assert one.values("n3", b"k") == [b"v"]

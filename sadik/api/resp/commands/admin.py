@@ -96,7 +96,7 @@ def memory_usage(call: Call) -> Reply:
     if record.kind:
         # A collection counts with its bytes when it is in memory as a whole.
         members = call.members(record.kind)
-        return None if members is None else members.bytes_used()
+        return None if members is None else members.bytes_whole()
     return len(record.name) + len(record.stored) + _RECORD_BYTES
 
 

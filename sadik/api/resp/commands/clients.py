@@ -244,8 +244,15 @@ def reply(call: Call) -> Reply:
     return OK if word == b"ON" else NOTHING
 
 
+def no_evict(call: Call) -> Reply:
+    """CLIENT NO-EVICT ON | OFF."""
+    accept_switch(call)
+    call.session.no_evict = option_word(call.arguments[2]) == b"ON"
+    return OK
+
+
 def accept_switch(call: Call) -> Reply:
-    """CLIENT NO-EVICT and NO-TOUCH ON | OFF: accepted, and without effect."""
+    """CLIENT NO-TOUCH ON | OFF: accepted, and without effect."""
     if option_word(call.arguments[2]) not in (b"ON", b"OFF"):
         raise CommandError(SYNTAX_ERROR)
     return OK
@@ -306,12 +313,12 @@ ROWS: Final = (
                 0,
                 _GROUP,
                 "7.0.0",
-                "No effect: nothing is ever evicted.",
-                accept_switch,
+                "Exempts the connection from maxmemory-clients.",
+                no_evict,
             ),
             Command(
                 *("client|no-touch", 3, _FLAGS, 0, 0, 0, _GROUP, "7.2.0"),
-                "No effect: nothing is ever evicted.",
+                "No effect: each read counts as a use.",
                 accept_switch,
                 right=Right.ANYONE,
             ),

@@ -12,6 +12,7 @@ from sadik.commands.values import Reply
 
 if TYPE_CHECKING:
     from sadik.api.logins import Logins
+    from sadik.api.resp.client_budget import ClientBudget
     from sadik.api.resp.cluster_port import ClusterPort
     from sadik.api.resp.monitors import Monitors
     from sadik.api.resp.pubsub import PubSub
@@ -30,6 +31,7 @@ class ServerSide(Services, Protocol):
     monitors: Monitors
     logins: Logins
     tracking: TrackingTable
+    budget: ClientBudget
     pubsub: PubSub
     sentinel: Sentinel
 

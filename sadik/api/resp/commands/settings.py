@@ -31,6 +31,7 @@ from sadik.commands.glob import matcher
 from sadik.commands.session import CommandError
 from sadik.commands.values import OK, Reply
 from sadik.errors import InvalidRequest
+from sadik.node.buckets.properties import policy_of
 from sadik.node.buckets.registry import BucketProperties
 from sadik.node.changes import events
 
@@ -75,7 +76,7 @@ class RedisSetting(NamedTuple):
 
     default: str
     parse: Callable[[str], str]
-    apply: Callable[[ServerSide, int], None] | None = None
+    apply: Callable[[ServerSide, str], None] | None = None
 
 
 def _integer(low: int, high: int, given: str) -> str:
@@ -113,9 +114,7 @@ def _one_of(words: tuple[str, ...], given: str) -> str:
 
 
 def _policy(given: str) -> str:
-    if (policy := _one_of(_POLICIES, given)) not in ("allkeys-lru", "noeviction"):
-        raise ValueError(f"{policy} is not supported; use allkeys-lru or noeviction")
-    return policy
+    return _one_of(_POLICIES, given)
 
 
 def _yes_or_no(given: str) -> str:
@@ -139,20 +138,24 @@ def _size_setting(default: int, low: int = 0) -> RedisSetting:
     return RedisSetting(str(default), partial(_memory, low))
 
 
-def _keep_alive(server: ServerSide, seconds: int) -> None:
-    server.keep_alive(seconds)
+def _keep_alive(server: ServerSide, seconds: str) -> None:
+    server.keep_alive(int(seconds))
 
 
-def _log_slower_than(server: ServerSide, microseconds: int) -> None:
-    server.instruments.slow_log.slower_than_us = microseconds
+def _log_slower_than(server: ServerSide, microseconds: str) -> None:
+    server.instruments.slow_log.slower_than_us = int(microseconds)
 
 
-def _log_entries(server: ServerSide, length: int) -> None:
-    server.instruments.slow_log.resize(length)
+def _log_entries(server: ServerSide, length: str) -> None:
+    server.instruments.slow_log.resize(int(length))
 
 
-def _track_keys(server: ServerSide, count: int) -> None:
-    server.tracking.keys_max = count
+def _limit_clients(server: ServerSide, size: str) -> None:
+    server.budget.setting = size
+
+
+def _track_keys(server: ServerSide, count: str) -> None:
+    server.tracking.keys_max = int(count)
     server.tracking.shrink()
 
 
@@ -185,7 +188,7 @@ SETTABLE: Final = {
     "list-max-ziplist-size": _count_setting(-2, -_INT32_MAX - 1, _INT32_MAX),
     "loglevel": RedisSetting("notice", partial(_one_of, ("debug", "verbose", "notice", "warning"))),
     "maxmemory": _size_setting(0),
-    "maxmemory-clients": RedisSetting("0", _memory_or_share),
+    "maxmemory-clients": RedisSetting("0", _memory_or_share, _limit_clients),
     "maxmemory-policy": RedisSetting("noeviction", _policy),
     "maxmemory-samples": _count_setting(5, 1, _INT32_MAX),
     "min-replicas-max-lag": _count_setting(10, 0, _INT32_MAX),
@@ -220,8 +223,7 @@ def without_effect(settings: dict[str, str]) -> list[str]:
 
 def bucket_settings(properties: BucketProperties) -> dict[str, str]:
     """The settings that are properties of a bucket."""
-    policy = "allkeys-lru" if properties.evict else "noeviction"
-    return {"maxmemory": str(properties.bytes_max or 0), "maxmemory-policy": policy}
+    return {"maxmemory": str(properties.bytes_max or 0), "maxmemory-policy": policy_of(properties)}
 
 
 def get(call: Call) -> Reply:
@@ -285,7 +287,12 @@ async def _change_bucket(call: Call, changes: dict[str, str]) -> None:
     if bytes_max := int(wanted["maxmemory"]):
         server_of(call).check_quotas()
     evict = wanted["maxmemory-policy"] != "noeviction"
-    properties = msgspec.structs.replace(known, bytes_max=bytes_max or None, evict=evict)
+    properties = msgspec.structs.replace(
+        known,
+        bytes_max=bytes_max or None,
+        evict=evict,
+        eviction=wanted["maxmemory-policy"] if evict else None,
+    )
     try:
         await coordinator.set_properties(bucket, properties)
     except InvalidRequest as refusal:
@@ -298,7 +305,7 @@ def _change_node(call: Call, changes: dict[str, str]) -> None:
         if name in SETTABLE and value != settings[name]:
             apply = SETTABLE[name].apply
             if apply is not None:
-                apply(server_of(call), int(value))
+                apply(server_of(call), value)
             else:
                 log.warning("%s: CONFIG SET %s has no effect here", call.session.address, name)
     settings.update(changes)

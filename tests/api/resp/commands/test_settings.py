@@ -22,17 +22,17 @@ def test_defaults_are_values_that_can_be_set(sadik: Harness) -> None:
 def test_inert_settings_are_kept_and_said_to_do_nothing(
     sadik: Harness, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Whoever sets maxmemory-clients must be able to find out that nothing is limited by it."""
+    """Whoever sets hash-max-ziplist-value must be able to find out that nothing is limited by it."""
     with caplog.at_level(logging.WARNING):
-        assert sadik("CONFIG", "SET", "MaxMemory-Clients", "1gb", "save", "") == OK
+        assert sadik("CONFIG", "SET", "Hash-Max-Ziplist-Value", "1gb", "save", "") == OK
         assert sadik("CONFIG", "SET", "slowlog-max-len", 5) == OK
-    found = decode(sadik("CONFIG", "GET", "maxmemory-clients", "save"))
-    assert found == [b"maxmemory-clients", b"1073741824", b"save", b""]
+    found = decode(sadik("CONFIG", "GET", "hash-max-ziplist-value", "save"))
+    assert found == [b"hash-max-ziplist-value", b"1073741824", b"save", b""]
     assert [record.getMessage() for record in caplog.records] == [
-        "127.0.0.1:40001: CONFIG SET maxmemory-clients has no effect here",
+        "127.0.0.1:40001: CONFIG SET hash-max-ziplist-value has no effect here",
         "127.0.0.1:40001: CONFIG SET save has no effect here",
     ]
-    assert without_effect(sadik.server.settings) == ["maxmemory-clients", "save"]
+    assert without_effect(sadik.server.settings) == ["hash-max-ziplist-value", "save"]
     sadik("HELLO", 3)
     assert decode(sadik("CONFIG", "GET", "SAV?", "nosuch*")) == {b"save": b""}
 
@@ -55,7 +55,6 @@ def test_no_setting_takes_anything(sadik: Harness, name: str) -> None:
     ("name", "value", "reason"),
     [
         ("maxmemory", "bla", "argument must be a memory value"),
-        ("maxmemory-policy", "Volatile-TTL", "volatile-ttl is not supported; use allkeys-lru or noeviction"),
         ("maxmemory-clients", "101%", "argument must be a memory or percent value"),
         (
             "client-query-buffer-limit",

@@ -1,0 +1,123 @@
+"""Shares subscriptions among the processes of a node, so that PUBLISH counts the subscribers of all."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable, Iterable
+from functools import partial
+from itertools import islice
+from typing import Final
+
+from sadik.commands.glob import matcher
+from sadik.env.awaiting import woken
+from sadik.ids import NodeId
+
+CHANNEL, PATTERN, SHARDED = range(3)
+
+Subscription = tuple[int, bytes, int]
+"""The kind, the name, and the id of the client."""
+Change = tuple[Subscription, str]
+"""A subscription and the name of its user. An empty name ends the subscription."""
+
+_CHANGES_MAX: Final = 256
+_PAUSE_S: Final = 0.25
+
+
+class ProcessSubscriptions:
+    """Tells the other processes of this one's subscriptions, and keeps theirs.
+
+    Args:
+        send: Sends changes to a process, and calls back with None or an error.
+    """
+
+    def __init__(
+        self, send: Callable[[NodeId, tuple[Change, ...], Callable[[Exception | None], None]], None]
+    ) -> None:
+        self._send = send
+        self._unsent: dict[NodeId, dict[Subscription, str]] = {}
+        self._calling: set[NodeId] = set()
+        # By process, an event that is set once it has the changes so far.
+        self._told: dict[NodeId, asyncio.Event] = {}
+        self._next: dict[NodeId, asyncio.Event] = {}
+        self._theirs: dict[NodeId, dict[Subscription, str]] = {}
+        self._users: dict[tuple[int, bytes], Counter[str]] = {}
+        self._matchers: dict[bytes, Callable[[bytes], object]] = {}
+
+    def add_process(self, process: NodeId, own: Iterable[Change]) -> None:
+        self._unsent[process] = {}
+        for subscription, user in own:
+            self._queue(process, subscription, user)
+
+    def remove_process(self, process: NodeId) -> None:
+        self.take(process, [(one, "") for one in self._theirs.get(process, ())])
+        self._unsent.pop(process, None)
+        self._next.pop(process, None)
+        if told := self._told.pop(process, None):
+            told.set()
+
+    # This process's subscriptions.
+
+    def tell(self, subscription: Subscription, user: str) -> None:
+        for process in self._unsent:
+            self._queue(process, subscription, user)
+
+    @property
+    def is_told(self) -> bool:
+        return all(one.is_set() for one in self._told.values())
+
+    async def until_told(self, timeout_s: float) -> None:
+        """Wait until all processes have the changes so far."""
+        for told in list(self._told.values()):
+            await woken(told, timeout_s)
+
+    def _queue(self, process: NodeId, subscription: Subscription, user: str) -> None:
+        self._unsent[process][subscription] = user
+        if process not in self._next:
+            self._told[process] = self._next[process] = asyncio.Event()
+        if process not in self._calling:
+            self._calling.add(process)
+            asyncio.get_running_loop().call_soon(self._flush, process)
+
+    def _flush(self, process: NodeId) -> None:
+        if not (unsent := self._unsent.get(process)):
+            self._calling.discard(process)
+            return
+        changes = tuple([(one, unsent.pop(one)) for one in list(islice(unsent, _CHANGES_MAX))])
+        told = None if unsent else self._next.pop(process, None)
+
+        def done(error: Exception | None) -> None:
+            if told is not None:
+                told.set()
+            for subscription, user in changes if error else ():
+                unsent.setdefault(subscription, user)
+            asyncio.get_running_loop().call_later(_PAUSE_S * bool(error), partial(self._flush, process))
+
+        self._send(process, changes, done)
+
+    # The subscriptions of the others.
+
+    def take(self, process: NodeId, changes: Iterable[Change]) -> None:
+        theirs = self._theirs.setdefault(process, {})
+        for subscription, user in changes:
+            kind, name, _ = subscription
+            users = self._users.setdefault((kind, name), Counter())
+            if before := theirs.pop(subscription, ""):
+                users[before] -= 1
+            if user:
+                theirs[subscription] = user
+                users[user] += 1
+            if not users.total():
+                del self._users[kind, name]
+                if kind == PATTERN:
+                    self._matchers.pop(name, None)
+            elif kind == PATTERN and name not in self._matchers:
+                self._matchers[name] = matcher(name)
+
+    def count(self, channel: bytes, may_read: Callable[[str], bool], *, is_sharded: bool) -> int:
+        """The number of their subscriptions that get a message."""
+        names = [(SHARDED if is_sharded else CHANNEL, channel)]
+        if not is_sharded:
+            names += [(PATTERN, name) for name, matches in self._matchers.items() if matches(channel)]
+        found = (self._users[name] for name in names if name in self._users)
+        return sum(count for users in found for user, count in users.items() if may_read(user))
