@@ -11,6 +11,7 @@ from sadik.env.clock import SystemClock
 from sadik.ids import NodeId
 from sadik.kernels import packets, typed, versions
 from sadik.node.buckets.registry import BucketProperties, BucketRegistry
+from sadik.node.data.field_heads import with_expiry
 from sadik.node.repair.hints import HintStore
 from sadik.storage.engine import Engine
 from sadik.storage.memory_engine import MemoryEngine
@@ -117,3 +118,13 @@ def test_hints_bring_nothing_back_that_a_flush_has_hidden() -> None:
     ((count, packet),) = hinted_packets(kept, Merged([data]))
     batch, _, _, _ = packets.decode_sets([packet])
     assert (count, batch.digest(0)) == (1, digest_and_name(2)[0])
+
+
+@pytest.mark.parametrize("floor", [0, 99, 150, 250])
+@pytest.mark.parametrize(
+    "field", [typed.increment(b"", 0, 1, 100, 5), versions.event(b"", None, 1, 100, 0, payload=b"short")]
+)
+def test_a_field_with_a_new_expiry_reads_the_same_without_its_floor(field, floor):
+    stored = with_expiry(field, typed.look(field, 0, 0, True), 2, 200, 9000, 0)
+    before, after = typed.look(stored, floor, 0, True), typed.look(above(stored, floor), 0, 0, True)
+    assert after._replace(bottom=0) == before._replace(bottom=0)

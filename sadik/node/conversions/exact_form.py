@@ -13,7 +13,7 @@ import numpy as np
 
 from sadik.errors import CorruptRecord
 from sadik.kernels import hyperloglog, typed, versions
-from sadik.node.data import pages
+from sadik.node.data import field_heads, pages
 from sadik.node.data.items import Item, key_bytes
 from sadik.storage.engine import PackedScan
 
@@ -77,6 +77,8 @@ def above(stored: bytes, floor: int) -> bytes:
 
 def _first_stamp(value: versions.Value) -> int:
     """The stamp at which a value began. A counter's total and a collection's head hold it in the payload."""
+    if (of_field := field_heads.first_stamp(value)) is not None:
+        return of_field
     if value.kind == typed.TOTAL:
         return int.from_bytes(value.payload[:8], "little")
     return int.from_bytes(value.payload[8:16], "little") if value.kind == typed.HEAD else value.stamp

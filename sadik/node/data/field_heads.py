@@ -31,6 +31,14 @@ def is_timed(values: Sequence[versions.Value]) -> bool:
     return any(value.expires_at_ms >= 0 or value.kind == typed.HEAD for value in values)
 
 
+def first_stamp(value: versions.Value) -> int | None:
+    """The stamp at which the value or series of a field's head began; None for any other value."""
+    if value.kind != typed.HEAD or len(value.metadata) < _METADATA.size:
+        return None
+    written, reach, has_value = _METADATA.unpack_from(value.metadata)
+    return int(written if has_value else reach)
+
+
 def with_expiry(
     stored: bytes, view: typed.View, actor: int, stamp: int, expires_at_ms: int, forgotten: int
 ) -> bytes:
