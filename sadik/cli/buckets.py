@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from typing import Any, Final, get_args
+from typing import Any, Final
 from urllib.parse import unquote_to_bytes
 
 import click
@@ -13,7 +13,6 @@ from sadik.cli import tables
 from sadik.cli.remote import bucket_path
 from sadik.cli.session import CliSession, RemoteCommand
 from sadik.cli.users import LIMIT_TYPES, NO_LIMIT, OptionalNumber, OrderedGroup
-from sadik.node.buckets.properties import Policy
 from sadik.settings import Setting
 
 _COPIES_MAX: Final = 16
@@ -142,7 +141,6 @@ _PROPERTIES: Final = (
     ),
     click.Option(
         ["--eviction"],
-        type=click.Choice(get_args(Policy)),
         metavar="POLICY",
         help="The keys that a cache drops, as maxmemory-policy of Redis names them. Default: allkeys-lru.",
     ),

@@ -6,9 +6,8 @@ their number doubles each time.
 
 from __future__ import annotations
 
-from typing import Final
-
-import zstandard
+from functools import cache
+from typing import Any, Final
 
 from sadik.comms.messages import Kind
 from sadik.errors import ProtocolError
@@ -21,8 +20,14 @@ LEAST_BYTES: Final = 512
 _RATIO_MAX: Final = 0.9
 """Compression is worthwhile if it shrinks the data to this fraction or less."""
 _BACKOFF_TURNS_MAX: Final = 1024
-_COMPRESSOR: Final = zstandard.ZstdCompressor(level=1)
-_DECOMPRESSOR: Final = zstandard.ZstdDecompressor()
+
+
+@cache
+def _zstandard() -> tuple[Any, Any, Any]:
+    """The library, a compressor and a decompressor. A node without far sites saves their memory."""
+    import zstandard
+
+    return zstandard, zstandard.ZstdCompressor(level=1), zstandard.ZstdDecompressor()
 
 
 class Compression:
@@ -39,7 +44,8 @@ class Compression:
         if self._turns_to_skip:
             self._turns_to_skip -= 1
             return data
-        packed = _COMPRESSOR.compress(data)
+        _, compressor, _ = _zstandard()
+        packed = compressor.compress(data)
         if len(packed) > _RATIO_MAX * len(data):
             self._turns_to_skip, self._backoff_turns = (
                 self._backoff_turns,
@@ -60,11 +66,12 @@ def unpacked(message: frames.Frame, bytes_max: int) -> list[frames.Frame]:
     """
     if message.kind != Kind.COMPRESSED:
         return [message]
+    zstandard, _, decompressor = _zstandard()
     try:
         size = zstandard.frame_content_size(message.payload)
         if not 0 <= size <= bytes_max:
             raise ProtocolError(f"a compressed frame of {size} bytes, where {bytes_max} are allowed")
-        data = _DECOMPRESSOR.decompress(message.payload)
+        data = decompressor.decompress(message.payload)
     except zstandard.ZstdError as error:
         raise ProtocolError(f"a compressed frame cannot be read: {error}") from None
     reader = frames.Reader(bytes_max)

@@ -106,7 +106,8 @@ class FakeCoordinator:
         self.bucket_properties[bucket] = properties
 
     async def cancel_conversion(self, bucket: bytes) -> bool:
-        return False
+        self._fail()
+        return bucket == b"converted"
 
     async def remove_bucket(self, bucket: bytes) -> bool:
         is_known = bucket in self.buckets()

@@ -42,8 +42,10 @@ def test_findings_follow_the_use_of_a_server(sadik, tmp_path, version):
         assert ran.code == 1
         assert verdicts(ran) == {
             "BGREWRITEAOF": "operations",
-            **dict.fromkeys(["SWAPDB", "database 20", "maxmemory-policy volatile-ttl"], "missing"),
-            **dict.fromkeys(["EVAL", "hz 50", "maxclients 100"], "different"),
+            **dict.fromkeys(["SWAPDB", "database 20"], "missing"),
+            **dict.fromkeys(
+                ["EVAL", "hz 50", "maxclients 100", "maxmemory-policy volatile-ttl"], "different"
+            ),
         }
 
 
@@ -52,7 +54,7 @@ def test_config_may_be_denied(sadik, tmp_path):
         url = url_of(call)
         call("ACL", "SETUSER", "default", "-config")
         ran = sadik("doctor", "--redis", url)
-    assert (ran.code, "refuses CONFIG GET" in ran.out, "allkeys-lfu is not" in ran.out) == (1, True, True)
+    assert (ran.code, "refuses CONFIG GET" in ran.out, "allkeys-lfu" in ran.out) == (0, True, True)
 
 
 def test_the_advice_names_pages_and_options_that_exist():

@@ -117,7 +117,10 @@ def test_other_replicas_serve_for_a_full_one(bucket: str, used_mib: int) -> None
                 assert await client("LRANGE", queue, 0, 1) == ["b", "a"]
                 assert await client("LPOP", queue) == "b"
             await nodes.pass_s(1)
-            assert small.statistics().keys == (before if used_mib == OVERFULL else large.statistics().keys)
+            # An overfull node takes only the tombstones of the pops.
+            assert small.statistics().keys == (
+                before + 9 * (bucket == "plain") if used_mib == OVERFULL else large.statistics().keys
+            )
             answer = await ask(nodes, "n1", "GET", "/ready")
             assert answer.status == 503
             assert "memory" in answer.json()["detail"]

@@ -31,8 +31,8 @@ def hints_of_an_earlier_run_stay() -> Iterator[None]:
         self.earlier = set(self._store.owners())
         start(self)
 
-    def later(self: Any) -> list[NodeId]:
-        return [owner for owner in due(self) if owner not in self.earlier]
+    def later(self: Any) -> list[Any]:
+        return [one for one in due(self) if one.owner not in self.earlier]
 
     with replaced(HintReplay, "start", remember), replaced(HintReplay, "_due", later):
         yield

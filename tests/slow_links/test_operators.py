@@ -26,13 +26,22 @@ class Operator:
         self.faults: list[str] = []
 
     async def __call__(
-        self, most: int, line: str, body: object = None, *, node: str = "n2", kind: str = "json"
+        self,
+        most: int,
+        line: str,
+        body: object = None,
+        *,
+        node: str = "n2",
+        kind: str = "json",
+        refusal: int = 0,
     ) -> Response:
         method, path = line.split()
         data = body if isinstance(body, bytes) else b"" if body is None else msgspec.json.encode(body)
         self.sent.add((resolve(path.encode()).route, method))
         response, round_trips = await self.sites.counted(self.sites.request(node, method, path, data, kind))
-        assert 200 <= response.status < 300, "\n".join([*self.faults, f"{line}: {response}"])
+        assert response.status == refusal or 200 <= response.status < 300, "\n".join(
+            [*self.faults, f"{line}: {response}"]
+        )
         if round_trips > most + 0.4 + _STEP_S * (1 + most) / self.sites.round_trip_s:
             self.faults.append(f"{line} {body!r:.60}: {round_trips} round trips, not {most}")
         return response
@@ -81,6 +90,7 @@ async def use_data(ask: Operator) -> None:
 async def change_buckets(ask: Operator) -> None:
     await ask(0, "GET /v1/buckets")
     await ask(0, "GET /v1/buckets/b")
+    await ask(1, "DELETE /v1/conversions/b", refusal=404)
     await ask(0, "PUT /v1/buckets/empty", {"n": 3})
     await ask(16, "PATCH /v1/buckets/empty", {"consistent": True})
     await ask(10, "DELETE /v1/buckets/empty")

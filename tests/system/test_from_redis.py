@@ -143,11 +143,13 @@ def test_all_that_is_left_out_is_named(sadik, inside, tmp_path, by_scan):
     assert sorted(map(int, inside("KEYS", "*"))) == [*range(0, 100, 2)]
 
 
-def test_an_export_names_the_collection_that_is_too_large(sadik, inside, tmp_path):
+def test_an_export_has_a_collection_that_is_larger_than_the_cache(sadik, inside, tmp_path):
     for field in range(6):
         inside("HSET", "huge\x1b", field, bytes(1_000_000))
     ran = sadik("export", 0, "-o", tmp_path / "dump.rdb")
-    assert (ran.code, "key huge%1B: " in ran.err, "--collections-bytes-max" in ran.err) == (1, True, True)
+    inside("FLUSHALL")
+    assert (ran.code, sadik("import", tmp_path / "dump.rdb").code) == (0, 0)
+    assert [inside("HSTRLEN", "huge\x1b", field) for field in range(6)] == [1_000_000] * 6
 
 
 def test_a_redis_cluster_is_read_whole(sadik, inside, tmp_path):

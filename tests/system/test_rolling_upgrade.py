@@ -116,6 +116,9 @@ def test_way_back_from_a_bucket_that_was_together(released: Path, tmp_path: Path
     keys = [b"key%d" % number for number in range(30)]
     script = (b"EVAL", b"redis.call('INCR', KEYS[1]) return redis.call('INCR', KEYS[2])", b"2")
 
+    def fill(database: bytes) -> None:
+        assert {*first.pipeline([(b"SELECT", database), *((b"SET", key, key) for key in keys)])} == {b"+OK"}
+
     def change(bucket: str, **properties: bool) -> str:
         try:
             first.document("PATCH", f"/v1/buckets/{bucket}", properties)
@@ -128,15 +131,15 @@ def test_way_back_from_a_bucket_that_was_together(released: Path, tmp_path: Path
     with cluster:
         cluster.start()
         cluster.join(cluster.nodes[1:])
-        for database in (b"0", b"1", b"2"):
-            writes = [(b"SELECT", database), *((b"SET", key, key) for key in keys)]
-            assert {*first.pipeline(writes)} == {b"+OK"}
+        fill(b"2")
         for node in cluster.nodes:
             if node is last:
                 assert "newer version of Sadik on node n3" in change("0", together=True)
             replace_version(cluster, node, None)
         wait_until(lambda: not change("0", together=True), 30, "the bucket is together")
         assert (change("1", consistent=True), change("1", consistent=False)) == ("", "")
+        fill(b"0")
+        fill(b"1")
         assert first.request("DELETE", "/v1/buckets/2")[0] < 300
         # Database 3 gets one coordinator by itself.
         assert first.pipeline([(b"SELECT", b"3"), *((*script, key, b"sum") for key in keys)])[-1] == b":30"
@@ -147,7 +150,8 @@ def test_way_back_from_a_bucket_that_was_together(released: Path, tmp_path: Path
         last.tree = None
         last.start()
         cluster.wait_ready()
-        wait_until(lambda: not change("0", together=False), 30, "the bucket is spread")
+        wait_until(lambda: first.request("DELETE", "/v1/buckets/0")[0] < 300, 30, "the bucket is removed")
+        fill(b"0")
         for node in cluster.nodes:
             replace_version(cluster, node, released)
             for database, expected in ((b"0", keys), (b"1", keys), (b"3", [b"1"] * len(keys))):

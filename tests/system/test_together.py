@@ -11,7 +11,7 @@ import redis
 
 from tests.system import processes
 from tests.system.apps.programs import fetch_package, output_of
-from tests.system.cluster_harness import Cluster, wait_until
+from tests.system.cluster_harness import Cluster, HttpProblem, wait_until
 
 pytestmark = [pytest.mark.deep, pytest.mark.timeout(400)]
 
@@ -48,7 +48,9 @@ def test_the_plan_the_error_and_the_doctor_name_the_command_that_cures(tmp_path)
         cluster.add().start()
         wait_until(lambda: cluster[0].members().get("n4") == "alive", 30, "n4 is a member")
         assert CURE in sadik(cluster[0], "join", "n4")
-        cluster.commit(cluster[0].layout()["version"] + 1)
+        with pytest.raises(HttpProblem, match=CURE):
+            cluster.commit(cluster[0].layout()["version"] + 1)
+        cluster.commit(cluster[0].layout()["version"] + 1, force=True)
         with pytest.raises(redis.ResponseError, match=CURE):
             client.eval(SCRIPT, 2, "a", "b")
         wait_until(lambda: CURE in sadik(cluster[3], "doctor", code=None), 30, "the doctor warns")

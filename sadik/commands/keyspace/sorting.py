@@ -2,8 +2,6 @@
 
 A long SORT is a computation in steps. Only the transaction of a part can read the keys of BY and GET. So the
 computation yields their names, and gets their values once the replicas have confirmed that part.
-
-This module is compiled (``sorting.pxd``).
 """
 
 from __future__ import annotations

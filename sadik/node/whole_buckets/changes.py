@@ -65,7 +65,7 @@ class BucketChanges:
 
     def level_needed(self) -> int:
         """The feature level of nodes that can read the properties of all buckets."""
-        if any(one.generation or one.staged.stamp for one in self._buckets.by_name.values()):
+        if self._buckets.with_generation:
             return GENERATIONS_LEVEL
         kinds = self._buckets.kinds()
         if any(one.eviction for one in kinds):

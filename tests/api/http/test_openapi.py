@@ -170,6 +170,10 @@ def cases() -> list[Case]:
             found.append(Case(route, method, 417, body=body, headers={"Expect": "a miracle"}))
             found.append(Case(route, method, 501, headers={"Transfer-Encoding": "gzip, chunked"}))
     found += [
+        Case(Route.CONVERSION, "DELETE", 204, bucket="converted"),
+        Case(Route.CONVERSION, "DELETE", 401, authorized=False),
+        Case(Route.CONVERSION, "DELETE", 404),
+        *(Case(Route.CONVERSION, "DELETE", status, fault=fault) for status, fault in errors if status != 422),
         Case(Route.BUCKET, "DELETE", 204),
         Case(Route.BUCKET, "DELETE", 401, authorized=False),
         Case(Route.BUCKET, "DELETE", 404, bucket="none"),
