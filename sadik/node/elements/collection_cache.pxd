@@ -37,6 +37,7 @@ cdef class CollectionLoad:
 cdef class CollectionCache:
     cdef public object update, _engine, _entropy, _incarnation, _on_unreadable, _hasher, _memory
     cdef Index _index
+    cdef object __weakref__
     cdef public object _entries, _large
     cdef public Py_ssize_t bytes_used, disk_reads, _bytes_max
 

@@ -10,6 +10,7 @@ This module is compiled (``collection_cache.pxd``).
 
 from __future__ import annotations
 
+import weakref
 from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
@@ -170,6 +171,11 @@ class CollectionCache:
         """The memory of the large collections at this moment, also of those that are being loaded."""
         return sum([one.bytes_used() for one in self._large.values()])
 
+    def some(self, count: int) -> list[kernel.CollectionIndex]:
+        """Up to ``count`` large collections, and as many of the latest ones."""
+        halves = dict.fromkeys([*islice(self._large, count), *islice(reversed(self._entries), count)])
+        return [self._entries[half].collection for half in halves if half in self._entries]
+
     def forget_empty(self, digest: bytes) -> None:
         """Forget the collection of a key that has ended, once it has no elements."""
         cached = self.get(digest)
@@ -282,7 +288,11 @@ class CollectionCache:
 
     def _begin(self, name: bytes, digest: bytes, kind: int, floor: int) -> CollectionLoad:
         made = kernel.CollectionIndex(name, kind, floor, amounts.add_up, self._hasher)
-        read, kept = partial(self._read_element, digest[:8]), min(_KEPT_BYTES, self._bytes_max // 4)
+        # The garbage collector cannot see into a collection, so a strong reference would keep a closed node.
+        read, kept = (
+            partial(_read_through, weakref.proxy(self), digest[:8]),
+            min(_KEPT_BYTES, self._bytes_max // 4),
+        )
         made.use_disk(read, _LONG_BYTES, kept, max(_READ_BYTES_MIN, self._bytes_max))
         if self._index.get(digest) is not None:
             self._forget(digest)
@@ -381,3 +391,7 @@ class CollectionCache:
             cached.collection.holder = None
         self._large.pop(digest[:8], None)
         self._index.discard(digest)
+
+
+def _read_through(cache: CollectionCache, half: bytes, low: bytes) -> tuple[bytes, bytes] | None:
+    return cache._read_element(half, low)

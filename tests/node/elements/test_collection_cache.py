@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import gc
 import random
+import weakref
 from typing import Any
 
 from sadik.kernels import typed
@@ -122,3 +124,12 @@ def test_element_that_is_given_back_is_gone_from_memory() -> None:
     read(vnodes, b"k")
     vnodes.collection_cache.remove([record_of(vnodes, b"k", bytes((typed.HASH,)) + b"a").digest])
     assert count_of(vnodes, b"k") == 1
+
+
+def test_a_collection_does_not_keep_its_node_alive() -> None:
+    vnodes = vnodes_of(HandClock())
+    add(vnodes, b"k", typed.HASH, {b"a": b"1"})
+    cache = weakref.ref(read(vnodes, b"k"))
+    del vnodes
+    gc.collect()
+    assert cache() is None
