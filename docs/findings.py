@@ -65,9 +65,15 @@ STALENESS = Finding(
     {"staleness.svg": replace(staleness.PLOTS[0], by=("model",), panels="", where={"r": 1, "w": 1})},
 )
 EXACT = Finding("exact", (), {"exact-latency.svg": exact.PLOTS[0], "exact-cut.svg": exact.PLOTS[2]})
-FINDINGS = (VNODES, LINKS, STALENESS, EXACT)
+RACKS = Finding("vnodes", ("nodes=12", "partitions=64,1024", "sites=1,3"), {})
+PARTITIONS = Finding("compare", ("nodes=12", "partitions=64,1024"), {})
+COMMANDS = Finding(
+    "compare", ("sites=3", "far_ms=100", "per_s=30", "r=2,1,local", "w=2,1,local", "workload=INCR"), {}
+)
+FAILURES = Finding("compare", ("workload=GET,INCR", "fault=kill,freeze", "takeover_ms=100,1000"), {})
+FINDINGS = (VNODES, RACKS, PARTITIONS, LINKS, COMMANDS, STALENESS, EXACT, FAILURES)
 
 if __name__ == "__main__":
-    for finding in FINDINGS:
+    for finding in [one for one in FINDINGS if one.plots]:
         print(finding.command, flush=True)
         finding.draw(finding.run(Options(jobs=os.cpu_count() or 1)), IMAGES)

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import json
 import re
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 from pytest import approx  # noqa: PT013
 
 from docs import findings
-from sadik.study import Options, Table
+from sadik.study import Options, Table, vnodes
 
 DOCS = Path(__file__).resolve().parent.parent / "docs"
 PAGE = (DOCS / "study" / "findings.md").read_text()
@@ -145,3 +146,36 @@ def test_notebook_runs_and_its_answer_holds():
     assert max(two.column("stale")) < 0.02
     assert one.column("stale")[0] < one.column("stale")[1] < one.column("stale")[2]
     assert two.column("slow_reads") == [0, 0, 1]
+
+
+def rows_below(title: str) -> list[list[str]]:
+    table = PAGE[PAGE.index(f"| {title} |") :].partition("\n\n")[0]
+    return [line.strip("| ").replace("`", "").split(" | ") for line in table.splitlines()[2:]]
+
+
+@pytest.mark.deep
+def test_racks(tmp_path, monkeypatch):
+    monkeypatch.setattr(vnodes, "PLACEMENTS", vnodes.PLACEMENTS[:1])
+    table = measured(findings.RACKS, 1, tmp_path)
+    for partitions, racks, *cells in rows_below("partitions"):
+        row = row_of(table, partitions=int(partitions), sites=int(racks))
+        ours = row["two_dead_chance"], row["loss_chance"], 1e7 * row["losses_a_year"]
+        assert ours == approx([*map(number, cells)], rel=0.15)
+
+
+@pytest.mark.deep
+def test_round_trips_of_commands(tmp_path):
+    for command, *cells in rows_below("command"):
+        for quorum, cell in zip((2, 1, "local"), cells, strict=True):
+            vary = *findings.COMMANDS.vary[:3], f"r={quorum}", f"w={quorum}", f"workload={command}"
+            table = measured(replace(findings.COMMANDS, vary=vary), 1, tmp_path)
+            assert table.column("mean_ms") == [approx(100 * number(cell), abs=15)], vary
+
+
+@pytest.mark.deep
+def test_failing_node(tmp_path):
+    table = measured(findings.FAILURES, 1, tmp_path)
+    assert max(table.select(fault="kill").column("longest_ms")) < 30
+    for command, takeover_ms, *cells in rows_below("one of three nodes freezes"):
+        row = row_of(table, workload=command.split()[0], fault="freeze", takeover_ms=int(takeover_ms))
+        assert [row["longest_ms"], 2000 * row["failed"]] == approx([*map(number, cells)], rel=0.4, abs=2)

@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
+from sadik.api.resp.commands.table import COMMANDS
 from sadik.client.answers import Reply, read_reply
 from sadik.client.connection import Connection, Greeting, Lost, NotReached
 from sadik.client.limits import Limits
@@ -31,17 +32,19 @@ from sadik.sim.outside import true_ms
 from sadik.sim.policy import Policy
 from sadik.sim.recording import key_in
 from sadik.sim.replies import outcome_of, wait_for_reply
+from sadik.sim.write_ledger import Ledger as Ledger
 
 PATIENCE_S: Final = 10.0
 """A client gives up on a request after this time. Nodes time out sooner."""
 _LIMITS: Final = Limits(connect_timeout_ms=10_000)
-_TICK_S: Final = 0.001
-"""The resolution of the clocks by which nodes order writes."""
 _FILL_KEYS: Final = 200
 _POOL_FACTOR: Final = 2
 """A new pool has this many clients for each request that arrives while one connection opens."""
 _SPARES_MAX: Final = 2000
-_NEVER: Final = float("inf")
+
+
+Lag = tuple[int, float]
+"""The number of acknowledged writes that a read has missed, and the age of the oldest one in ms."""
 
 
 class Sample(NamedTuple):
@@ -148,67 +151,6 @@ class Load:
             whole.reads.add(load.reads)
             whole.writes.add(load.writes)
         return whole
-
-
-class Ledger:
-    """Records the times of a bucket's writes, to detect stale reads.
-
-    A write replaces the writes that were acknowledged at least a clock tick before it began. A read is stale
-    if a write that was acknowledged before the read replaces all values that the read shows.
-    """
-
-    def __init__(self) -> None:
-        self._ended_s: list[float] = []
-        self._latest_s: dict[bytes, float] = {}
-        self._acknowledged: dict[bytes, list[tuple[float, float]]] = {}
-        self._deletes: dict[bytes, deque[bytes]] = {}
-
-    def begin(self, bytes_min: int) -> tuple[int, bytes]:
-        """Register a new write. Returns its number and its value."""
-        self._ended_s.append(_NEVER)
-        number = len(self._ended_s) - 1
-        # Values that no link can compress.
-        rest = random.Random(number).randbytes(max(0, bytes_min - len(str(number)) - 1))
-        return number, b"%d." % number + rest
-
-    def begin_delete(self, key: bytes) -> int:
-        """Register a new delete of a key, and return its number."""
-        number, value = self.begin(0)
-        self._deletes.setdefault(key, deque()).appendleft(value)
-        return number
-
-    def deletes(self, key: bytes) -> Sequence[bytes]:
-        """Values that stand for the deletes of a key. A read that finds nothing may show any of them."""
-        return self._deletes.get(key, ())
-
-    def acknowledge(self, number: int, key: bytes, began_s: float, now_s: float) -> None:
-        """Record that a write was acknowledged."""
-        self._ended_s[number] = now_s
-        self._acknowledged.setdefault(key, []).append((began_s, now_s))
-        self._latest_s[key] = max(began_s, self._latest_s.get(key, 0.0))
-
-    def latest_s(self, key: bytes) -> float:
-        """The latest start of any acknowledged write of a key; 0 if there is none."""
-        return self._latest_s.get(key, 0.0)
-
-    def is_stale(self, values: Sequence[bytes], latest_s: float) -> bool:
-        """Whether a read that shows these values is stale. ``latest_s`` is taken when the read begins."""
-        replaced_s = latest_s - _TICK_S
-        return (
-            all(self._ended_s[int(value.partition(b".")[0])] < replaced_s for value in values)
-            and latest_s > 0
-        )
-
-    def lag(self, key: bytes, values: Sequence[bytes], sent_s: float) -> tuple[int, float]:
-        """Return the number of writes that a stale read missed, and the age of the oldest one in ms."""
-        shown_s = max((self._ended_s[int(value.partition(b".")[0])] for value in values), default=-_NEVER)
-        missed = []
-        for began_s, ended_s in reversed(self._acknowledged[key]):
-            if ended_s <= shown_s:
-                break
-            if shown_s < began_s - _TICK_S and ended_s <= sent_s:
-                missed.append(ended_s)
-        return len(missed), (sent_s - missed[-1]) * 1000
 
 
 class Journal:
@@ -343,7 +285,7 @@ class Client:
     async def get(self, key: bytes) -> bytes | None:
         """Send GET. Returns None if the key is absent or the request fails."""
         latest_s, began_s = self._ledger.latest_s(key), self._loop.now_s
-        reply = await self.ask(key, b"GET", key)
+        reply = await self._exchange(key, b"GET", key)
         values = [reply] if isinstance(reply, bytes) else []
         self._record_sample(self._measured.reads, reply, began_s, self._lag(key, values, latest_s, began_s))
         return values[0] if values else None
@@ -374,7 +316,7 @@ class Client:
             sent_s = self._loop.now_s
             written = {key: self._ledger.begin(bytes_min) for key in keys[first : first + _FILL_KEYS]}
             words = [word for key, (_, value) in written.items() for word in (key, value)]
-            reply = await self.ask(keys[first], b"MSET", *words)
+            reply = await self._exchange(keys[first], b"MSET", *words)
             if isinstance(reply, ErrorReply | Lost):
                 raise SimulationError(f"keys are not written: {reply}")
             for key, (number, _) in written.items():
@@ -383,18 +325,14 @@ class Client:
     async def read(self, key: bytes) -> Reply | None:
         """Send SADIK.GET. Returns the siblings and their context for ``put``; None on failure."""
         latest_s, began_s = self._ledger.latest_s(key), self._loop.now_s
-        reply = await self.ask(key, b"SADIK.GET", key)
-        reads = self._measured.reads
-        if isinstance(reply, ErrorReply | Lost):
-            self._record_sample(reads, reply, began_s)
+
+        def lag(reply: object) -> Lag:
+            return self._lag(key, [one.value for one in read_reply(reply).siblings], latest_s, began_s)
+
+        if isinstance(reply := await self.ask(key, b"SADIK.GET", key, lag=lag), ErrorReply | Lost):
             return None
         shown = read_reply(reply)
-        self._record_sample(
-            reads, reply, began_s, self._lag(key, [one.value for one in shown.siblings], latest_s, began_s)
-        )
-        seen = len(shown.siblings)
-        reads.siblings[seen] = reads.siblings.get(seen, 0) + 1
-        if seen > 1 and self._policy is not None and self._policy.resolves(shown.siblings):
+        if len(shown.siblings) > 1 and self._policy is not None and self._policy.resolves(shown.siblings):
             await self.put(key, shown.context, max(len(one.value) for one in shown.siblings))
         return shown
 
@@ -408,7 +346,7 @@ class Client:
 
     async def _send_write(self, key: bytes, number: int, words: Sequence[bytes]) -> bool:
         began_s = self._loop.now_s
-        reply = await self.ask(key, *words)
+        reply = await self._exchange(key, *words)
         done = self._record_sample(self._measured.writes, reply, began_s)
         if done:
             self._ledger.acknowledge(number, key, began_s, self._loop.now_s)
@@ -426,14 +364,37 @@ class Client:
         )
         return True
 
-    async def ask(self, key: bytes, *words: bytes) -> object:
-        """Send any command about a key. Returns its reply, an ``ErrorReply``, or ``Lost``."""
+    async def ask(self, key: bytes, *words: bytes, lag: Callable[[object], Lag] | None = None) -> object:
+        """Send any command about a key, and measure it. Returns its reply, an ``ErrorReply``, or ``Lost``.
+
+        Args:
+            lag: Judges whether a reply is stale.
+        """
+        began_s, reply = self._loop.now_s, await self._exchange(key, *words)
+        answers, is_done = self._answers_of([words]), not isinstance(reply, ErrorReply | Lost)
+        self._record_sample(answers, reply, began_s, lag(reply) if lag and is_done else (0, 0.0))
+        if is_done and words[0] == b"SADIK.GET":
+            seen = len(read_reply(reply).siblings)
+            answers.siblings[seen] = answers.siblings.get(seen, 0) + 1
+        return reply
+
+    async def transact(self, key: bytes, commands: Sequence[Sequence[bytes]]) -> object:
+        """Send commands between MULTI and EXEC, and measure them as one request. Returns as ``ask``."""
+        began_s, reply = self._loop.now_s, await self._exchange(key, b"EXEC", after=[[b"MULTI"], *commands])
+        self._record_sample(self._answers_of(commands), reply, began_s)
+        return reply
+
+    def _answers_of(self, commands: Sequence[Sequence[bytes]]) -> Answers:
+        rows = [COMMANDS.get(words[0].lower()) for words in commands]
+        return self._measured.reads if all(row and row.reads for row in rows) else self._measured.writes
+
+    async def _exchange(self, key: bytes, *words: bytes, after: Sequence[Sequence[bytes]] = ()) -> object:
         if self._routed and self._routes is None:
             await self.open()
         address = self._addresses[0] if self._routes is None else self._replica_address(self._routes, key)
         node, sent_s = self._nodes.get(address.host, address.host), self._loop.now_s
         operations = self._record_operations(node, words)
-        reply = await self._send(address, *words)
+        reply = await self._send(address, *words, after=after)
         self._last_node = node
         if self._policy is not None:
             self._policy.answered(node, (self._loop.now_s - sent_s) * 1000)
@@ -487,10 +448,12 @@ class Client:
             raise InvalidRequest(f"the policy chose {chosen!r}, which is none of {', '.join(replicas)}")
         return replicas[chosen] or self._addresses[0]
 
-    async def _send(self, address: Address, *words: bytes) -> object:
+    async def _send(self, address: Address, *words: bytes, after: Sequence[Sequence[bytes]] = ()) -> object:
         connection = await self._connect(address)
         if isinstance(connection, Lost):
             return connection
+        for earlier in after:
+            connection.send(encode(earlier), lambda reply: None)
         return await wait_for_reply(connection, connection.ask(encode(words)), PATIENCE_S)
 
     async def _connect(self, address: Address) -> Connection | Lost:

@@ -81,6 +81,7 @@ class Shape:
     placement: str = BALANCED.name
     vnodes: int = 0
     secret: bytes | None = None
+    takeover_ms: int = ClusterConfig().takeover_ms
 
     @property
     def chosen_placement(self) -> Placement:
@@ -160,6 +161,7 @@ class Shape:
                 peer_timeout_ms=self.peer_timeout_ms,
                 exchange_interval_ms=self.exchange_interval_ms,
                 hint_age_ms=self.hint_age_ms,
+                takeover_ms=self.takeover_ms,
             ),
             log=LogConfig(level="error"),
         )

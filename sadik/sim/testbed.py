@@ -150,6 +150,13 @@ def measure(
             _recordings[-1].append(history)
 
 
+async def _repair(node: Node) -> None:
+    status = node.administration.repair(None)
+    while status["running"]:
+        await asyncio.sleep(0.1)
+        status = node.administration.repair_status()
+
+
 class Testbed:
     """A running simulated cluster, with methods to load it and to inject faults.
 
@@ -290,8 +297,9 @@ class Testbed:
         """Give a bucket its quorums (``n``, ``r``, ``w``, ...), and wait until all nodes know them."""
         wanted = msgspec.structs.replace(BucketProperties(n=self.cluster.shape.n), **properties)
         await self.cluster.act(self.nodes[0], lambda node: node.coordinator.set_properties(bucket, wanted))
+        stored = self.nodes[0].node.buckets.get(bucket).properties
         await self.cluster.wait_until(
-            lambda: all(one.node.buckets.get(bucket).properties == wanted for one in self.cluster.up()),
+            lambda: all(one.node.buckets.get(bucket).properties == stored for one in self.cluster.up()),
             "all know the bucket",
             _READY_S,
         )
@@ -499,6 +507,18 @@ class Testbed:
         """Start a node that is down, and wait until it serves."""
         node.start()
         await self.cluster.wait_until(lambda: node.up, f"{node.name} serves", _READY_S)
+
+    async def settle(self) -> None:
+        """Wait until all nodes serve and all hints are delivered. Then let each node repair its data."""
+
+        def is_calm() -> bool:
+            return self.cluster.is_ready() and not any(
+                one.node.hints.statistics().present for one in self.nodes
+            )
+
+        await self.cluster.wait_until(is_calm, "all hints are delivered", _COMMIT_S)
+        for one in self.nodes:
+            await self.cluster.act(one, _repair, _COMMIT_S)
 
     def differing(self, keys: Iterable[bytes]) -> dict[bytes, int]:
         """Find the given keys of bucket 0 whose replicas differ. Returns the missing bytes of each."""

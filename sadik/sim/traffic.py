@@ -12,11 +12,12 @@ import numpy as np
 from sadik.errors import InvalidRequest
 from sadik.sim.load import Act, Client, Mixed
 
-_SKEW: Final = 0.99
+ZIPF: Final = 0.99
+"""The exponent of Zipf's law in YCSB."""
 _READ_SHARES: Final = {"a": 0.5, "b": 0.95, "c": 1.0}
 
 
-def ycsb(letter: str, *, keys: int = 1000, value_bytes: int = 1000) -> Act:
+def ycsb(letter: str, *, keys: int = 1000, value_bytes: int = 1000, skew: float = ZIPF) -> Act:
     """A core workload of YCSB, on the keys ``key 0``, ``key 1`` and so on. A record is one value.
 
     A, B and C read in 50, 95 and 100 % of the requests. D inserts in 5 %, and mostly reads the latest
@@ -27,27 +28,28 @@ def ycsb(letter: str, *, keys: int = 1000, value_bytes: int = 1000) -> Act:
     """
     letter = letter.lower()
     if letter in _READ_SHARES:
-        return Mixed(reads=_READ_SHARES[letter], keys=keys, skew=_SKEW, value_bytes=value_bytes)
+        return Mixed(reads=_READ_SHARES[letter], keys=keys, skew=skew, value_bytes=value_bytes)
     if letter not in ("d", "f"):
         why = "E scans ranges, and keys have no order" if letter == "e" else f"not {letter!r}"
         raise InvalidRequest(f"the workloads of YCSB are a, b, c, d and f; {why}")
-    return (_ReadLatest if letter == "d" else _ReadModifyWrite)(keys, value_bytes)
+    return (_ReadLatest if letter == "d" else _ReadModifyWrite)(KeyChoice(keys, skew), value_bytes)
 
 
-class _ZipfWorkload:
-    def __init__(self, keys: int, value_bytes: int) -> None:
-        self._keys = keys
-        self._value_bytes = value_bytes
-        self._weights = np.cumsum(np.arange(1.0, keys + 1) ** -_SKEW).tolist()
+class KeyChoice:
+    """Draws the number of one of ``count`` keys by Zipf's law. A ``skew`` of 0 prefers none."""
 
-    def _rank(self, rng: random.Random) -> int:
-        return rng.choices(range(len(self._weights)), cum_weights=self._weights)[0]
+    def __init__(self, count: int, skew: float) -> None:
+        self.count = count
+        self._weights = np.cumsum(np.arange(1.0, count + 1) ** -skew).tolist()
+
+    def __call__(self, rng: random.Random) -> int:
+        return rng.choices(range(self.count), cum_weights=self._weights)[0]
 
 
-class _ReadLatest(_ZipfWorkload):
-    def __init__(self, keys: int, value_bytes: int) -> None:
-        super().__init__(keys, value_bytes)
-        self._inserted = keys - 1
+class _ReadLatest:
+    def __init__(self, rank: KeyChoice, value_bytes: int) -> None:
+        self._rank, self._value_bytes = rank, value_bytes
+        self._keys, self._inserted = rank.count, rank.count - 1
 
     async def __call__(self, client: Client, rng: random.Random) -> None:
         rank = self._rank(rng)
@@ -59,7 +61,10 @@ class _ReadLatest(_ZipfWorkload):
             self._inserted = max(self._inserted, number)
 
 
-class _ReadModifyWrite(_ZipfWorkload):
+class _ReadModifyWrite:
+    def __init__(self, rank: KeyChoice, value_bytes: int) -> None:
+        self._rank, self._value_bytes = rank, value_bytes
+
     async def __call__(self, client: Client, rng: random.Random) -> None:
         key, writes = b"key %d" % self._rank(rng), rng.random() < 0.5
         await client.get(key)

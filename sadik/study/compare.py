@@ -6,8 +6,8 @@ between nodes for one request. "stale_age_ms" and "stale_versions" say how far a
 average.
 
 A setting is "unbeaten" if no other one is better in one figure and as good in all others. The figures are the
-mean latencies of reads and of writes, stale reads, failed requests and bytes. Figures within 5 % count as
-equal.
+mean latencies of reads and of writes, stale reads, failed requests, bytes, and lost and doubled writes.
+Figures within 5 % count as equal.
 """
 
 from __future__ import annotations
@@ -21,13 +21,15 @@ from typing import Any, Final
 from sadik.errors import InvalidRequest
 from sadik.study import experiment
 from sadik.study.interface import Options, Table
+from sadik.study.monitor_logs import read_monitor_log
 from sadik.study.round_trips import read_round_trips, skipped_lines
 from sadik.study.setting import Setting
+from sadik.study.workloads import MONITOR, is_used
 
 INPUT: Final = "round trips between sites in ms, as CSV"
 PLOTS: Final = experiment.PLOTS
 _OBJECT_FIELDS: Final = ("shape", "rate", "faults", "policy")
-_TEXT_FIELDS: Final = ("python", "placement")
+_TEXT_FIELDS: Final = ("python", "placement", "hash", "engine")
 _NUMBER: Final = r"[0-9]*\.?[0-9]+"
 _MBIT_EXPONENTS: Final = {"k": -3, "m": 0, "g": 3}
 """The power of ten that converts each prefix of bit/s to Mbit/s."""
@@ -35,10 +37,12 @@ _MBIT_EXPONENTS: Final = {"k": -3, "m": 0, "g": 3}
 
 def run(options: Options) -> Table:
     given = values_of(options.vary)
-    if all(len(values) == 1 for values in given.values()):
+    if "workload" not in given and all(len(values) == 1 for values in given.values()):
         raise InvalidRequest("name the values to compare, such as --vary r=1,2 --vary w=1,2")
     table = experiment_of(given, options.input).run(options)
-    return replace(table, notes=[*table.notes, *skipped_lines(options.input)])
+    logs = [one.removeprefix(MONITOR) for one in given.get("workload", ()) if one.startswith(MONITOR)]
+    skipped = [note for path in logs for note in read_monitor_log(path).notes]
+    return replace(table, notes=[*table.notes, *skipped, *skipped_lines(options.input)])
 
 
 def values_of(vary: Sequence[str]) -> dict[str, list[Any]]:
@@ -53,7 +57,7 @@ def values_of(vary: Sequence[str]) -> dict[str, list[Any]]:
         if name in given or name in _OBJECT_FIELDS:
             why = (
                 "is given twice" if name in given else "is a Python object; write a study with an Experiment"
-            )
+            ) + ", or use --vary fault=kill" * (name == "faults")
             raise InvalidRequest(f"--vary: {name} {why}")
         given[name] = [_parse_value(name, one.strip()) for one in values.split(",")]
     return given
@@ -72,13 +76,33 @@ def experiment_of(given: Mapping[str, Sequence[Any]], round_trips: bytes | None)
             raise InvalidRequest(f"--input gives the sites and their links, so --vary cannot set {clash[0]}")
         first["sites"] = read_round_trips(round_trips)
         first.setdefault("nodes", 2 * len(first["sites"].names))
-    return experiment.Experiment(Setting(**first), **varied)
+    made = experiment.Experiment(Setting(**first), **varied)
+    for name in varied:
+        if all(reasons := [_why_without_effect(name, one) for one in made.settings.values()]):
+            raise InvalidRequest(f"--vary: {name} has no effect {reasons[0]}")
+    return made
+
+
+def _why_without_effect(name: str, setting: Setting) -> str:
+    """The reason why a field changes nothing in a setting; empty if it may."""
+    match name:
+        case "far_ms" if setting.site_count == 1:
+            return "with one site; add --vary sites=3"
+        case "bandwidth" | "loss" | "link" | "takeover_ms" if setting.nodes + setting.joins == 1:
+            return "with one node"
+        case "vnodes" if setting.placement == "balanced":
+            return "with the placement balanced"
+        case "keys" | "distribution" | "value_bytes" if not is_used(name, str(setting.workload)):
+            return f"on the workload {setting.workload!r}"
+    return ""
 
 
 def _parse_value(name: str, text: str) -> object:
     if name in _TEXT_FIELDS:
         return text
     word = text.lower()
+    if name == "workload":
+        return word if len(word) == 1 else text
     for kind in (int, float):
         with suppress(ValueError):
             return kind(word)

@@ -9,6 +9,7 @@ from itertools import product
 from typing import Any, Final
 
 from sadik.errors import InvalidRequest
+from sadik.sim.applications import APPLICATIONS, AuditedLoad
 from sadik.sim.load import Answers, Load
 from sadik.study.interface import Cell, Options, Plot, Table
 from sadik.study.intervals import (
@@ -17,6 +18,7 @@ from sadik.study.intervals import (
     factor_of,
     mean_of,
     ratio_of,
+    share_of,
 )
 from sadik.study.load_figures import failed_share, latency_ms, request_counts, stale_share
 from sadik.study.setting import Outcome, Setting, run_setting
@@ -28,7 +30,7 @@ _TIME_STEPS: Final = 10
 """The number of intervals in the table ``over_time``."""
 _MARGIN: Final = 1.05
 """Two figures count as equal if they differ by at most this factor."""
-_RANKED_FIGURES: Final = ("read_mean_ms", "write_mean_ms", "stale", "failed", "sent_bytes")
+_RANKED_FIGURES: Final = ("read_mean_ms", "write_mean_ms", "stale", "failed", "sent_bytes", "lost", "doubled")
 
 PLOTS: Final = (
     Plot(
@@ -86,6 +88,33 @@ FIGURES: Final[Mapping[str, Figure]] = {
     "failed": partial(_from_loads, failed_share),
     "sent_bytes": _bytes_per_request,
 }
+
+
+def _sibling_share(runs: Sequence[Outcome]) -> Estimate:
+    seen = [one.load.reads.siblings for one in runs]
+    several = [sum(reads for values, reads in one.items() if values > 1) for one in seen]
+    return share_of(several, [sum(one.values()) for one in seen])
+
+
+def _audited_share(part: str, whole: str, runs: Sequence[Outcome]) -> Estimate:
+    return share_of(*([getattr(one.load, name, 0) for one in runs] for name in (part, whole)))
+
+
+def _lost_writes(runs: Sequence[Outcome]) -> Estimate:
+    return mean_of([[one.load.lost] if isinstance(one.load, AuditedLoad) else [] for one in runs])
+
+
+def _longest_ms(runs: Sequence[Outcome]) -> Estimate:
+    return mean_of([sorted(one.load.reads.times_ms + one.load.writes.times_ms)[-1:] for one in runs])
+
+
+ANOMALIES: Final[Mapping[str, Figure]] = {
+    "siblings": _sibling_share,
+    "lost": partial(_audited_share, "lost", "acknowledged"),
+    "lost_writes": _lost_writes,
+    "doubled": partial(_audited_share, "doubled", "given"),
+}
+"""The further figures of an experiment with an application."""
 _GROUP_FIGURES: Final = ("mean_ms", "read_mean_ms", "write_mean_ms", "stale", "failed")
 
 
@@ -124,18 +153,28 @@ class Experiment:
         Args:
             figures: Further columns, each a function of the outcomes of a setting's repetitions.
         """
-        options, every = options or Options(), {**FIGURES, **figures}
+        options, every = options or Options(), dict(FIGURES)
+        if any(one.planned_faults() for one in self.settings.values()):
+            every["longest_ms"] = _longest_ms
+        if any(str(one.workload).lower() in APPLICATIONS for one in self.settings.values()):
+            every |= ANOMALIES
+        every |= figures
         settings = [
             replace(one, seconds=max(0.001, one.seconds * options.effort)) for one in self.settings.values()
         ]
         outcomes = options.repeat(run_setting, [(one, options.file) for one in settings])
         found = dict(zip(self.settings, outcomes, strict=True))
         values = {name: {title: one(runs) for title, one in every.items()} for name, runs in found.items()}
+        unjudged = [name for name, one in self.settings.items() if not _judges_reads(one)]
+        for name in unjudged:
+            values[name]["stale"] = share_of([0], [0])
         rows = []
         for name, runs in found.items():
             is_beaten = any(_beats(values[other], values[name], found[other], runs) for other in found)
             rows.append((name, *self.cells[name], *values[name].values(), not is_beaten))
-        differences = _differences(found, every)
+        differences = _differences(
+            found, {name: one for name, one in every.items() if name != "stale" or not unjudged}
+        )
         step_s = max(one.seconds for one in settings) / _TIME_STEPS
         parts = {
             "differences": differences,
@@ -151,6 +190,12 @@ class Experiment:
         columns = ("setting", *self.varied, *every, "unbeaten")
         notes = [note] if differences.rows else []
         return Table(columns, rows, notes, parts, shown=("differences",), varied=self.varied)
+
+
+def _judges_reads(setting: Setting) -> bool:
+    """Whether a workload knows what its reads should show. Commands and logs do not."""
+    workload = setting.workload
+    return not isinstance(workload, str) or len(workload) == 1 or workload.lower() in APPLICATIONS
 
 
 def check_fields(names: Iterable[str]) -> None:
@@ -192,7 +237,7 @@ def _beats(
 ) -> bool:
     """Whether a setting is worse in no figure, and better in one by more than chance and the margin."""
     better = []
-    for name in _RANKED_FIGURES:
+    for name in filter(own.__contains__, _RANKED_FIGURES):
         mine, theirs = own[name].value, other[name].value
         if mine is None or theirs is None:
             continue
@@ -200,7 +245,7 @@ def _beats(
             return False
         if _MARGIN * mine < theirs:
             better.append(name)
-    return any(_is_significant(difference_of(FIGURES[name], runs, base)) for name in better)
+    return any(_is_significant(difference_of({**FIGURES, **ANOMALIES}[name], runs, base)) for name in better)
 
 
 def _differences(found: Mapping[str, Sequence[Outcome]], figures: Mapping[str, Figure]) -> Table:

@@ -26,6 +26,22 @@ _EMPTY_CELLS: Final = frozenset({"", "-", "–", "—", "x", "n/a", "na", "nan",
 _TIME: Final = re.compile(r"((?:[0-9]+(?:[.,][0-9]*)?|[.,][0-9]+)(?:e[+-]?[0-9]{1,3})?)\s*([^\W\d]*)", re.I)
 _FROM_TITLES: Final = frozenset({"from", "source", "src", "origin"})
 _TO_TITLES: Final = frozenset({"to", "destination", "dest", "dst", "target"})
+_NO_TIMES: Final = frozenset(
+    [
+        "km",
+        "kilometers",
+        "kilometres",
+        "mi",
+        "miles",
+        "hops",
+        "mbps",
+        "mbit",
+        "gbps",
+        "gbit",
+        "bandwidth",
+        "loss",
+    ]
+)
 _TIME_WORDS: Final = (
     {"avg", "average", "mean", "median", "p50"},
     {"rtt", "round", "roundtrip", "latency", "ping"},
@@ -240,6 +256,8 @@ def _column_of_times(header: Sequence[str], ends: tuple[int, int]) -> int:
         found = [place for place in found if words[place] & wanted] or found
     if len(found) != 1:
         raise InvalidRequest(f"round trips need one column 'rtt_ms', and have {', '.join(header)[:200]}")
+    if words[found[0]] & _NO_TIMES:
+        raise InvalidRequest(f"round trips: {header[found[0]]!r} is no time; give a column 'rtt_ms'")
     if re.search("one_?way", titles[found[0]][0]):
         raise InvalidRequest(f"round trips: {header[found[0]]!r} is one way; give the times there and back")
     return found[0]
@@ -276,6 +294,8 @@ def _parse_matrix(rows: Sequence[_RoundTripRow]) -> _ParsedTable:
                 cells[name, other] = _Cell(text, number)
     if missing:
         raise InvalidRequest(f"round trips have a column for {next(iter(missing))!r}, and no such row")
+    if _NO_TIMES.intersection(name_and_unit(corner)[0].split("_")):
+        raise InvalidRequest(f"round trips: {corner!r} is no time; give milliseconds")
     return _ParsedTable(names, cells, name_and_unit(corner)[1])
 
 

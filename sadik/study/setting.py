@@ -10,21 +10,26 @@ from copy import deepcopy
 from dataclasses import dataclass, field, fields, replace
 from typing import Any, Final, NamedTuple, TypeVar, get_args
 
+from sadik import parts
 from sadik.config import VNODES_MAX, SyncMode
 from sadik.env.imports import PYTHON
 from sadik.errors import InvalidRequest, SadikError
 from sadik.members.placements import BALANCED, Placement
 from sadik.node.quorums.names import Quorum
+from sadik.sim.applications import Application, AuditedLoad
 from sadik.sim.bottlenecks import Bottleneck
+from sadik.sim.guest_engine import check_engine
 from sadik.sim.latency import Exponential, Latency, Shifted
 from sadik.sim.load import Act, Load, Rate
 from sadik.sim.policy import Policy
 from sadik.sim.shape import Shape
 from sadik.sim.testbed import Links, Testbed, Through, measure, steady
-from sadik.sim.traffic import ycsb
+from sadik.sim.traffic import ZIPF
 from sadik.sim.work import MEASURED, Costs
+from sadik.study.fault_words import NO_FAULT, PlannedFault, faults_of, strike
 from sadik.study.own import load_file
 from sadik.study.round_trips import ROUND_TRIP_MS_MAX, SITES_MAX, RoundTrips
+from sadik.study.workloads import CommandTemplate, workload_of
 
 T = TypeVar("T")
 
@@ -42,7 +47,17 @@ _RANGES: Final[Mapping[str, tuple[float, float]]] = {
     "partitions": (1, 16_384),
     "joins": (0, 249),
     "leaves": (0, 249),
+    "takeover_ms": (10, 3_600_000),
 }
+_SKEWS: Final = {"zipf": ZIPF, "uniform": 0.0}
+_BUCKETS: Final[Mapping[str, Mapping[str, Any]]] = {
+    "plain": {},
+    "exact": {"consistent": True},
+    "together": {"together": True},
+    "anywhere": {"updates": "anywhere"},
+}
+_ELECTIONS_S: Final = 5.0
+"""The first replica of each exact partition has become its owner after this time."""
 _OWN_FIELDS: Final = {"nodes", "zones", "n", "r", "w", "sync", "partitions", "placement", "vnodes"}
 """The fields of ``Shape`` that ``Setting.shape`` must not set, because a setting has its own."""
 _CHANGE_AT: Final = 0.25
@@ -98,6 +113,12 @@ class Setting:
     loss: float = 0
     joins: int = 0
     leaves: int = 0
+    fault: str = NO_FAULT
+    distribution: str | float = "zipf"
+    bucket: str = "plain"
+    hash: str = Shape().hash
+    engine: str = Shape().engine
+    takeover_ms: int = Shape().takeover_ms
 
     def __post_init__(self) -> None:
         for name, (least, most) in _RANGES.items():
@@ -121,6 +142,7 @@ class Setting:
             ("sync", get_args(SyncMode)),
             ("through", get_args(Through)),
             ("lww", (False, True)),
+            ("bucket", tuple(_BUCKETS)),
         ):
             if (value := getattr(self, name)) not in known:
                 raise InvalidRequest(f"{name} is one of {', '.join(map(str, known))}, not {value!r}")
@@ -136,9 +158,23 @@ class Setting:
         if unknown := sorted(set(self.shape) - free):
             raise InvalidRequest(f"shape has no field {unknown[0]!r}; it has {', '.join(sorted(free))}")
         if not callable(self.workload):
-            ycsb(str(self.workload), keys=1)
+            workload_of(str(self.workload), 1, self.skew, 1)
+        parts.HASHES.check(self.hash)
+        check_engine(self.engine)
+        self.planned_faults()
         self._check_layout()
         Bottleneck(self.bandwidth, self.loss)
+
+    @property
+    def skew(self) -> float:
+        """The exponent of Zipf's law that ``distribution`` names."""
+        given = self.distribution
+        if not 0 <= (skew := _SKEWS.get(given, -1) if isinstance(given, str) else given) <= 10:
+            raise InvalidRequest(f"distribution is zipf, uniform, or an exponent from 0 to 10, not {given!r}")
+        return skew
+
+    def planned_faults(self) -> list[PlannedFault]:
+        return faults_of(str(self.fault), self.nodes, self.site_count, self.seconds)
 
     def _check_layout(self) -> None:
         if self.partitions & (self.partitions - 1):
@@ -192,17 +228,23 @@ def run_setting(seed: str, point: tuple[Setting, str]) -> Outcome:
     setting, file = point
     if setting.python:
         return _run_in_other_python(seed, setting, file)
-    sites = setting.site_count
+    sites, faults = setting.site_count, setting.planned_faults()
     act = setting.workload
     act = (
-        ycsb(act, keys=setting.keys, value_bytes=setting.value_bytes)
+        workload_of(act, setting.keys, setting.skew, setting.value_bytes)
         if isinstance(act, str)
         else deepcopy(act)
     )
 
     async def story(bed: Testbed) -> Outcome:
         await bed.client().fill([b"key %d" % number for number in range(setting.keys)], setting.value_bytes)
-        await bed.sleep(_WAIT_AFTER_FILL_S)
+        if isinstance(act, CommandTemplate):
+            await act.prepare(bed.client())
+        await bed.sleep(_ELECTIONS_S if setting.bucket == "exact" else _WAIT_AFTER_FILL_S)
+        members, asked = bed.nodes[: setting.nodes], bed.nodes[: len(bed.nodes) - setting.joins]
+        if silenced := max([one.silenced for one in faults], default=0):
+            # The first nodes are one of each site, and no site's clients can do without a node.
+            asked = members[: max(sites, setting.nodes - silenced)]
         bed.limit_links(mbit_per_s=setting.bandwidth, loss=setting.loss)
         before = bed.traffic_bytes().sum()
         if setting.faults is not None:
@@ -217,12 +259,18 @@ def run_setting(seed: str, point: tuple[Setting, str]) -> Outcome:
                 through=setting.through,
                 rate=setting.rate,
                 name="setting",
-                nodes=bed.nodes[: len(bed.nodes) - setting.joins],
+                nodes=asked,
             )
             for site in range(sites)
         ]
-        ended = await bed.together(*loads, _change_nodes(bed, setting))
-        return Outcome(Load.sum(filter(None, ended)), int(bed.traffic_bytes().sum() - before))
+        ended = await bed.together(*loads, _change_nodes(bed, setting), strike(bed, members, faults))
+        load, sent_bytes = Load.sum(filter(None, ended)), int(bed.traffic_bytes().sum() - before)
+        if isinstance(act, Application):
+            if faults and faults[-1].end_s is None:
+                await faults[-1].switch(bed, members, ends=True)
+            await bed.settle()
+            await act.audit(bed.client(node=0), load := AuditedLoad(load.reads, load.writes))
+        return Outcome(load, sent_bytes)
 
     return on_cluster(setting, story, seed)
 
@@ -246,7 +294,14 @@ def on_cluster(setting: Setting, story: Callable[[Testbed], Coroutine[Any, Any, 
     async def whole(bed: Testbed) -> T:
         if isinstance(setting.sites, RoundTrips):
             bed.name_sites(setting.sites.names)
-        await bed.set_properties(r=setting.r, w=setting.w, pr=setting.pr, pw=setting.pw, lww=setting.lww)
+        await bed.set_properties(
+            r=setting.r,
+            w=setting.w,
+            pr=setting.pr,
+            pw=setting.pw,
+            lww=setting.lww,
+            **_BUCKETS[setting.bucket],
+        )
         return await story(bed)
 
     sites, work = setting.site_count, setting.work
@@ -260,7 +315,12 @@ def on_cluster(setting: Setting, story: Callable[[Testbed], Coroutine[Any, Any, 
         partitions=setting.partitions,
         placement=placement.name,
         vnodes=placement.vnodes,
-        **setting.shape,
+        **{
+            "hash": setting.hash,
+            "engine": setting.engine,
+            "takeover_ms": setting.takeover_ms,
+            **setting.shape,
+        },
     )
     shape = replace(shape, spares=shape.spares + setting.joins)
     return measure(

@@ -37,8 +37,8 @@ _COLUMN_TITLES: Final = {
     "timestamp": ("timestamp", "op_time", "time", "ts", "time_stamp", "datetime", "date_time"),
     "key": ("key", "anonymized_key"),
     "operation": ("operation", "op", "command", "cmd"),
-    "key_size": ("key_size", "keysize", "key_bytes"),
-    "value_size": ("value_size", "size", "valuesize", "value_bytes", "bytes"),
+    "key_size": ("key_size", "keysize", "key_bytes", "key_len", "key_length"),
+    "value_size": ("value_size", "size", "valuesize", "value_bytes", "bytes", "value_len", "value_length"),
     "op_count": ("op_count",),
     "client_id": ("client_id", "client", "clientid"),
     "site": ("site",),
@@ -227,6 +227,10 @@ class _TraceReader:
     def notes(self, first_s: float) -> tuple[str, ...]:
         """Notes on the skipped lines and on a guessed unit. ``first_s`` is the first timestamp."""
         notes = self._skipped.notes("the trace")
+        unread = [name for name in self._columns if name not in _COLUMN_TITLES and name != "''"]
+        if unread and "value_size" not in self._columns:
+            told = ", ".join(unread)[:200]
+            notes += (f"Values have 100 bytes, because no column is named value_size. Not read: {told}.",)
         if self._times.is_guessed and self._times.form != "seconds":
             return (*notes, f"The timestamps were read as Unix times in {self._times.form}.")
         if self._times.is_guessed and self._header and first_s < _UNIX_S_MIN:

@@ -15,6 +15,9 @@ node takes the dead one's place instead. These times are calculated from the pla
 "join_moved" is the data that moves when one node joins, as a multiple of a fair share. Below 1 the new node
 gets too little. "join_sources" is the number of nodes that send to it.
 
+"two_dead_chance" is the chance that two dead nodes leave some key with one copy. "losses_a_year" assumes that
+nodes die independently, each once in twenty years, and that a repair begins after a day.
+
 --vary nodes=20, --vary partitions=256,4096 and --vary sites=3 study other clusters.
 """
 
@@ -22,7 +25,8 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
-from itertools import product
+from itertools import combinations, product
+from math import comb
 from typing import Final, NamedTuple
 
 from sadik.errors import InvalidRequest
@@ -30,7 +34,7 @@ from sadik.ids import NodeId
 from sadik.members.layout import Layout
 from sadik.members.layout_change import LayoutChange
 from sadik.members.layout_node import LayoutNode
-from sadik.members.loss import chance_of_loss, size_of_loss
+from sadik.members.loss import chance_of_loss, replica_sets, size_of_loss
 from sadik.members.placements import BALANCED, Placement
 from sadik.members.staging import first_layout, plan_of
 from sadik.study.compare import values_of
@@ -50,6 +54,8 @@ LAYOUTS_OF_TOKENS: Final = 40
 """The number of layouts for the placement "tokens", whose layouts vary more and cost less."""
 NODE_MINUTES: Final = 100e9 / 100e6 / 60
 """The time that one node needs to move the data of a mean node."""
+DEATHS_A_YEAR: Final = 0.05
+NOTICE_MINUTES: Final = 24 * 60
 _DEFAULTS: Final = {"nodes": [12, 30], "partitions": [1024], "sites": [1]}
 _RANGES: Final = {"nodes": (N + 1, 500), "partitions": (16, 16384), "sites": (1, 100)}
 
@@ -96,6 +102,8 @@ class Figures(NamedTuple):
     refill_minutes: float
     join_moved: float
     join_sources: int
+    two_dead_chance: float
+    losses_a_year: float
 
 
 def run(options: Options) -> Table:
@@ -123,15 +131,21 @@ def figures_of(layout: Layout, dead: NodeId, new: LayoutNode) -> Figures:
     sent, received = copies_of(layout, LayoutChange("leave", dead), dead)
     work = sent + received
     join_sent, join_received = copies_of(layout, LayoutChange("join", new.node, zone=new.zone))
+    sets, nodes = replica_sets(layout).tolist(), len(held)
+    repair_minutes = max(work.values(), default=0) / mean * NODE_MINUTES
+    exposed = DEATHS_A_YEAR * (NOTICE_MINUTES + repair_minutes) / (365 * 24 * 60)
     return Figures(
         fullest=int(held.max()) / mean,
         loss_chance=chance_of_loss(layout),
         loss_size=size_of_loss(layout),
         repair_nodes=len(work),
-        repair_minutes=max(work.values(), default=0) / mean * NODE_MINUTES,
+        repair_minutes=repair_minutes,
         refill_minutes=int(held[layout.names.index(dead)]) / mean * NODE_MINUTES,
         join_moved=join_received.total() / (int(held.sum()) / (len(held) + 1)),
         join_sources=len(join_sent),
+        two_dead_chance=len({pair for one in sets for pair in combinations(one, 2)}) / comb(nodes, 2),
+        # Any of a set's nodes may die first, and the others must die before its repair ends.
+        losses_a_year=len(sets) * N * DEATHS_A_YEAR * exposed ** (N - 1),
     )
 
 

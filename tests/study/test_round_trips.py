@@ -112,3 +112,9 @@ def test_skipped_lines_are_counted() -> None:
         "Skipped comments in the round trips: 2. The first is line 6: '#ams,sfo,123'.",
         "Skipped notes in the round trips: 1. The first is line 8: 'By ping'.",
     ]
+
+
+@pytest.mark.parametrize("text", ["from,to,km\na,b,400\n", "distance (km),a,b\na,0,400\nb,400,0\n"])
+def test_distances_are_no_times(text):
+    with pytest.raises(InvalidRequest, match=r"km.* is no time"):
+        read_round_trips(text.encode())

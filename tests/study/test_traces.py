@@ -211,3 +211,10 @@ def test_a_refusal_names_the_file_and_the_fault(read, data: bytes, text: str) ->
 def test_a_missing_file_is_named(tmp_path: Path) -> None:
     with pytest.raises(InvalidRequest, match=r"cannot read .*none\.csv: No such file"):
         read_trace(str(tmp_path / "none.csv"), 1)
+
+
+@pytest.mark.parametrize(("title", "size"), [("value_len", 7), ("payload", 100)])
+def test_a_column_of_sizes_is_read_or_named(tmp_path, title, size):
+    (path := tmp_path / "trace.csv").write_text(f"timestamp_ms,key,op,{title}\n1,k,set,7\n")
+    trace = read_trace(str(path), 9)
+    assert (trace.lines[0].value_bytes, title in "".join(trace.notes)) == (size, size == 100)

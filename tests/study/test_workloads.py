@@ -1,0 +1,105 @@
+"""Applications, commands, logs and faults as words of ``sadik study compare``."""
+
+from __future__ import annotations
+
+import pytest
+
+from sadik.errors import InvalidRequest
+from sadik.study import Options, compare
+from sadik.study.monitor_logs import read_monitor_log
+
+LOG = r"""OK
+1700000000.000001 [0 127.0.0.1:50001] "MULTI"
+1700000000.000002 [0 127.0.0.1:50001] "incr" "a"
+1700000000.000003 [0 [::1]:50002] "hget" "h" "caf\xc3\xa9 \"x\""
+1700000000.000004 [0 127.0.0.1:50001] "expire" "a" "9"
+1700000000.000005 [0 127.0.0.1:50001] "EXEC"
+1700000000.000006 [0 127.0.0.1:50001] "evalsha" "0123" "1" "q"
+1700000000.000007 [0 lua] "rpush" "q" "job"
+1700000000.000008 [0 lua] "llen" "q"
+1700000000.000009 [0 127.0.0.1:50001] "blpop" "q" "0"
+1700000000.000010 [0 127.0.0.1:50001] "flushall"
+1700000000.000011 [0 127.0.0.1:50001] "set" "cut
+"""
+
+
+def compared(*vary):
+    return compare.run(Options(repetitions=1, vary=("per_s=60", "clients=6", *vary)))
+
+
+@pytest.mark.deep
+def test_siblings_keep_the_writes_that_lww_loses_in_a_split():
+    table = compared("workload=carts", "nodes=6", "keys=10", "fault=split:3@1-9", "lww=false,true")
+    (kept, lost), (siblings, none) = table.column("lost"), table.column("siblings")
+    assert (kept, none) == (0, 0)
+    assert 0.1 < lost < 0.6
+    assert siblings > 0
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("workload", ["counters", "queues", "locks"])
+def test_only_a_split_of_a_plain_bucket_doubles(workload):
+    words = "nodes=4", "keys=10", "seconds=20", "bucket=plain,exact", "fault=none,split:2"
+    table = compared(f"workload={workload}", *words)
+    assert [share > 0 for share in table.column("doubled")] == [False, True, False, False]
+    assert table.select(fault="none").column("failed") == [0, 0]
+    assert not any(table.select(fault="none").column("lost"))
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("fault", ["kill:3", "freeze:3@1-8", "stop:3@1-3+kill@6"])
+def test_a_sloppy_quorum_fails_less(fault):
+    sloppy, strict = compared("nodes=8", f"fault={fault}", "pw=0,2").column("failed")
+    assert sloppy < strict
+
+
+def test_any_command_is_measured():
+    table = compared(
+        "sites=3", "far_ms=100", "seconds=1", "workload=INCR,SADD __key__ __data__; SCARD __key__"
+    )
+    assert all(100 < time_ms < 500 for time_ms in table.column("write_mean_ms"))
+    assert [time_ms is None for time_ms in table.column("read_mean_ms")] == [True, False]
+    assert (table.column("failed"), table.column("stale")) == ([0, 0], [None, None])
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("words", ["hash=blake3,sha256", "engine=log,lmdb", "bucket=together,anywhere"])
+def test_parts_and_buckets_are_words(words):
+    assert set(compared("workload=counters", "seconds=1", words).column("lost")) == {0}
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_a_log_keeps_its_transactions_and_names_what_it_leaves_out(tmp_path, encoding):
+    (path := tmp_path / "Log.txt").write_text(LOG, encoding, newline="\r\n")
+    assert read_monitor_log(str(path)).requests == [
+        (b"a", [[b"INCR", b"a"], [b"EXPIRE", b"a", b"9"]]),
+        (b"h", [[b"HGET", b"h", 'café "x"'.encode()]]),
+        (b"q", [[b"RPUSH", b"q", b"job"], [b"LLEN", b"q"]]),
+    ]
+    table = compared(f"workload=monitor:{path}", "seconds=0.3")
+    assert table.column("failed") == [0]
+    assert [note.split("line ")[-1][:2] for note in table.notes] == ["10", "11", "12"]
+
+
+@pytest.mark.parametrize(
+    ("words", "cause"),
+    [
+        ("far_ms=2,200", "no effect with one site"),
+        ("workload=locks|value_bytes=1,2", "no effect on the workload"),
+        ("workload=cart", "carts, counters"),
+        ("workload=SADD", "all its arguments"),
+        ("workload=SET __key__ 1 EX soon", "not an integer"),
+        ("workload=monitor:missing.txt", "cannot read"),
+        ("fault=none,crash", "kill, stop, freeze"),
+        ("fault=none,kill:3", "nodes=3, and not all"),
+        ("fault=none,cut", "sites=1"),
+        ("fault=none,split@5-65", "within the load's 10 s"),
+        ("fault=none,kill+freeze", "before the next"),
+        ("distribution=zipf,normal", "zipf, uniform"),
+        ("hash=blake3,md5", "md5"),
+        ("engine=log,memory", "is neither"),
+    ],
+)
+def test_wrong_words_are_refused_by_name(words, cause):
+    with pytest.raises(InvalidRequest, match=cause):
+        compared(*words.split("|"))
