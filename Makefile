@@ -39,11 +39,11 @@ TESTS ?=
 MINUTES ?= 10
 PYTEST_OPTIONS ?=
 
-.PHONY: help build tools apps run wheels test measure-tests check audit bench results debug test-all torture campaign mutants docs findings clean
+.PHONY: help build kernels only-kernels tools apps run wheels test measure-tests check audit bench results debug test-all torture campaign mutants docs findings clean
 .DEFAULT_GOAL := help
 
 help:
-	@echo 'make build    virtual environment in $(VENV), kernels in parallel; instant when nothing has changed'
+	@echo 'make build    virtual environment in $(VENV), and all compiled code; instant when nothing has changed'
 	@echo 'make run      a cluster of three nodes on this machine (DATA=directory, ARGS="--nodes 5 --sync always")'
 	@echo 'make wheels   wheels of Sadik and its dependencies in dist/wheels, for servers without a compiler (ARGS=directory)'
 	@echo 'make test     the quick tests of every component (TESTS="tests/api -k scan": these, quick or deep)'
@@ -65,17 +65,25 @@ help:
 build: $(TOOLS)
 	@$(MAKE) --no-print-directory --jobs=2 $(INSTALLED) $(BUILT)
 
+# A node needs only the kernels. It runs the other modules as Python, and is slower then.
+kernels: $(TOOLS)
+	@$(MAKE) --no-print-directory --jobs=2 $(INSTALLED) only-kernels
+	@echo 'Only the kernels are compiled. Run `make build` before you measure speed.'
+
+only-kernels:
+	SADIK_BUILD=kernels $(BIN)/python setup.py --quiet build_ext --inplace
+
 # An environment of another Python version is replaced; one of the right version is used as it is.
 $(TOOLS):
 	@command -v $(PYTHON) >/dev/null || { echo 'no $(PYTHON); on Debian: apt install python3-venv python3-dev gcc' >&2; exit 1; }
 	@if [ "$$($(BIN)/python -c 'import sys; print("%d.%d" % sys.version_info[:2])' 2>/dev/null)" != '$(VERSION)' ]; then \
 	    echo 'making $(VENV) with $(PYTHON) $(VERSION)'; $(PYTHON) -m venv --clear $(VENV); fi
-	@echo 'installing dependencies and building the kernels; the first time takes a few minutes'
+	@echo 'installing dependencies and building the kernels'
 	$(PIP) --no-compile 'setuptools>=77' 'Cython>=3.1'
 	@touch $@
 
 $(INSTALLED): pyproject.toml | $(TOOLS)
-	$(INSTALL) '.[lmdb,lua]'
+	$(INSTALL) '.[lmdb,lua]' --no-compile
 	@touch $@
 
 # setup.py compiles only modules that are older than their sources, or were last built with the debug checks.
@@ -103,9 +111,10 @@ $(APPS): $(TEST)
 	@touch $@
 
 # The build shows its progress. Its warnings and errors go to a log, whose end is shown after a failure.
+# Modules that were compiled once must stay up to date, because Python prefers them to their sources.
 run:
 	@mkdir -p $(dir $(BUILD_LOG))
-	@$(MAKE) --no-print-directory --silent build 2>$(BUILD_LOG) || { tail -n 15 $(BUILD_LOG) >&2; \
+	@$(MAKE) --no-print-directory --silent $(if $(wildcard sadik/commands/*.so),build,kernels) 2>$(BUILD_LOG) || { tail -n 15 $(BUILD_LOG) >&2; \
 	    echo 'the build failed; $(BUILD_LOG) has all its errors' >&2; exit 1; }
 	@exec $(BIN)/sadik demo --data $(DATA) $(ARGS)
 

@@ -4,7 +4,7 @@ A Python module of ``sadik/`` that has a ``.pxd`` file beside it is compiled, to
 
 Environment:
     SADIK_DEBUG=1           every Cython and C check on, no optimisation (``make debug``)
-    SADIK_BUILD=ring,merkle only these kernels or modules; ``none`` where they are built apart
+    SADIK_BUILD=ring,merkle only these kernels or modules; ``kernels`` for all kernels, ``none`` for nothing
 """
 
 import os
@@ -63,9 +63,11 @@ MODULES = sorted(
 )
 if not KERNELS:
     sys.exit(f"no kernels found in {SOURCES.resolve()}; a wheel without them would not run")
-if unknown := sorted(set(ONLY) - {path.stem for path in KERNELS + MODULES} - {"none"}):
+if unknown := sorted(set(ONLY) - {path.stem for path in KERNELS + MODULES} - {"none", "kernels"}):
     sys.exit(f"SADIK_BUILD names no such kernel: {', '.join(unknown)}")
-CHOSEN = [path for path in KERNELS + MODULES if not ONLY or path.stem in ONLY]
+CHOSEN = (
+    KERNELS if ONLY == ["kernels"] else [path for path in KERNELS + MODULES if not ONLY or path.stem in ONLY]
+)
 
 # A debug kernel is newer than its sources, so setuptools would keep it. Its C file marks it as built last.
 MARKS = [Path("build/debug", path.with_suffix(".c")) for path in CHOSEN]
