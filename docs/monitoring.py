@@ -331,6 +331,17 @@ ROWS: Final[dict[str, tuple[Panel, ...]]] = {
             },
         ),
     ),
+    "Caches and queues": (
+        Panel("Hits and misses", "ops", {"{{outcome}}": _rate("sadik_resp_lookups_total", "outcome")}),
+        Panel("Evicted keys", "ops", {"{{instance}}": _rate("sadik_evicted_keys_total")}),
+        Panel("Longest queue", "none", {"{{instance}}": _of_node("max", "sadik_longest_queue_elements")}),
+        Panel(
+            "Greatest lag of a group",
+            "none",
+            {"{{instance}}": _of_node("max", "sadik_greatest_group_lag_entries")},
+        ),
+        Panel("Limits that were hit", "ops", {"{{limit}}": _rate("sadik_limit_hits_total", "limit")}),
+    ),
     "Cluster": (
         Panel(
             "Members that each node reaches", "none", {"{{instance}}": _of_node("min", "sadik_members_live")}

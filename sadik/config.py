@@ -702,6 +702,12 @@ class NodeConfig(Component):
         "Allow other addresses than loopback without a secret. Anyone who reaches the node can then read "
         "and write.",
     )
+    slow_links: str | None = setting(
+        None,
+        "file",
+        "For trials only: a file that delays and cuts the links to other sites. "
+        "`sadik demo --sites` writes it.",
+    )
     drain_timeout_ms: int = setting(
         10 * SECOND,
         "milliseconds",

@@ -57,6 +57,7 @@ EVENT_LOOP_FILES = (
     "env/awaiting.py",
     "env/names.py",
     "env/ports.py",
+    "env/slow_links.py",
     "env/tls.py",
     "comms/connection.py",
     "comms/endpoint.py",

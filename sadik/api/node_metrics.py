@@ -10,6 +10,7 @@ from prometheus_client.core import InfoMetricFamily, Metric
 import sadik
 from sadik.api.cluster_metrics import export_cluster
 from sadik.api.metric_tables import MetricTable, by_label, export_table
+from sadik.api.overview.usage import longest_queues
 from sadik.env.platforms import resident_bytes
 from sadik.metrics.instruments import SECONDS, CounterChild, HistogramChild
 from sadik.metrics.registry import Registry
@@ -28,7 +29,7 @@ def export_node(registry: Registry, node: Node) -> None:
     for store, sync in (("data", node.sync), ("hints", node.hint_sync)):
         _observe(sync, seconds.labels(store), failures.labels(store))
     registry.collector(partial(_identity, node))
-    for table in (_storage, _jobs, _process):
+    for table in (_storage, _jobs, _queues, _process):
         export_table(registry, partial(table, node))
     export_cluster(registry, node)
 
@@ -88,6 +89,20 @@ def _storage(node: Node) -> MetricTable:
         "sadik_storage_detail": (
             by_label("name", {name: one for name, one in statistics.details.items() if isinstance(one, int)}),
             "More figures of the storage engine, by name.",
+        ),
+    }
+
+
+def _queues(node: Node) -> MetricTable:
+    queues = longest_queues(node)
+    return {
+        "sadik_longest_queue_elements": (
+            max([one.length for one in queues], default=0),
+            "Length of the longest list or stream in memory.",
+        ),
+        "sadik_greatest_group_lag_entries": (
+            max([group.lag for one in queues for group in one.groups], default=0),
+            "The most entries that a consumer group of the longest streams has not read.",
         ),
     }
 

@@ -26,6 +26,7 @@ import sadik
 from sadik.api import descriptors, memory
 from sadik.api.backups import backups_of
 from sadik.api.disk import disk_of, export_disk
+from sadik.api.free_ports import try_ports
 from sadik.api.http import whole_node
 from sadik.api.http.server import HttpServer
 from sadik.api.logins import Logins
@@ -41,7 +42,7 @@ from sadik.comms.links import Links
 from sadik.comms.peers import Peers
 from sadik.comms.streams import StreamLinks
 from sadik.comms.transport import Identity
-from sadik.comms.transports import listen, transport_for
+from sadik.comms.transports import transport_for
 from sadik.config import NodeConfig
 from sadik.env.certificates import Certificates
 from sadik.env.clock import Clock, SystemClock
@@ -49,6 +50,7 @@ from sadik.env.entropy import Entropy, SystemEntropy, random_uint64
 from sadik.env.files import Files, SystemFiles
 from sadik.env.names import HostNames
 from sadik.env.service_manager import notify
+from sadik.env.slow_links import SlowLinks, cut_sites
 from sadik.env.worker import ThreadWorker, Worker
 from sadik.ids import NodeId
 from sadik.members.bootstrap import JoinAnswer, SeedLinks, join, open_members
@@ -389,6 +391,7 @@ async def assemble(
     if with_http:
         overview = OverviewService(
             node,
+            lookups=lambda: (int(resp.instruments.hits.value), int(resp.instruments.misses.value)),
             clock=clock,
             requests=lambda: [resp.instruments.latency, *(http.instruments.key_seconds() if http else ())],
             errors=resp.instruments.client_errors.counts,
@@ -398,6 +401,7 @@ async def assemble(
             cluster_port=resp.cluster,
         )
         node.administration.overview = overview.shared
+        node.administration.cut_sites = partial(cut_sites, config.slow_links)
         whole_node.serve(node.administration, node.coordinator, registry)
         cleanup.callback(overview.stop)
         backups = backups_of(node, resp, files, entropy, worker)
@@ -476,7 +480,8 @@ async def serve(
         shared: The memory that the processes of the node use, if there are several.
     """
     loop = asyncio.get_running_loop()
-    clock, entropy, files, names = SystemClock(), SystemEntropy(), SystemFiles(), HostNames()
+    clock, entropy, files = SystemClock(), SystemEntropy(), SystemFiles()
+    names = SlowLinks(config.slow_links, config.zone) if config.slow_links else HostNames()
     stop = asyncio.Event()
     for number in STOP_SIGNALS:
         loop.add_signal_handler(number, stop.set)
@@ -491,7 +496,7 @@ async def serve(
     config = memory.fit(config, budget)
     certificates = _certificates(config)
     if not _has_identity_record(config, files):
-        await _unless_stopped(_try_ports(config), stop)
+        await _unless_stopped(try_ports(config), stop)
     joined = await _unless_stopped(join_cluster(config, files, clock, entropy, certificates, names), stop)
     if joined is None:
         return 0
@@ -559,21 +564,6 @@ def _has_identity_record(config: NodeConfig, files: Files) -> bool:
     if config.storage.engine == "memory":
         return False
     return files.exists(f"{config.data_directory}/{births.FILE_NAME}")
-
-
-async def _try_ports(config: NodeConfig) -> None:
-    """Raise OSError where a port is taken, before a new directory is written.
-
-    Otherwise the failed start would have founded a cluster there, and the next one, even with a seed node,
-    would go on with it.
-    """
-    for address in (*config.listeners.values(), config.http.probe):
-        if address is None or (address is config.resp.cluster and config.resp.cluster_is_optional):
-            continue
-        transport = transport_for(address)(ipv6_only=config.ipv6_only(address))
-        server = await listen(transport, address, asyncio.Protocol)
-        server.close()
-        await server.wait_closed()
 
 
 async def _unless_stopped(work: Coroutine[Any, Any, _Result], stop: asyncio.Event) -> _Result | None:

@@ -32,6 +32,7 @@ from sadik.cli.session import PROGRAM, people
 from sadik.config import SETTINGS
 from sadik.env.certificates import client_context
 from sadik.env.platforms import EndWithParent
+from sadik.env.slow_links import FAR_MS_MAX, LinkPlan, write_plan
 from sadik.errors import InvalidRequest, SadikError
 from sadik.plurals import counted, plural
 from sadik.settings import Address
@@ -128,6 +129,7 @@ class Demo:
         sync: The nodes' option ``--sync``.
         more: Further options of every node.
         program: The command that runs a node, without options.
+        sites, far_ms: The number of sites, and the round trip between any two.
 
     Raises:
         InvalidRequest, click.UsageError: No node takes these options.
@@ -140,11 +142,16 @@ class Demo:
     more: Sequence[str] = ()
     program: Sequence[str] = launcher.PROGRAM
     environment: Mapping[str, str] = field(default_factory=lambda: os.environ)
+    sites: int = 1
+    far_ms: int = 0
 
     def __post_init__(self) -> None:
         given = options_of(self.more)
         if own := [name for name in _PER_NODE_OPTIONS if name in given]:
             raise InvalidRequest(f"{flag_of(own[0])} differs for each node, so the demo sets it itself")
+        if self.sites > 1 and (clash := sorted(given.keys() & {"zone", "slow_links", "processes"})):
+            raise InvalidRequest(f"{flag_of(clash[0])} does not go with --sites")
+        self._links = os.path.abspath(os.path.join(self.data, "links.json"))
         config = configure(given, {})
         self._secret, self._secret_file = config.secret, str(given.get("secret_file", ""))
         self._ca = config.tls.ca
@@ -167,11 +174,14 @@ class Demo:
         async with asyncio.TaskGroup() as group:
             try:
                 self._check_ports()
+                if self.sites > 1:
+                    sites = {str(node.address(2)): self._site_of(node) for node in self.nodes}
+                    write_plan(self._links, LinkPlan(self.far_ms, sites))
                 for node in self.nodes:
                     self._start(node)
                     group.create_task(self._watch(node))
                 await self._start_cluster(group)
-            except DemoError as error:
+            except (DemoError, InvalidRequest) as error:
                 self._say(f"{PROGRAM}: {error}", style="red")
                 code = 1
             else:
@@ -186,7 +196,11 @@ class Demo:
     def command(self, node: DemoNode) -> list[str]:
         """The command line that starts a node. The user may run it, too."""
         seeds = [other.address(2) for other in self.nodes]
-        return [*self.program, *node.options(seeds, self.sync, self.more)]
+        site = ["--zone", self._site_of(node), "--slow-links", self._links] * (self.sites > 1)
+        return [*self.program, *node.options(seeds, self.sync, [*site, *self.more])]
+
+    def _site_of(self, node: DemoNode) -> str:
+        return f"site{node.number % self.sites + 1}"
 
     def _remote(self, node: DemoNode) -> Remote:
         return Remote(node.address(1), self._secret, tls=self._tls)
@@ -342,6 +356,9 @@ class Demo:
             self._say(note, style="yellow")
         if ports := [str(node.address(_CLUSTER)) for node in self.nodes if node.has_cluster_port]:
             self._out.print(f"Clients of Redis Cluster: {', '.join(ports[:QUORUM_NODES])}")
+        if self.sites > 1:
+            places = ", ".join(f"{node.name} at {self._site_of(node)}" for node in self.nodes)
+            self._out.print(f"Sites are {self.far_ms} ms apart, and the dashboard can cut them off: {places}")
         self._out.print(f"Logs: {self._logs()}. Ctrl-C stops all nodes.")
         self._out.print(f"Dashboard: {http}://{first.address(1)}/")
         # A program that reads the output through a pipe waits for these lines.
@@ -448,9 +465,21 @@ def _exit_text(code: int | None) -> str:
 @click.option(
     "--nodes",
     type=click.IntRange(1, NODES_MAX),
-    default=3,
     metavar="N",
-    help="Number of nodes.  [default: 3]",
+    help="Number of nodes.  [default: 3, or two for each site]",
+)
+@click.option(
+    "--sites",
+    type=click.IntRange(1, NODES_MAX // 2),
+    default=1,
+    metavar="N",
+    help="Number of sites, with slow links between them.  [default: 1]",
+)
+@click.option(
+    "--far-ms",
+    type=click.IntRange(0, FAR_MS_MAX),
+    metavar="MS",
+    help="Round trip between two sites.  [default: 80]",
 )
 @click.option(
     "--data",
@@ -477,12 +506,27 @@ def _exit_text(code: int | None) -> str:
     "--tls", is_flag=True, help="Use TLS for all connections, with a certificate that openssl makes."
 )
 @click.argument("node_options", nargs=-1, type=click.UNPROCESSED)
-def demo(nodes: int, data: str, base_port: int, sync: str, tls: bool, node_options: tuple[str, ...]) -> int:
+def demo(
+    *,
+    nodes: int | None,
+    sites: int,
+    far_ms: int | None,
+    data: str,
+    base_port: int,
+    sync: str,
+    tls: bool,
+    node_options: tuple[str, ...],
+) -> int:
     """Run a cluster on this machine until Ctrl-C.
 
     The nodes of a new cluster get their data by themselves, without `sadik join` and `sadik commit`. Every
     node gets the NODE_OPTIONS, which you write after --.
     """
+    nodes = nodes or max(QUORUM_NODES, 2 * sites)
+    if sites > nodes:
+        raise click.UsageError(f"{sites} sites need {sites} nodes, not {nodes}")
+    if far_ms is not None and sites == 1:
+        raise click.UsageError("--far-ms has no effect with one site; add --sites 3")
     if base_port + STRIDE * (nodes - 1) + 2 > 65_535:
         raise click.UsageError(
             f"{counted(nodes, 'node')} {plural(nodes, 'does', 'do')} not fit above port {base_port}"
@@ -505,7 +549,9 @@ def demo(nodes: int, data: str, base_port: int, sync: str, tls: bool, node_optio
             raise click.UsageError(f"--tls: {error}") from None
         node_options = ("--tls-cert", certificate, "--tls-ca", certificate, *node_options)
     try:
-        cluster = Demo(nodes, data, base_port, sync, node_options)
+        cluster = Demo(
+            nodes, data, base_port, sync, node_options, sites=sites, far_ms=80 if far_ms is None else far_ms
+        )
     except InvalidRequest as error:
         raise click.UsageError(f"options of the nodes: {error}") from None
     return asyncio.run(cluster.run())

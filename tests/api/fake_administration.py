@@ -99,6 +99,9 @@ class FakeAdministration:
                 {**up, "missing": "", "report": report},
                 {**down, "missing": "node n2 cannot be reached", "report": None},
             ],
+            "buckets": [],
+            "queues": [],
+            "lookups": {"hits": 1, "misses": 0},
             "sites": [{"site": "a", "round_trips_ms": {"b": 12.5}}],
             "events": [{"time_ms": 1, "level": "info", "text": "node n2 is down", "nodes": ["n1"]}],
         }
@@ -249,6 +252,10 @@ class FakeAdministration:
         self.orders.append(("leave",))
         self._fail()
         return self.members()
+
+    def cut_sites(self, sites: list[str]) -> dict[str, Any]:
+        self._fail()
+        return {"far_ms": 80, "sites": {}, "cut": sites}
 
     def _fail(self) -> None:
         if self.fault is not None:

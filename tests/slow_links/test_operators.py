@@ -59,6 +59,7 @@ async def look(ask: Operator) -> None:
     for name in ("status", "history", "members", "layout", "layout/tokens", "hints", "repair", "users"):
         await ask(0, f"GET /v1/{name}")
     await ask(1, "GET /v1/moves")
+    await ask(0, "POST /v1/links", {"cut": []}, refusal=409)
     overview = (await ask(1, "GET /v1/overview")).document
     assert [one["missing"] for one in overview["nodes"]] == [""] * 4
     await ask(1, "GET /v1/can-stop")

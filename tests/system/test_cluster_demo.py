@@ -9,6 +9,7 @@ import select
 import signal
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -16,8 +17,10 @@ from typing import Any
 import pytest
 import redis
 
+from tests.system import browser
 from tests.system.cluster_harness import free_ports, wait_until
 from tests.system.conftest import needs
+from tests.system.dashboard import click, says
 
 pytestmark = pytest.mark.deep
 
@@ -149,3 +152,27 @@ def test_encrypted_demo_shows_how_to_reach_it(tmp_path: Path) -> None:
     finally:
         demo.process.terminate()
         demo.process.communicate(timeout=60)
+
+
+@pytest.mark.skipif(browser.program() is None, reason="no Chromium is installed")
+def test_sites_are_far_apart_and_the_dashboard_splits_them(tmp_path: Path) -> None:
+    demo = Demo(tmp_path / "data", "--nodes", "3", "--sites", "3", "--far-ms", "200")
+    try:
+        demo.until("Dashboard")
+        with demo.redis(0) as first, demo.redis(2) as third, browser.Browser(tmp_path) as page:
+            began_s = time.monotonic()
+            assert all(first.set("k", number) for number in range(5))
+            assert 1 <= time.monotonic() - began_s < 2
+            page.open(f"http://127.0.0.1:{demo.base_port + 1}/")
+            says(page, "Cut off site3")
+            click(page, "Cut off site3")
+            says(page, "Node n3 is down.")
+            assert first.set("k", "new")
+            with pytest.raises(redis.ResponseError, match="UNAVAILABLE"):
+                third.get("k")
+            click(page, "Heal site3")
+            says(page, "All 3 nodes are up")
+            assert third.get("k") == b"new"
+    finally:
+        demo.process.terminate()
+        demo.process.communicate(timeout=START_S)

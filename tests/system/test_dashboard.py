@@ -369,3 +369,23 @@ def test_log_in_is_asked_for_once_and_kept_for_the_tab(tmp_path: Path, page: Bro
     expected = ("401", "403", "ERR_CONNECTION")
     assert [one for one in page.complaints if not any(part in one for part in expected)] == []
     page.complaints.clear()
+
+
+def test_buckets_shows_a_cache_and_the_queues(tmp_path: Path, page: Browser) -> None:
+    with Cluster.form(tmp_path / "nodes", 3) as nodes:
+        for line in (
+            "CONFIG SET maxmemory 1mb maxmemory-policy allkeys-lfu",
+            *[f"RPUSH <b>{'jobs' * 30} a b c"] * 2,
+            *["XADD events * f v"] * 5,
+            "XGROUP CREATE events mailers 0",
+            "XREADGROUP GROUP mailers ann COUNT 2 STREAMS events >",
+        ):
+            nodes[0].command(*line.encode().split())
+        page.open(address(nodes[1], "#/buckets"))
+        for text in ("cache, allkeys-lfu", "% of 1", "mailers: lag 3, 2 pending", "<b>jobs"):
+            says(page, text)
+        page.size(360, 700, phone=True)
+        assert page.run("document.documentElement.scrollWidth") <= 360
+        nodes[0].command(b"DEL", b"events")
+        page.wait("!document.body.innerText.includes('mailers')")
+        page.open("about:blank")

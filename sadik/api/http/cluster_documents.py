@@ -449,6 +449,58 @@ class ExactBucket(TypedDict):
     emptied: NotRequired[list[int]]
 
 
+class Links(TypedDict):
+    """The links between the sites of a demo.
+
+    Attributes:
+        far_ms: The round trip between any two sites.
+        sites: The site of each node, by its address for other nodes.
+        cut: The sites that reach no other site.
+    """
+
+    far_ms: int
+    sites: dict[str, str]
+    cut: list[str]
+
+
+class BucketSize(TypedDict):
+    """A bucket with estimates that count each key once. Evictions count since the start of the nodes."""
+
+    bucket: str
+    kind: Literal["plain", "exact", "cache"]
+    together: bool
+    policy: str
+    keys: int
+    bytes: int
+    bytes_max: int | None
+    evicted: int
+
+
+class QueueGroup(TypedDict):
+    """A consumer group, with the entries that it has not read, and those that it has not acknowledged."""
+
+    group: str
+    lag: int
+    pending: int
+
+
+class QueueSize(TypedDict):
+    """A list or a stream. Names are cut at 200 bytes, and percent-encoded."""
+
+    bucket: str
+    key: str
+    type: Literal["list", "stream"]
+    length: int
+    groups: list[QueueGroup]
+
+
+class Lookups(TypedDict):
+    """The reads of Redis clients since the start of the nodes."""
+
+    hits: int
+    misses: int
+
+
 class TogetherBucket(TypedDict):
     """A bucket whose keys are all in one partition.
 
@@ -475,6 +527,8 @@ class Overview(TypedDict):
         events: The newest first.
         exact: Only if there are exact buckets.
         together: The 16 largest buckets that are together, if there are any.
+        buckets, queues: The 20 largest ones.
+        links: Only in a demo with several sites.
     """
 
     time_ms: int
@@ -489,6 +543,10 @@ class Overview(TypedDict):
     events: list[Event]
     exact: NotRequired[list[ExactBucket]]
     together: NotRequired[list[TogetherBucket]]
+    buckets: list[BucketSize]
+    queues: list[QueueSize]
+    lookups: Lookups
+    links: NotRequired[Links]
 
 
 class Mark(TypedDict):

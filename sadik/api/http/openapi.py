@@ -34,6 +34,7 @@ _CONDITIONS: Final = ("if_match", "if_none_match")
 _REQUEST_BODIES: Final = (
     *(operator_routes.Change, operator_routes.Removal, operator_routes.CommitOrder),
     *(operator_routes.MovesOrder, operator_routes.WaitOrder, operator_routes.RepairOrder),
+    operator_routes.LinksOrder,
     *(operator_routes.Nothing, user_routes.UserOrder, backup_routes.CheckpointOrder),
     *(typed_routes.CounterChange, typed_routes.SetChange, typed_routes.HashChange),
     *(typed_routes.SortedSetChange, typed_routes.ListChange),

@@ -89,6 +89,9 @@ def paths() -> Json:
             "post": _post_operation("stageChange", "Plan a change of the layout", "Change", "Plan"),
             "delete": revert,
         },
+        Route.LINKS.template: {
+            "post": _post_operation("cutSites", "Split or heal a demo", "LinksOrder", "Links", "409")
+        },
         Route.COMMIT.template: {"post": commit},
         Route.MOVES.template: {
             **_read("readMoves", "How far the data has moved to where the layout wants it", "Moves"),

@@ -89,6 +89,12 @@ class RepairOrder(RequestBody, frozen=True):
     partition: Annotated[int, msgspec.Meta(ge=0)] | None = None
 
 
+class LinksOrder(RequestBody, frozen=True):
+    """A request to cut some sites of a demo off, and to heal all others."""
+
+    cut: list[str]
+
+
 class Nothing(RequestBody, frozen=True):
     """A request body without members."""
 
@@ -146,6 +152,10 @@ async def answer(
             return await whole_node.repair(administration, decode(body, RepairOrder).partition)
         case Route.REPAIR:
             return await whole_node.repair_status(administration)
+        case Route.LINKS:
+            sites = decode(body, LinksOrder).cut
+            with conflicts():
+                return administration.cut_sites(sites)
         case Route.LEAVE:
             decode(body, Nothing)
             with conflicts():

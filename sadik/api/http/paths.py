@@ -59,6 +59,7 @@ class Route(Enum):
     HINTS_WAIT = ("/v1/hints/wait", _OPERATE)
     REPAIR = ("/v1/repair", _ANY_USER_READS | _OPERATE)
     LEAVE = ("/v1/leave", _OPERATE)
+    LINKS = ("/v1/links", _OPERATE)
     CHECKPOINTS = ("/v1/checkpoints", _read(Right.OPERATE) | _OPERATE | {"DELETE": Right.OPERATE})
     RESTORE = ("/v1/restore", _OPERATE)
     TRACE = ("/v1/trace", _read(Right.OPERATE) | _OPERATE | {"DELETE": Right.OPERATE})

@@ -38,6 +38,7 @@ _CHANGES: Final = {
     "DELETE /v1/checkpoints": "",
     "POST /v1/checkpoints": "a backup reads the files of this node",
     "POST /v1/members/remove": "node {node} was removed from the cluster",
+    "POST /v1/links": "the links between sites were changed",
     "POST /v1/leave": "this node left the cluster",
     "POST /v1/repair": "a comparison of replicas was asked for",
     "POST /v1/moves": "moves of data were limited to {bytes_per_second_max} bytes a second",

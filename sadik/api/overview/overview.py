@@ -23,11 +23,13 @@ from sadik.api.overview.recent import CounterSampler
 from sadik.api.overview.report import NodeReport, report
 from sadik.api.overview.summary import Predictions, exact_buckets, report_document, sites_of, total
 from sadik.api.overview.troubles import TroubleLimits, troubles
+from sadik.api.overview.usage import bucket_documents, queue_documents
 from sadik.api.overview.whole_reports import whole_entries
 from sadik.api.resp.cluster_port import ClusterPort
 from sadik.comms.endpoint import Endpoint
 from sadik.comms.messages import Kind
 from sadik.env.clock import Clock
+from sadik.env.slow_links import read_plan
 from sadik.errors import ProtocolError, SadikError
 from sadik.ids import NodeId, node_of
 from sadik.members.layout import STEP_NAMES
@@ -60,6 +62,7 @@ class OverviewService:
 
     Args:
         requests, errors: The latency histograms and the error counts that ``CounterSampler`` reads.
+        lookups: Gives the hits and the misses of reads.
         disk: Looks at the disk of the data directory; None without one.
         events: This node's log events, the oldest first.
         certificate_ends_ms: Tells when the node's certificate ends; None without TLS.
@@ -76,10 +79,11 @@ class OverviewService:
         events: Sequence[LogEvent] = (),
         certificate_ends_ms: Callable[[], int | None] = lambda: None,
         cluster_port: ClusterPort | None = None,
+        lookups: Callable[[], tuple[int, int]] = lambda: (0, 0),
     ) -> None:
         self._node = node
         self._clock = clock
-        self._disk = disk
+        self._disk, self._lookups = disk, lookups
         self._events = events
         self._cluster_port = cluster_port
         self._certificate_ends_ms = certificate_ends_ms
@@ -144,7 +148,7 @@ class OverviewService:
         events = events_of({name: (ahead_ms, one.events) for name, (ahead_ms, one) in found.items()})
         exact = exact_buckets(reports, layout.partitions)
         by_name = {name: one for name, (_, one) in found.items()}
-        together = together_of(by_name)
+        together, links = together_of(by_name), self._node.config.slow_links
         return {
             "time_ms": self._clock.wall_ms(),
             "node": node_of(self._node.identity.node_id),
@@ -179,6 +183,12 @@ class OverviewService:
                 {name: one for name, (_, one) in found.items()},
             ),
             "events": [{**one, "nodes": [*dict.fromkeys(map(node_of, one["nodes"]))]} for one in events],
+            "buckets": bucket_documents(self._node, {name: one.buckets for name, one in by_name.items()}),
+            "queues": queue_documents(one.queues for one in reports),
+            "lookups": {
+                name: sum(one.lookups[at] for one in reports) for at, name in enumerate(("hits", "misses"))
+            },
+            **({"links": msgspec.structs.asdict(read_plan(links))} if links else {}),
             **({"exact": exact} if exact else {}),
             **({"together": [one.document() for one in together]} if together else {}),
         }
@@ -192,6 +202,7 @@ class OverviewService:
                 started_ms=self._started_ms,
                 disk=self._disk(),
                 events=self._events,
+                lookups=self._lookups(),
                 cluster_port=self._cluster_port,
                 certificate_ends_ms=self._certificate_ends_ms(),
             )

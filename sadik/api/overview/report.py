@@ -13,6 +13,7 @@ from sadik.api.logs import LogEvent
 from sadik.api.overview.build import BUILD
 from sadik.api.overview.health import DataHealth, health_of, live_replicas_of
 from sadik.api.overview.recent import CounterSampler, RecentLoad
+from sadik.api.overview.usage import BucketUsage, QueueLength, largest_buckets, longest_queues
 from sadik.api.resp.cluster_port import ClusterPort
 from sadik.config import NodeConfig
 from sadik.env.platforms import count_open_files, resident_bytes
@@ -93,6 +94,9 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
         live_replicas: The replicas of a key that are up, and its N, if both are the same for all keys.
         oversized: The first keys whose siblings it cannot send to other nodes.
         conversions: The conversions that it drives.
+        limits_hit: ``LimitHits.recent``.
+        buckets, queues: Its largest ones.
+        lookups: The hits and the misses of its Redis clients.
     """
 
     version: str
@@ -128,6 +132,9 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
     together: list[BucketShare] = []
     live_replicas: tuple[int, int] | None = None
     build: str = ""
+    buckets: list[BucketUsage] = []
+    queues: list[QueueLength] = []
+    lookups: tuple[int, int] = (0, 0)
     limits_hit: list[str] = []
     oversized: list[OversizedKey] = []
     conversions: list[ConversionProgress] = []
@@ -148,6 +155,7 @@ def report(
     events: Sequence[LogEvent],
     certificate_ends_ms: int | None = None,
     cluster_port: ClusterPort | None = None,
+    lookups: tuple[int, int] = (0, 0),
 ) -> NodeReport:
     """Make this node's current report."""
     instruments, collector = node.instruments, node.collector
@@ -172,6 +180,9 @@ def report(
         stale_reads=instruments.stale_reads.value,
         replica_times={one: list(instruments.replicas.labels(one).counts) for one in OPERATIONS},
         events=list(events),
+        buckets=largest_buckets(node),
+        queues=longest_queues(node),
+        lookups=lookups,
         together=_shares(node),
         oversized=node.oversized.keys(),
         conversions=node.coordinator.conversions.progress(),

@@ -14,6 +14,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Collection, Iterable
 from copy import copy
+from itertools import islice
 from typing import Any, Final
 
 import msgspec
@@ -499,6 +500,11 @@ class BucketRegistry:
         return [
             one for one in self.names() if not (self.by_name[one].is_removed or one.startswith(SPARE_PREFIX))
         ]
+
+    def some(self, count: int) -> list[Bucket]:
+        """Up to ``count`` of the listed buckets. Their number does not change the cost."""
+        first = islice(self.by_name.values(), count)
+        return [one for one in first if not (one.is_removed or one.name.startswith(SPARE_PREFIX))]
 
     def kinds(self) -> set[BucketProperties]:
         """The distinct sets of properties of all buckets. The result is cached."""

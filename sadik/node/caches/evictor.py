@@ -112,6 +112,7 @@ class Evictor(BackgroundWorker):
         )
         self._tombstones = self._replicas.tombstones
         self.forgotten = self._tombstones.forgotten
+        self.evicted = self._tombstones.evicted_by_bucket
         self.exclusions = self._replicas.exclusions
         self._recency = Recency()
         self._caches: dict[bytes, _CacheState] = {}

@@ -86,7 +86,6 @@ class EvictionProtocol:
         self._coordinator, self._me = coordinator, coordinator.node_id
         self._buckets, self._engine = coordinator.vnodes.buckets, coordinator.vnodes.engine
         self._peers = peers
-        self._evicted = evicted
         self._is_move_over = is_move_over
         self._on_change = on_change
         # This node's lots, each with the replicas that have not answered, and the number of its view.
@@ -219,7 +218,7 @@ class EvictionProtocol:
         """Flush a cache. Its floor hides every older value, so no tombstone is needed any more."""
         keys, vnodes = self._engine.count(bucket.space), self._coordinator.vnodes
         self._buckets.raise_floor(bucket.name, vnodes.stamp_above(bucket.floor))
-        self._evicted.value += keys
+        self.tombstones.count_evicted(bucket, keys)
         log.warning("cache %s is emptied, because %s", repr(bucket.name)[1:], reason)
         self._tell_past(self._others())
 

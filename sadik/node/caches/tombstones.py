@@ -49,6 +49,7 @@ class EvictionTombstones:
 
     def __init__(self, vnodes: Vnodes, evicted: CounterChild) -> None:
         self.leaving: set[bytes] = set()
+        self.evicted_by_bucket: Counter[bytes] = Counter()
         self.leaving_bytes: Counter[bytes] = Counter()
         self._vnodes, self._engine = vnodes, vnodes.engine
         self.forgotten = {
@@ -76,6 +77,10 @@ class EvictionTombstones:
             items.append((digest, name, dead))
         return items
 
+    def count_evicted(self, bucket: Bucket, keys: int) -> None:
+        self._evicted.value += keys
+        self.evicted_by_bucket[bucket.name] += keys
+
     def store(self, bucket: Bucket, items: Sequence[Item]) -> list[Item]:
         """Merge tombstones, and return those that the replica has taken. Raises ``StorageError``."""
         if not items:
@@ -85,7 +90,7 @@ class EvictionTombstones:
             statuses = self._vnodes.merge_items(items)
         finally:
             self._vnodes.changes.is_evicting = False
-        self._evicted.value += max(0, keys - self._engine.count(bucket.space))
+        self.count_evicted(bucket, max(0, keys - self._engine.count(bucket.space)))
         return [item for item, status in zip(items, statuses, strict=True) if status <= replica.KNOWN]
 
     def sweep(self, bucket: Bucket, items: Sequence[Item]) -> Iterator[None]:

@@ -47,6 +47,7 @@ class Administration:
 
     Attributes:
         overview: Gives reports of all nodes. The API layer sets it.
+        cut_sites: Splits or heals a demo. The API layer sets it.
         history: Gives the last hour of the cluster. Set by the overview.
         processes: The other processes of this node. Hints, repair and leaving are those of this process
             alone.
@@ -54,6 +55,7 @@ class Administration:
 
     overview: Callable[[], Awaitable[dict[str, Any]]]
     history: Callable[[], dict[str, Any]]
+    cut_sites: Callable[[list[str]], dict[str, Any]]
 
     def __init__(
         self,

@@ -69,6 +69,7 @@ ORDERS = {
     Route.HINTS_WAIT: b"{}",
     Route.REPAIR: b'{"partition": null}',
     Route.LEAVE: b"{}",
+    Route.LINKS: b'{"cut": []}',
 }
 """A good body for each."""
 TYPED = {
@@ -264,7 +265,7 @@ def orders() -> list[Case]:
             Case(route, "POST", 500, headers=JSON, body=body, fault=CorruptRecord("crc")),
             Case(route, "POST", 503, headers=JSON, body=body, fault=Unavailable("nobody answers")),
         ]
-        if route in (Route.COMMIT, Route.LEAVE, Route.REMOVE):
+        if route in (Route.COMMIT, Route.LEAVE, Route.LINKS, Route.REMOVE):
             found.append(Case(route, "POST", 409, headers=JSON, body=body, fault=InvalidRequest("not now")))
     return found + bad_bodies(ORDERS)
 

@@ -3,6 +3,7 @@
 import { h } from "./elements.js";
 import { health } from "./health.js";
 import { history } from "./history.js";
+import { links } from "./links.js";
 import { stateLabel } from "./members.js";
 import { moves, otherWork } from "./moves.js";
 import { pageOf } from "./node.js";
@@ -19,6 +20,7 @@ export function clusterView(cluster) {
   }
   return [
     !cluster.isSilent && verdict(overview),
+    overview.links && links(cluster),
     figures(overview.total),
     history(cluster),
     h(
@@ -32,7 +34,9 @@ export function clusterView(cluster) {
 }
 
 function verdict({ troubles, nodes, exact = [] }) {
-  const [worst, ...others] = troubles;
+  // Dead nodes come first, because they explain the other troubles.
+  const worst = troubles.find(({ text }) => /^Nodes? .* (is|are) down$/.test(text)) ?? troubles[0];
+  const others = troubles.filter((one) => one !== worst);
   const up = nodes.filter((one) => one.state === "alive").length;
   const some = up === nodes.length ? `All ${up}` : `${up} of ${nodes.length}`;
   const all = nodes.length === 1 ? "The only node" : `${some} nodes`;
@@ -41,7 +45,7 @@ function verdict({ troubles, nodes, exact = [] }) {
     exact.every((one) => !one.without_majority.length);
   return h(
     "section",
-    { class: `verdict ${worst ? worst.level : "well"}`, role: "status" },
+    { class: `verdict ${worst ? troubles[0].level : "well"}`, role: "status" },
     h("h2", {}, worst ? `${worst.text}.` : "All is well."),
     worst?.advice && h("p", {}, withCode(worst.advice), "."),
     h("p", {}, `${all} ${plural(up, "is", "are")} up${isServed ? ", and every key has its quorum" : ""}.`),

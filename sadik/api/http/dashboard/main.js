@@ -1,6 +1,7 @@
 // The page's frame: it shows the chosen view, and polls the node every two seconds while the tab is visible.
 
 import { h, show } from "./elements.js";
+import { bucketsView } from "./buckets.js";
 import { clusterView } from "./cluster.js";
 import { refresh } from "./history.js";
 import { keysView } from "./keys.js";
@@ -9,7 +10,12 @@ import { isLoggedIn, logOut, pageOf, read } from "./node.js";
 import { time } from "./units.js";
 
 const EVERY_MS = 2000;
-const VIEWS = { "": ["Cluster", clusterView], keys: ["Keys", keysView], layout: ["Layout", layoutView] };
+const VIEWS = {
+  "": ["Cluster", clusterView],
+  buckets: ["Buckets", bucketsView],
+  keys: ["Keys", keysView],
+  layout: ["Layout", layoutView],
+};
 /** Views that have another address as well. */
 const OTHERS = { find: "keys" };
 

@@ -1,0 +1,56 @@
+// The page "Buckets": the largest buckets beside their limits, and the longest lists and streams.
+
+import { h } from "./elements.js";
+import { readable } from "./names.js";
+import { table } from "./tables.js";
+import { bytes, count, counted, share } from "./units.js";
+
+const BUCKETS = [
+  ["Bucket", "", ({ bucket }) => h("a", { class: "name", href: `#/keys/${bucket}` }, readable(bucket))],
+  ["Kind", "", kind],
+  ["Keys", "number", (one) => count(one.keys)],
+  ["Size", "number", (one) => bytes(one.bytes)],
+  ["Limit", "number", limit],
+  ["Evicted keys", "number", (one) => count(one.evicted)],
+];
+const QUEUES = [
+  ["Key", "", (one) => h("span", { class: "name" }, readable(one.key))],
+  ["Bucket", "", (one) => h("span", { class: "name" }, readable(one.bucket))],
+  ["Type", "", (one) => one.type],
+  ["Length", "number", (one) => count(one.length)],
+  ["Consumer groups", "", (one) => (one.groups.length ? one.groups.map(group) : "none")],
+];
+
+export function bucketsView({ overview: { refused, buckets, queues, lookups } }) {
+  if (refused) return h("p", { class: "empty" }, `This page is for others: ${refused}.`);
+  const reads = lookups.hits + lookups.misses;
+  const hits = reads ? `In all buckets together, ${share(lookups.hits / reads)} of ${counted(reads, "read")} were hits. ` : "";
+  return [
+    section("Largest buckets", BUCKETS, buckets, `${hits}Hits and evictions count since the nodes started.`),
+    section("Longest lists and streams", QUEUES, queues, "A list or stream shows once a node has it in memory."),
+  ];
+}
+
+function section(title, columns, found, note) {
+  const rows = found.map((one) => ({ ...one, name: `${one.bucket}/${one.key}` }));
+  return h(
+    "section",
+    {},
+    h("h2", {}, title),
+    rows.length ? table(columns, rows) : h("p", { class: "empty" }, "None yet."),
+    h("p", { class: "note" }, note),
+  );
+}
+
+function kind(one) {
+  return [one.kind, one.kind === "cache" && one.policy, one.together && "together"].filter(Boolean).join(", ");
+}
+
+function limit({ bytes: used, bytes_max: most }) {
+  return most ? `${Math.round((100 * used) / most)} % of ${bytes(most)}` : "none";
+}
+
+function group(one) {
+  const name = h("b", { class: "name" }, readable(one.group));
+  return h("div", {}, name, `: lag ${count(one.lag)}, ${count(one.pending)} pending`);
+}

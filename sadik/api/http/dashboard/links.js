@@ -1,0 +1,31 @@
+// The buttons by which a demo with several sites is split and healed.
+
+import { h } from "./elements.js";
+import { order } from "./node.js";
+import { milliseconds } from "./units.js";
+import { worker } from "./work.js";
+
+const state = { busy: false, failure: "", changed: null };
+const work = worker(state);
+/** An overview may be this much older than a change. */
+const STALE_MS = 4000;
+
+export function links(cluster) {
+  const { far_ms, sites, cut } = Date.now() < state.changed?.until ? state.changed : cluster.overview.links;
+  const change = (next) => async () => ({
+    changed: { ...(await order("POST", "v1/links", { cut: next })), until: Date.now() + STALE_MS },
+  });
+  const button = (site) => {
+    const isCut = cut.includes(site);
+    const next = isCut ? cut.filter((one) => one !== site) : [...cut, site];
+    const onclick = () => work(cluster, change(next));
+    return [h("button", { type: "button", onclick }, `${isCut ? "Heal" : "Cut off"} ${site}`), " "];
+  };
+  return h(
+    "section",
+    {},
+    h("h2", {}, `Links between sites: ${milliseconds(far_ms)} there and back`),
+    h("p", {}, [...new Set(Object.values(sites))].flatMap(button)),
+    state.failure && h("p", { class: "error", role: "alert" }, state.failure),
+  );
+}

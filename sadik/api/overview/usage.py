@@ -1,0 +1,135 @@
+"""The largest buckets and the longest queues, for the page "Buckets" and for metrics."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
+from heapq import nlargest
+from itertools import chain
+from typing import Any, Final, NamedTuple
+from urllib.parse import quote
+
+from sadik.api.overview.keys import keys_of
+from sadik.errors import SadikError
+from sadik.ids import NodeId
+from sadik.kernels import collection_index as kernel
+from sadik.kernels import typed
+from sadik.node.buckets.facts import ELEMENTS
+from sadik.node.buckets.properties import policy_of
+from sadik.node.elements import stream_records as streams
+from sadik.node.node import Node
+
+_SHOWN_MAX: Final = 20
+_SEEN_MAX: Final = 1000
+"""The most buckets and small collections that a report looks at, because clients wait meanwhile."""
+_NAME_BYTES_MAX: Final = 200
+
+
+class BucketUsage(NamedTuple):
+    """One node's part of a bucket. ``evicted`` counts since the node's start."""
+
+    bucket: bytes
+    keys: int
+    size: int
+    evicted: int
+
+
+class GroupLag(NamedTuple):
+    """The entries that a consumer group has not read, and those that it has not acknowledged."""
+
+    group: str
+    lag: int
+    pending: int
+
+
+class QueueLength(NamedTuple):
+    """A list or a stream, with percent-encoded names."""
+
+    bucket: str
+    key: str
+    type: str
+    length: int
+    groups: list[GroupLag]
+
+
+def largest_buckets(node: Node) -> list[BucketUsage]:
+    engine, found = node.engine, []
+    for one in node.buckets.some(_SEEN_MAX):
+        size = engine.count_bytes(one.space) + engine.count_bytes(one.space | ELEMENTS)
+        found.append(BucketUsage(one.name, engine.count(one.space), size, node.evictor.evicted[one.name]))
+    return nlargest(_SHOWN_MAX, found, key=lambda one: one.size)
+
+
+def longest_queues(node: Node) -> list[QueueLength]:
+    """The longest lists and streams among those in this node's memory."""
+    cache, found = node.vnodes.collection_cache, []
+    queues = [one for one in cache.some(_SEEN_MAX) if one.kind in (typed.LIST, typed.STREAM) and len(one)]
+    for one in nlargest(_SHOWN_MAX, queues, key=len):
+        bucket, key = node.buckets.of(one.key), one.key[3 + one.key[0] :]
+        (record,) = node.vnodes.records([(bucket, key)]).values()
+        # A deleted collection stays in the cache until its next use.
+        if record.readable and record.view.kind == one.kind and record.view.bottom <= one.floor:
+            names = _shown(bucket.name), _shown(key)
+            if one.kind == typed.LIST:
+                found.append(QueueLength(*names, "list", len(one), []))
+                continue
+            with suppress(SadikError):
+                length = streams.count_of(streams.ranks_of_ids(one))
+                found.append(QueueLength(*names, "stream", length, _groups(one)))
+    return found
+
+
+def _groups(stream: kernel.CollectionIndex) -> list[GroupLag]:
+    (first, stop), found = streams.ranks_under(stream, streams.GROUPS), []
+    for name, value in stream.entries(first, min(stop, first + _SHOWN_MAX)):
+        group, progress = name[len(streams.GROUPS) :], streams.merged_progress([value])
+        unread = streams.ranks_of_ids(stream, progress.cursor + 1)
+        pending = streams.ranks_under(stream, streams.group_prefix(group) + streams.BY_ID)
+        found.append(GroupLag(_shown(group), streams.count_of(unread), streams.count_of(pending)))
+    return found
+
+
+def _shown(name: bytes) -> str:
+    return quote(name[:_NAME_BYTES_MAX], safe="")
+
+
+def bucket_documents(node: Node, parts: Mapping[NodeId, Sequence[BucketUsage]]) -> list[dict[str, Any]]:
+    """The largest buckets of the cluster. Their figures count each key once."""
+    by_bucket: dict[bytes, dict[NodeId, BucketUsage]] = defaultdict(dict)
+    for name, usages in parts.items():
+        for one in usages:
+            by_bucket[one.bucket][name] = one
+    documents = [_bucket_document(node, *one) for one in by_bucket.items()]
+    return nlargest(_SHOWN_MAX, documents, key=lambda one: one["bytes"])
+
+
+def _bucket_document(node: Node, name: bytes, parts: Mapping[NodeId, BucketUsage]) -> dict[str, Any]:
+    bucket = node.buckets.get(name)
+    properties = bucket.properties
+
+    def whole(field: str) -> int:
+        if properties.together:
+            return max(int(getattr(one, field)) for one in parts.values())
+        counts = {holder: [(properties.n, getattr(one, field))] for holder, one in parts.items()}
+        return keys_of(node.members.view.layout, counts).total
+
+    return {
+        "bucket": quote(name, safe=""),
+        "kind": "exact" if bucket.is_exact else "cache" if properties.evict else "plain",
+        "together": bool(properties.together),
+        "policy": policy_of(properties),
+        "keys": whole("keys"),
+        "bytes": whole("size"),
+        "bytes_max": properties.bytes_max or None,
+        "evicted": whole("evicted"),
+    }
+
+
+def queue_documents(parts: Iterable[Sequence[QueueLength]]) -> list[dict[str, Any]]:
+    """The longest queues of the cluster, each by its longest replica."""
+    longest = {one[:2]: one for one in sorted(chain(*parts), key=lambda one: one.length)}
+    return [
+        {**one._asdict(), "groups": [group._asdict() for group in one.groups]}
+        for one in nlargest(_SHOWN_MAX, longest.values(), key=lambda one: one.length)
+    ]
