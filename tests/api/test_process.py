@@ -46,7 +46,7 @@ def test_start_that_fails_leaves_no_thread_and_no_lock(tmp_path, monkeypatch) ->
     async def free(config: NodeConfig) -> None:
         """Finds every port free, though one is taken."""
 
-    monkeypatch.setattr(process, "_try_ports", free)
+    monkeypatch.setattr(process, "try_ports", free)
     with socket.create_server(("127.0.0.1", 0)) as taken:
         config = configuration(str(tmp_path / "data"), taken.getsockname()[1])
         # Twice: the first start has given the directory back.

@@ -6,7 +6,7 @@ import { table } from "./tables.js";
 import { bytes, count, counted, share } from "./units.js";
 
 const BUCKETS = [
-  ["Bucket", "", ({ bucket }) => h("a", { class: "name", href: `#/keys/${bucket}` }, readable(bucket))],
+  ["Bucket", "", ({ bucket }) => h("a", { class: "given", href: `#/keys/${bucket}` }, readable(bucket))],
   ["Kind", "", kind],
   ["Keys", "number", (one) => count(one.keys)],
   ["Size", "number", (one) => bytes(one.bytes)],
@@ -14,8 +14,8 @@ const BUCKETS = [
   ["Evicted keys", "number", (one) => count(one.evicted)],
 ];
 const QUEUES = [
-  ["Key", "", (one) => h("span", { class: "name" }, readable(one.key))],
-  ["Bucket", "", (one) => h("span", { class: "name" }, readable(one.bucket))],
+  ["Key", "", (one) => h("span", { class: "given" }, readable(one.key))],
+  ["Bucket", "", (one) => h("span", { class: "given" }, readable(one.bucket))],
   ["Type", "", (one) => one.type],
   ["Length", "number", (one) => count(one.length)],
   ["Consumer groups", "", (one) => (one.groups.length ? one.groups.map(group) : "none")],
@@ -51,6 +51,6 @@ function limit({ bytes: used, bytes_max: most }) {
 }
 
 function group(one) {
-  const name = h("b", { class: "name" }, readable(one.group));
+  const name = h("b", { class: "given" }, readable(one.group));
   return h("div", {}, name, `: lag ${count(one.lag)}, ${count(one.pending)} pending`);
 }
