@@ -172,8 +172,10 @@ def exact_buckets(effort: Effort) -> Section:
         }
         increments = rounded(exact.one_key(loads, exact_ports))
         pause_s = exact.pause_s(loads, exact_ports, processes[-1])
+    plain, *others = cases
+    rows = [[name, *(f"{rates[load][name] / rates[load][plain]:.2f}" for load in LOADS)] for name in others]
     return Section(
-        f"{table(['requests a second', *LOADS], rate_rows(rates))}\n\n"
+        f"{table(['rate, as a ratio to a plain bucket with ordinary clients', *LOADS], rows)}\n\n"
         f"Fifty clients of one exact key get {increments:,.0f} increments a second.\n"
         f"After `kill -9` of a node, a client waits {pause_s:.2f} s at most."
     )
