@@ -173,8 +173,8 @@ def test_round_trips_of_commands(tmp_path):
 
 
 @pytest.mark.deep
-def test_failing_node(tmp_path):
-    table = measured(findings.FAILURES, 1, tmp_path)
+def test_failing_node():
+    table = findings.FAILURES.run(Options())
     assert max(table.select(fault="kill").column("longest_ms")) < 30
     for command, takeover_ms, *cells in rows_below("one of three nodes freezes"):
         row = row_of(table, workload=command.split()[0], fault="freeze", takeover_ms=int(takeover_ms))

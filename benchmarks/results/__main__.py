@@ -1,4 +1,4 @@
-"""Measures the first part of RESULTS.md, and writes its tables and its plot.
+"""Measures RESULTS.md, and writes its tables and its plot.
 
     python -m benchmarks.results [SECTION...] [--rounds 3] [--seconds 1] [--trial DIRECTORY]
 

@@ -30,6 +30,7 @@ _TIME_STEPS: Final = 10
 """The number of intervals in the table ``over_time``."""
 _MARGIN: Final = 1.05
 """Two figures count as equal if they differ by at most this factor."""
+_UNKNOWN: Final = share_of([0], [0])
 _RANKED_FIGURES: Final = ("read_mean_ms", "write_mean_ms", "stale", "failed", "sent_bytes", "lost", "doubled")
 
 PLOTS: Final = (
@@ -167,7 +168,7 @@ class Experiment:
         values = {name: {title: one(runs) for title, one in every.items()} for name, runs in found.items()}
         unjudged = [name for name, one in self.settings.items() if not _judges_reads(one)]
         for name in unjudged:
-            values[name]["stale"] = share_of([0], [0])
+            values[name]["stale"] = _UNKNOWN
         rows = []
         for name, runs in found.items():
             is_beaten = any(_beats(values[other], values[name], found[other], runs) for other in found)
@@ -178,8 +179,8 @@ class Experiment:
         step_s = max(one.seconds for one in settings) / _TIME_STEPS
         parts = {
             "differences": differences,
-            "by_node": _grouped_table(found, "node", Answers.by_node),
-            "over_time": _grouped_table(found, "time_s", lambda answers: answers.over_time(step_s)),
+            "by_node": _grouped_table(found, unjudged, "node", Answers.by_node),
+            "over_time": _grouped_table(found, unjudged, "time_s", lambda answers: answers.over_time(step_s)),
         }
         standing = sum(map(bool, differences.column("stands_out")))
         note = (
@@ -262,7 +263,10 @@ def _differences(found: Mapping[str, Sequence[Outcome]], figures: Mapping[str, F
 
 
 def _grouped_table(
-    found: Mapping[str, Sequence[Outcome]], column: str, split: Callable[[Answers], Mapping[Any, Answers]]
+    found: Mapping[str, Sequence[Outcome]],
+    unjudged: Sequence[str],
+    column: str,
+    split: Callable[[Answers], Mapping[Any, Answers]],
 ) -> Table:
     """A table with the figures of each group of requests that ``split`` makes."""
     rows: list[Row] = []
@@ -270,7 +274,8 @@ def _grouped_table(
         sides = [(split(one.load.reads), split(one.load.writes)) for one in runs]
         for part in sorted({part for pair in sides for side in pair for part in side}):
             loads = [Load(*(side.get(part, Answers()) for side in pair)) for pair in sides]
-            rows.append(
-                (name, part, *(FIGURES[one]([Outcome(load, 0) for load in loads]) for one in _GROUP_FIGURES))
-            )
+            figures = {one: FIGURES[one]([Outcome(load, 0) for load in loads]) for one in _GROUP_FIGURES}
+            if name in unjudged:
+                figures["stale"] = _UNKNOWN
+            rows.append((name, part, *figures.values()))
     return Table(("setting", column, *_GROUP_FIGURES), rows)

@@ -286,6 +286,7 @@ def test_config_and_info_speak_of_the_bucket_of_the_connection() -> None:
             await cache.one.pass_s(2)
             settings, keys, info = await cache.send("n2", "CONFIG GET maxmemory *y-policy", "DBSIZE", "INFO")
             assert decode(settings)[1::2] == [b"200000", b"allkeys-lru"]
+            assert 0.8 < int(info.partition(b"used_memory:")[2].split()[0]) / LIMIT <= 1
             lines = {b"maxmemory:200000", b"maxmemory_policy:allkeys-lru"}
             assert {*lines, b"evicted_keys:%d" % (400 - decode(keys))} <= set(info.split())
             *_, settings, info = await cache.send(
