@@ -5,6 +5,7 @@ from __future__ import annotations
 import ctypes
 import errno
 import fcntl
+import mmap
 import os
 import re
 import resource
@@ -26,6 +27,8 @@ _PR_SET_PDEATHSIG: Final = 1
 _STACK_BYTES: Final = 8 << 20
 _STATUS_SIZE_LINE: Final = re.compile(r"\n(RssAnon|VmSwap|VmData|VmSize):\s*(\d+) kB")
 _MALLOC_TRIM, _MALLOPT = (getattr(ctypes.CDLL(None), name, None) for name in ("malloc_trim", "mallopt"))
+_MADVISE: Final = ctypes.CDLL(None).madvise
+_CODE_MAPPING: Final = re.compile(r"(?m)^(\w+)-(\w+) r-xp .* /.*\n(?:[A-Z].*\n)*?Anonymous:\s*(\d+) kB")
 _M_MMAP_THRESHOLD: Final = -3
 _peak = [0]
 
@@ -70,6 +73,18 @@ def resident_bytes() -> int:
 def peak_resident_bytes() -> int:
     """The greatest ``private_bytes`` that was measured, or else the system's peak, which has mapped files."""
     return _peak[0] if private_bytes() else resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * _PEAK_UNIT
+
+
+def unmap_startup_code() -> None:
+    """Take the code of libraries out of the resident set. The pages that are used again come back.
+
+    Imports touch many megabytes that a server never runs again, and Linux reclaims unmapped pages first.
+    """
+    for first, stop, private_kib in _CODE_MAPPING.findall(_text_of("/proc/self/smaps")):
+        # A debugger or the linker may have changed a page, and the file would not bring that back.
+        if private_kib == "0":
+            address, length = int(first, 16), int(stop, 16) - int(first, 16)
+            _MADVISE(ctypes.c_void_p(address), ctypes.c_size_t(length), mmap.MADV_DONTNEED)
 
 
 def release_free_memory() -> None:

@@ -349,12 +349,12 @@ class ClusterNode:
             if sample == name and labels.items() <= dict(found).items()
         )
 
-    def resident_bytes(self) -> int:
-        """Memory of the process (VmRSS)."""
+    def resident_bytes(self, field: str = "VmRSS") -> int:
+        """Memory of the process, by its name in Linux."""
         for line in Path(f"/proc/{self.pid}/status").read_text().splitlines():
-            if line.startswith("VmRSS:"):
+            if line.startswith(f"{field}:"):
                 return int(line.split()[1]) * 1024
-        raise AssertionError("no VmRSS")
+        raise AssertionError(f"no {field}")
 
 
 class Cluster:

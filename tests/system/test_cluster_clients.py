@@ -23,6 +23,8 @@ pytestmark = pytest.mark.deep
 
 RESIDENT_BYTES_MAX = 80 << 20
 """The most memory that an idle node may take."""
+PRIVATE_BYTES_MAX = 56 << 20
+"""The most of it that no other process shares."""
 
 
 @pytest.fixture(scope="module", params=[3, 5], ids=["three", "five"])
@@ -51,6 +53,7 @@ def test_idle_node_takes_little_memory(cluster: Cluster) -> None:
     )
     for node in cluster.nodes:
         assert node.resident_bytes() <= RESIDENT_BYTES_MAX
+        assert node.resident_bytes("RssAnon") <= PRIVATE_BYTES_MAX
 
 
 # Redis clients.

@@ -312,6 +312,8 @@ def test_wiped_directory_is_filled_by_exchange(tmp_path: Path) -> None:
             load.wait_for(5000)
         keys = load.acknowledged()
         victim = cluster[2]
+        # A write that is still on its way would become a hint.
+        wait_until(lambda: victim.document("GET", "/v1/status")["keys"] >= len(keys), 30, "it has all keys")
         victim.kill()
         victim.wipe()
         victim.start()
