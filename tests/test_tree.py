@@ -135,12 +135,12 @@ LINES_MAX = 600
 
 
 def name_of(path: Path) -> str:
-    """``node/data/vnode.py``: the file as findings show it."""
+    """``node/data/store.py``: the file as findings show it."""
     return path.relative_to(PACKAGE).as_posix()
 
 
 def component_of(module: str) -> str:
-    """``sadik.node.data.vnode`` is in ``node``; ``sadik`` itself is the empty component."""
+    """``sadik.node.data.store`` is in ``node``; ``sadik`` itself is the empty component."""
     parts = module.split(".")
     return parts[1] if len(parts) > 1 else ""
 
@@ -231,8 +231,8 @@ def test_imports_run_one_way():
 @pytest.mark.parametrize(
     ("source", "target", "verdict"),
     [
-        ("sadik.node.data.vnode", "sadik.storage.engine", True),
-        ("sadik.storage.engine", "sadik.node.data.vnode", False),
+        ("sadik.node.data.store", "sadik.storage.engine", True),
+        ("sadik.storage.engine", "sadik.node.data.store", False),
         ("sadik.storage.engine", "sadik.comms.frames", False),
         ("sadik.comms.frames", "sadik.storage.engine", False),
         ("sadik.env.clock", "sadik.kernels.mapping", True),

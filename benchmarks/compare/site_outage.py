@@ -60,7 +60,7 @@ def missing(bed: Testbed, keys: list[bytes], n: int | str) -> int:
     for key in keys:
         place = digest.address_digest(BUCKET, key)
         owners = view.owners(view.partition_of(place), n)
-        lacking += not all(held[str(owner)].vnodes.sets([place])[0] for owner in owners)
+        lacking += not all(held[str(owner)].store.sets([place])[0] for owner in owners)
     return lacking
 
 

@@ -92,7 +92,7 @@ def test_merkle_trees_after_the_flush_of_another_bucket(filled: dict[int, Nodes]
             return seen.built == seen.partitions
 
         # A node that is alone has no use for trees.
-        nodes.run(lambda: setattr(node.vnodes, "trees", node.trees))
+        nodes.run(lambda: setattr(node.store, "trees", node.trees))
         try:
             with nodes.client() as client:
                 other(client)
@@ -102,7 +102,7 @@ def test_merkle_trees_after_the_flush_of_another_bucket(filled: dict[int, Nodes]
                 nodes.wait(is_whole)
                 return MS * (time.monotonic() - began_s)
         finally:
-            nodes.run(lambda: setattr(node.vnodes, "trees", None))
+            nodes.run(lambda: setattr(node.store, "trees", None))
 
     growth("Merkle trees whole after another FLUSHDB, ms", *compared(filled, whole_ms), bound=1.5, least=50)
 

@@ -15,7 +15,7 @@ from sadik.env.clock import SystemClock
 from sadik.env.entropy import SystemEntropy
 from sadik.kernels import digest, packets, versions
 from sadik.node.buckets.registry import BucketRegistry
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data.store import Store
 from sadik.node.moves.copy_source import PAGE_BYTES, PAGE_KEYS
 from sadik.node.repair.trees import Trees
 from sadik.storage.log_engine import LogEngine
@@ -23,9 +23,9 @@ from sadik.storage.log_engine import LogEngine
 LAST = b"\xff" * 16
 
 
-def vnodes_on(path: Path) -> Vnodes:
+def store_on(path: Path) -> Store:
     engine, clock = LogEngine.open(str(path)), SystemClock()
-    vnodes = Vnodes(
+    store = Store(
         engine,
         BucketRegistry(engine),
         clock=clock,
@@ -35,45 +35,45 @@ def vnodes_on(path: Path) -> Vnodes:
         horizon=0,
         clock_offset_max_ms=500,
     )
-    vnodes.trees = trees = Trees(10)
-    while trees.build_step(engine, vnodes.buckets):
+    store.trees = trees = Trees(10)
+    while trees.build_step(engine, store.buckets):
         pass
-    return vnodes
+    return store
 
 
-def filled(path: Path, count: int) -> Vnodes:
-    vnodes = vnodes_on(path)
+def filled(path: Path, count: int) -> Store:
+    store = store_on(path)
     one = versions.encode([(1, 1 << 40)], [versions.Value(1, 1 << 40, 0, 0, -1, b"", bytes(100))])
     names = [digest.address_name(b"0", b"key:%012d" % number) for number in range(count)]
     for at in range(0, count, 1000):
-        vnodes.merge_items([(digest.digest(name), name, one) for name in names[at : at + 1000]])
-    return vnodes
+        store.merge_items([(digest.digest(name), name, one) for name in names[at : at + 1000]])
+    return store
 
 
-def pages_of(vnodes: Vnodes) -> list[bytes]:
+def pages_of(store: Store) -> list[bytes]:
     pages, after = [], b""
     while after != LAST:
-        scan = vnodes.engine.scan_packed(after, LAST, PAGE_KEYS, PAGE_BYTES)
+        scan = store.engine.scan_packed(after, LAST, PAGE_KEYS, PAGE_BYTES)
         pages.append(packets.join_sets([scan], 3))
         after = scan.last
     return [page for page in pages if page]
 
 
 def test_make_a_page(benchmark: Any, tmp_path: Path) -> None:
-    vnodes = filled(tmp_path / "a", 100_000 if benchmark.enabled else 2000)
+    store = filled(tmp_path / "a", 100_000 if benchmark.enabled else 2000)
     starts = cycle([b"", *[bytes([first]) + bytes(15) for first in range(1, 240)]])
 
     def make() -> None:
-        packets.join_sets([vnodes.engine.scan_packed(next(starts), LAST, PAGE_KEYS, PAGE_BYTES)], 3)
+        packets.join_sets([store.engine.scan_packed(next(starts), LAST, PAGE_KEYS, PAGE_BYTES)], 3)
 
     benchmark(make)
     benchmark.extra_info["keys"] = PAGE_KEYS
-    vnodes.engine.close()
+    store.engine.close()
 
 
 def test_merge_a_page(benchmark: Any, tmp_path: Path) -> None:
     source = filled(tmp_path / "a", 100_000 if benchmark.enabled else 2000)
-    target = vnodes_on(tmp_path / "b")
+    target = store_on(tmp_path / "b")
     pages = iter(pages_of(source))
 
     def merge(page: bytes) -> None:
@@ -81,5 +81,5 @@ def test_merge_a_page(benchmark: Any, tmp_path: Path) -> None:
 
     benchmark.pedantic(merge, setup=lambda: ((next(pages),), {}), rounds=90 if benchmark.enabled else 1)
     benchmark.extra_info["keys"] = PAGE_KEYS
-    for vnodes in (source, target):
-        vnodes.engine.close()
+    for store in (source, target):
+        store.engine.close()

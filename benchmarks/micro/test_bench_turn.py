@@ -34,7 +34,7 @@ from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.fallback import FallbackCoordinator, read_batch_of
 from sadik.node.data.items import WRITE, hash_names
 from sadik.node.data.replica import ReplicaService
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data.store import Store
 from sadik.node.instruments import CoordinatorInstruments
 from sadik.node.repair.hints import HintStore
 from sadik.node.repair.trees import Trees
@@ -82,7 +82,7 @@ class Node:
         layout, me = Layout(1, PARTITIONS, 3, members, place(members, PARTITIONS, 3)), members[0].node
         view, clock, entropy = View(1, layout, me, layout.names), SystemClock(), SystemEntropy()
         self.peers = Peers(layout.names[1:])
-        self.vnodes = Vnodes(
+        self.store = Store(
             engine,
             BucketRegistry(engine),
             clock=clock,
@@ -92,19 +92,19 @@ class Node:
             horizon=0,
             clock_offset_max_ms=500,
         )
-        self.vnodes.trees = Trees(PARTITIONS.bit_length() - 1)
+        self.store.trees = Trees(PARTITIONS.bit_length() - 1)
         kept = MemoryEngine()
         hints = HintStore(kept, clock, bytes_max=1 << 20, age_ms=1 << 30)
         sync, hint_sync = (SyncService(one, None, clock, "interval", 1000) for one in (engine, kept))
         instruments = CoordinatorInstruments(Registry(process=False))
         parts = {
-            "vnodes": self.vnodes,
+            "store": self.store,
             "sync": sync,
             "peers": self.peers,
             "hints": hints,
             "instruments": instruments,
         }
-        stand_in = FallbackCoordinator(self.vnodes, hints, hint_sync, entropy)
+        stand_in = FallbackCoordinator(self.store, hints, hint_sync, entropy)
         self.batches = Batches(
             node=me, config=NodeConfig(), view=view, fallback=stand_in, exact=None, **parts
         )
@@ -134,8 +134,8 @@ def test_replica(benchmark: Any, node: Node, count: int) -> None:
         batch = node.batch_of(count)
         hash_names(batch, b"")
         batch.link()
-        node.vnodes.lay_out(batch)
-        replica.apply(batch, read_batch_of([b""] * count), OTHER_ACTOR, *node.vnodes.hybrid.begin(count))
+        node.store.lay_out(batch)
+        replica.apply(batch, read_batch_of([b""] * count), OTHER_ACTOR, *node.store.hybrid.begin(count))
         payload = packets.encode_sets(batch, array("i", range(count)), WRITE)
         return ([(NodeId("n1"), Frame(Kind.SETS, 1, payload))],), {}
 

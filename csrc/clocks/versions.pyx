@@ -407,7 +407,7 @@ cpdef int64_t next_expiry(data, int64_t after_ms) except? -2:
         PyBuffer_Release(&view)
 
 
-def is_plain(data, floor):
+def is_lasting_value(data, floor):
     cdef Py_buffer view
     cdef Set source
     cdef uint64_t hidden = as_uint64(floor, "floor")

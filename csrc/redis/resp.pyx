@@ -19,8 +19,8 @@ from libc.stdint cimport INT32_MAX, INT64_MAX, int32_t, int64_t, uint8_t, uint64
 from libc.string cimport memchr, memcpy, memmove, memset
 
 from buffers cimport acquire
-from resp_plain cimport (
-    AS_CLAIMED, AS_RANGE, PLAIN_ROWS, ROWS, SCORED, first_of, leading_of, operations_of, plain_numbers, plain_row_of,
+from resp_fast_path cimport (
+    AS_CLAIMED, AS_RANGE, FAST_ROWS, ROWS, SCORED, first_of, leading_of, operations_of, fast_numbers, fast_row_of,
 )
 from resp_run cimport (
     OUT_OF_BOUNDS, Answers, Counts, bulk_reply, command_stop, digits, measure_run, number_reply, put_bulk, put_number,
@@ -57,7 +57,7 @@ NEED_INPUT = 0
 COMMAND = 1
 BATCH_FULL = 2
 ASIDE = 3
-PLAIN = tuple(PLAIN_ROWS[i].name.decode() for i in range(ROWS))
+FAST_PATH = tuple(FAST_ROWS[i].name.decode() for i in range(ROWS))
 
 cdef enum:
     C_NEED_INPUT = 0
@@ -65,7 +65,7 @@ cdef enum:
     C_BATCH_FULL = 2
     AGAIN = 3          # an internal result: the parser's loop continues
     APPENDED = 4
-    NOT_PLAIN = 5
+    NOT_FAST = 5
 
     IN_PLACE_MAX = 32           # arguments of a command that is parsed where it stands
     KEY_MAX = 65535
@@ -111,13 +111,13 @@ cdef int check_prefix(Batch batch, bytes prefix) except -1:
 cdef int add_arguments(
     Batch batch, Text prefix, Py_ssize_t prefix_length, Py_ssize_t room, list arguments, bint reads_only
 ) except -1:
-    """Call `add_plain` for a command that is a list of arguments."""
+    """Call `add_fast` for a command that is a list of arguments."""
     cdef Py_ssize_t i, count = len(arguments)
     cdef Text* item
     cdef Py_ssize_t* length
     # The command has more keys and values than a batch can hold.
     if batch is None or count > max(2 * batch.operations_max + 1, <Py_ssize_t>IN_PLACE_MAX):
-        return NOT_PLAIN
+        return NOT_FAST
     item = <Text*>PyMem_Malloc(count * (sizeof(Text) + sizeof(Py_ssize_t)))
     if item == NULL:
         raise MemoryError
@@ -126,16 +126,16 @@ cdef int add_arguments(
         for i in range(count):
             item[i] = <Text>PyBytes_AS_STRING(<bytes?>arguments[i])
             length[i] = PyBytes_GET_SIZE(arguments[i])
-        return add_plain(batch, prefix, prefix_length, room, count, item, length, reads_only)
+        return add_fast(batch, prefix, prefix_length, room, count, item, length, reads_only)
     finally:
         PyMem_Free(item)
 
 
-cdef int add_plain(
+cdef int add_fast(
     Batch batch, Text prefix, Py_ssize_t prefix_length, Py_ssize_t room, Py_ssize_t count, Text* item, Py_ssize_t* length,
     bint reads_only
 ) except -1:
-    """Add the operations of a fast-path command to the batch; returns APPENDED, C_BATCH_FULL or NOT_PLAIN.
+    """Add the operations of a fast-path command to the batch; returns APPENDED, C_BATCH_FULL or NOT_FAST.
 
     A command is not divided: it may go beyond `room`, the count of operations up to which the batch is filled."""
     cdef int64_t numbers[2]
@@ -145,18 +145,18 @@ cdef int add_plain(
     cdef bint is_number
     cdef double score = 0
     if batch is None:
-        return NOT_PLAIN
-    row = plain_row_of(count, item, length)
-    if row < 0 or (reads_only and PLAIN_ROWS[row].kind & WRITE_BITS) or not plain_numbers(row, count, item, length, numbers):
-        return NOT_PLAIN
-    kind, value, step, element = PLAIN_ROWS[row].kind, PLAIN_ROWS[row].value, PLAIN_ROWS[row].step, PLAIN_ROWS[row].element
+        return NOT_FAST
+    row = fast_row_of(count, item, length)
+    if row < 0 or (reads_only and FAST_ROWS[row].kind & WRITE_BITS) or not fast_numbers(row, count, item, length, numbers):
+        return NOT_FAST
+    kind, value, step, element = FAST_ROWS[row].kind, FAST_ROWS[row].value, FAST_ROWS[row].step, FAST_ROWS[row].element
     each, start = operations_of(row), first_of(row) + (value == SCORED)
-    behind = start + 1 if PLAIN_ROWS[row].arguments else count
+    behind = start + 1 if FAST_ROWS[row].arguments else count
     is_number = kind == ADD_KIND or (kind == SET_KIND and value == SCORED)
     key = 0
     if element:
         if not 1 <= length[1] <= KEY_MAX:
-            return NOT_PLAIN
+            return NOT_FAST
         # Each element's name begins with that of its key.
         key = prefix_length + 2 + length[1]
         operations = leading_of(row)
@@ -164,17 +164,17 @@ cdef int add_plain(
     at = start
     while at < behind:
         if length[at] > KEY_MAX or key + 1 + length[at] > RECORD_NAME_BYTES or (length[at] == 0 and not element):
-            return NOT_PLAIN
+            return NOT_FAST
         if value == SCORED and not to_score(item[at - 1], length[at - 1], &score):
-            return NOT_PLAIN
+            return NOT_FAST
         payload = 8 if is_number else length[at + value] if value else 0
         size += (key + 1 if element else prefix_length + 2) + length[at] + payload
         operations += each
         at += step
-    if PLAIN_ROWS[row].reply == AS_RANGE:
+    if FAST_ROWS[row].reply == AS_RANGE:
         size += 16
     if size > batch.bytes_max or operations > batch.operations_max:
-        return NOT_PLAIN
+        return NOT_FAST
     if batch.count >= room or operations > batch.operations_max - batch.count or size > batch.bytes_max - batch.used:
         return C_BATCH_FULL
     first = <int>operations << 8
@@ -189,7 +189,7 @@ cdef int add_plain(
     while at < behind:
         name = (key + 1 if element else prefix_length + 2) + length[at]
         payload = 8 if is_number else length[at + value] if value else 0
-        out = <unsigned char*>batch.reserve(name + payload + (16 if PLAIN_ROWS[row].reply == AS_RANGE else 0))
+        out = <unsigned char*>batch.reserve(name + payload + (16 if FAST_ROWS[row].reply == AS_RANGE else 0))
         if element:
             out = put_key(out, prefix, prefix_length, item[1], length[1])
             out[0] = <unsigned char>element
@@ -214,7 +214,7 @@ cdef int add_plain(
             batch.record(LOOK_KIND, name, 0, -1, first | row)
             batch.reserve(0)
             batch.repeat(kind, row, payload)
-        if PLAIN_ROWS[row].reply == AS_RANGE:
+        if FAST_ROWS[row].reply == AS_RANGE:
             # The range is stored after the name, because only the reply needs it.
             memcpy(out, numbers, 16)
             batch.used += 16
@@ -475,7 +475,7 @@ cdef class Parser:
                 done += 1
                 text = after + bulk + 2
             if done == count:
-                result = add_plain(batch, prefix, prefix_length, room, count, item, length, self.reads_only)
+                result = add_fast(batch, prefix, prefix_length, room, count, item, length, self.reads_only)
                 if result == C_BATCH_FULL:
                     return result
                 self.position = span(self.window, text)
@@ -748,9 +748,9 @@ def commands_of(Batch batch not None, Py_ssize_t first, Py_ssize_t stop):
         if row >= ROWS:
             raise ValueError("an operation is of no command")
         behind = command_stop(&answers, first, stop)
-        words = [PLAIN[row].upper().encode()]
-        start, own, kind = first, 0, PLAIN_ROWS[row].kind
-        if PLAIN_ROWS[row].element:
+        words = [FAST_PATH[row].upper().encode()]
+        start, own, kind = first, 0, FAST_ROWS[row].kind
+        if FAST_ROWS[row].element:
             # A part of a command begins with an element, whose name begins with that of its key.
             name = batch.name(first)
             own = 3 + <Py_ssize_t>name[0]
@@ -761,27 +761,27 @@ def commands_of(Batch batch not None, Py_ssize_t first, Py_ssize_t stop):
             name = batch.name(i)
             if kind == SCORE_KIND:
                 words.append(batch.payload(i))
-            elif PLAIN_ROWS[row].value == SCORED:
+            elif FAST_ROWS[row].value == SCORED:
                 payload = batch.payload(i + 1)
                 if len(payload) != 8:
                     raise ValueError("an operation is of no command")
                 memcpy(&score, PyBytes_AS_STRING(payload), 8)
                 words.append(repr(score).encode())
             words.append(name[own if own else 3 + <Py_ssize_t>name[0]:])
-            if has_text(kind) and PLAIN_ROWS[row].value > 0:
+            if has_text(kind) and FAST_ROWS[row].value > 0:
                 words.append(batch.payload(i + operations_of(row) - 1))
             elif kind == ADD_KIND:
                 # The variants of a command are given in one form.
                 words[0] = b"HINCRBY" if own else b"INCRBY"
                 words.append(b"%d" % int.from_bytes(batch.payload(i), sys.byteorder, signed=True))
-        if PLAIN_ROWS[row].reply == AS_CLAIMED:
+        if FAST_ROWS[row].reply == AS_CLAIMED:
             words.append(b"NX")
-        if (kind == SET_KIND and PLAIN_ROWS[row].arguments) or PLAIN_ROWS[row].reply == AS_CLAIMED:
+        if (kind == SET_KIND and FAST_ROWS[row].arguments) or FAST_ROWS[row].reply == AS_CLAIMED:
             ttl_ms = (<int64_t*>PyByteArray_AS_STRING(batch.ttl_ms))[first]
             words[0] = b"SET"
             if ttl_ms >= 0:
                 words += [b"PX", b"%d" % ttl_ms]
-        elif PLAIN_ROWS[row].reply == AS_RANGE:
+        elif FAST_ROWS[row].reply == AS_RANGE:
             if range_of(&answers, first, span) < 0:
                 raise ValueError("a range lies outside of data")
             words += [b"%d" % span[0], b"%d" % span[1]]
@@ -930,8 +930,8 @@ cdef class ClientBuffer(Parser):
 
     cpdef wait(self):
         self.waiting = True
-        self.needs_attention = not self.plain
-        self.plain = False
+        self.needs_attention = not self.is_fast
+        self.is_fast = False
 
     cpdef Py_ssize_t send(self, bytes data) except -1:
         return self.push(<Text>PyBytes_AS_STRING(data), len(data))
@@ -989,7 +989,7 @@ cdef class Runs:
         cdef list found = []
         for row in range(ROWS):
             if self.counts.commands[row]:
-                found.append((PLAIN[row], self.counts.commands[row]))
+                found.append((FAST_PATH[row], self.counts.commands[row]))
         result = found, self.counts.hits, self.counts.misses
         memset(&self.counts, 0, sizeof(Counts))
         return result
@@ -1031,11 +1031,11 @@ cdef class Runs:
                     needing.append(lane.owner)
                 else:
                     lane.waiting = False
-                    lane.plain = True
+                    lane.is_fast = True
         return commands, sent, rest, needing, uneven
 
 
-def take_plain(list lanes not None, Batch batch not None, Py_ssize_t room, Runs runs not None):
+def take_fast(list lanes not None, Batch batch not None, Py_ssize_t room, Runs runs not None):
     cdef list others = []
     cdef ClientBuffer lane
     cdef Py_ssize_t before
@@ -1044,7 +1044,7 @@ def take_plain(list lanes not None, Batch batch not None, Py_ssize_t room, Runs 
     for lane in lanes:
         received += lane.received - lane.counted
         lane.counted = lane.received
-        if not lane.plain:
+        if not lane.is_fast:
             others.append((lane.owner, ASIDE))
             continue
         before = batch.count

@@ -3,9 +3,9 @@
 from libc.stdint cimport INT64_MAX, int32_t, int64_t, uint8_t, uint64_t
 from libc.string cimport memcpy
 
-from resp_plain cimport (
+from resp_fast_path cimport (
     AS_ADDED, AS_CLAIMED, AS_COUNT, AS_DELETED, AS_DONE, AS_EXPIRETIME, AS_FLAGS, AS_LENGTH, AS_NUMBER, AS_PEXPIRETIME, AS_PTTL, AS_RANGE,
-    AS_SCORE, AS_SUM, AS_TTL, AS_TYPE, AS_VALUE, AS_VALUES, PLAIN_ROWS, ROWS, kind_of_operation, leading_of, operations_of,
+    AS_SCORE, AS_SUM, AS_TTL, AS_TYPE, AS_VALUE, AS_VALUES, FAST_ROWS, ROWS, kind_of_operation, leading_of, operations_of,
 )
 from resp_text cimport Text
 from sadik.kernels.native.batch cimport (
@@ -180,7 +180,7 @@ cdef inline Py_ssize_t put_reply(
     const Answers* batch, int row, Py_ssize_t first, Py_ssize_t stop, unsigned char* out
 ) noexcept nogil:
     """Write the reply to a command with these operations, which are checked; its length. `out=NULL` only measures."""
-    cdef int reply = PLAIN_ROWS[row].reply
+    cdef int reply = FAST_ROWS[row].reply
     cdef Py_ssize_t i, size, total
     cdef int64_t found[2]
     if reply == AS_DONE or (reply == AS_CLAIMED and batch.status[first] == OK_STATUS):
@@ -272,7 +272,7 @@ cdef inline Py_ssize_t write_run(
         behind = command_stop(batch, i, stop)
         out += put_reply(batch, row, i, behind, out)
         counts.commands[row] += 1
-        if not PLAIN_ROWS[row].kind & WRITE_BITS:
+        if not FAST_ROWS[row].kind & WRITE_BITS:
             for j in range(i + leading_of(row), behind):
                 counts.hits += batch.status[j] == OK_STATUS
                 counts.misses += batch.status[j] != OK_STATUS

@@ -14,7 +14,7 @@ from libc.string cimport memcpy, memset
 
 from buffers cimport PyBuffer_Release, acquire
 from replica_sets cimport (
-    IN_ALL, IN_NEXT, IN_NEXT_PRIMARIES, IN_PRIMARIES, MOST_SITES, NOBODY, OF_EACH_SITE, PLAIN_SETS, Replies, Sites,
+    IN_ALL, IN_NEXT, IN_NEXT_PRIMARIES, IN_PRIMARIES, MOST_SITES, NOBODY, OF_EACH_SITE, BASE_SETS, Replies, Sites,
     farthest_asked, has, has_pair, is_short, live_primaries, need_primaries, own_copy, set_needs,
 )
 from sadik.kernels.native.batch cimport (
@@ -284,9 +284,9 @@ cdef class Tally:
         self.knows_enough = source == FROM_ASKED
         self.tables.append((first, stop, table))
         if min(r, w, next_w) < 0:
-            self.count_sets(PLAIN_SETS + 2 * table.sites.count)
+            self.count_sets(BASE_SETS + 2 * table.sites.count)
         elif table.next_n:
-            self.count_sets(PLAIN_SETS)
+            self.count_sets(BASE_SETS)
         for i in range(first, stop):
             if places[i] == AT_END:
                 continue
@@ -309,14 +309,14 @@ cdef class Tally:
                 set_needs(replies, 0, &table.sites, owners, table.n, coordinator, w if write else r, pw if write else pr)
                 if updates:
                     need_primaries(replies, 0, owners, asked, table.n)
-                short = is_short(replies, 0, &table.sites, owners, asked, table.n, self.sets > PLAIN_SETS)
+                short = is_short(replies, 0, &table.sites, owners, asked, table.n, self.sets > BASE_SETS)
             if write and table.next_n and coordinator != NOBODY:
                 next_owners = table.next_primaries + partition * table.next_n
                 next_asked = table.next_reachable + partition * table.next_n
                 set_needs(replies, 1, &table.sites, next_owners, table.next_n, coordinator, next_w, next_pw)
                 if updates:
                     need_primaries(replies, 1, next_owners, next_asked, table.next_n)
-                short |= is_short(replies, 1, &table.sites, next_owners, next_asked, table.next_n, self.sets > PLAIN_SETS)
+                short |= is_short(replies, 1, &table.sites, next_owners, next_asked, table.next_n, self.sets > BASE_SETS)
             bit = 0
             if short:
                 places[i], bit = AT_END, FOUND_SHORT
@@ -347,7 +347,7 @@ cdef class Tally:
                 found |= FOUND_UPDATED
             if places[i] == AT_END:
                 (<uint8_t*>PyByteArray_AS_STRING(self.batch.status))[i] = FAILED_STATUS
-            elif table.sites.count > 1 and farthest_asked(replies, &table.sites, asked, table.n, self.sets > PLAIN_SETS) > 0:
+            elif table.sites.count > 1 and farthest_asked(replies, &table.sites, asked, table.n, self.sets > BASE_SETS) > 0:
                 found |= FOUND_FAR
         return found
 
@@ -420,7 +420,7 @@ cdef class Tally:
                     farthest = MOST_SITES
                     if not write and table.sites.count > 1:
                         farthest = farthest_asked(
-                            self.replies + i * self.sets, &table.sites, asked, table.n, self.sets > PLAIN_SETS
+                            self.replies + i * self.sets, &table.sites, asked, table.n, self.sets > BASE_SETS
                         )
                     for j in range(table.n):
                         if asked[j] == table.me:
@@ -479,9 +479,9 @@ cdef class Tally:
     cdef inline uint64_t with_site(self, uint64_t sets, Table table, int owner, int node) noexcept:
         """Add the site's replica set to `sets`, if the answering node and the owner are in the same site."""
         cdef int site = table.sites.of[node]
-        if self.sets <= PLAIN_SETS or site != table.sites.of[owner]:
+        if self.sets <= BASE_SETS or site != table.sites.of[owner]:
             return sets
-        site = PLAIN_SETS + 2 * site
+        site = BASE_SETS + 2 * site
         return sets | <uint64_t>(sets & IN_ALL != 0) << site | <uint64_t>(sets & IN_NEXT != 0) << (site + 1)
 
     cdef int add(

@@ -7,7 +7,7 @@ cdef enum:
     IN_PRIMARIES = 2
     IN_NEXT = 4
     IN_NEXT_PRIMARIES = 8
-    PLAIN_SETS = 4      # Two more follow for each site: its current replicas, and its next ones.
+    BASE_SETS = 4      # Two more follow for each site: its current replicas, and its next ones.
     MOST_SITES = 28     # With more sites the bits of the replica sets would not fit into a word.
 
     # Quorums in the place of a number: a majority of the copies in the coordinator's site, or in each.
@@ -76,7 +76,7 @@ cdef inline void set_needs(
         for j in range(n):
             copies += owners[j] != NOBODY and sites.of[owners[j]] == site
         if copies and (need == OF_EACH_SITE or site == sites.of[coordinator]):
-            replies[PLAIN_SETS + 2 * site + next].need = <int8_t>(copies // 2 + 1)
+            replies[BASE_SETS + 2 * site + next].need = <int8_t>(copies // 2 + 1)
         elif site == sites.of[coordinator]:
             # This node is a fallback for replicas in other sites.
             replies[2 * next].need = 1
@@ -115,7 +115,7 @@ cdef inline bint is_short(
         live = 0
         for j in range(n):
             live += asked[j] != NOBODY and sites.of[asked[j]] == site and sites.of[owners[j]] == site
-        if live < replies[PLAIN_SETS + 2 * site + next].need:
+        if live < replies[BASE_SETS + 2 * site + next].need:
             return True
     return False
 
@@ -129,7 +129,7 @@ cdef inline int farthest_asked(
     if replies[1].need:
         return MOST_SITES
     for site in range(sites.count if by_site else 0):
-        if replies[PLAIN_SETS + 2 * site].need:
+        if replies[BASE_SETS + 2 * site].need:
             farthest = site
     for site in range(sites.count if farthest < 0 else 0):
         for j in range(n):

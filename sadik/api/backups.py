@@ -32,7 +32,7 @@ def backups_of(node: Node, resp: RespServer, files: Files, entropy: Entropy, wor
     )
     restoring = RestoreService(
         me=NodeId(node.identity.node_id),
-        vnodes=node.vnodes,
+        store=node.store,
         view=lambda: node.members.view,
         peers=node.peers,
         sync=node.sync,

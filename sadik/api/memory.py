@@ -143,7 +143,7 @@ class MemoryWatch:
             self._timer.cancel()
 
     def _measure_and_apply(self) -> None:
-        limit, pause_s = self._node.vnodes.memory, _PAUSE_MAX_S
+        limit, pause_s = self._node.store.memory, _PAUSE_MAX_S
         try:
             self._follow_system()
             used, bytes_max = self._usage_and_limit()
@@ -177,7 +177,7 @@ class MemoryWatch:
         own = self._own_bytes
         if self._node.config.storage.engine == "log":
             # A table of the index is copied when it grows. A bucket that is together has only one table.
-            statistics, limit = self._node.engine.statistics(), self._node.vnodes.memory
+            statistics, limit = self._node.engine.statistics(), self._node.store.memory
             limit.reserved_bytes = self._order_reserve(max(statistics.large_collections.values(), default=0))
             own += int(statistics.details["index_growth_bytes"]) + limit.reserved_bytes
         others = self._shared.tell(self._node.config.process, own) if self._shared else 0
@@ -189,7 +189,7 @@ class MemoryWatch:
 
     def _order_reserve(self, records: int) -> int:
         """The memory that the order of the largest collection will take, if it is not loaded yet."""
-        cache = self._node.vnodes.collection_cache
+        cache = self._node.store.collection_cache
         if ORDER_BYTES * records <= cache.bytes_max:
             # The node loads such an order even if it is overfull.
             return 0
@@ -205,9 +205,9 @@ class MemoryWatch:
             return False
         if ages := began_ns >= self._ageing_ns:
             self._ageing_ns = began_ns + _COLD_NS
-        self._node.vnodes.collection_cache.shed(wanted_bytes, ages=ages)
+        self._node.store.collection_cache.shed(wanted_bytes, ages=ages)
         # A refused request stays in a cycle with its error, however large its values are.
-        gc.collect(2 if ages and self._node.vnodes.memory.is_full else 1)
+        gc.collect(2 if ages and self._node.store.memory.is_full else 1)
         platforms.release_free_memory()
         self._freeing_ns = began_ns + max(_FREEING_NS, _FREEING_REST * (now_ns() - began_ns))
         return True

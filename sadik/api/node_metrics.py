@@ -79,7 +79,7 @@ def _storage(node: Node) -> MetricTable:
             "0 if the storage has failed: the node refuses writes until it is started again.",
         ),
         "sadik_storage_unsynced_tickets": (
-            max(0, node.vnodes.ticket_last - node.engine.durable_ticket),
+            max(0, node.store.ticket_last - node.engine.durable_ticket),
             "Writes that are not on disk yet.",
         ),
         "sadik_storage_corrupt_records_total": (
@@ -126,7 +126,7 @@ def _jobs(node: Node) -> MetricTable:
 
 
 def _process(node: Node) -> MetricTable:
-    memory = node.vnodes.memory
+    memory = node.store.memory
     return {
         "sadik_clock_ahead_milliseconds": (
             node.hybrid.ahead_ms(),
@@ -151,7 +151,7 @@ def _process(node: Node) -> MetricTable:
             "Clients cut off, scripts stopped and tracked keys dropped, by the limit that they hit.",
         ),
         "sadik_collection_disk_reads_total": (
-            node.vnodes.collection_cache.disk_reads,
+            node.store.collection_cache.disk_reads,
             "Long names and values of elements that were not in the cache of collections.",
         ),
         "sadik_memory_full": (

@@ -353,13 +353,13 @@ async def assemble(
         node_id=node.identity.node_id,
         cluster=node.identity.cluster,
         started_ms=started_ms,
-        run_id=f"{node.vnodes.actor:016x}".rjust(40, "0"),
+        run_id=f"{node.store.actor:016x}".rjust(40, "0"),
         data_directory=config.data_directory,
     )
     logins = Logins(
         config.secret,
         node.users,
-        stamp=lambda: node.vnodes.stamp_above(0),
+        stamp=lambda: node.store.stamp_above(0),
         durable=node.sync.durable,
         clock=clock,
         entropy=entropy,
@@ -392,7 +392,6 @@ async def assemble(
     if with_http:
         overview = OverviewService(
             node,
-            lookups=lambda: (int(resp.instruments.hits.value), int(resp.instruments.misses.value)),
             clock=clock,
             requests=lambda: [resp.instruments.latency, *(http.instruments.key_seconds() if http else ())],
             errors=resp.instruments.client_errors.counts,

@@ -75,7 +75,7 @@ class Call:
     def _take(self, own: Job) -> None:
         self.arguments, self.options, self.is_nested = own.arguments, own.options, own is not self.job
         if self.transaction is None:
-            self.now_ms: int = self.server.coordinator.vnodes.clock.wall_ms()
+            self.now_ms: int = self.server.coordinator.store.clock.wall_ms()
         else:
             self.now_ms = self.transaction.now_ms
 
@@ -207,7 +207,7 @@ def _open_other_keys(call: Call, own: Job) -> None:
         size += len(record.stored)
         # One MGET can name the same megabyte a thousand times.
         if size > transaction.read_bytes_max:
-            raise transaction.vnodes.too_much()
+            raise transaction.store.too_much()
 
 
 def _open_elements(call: Call, own: Job) -> None:
@@ -222,7 +222,7 @@ def _open_elements(call: Call, own: Job) -> None:
         call.elements.append(record)
         size += len(record.stored)
         if len(call.elements) > 1 and size > call.transaction.read_bytes_max:
-            raise call.transaction.vnodes.too_much()
+            raise call.transaction.store.too_much()
 
 
 def long_element_error() -> CommandError:

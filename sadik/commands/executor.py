@@ -145,7 +145,7 @@ class Executor:
 
     def _order_events(self, job: Job) -> None:
         """Send a blind write with events to its key's coordinator, so that the events have one order."""
-        if job.writes and self._coordinator.events.of_plain_writes:
+        if job.writes and self._coordinator.events.of_fast_writes:
             job.need, job.context = COORDINATOR, None
 
     def _run_within_budget(self, pipeline: Pipeline, job: Job) -> Reply:

@@ -44,7 +44,7 @@ def check_footprint(
         read += len(owner.first) + sum(len(one.first) for one in elements if not one.changed)
         written += [len(one.stored) for one in (owner, *elements) if one.changed]
     if read > read_max:
-        raise Unread(transaction.vnodes.too_much(read_max))
+        raise Unread(transaction.store.too_much(read_max))
     if is_one_entry:
         try:
             check_entry(written)

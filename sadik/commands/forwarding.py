@@ -225,7 +225,7 @@ class Forwarding:
                     for key in job.keys:
                         keys[key] = None
         for name, keys in by_bucket.items():
-            bucket, job = coordinator.vnodes.buckets.get(name), runs[0][1][0]
+            bucket, job = coordinator.store.buckets.get(name), runs[0][1][0]
             fingerprints += coordinator.replication_of(name).fingerprints_of(
                 bucket, list(keys), job.options, node
             )

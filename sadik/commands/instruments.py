@@ -13,6 +13,7 @@ from sadik.env.on_demand import OnDemand
 from sadik.errors import Overloaded
 from sadik.metrics.instruments import COUNTS, SECONDS, CounterChild
 from sadik.metrics.registry import Registry
+from sadik.node.buckets.registry import Bucket
 
 KINDS: Final = frozenset(
     [
@@ -85,7 +86,7 @@ class RespInstruments:
             SECONDS,
         ).child
         self.batch_operations = registry.histogram(
-            "sadik_resp_batch_operations", "Operations of plain commands that ran as one batch.", COUNTS
+            "sadik_resp_batch_operations", "Operations of fast-path commands that ran as one batch.", COUNTS
         ).child
         self._invented = Counter[str]()
         self.figures: dict[str, CommandFigures] = OnDemand(
@@ -98,6 +99,13 @@ class RespInstruments:
         self._at_reset: dict[CounterChild, int] = {}
 
     # Counting.
+
+    def count_lookups(self, bucket: Bucket, hits: int, misses: int) -> None:
+        """Count the keys that reads have found, and have not found."""
+        self.hits.value += hits
+        self.misses.value += misses
+        bucket.hits += hits
+        bucket.misses += misses
 
     def failed(self, name: str, reply: Failure, *, is_sent: bool = True) -> None:
         """Count an error reply to a command that ran."""

@@ -7,7 +7,7 @@ from sadik.commands.session cimport Session
 from sadik.commands.job cimport Job, Pipeline
 from sadik.commands.values cimport size_of
 from sadik.node.coordinator.batches cimport Batches
-from sadik.node.data.store cimport Store
+from sadik.node.data.batch_store cimport BatchStore
 from sadik.node.data.records cimport Record
 from sadik.node.data.remote_copies cimport RemoteCopies
 from sadik.node.data.transaction cimport Transaction
@@ -23,7 +23,7 @@ cdef class TransactionLoop:
     cdef object _server, _coordinator, _now_ns, _bucket, _options, _resume, _replication, _state, _sent
     cdef object _ordered
     cdef Batches _batches
-    cdef Store _store
+    cdef BatchStore _store
     cdef int64_t _deadline_ns
     cdef dict _holders
     cdef RemoteCopies _copies

@@ -66,7 +66,7 @@ class TransactionLoop:
         self.runs: list[Run] = []
         self._server = server
         self._coordinator = coordinator = server.coordinator
-        self._batches, self._store = coordinator.batches, coordinator.vnodes
+        self._batches, self._store = coordinator.batches, coordinator.store
         self._now_ns = self._batches.now_ns
         self._bucket = bucket
         self._options = options
@@ -316,8 +316,9 @@ class TransactionLoop:
             transaction = self._transaction
             transaction.on_commit()
             if transaction.hits or transaction.misses:
-                self._server.instruments.hits.value += transaction.hits
-                self._server.instruments.misses.value += transaction.misses
+                self._server.instruments.count_lookups(
+                    transaction.bucket, transaction.hits, transaction.misses
+                )
             if self._has_authors:
                 name_authors(self._coordinator.notices, transaction, self._ran)
             has_failures = bool(outcome.of_writes)

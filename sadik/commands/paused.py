@@ -29,7 +29,7 @@ def is_held_back(bucket: Bucket, pipeline: Pipeline, job: Job) -> bool:
 async def wait_for_pause_end(server: Services, pipeline: Pipeline, job: Job) -> None:
     """Return when a command may run. Raises ``Unavailable`` if the pause lasts too long."""
     coordinator, name = server.coordinator, pipeline.bucket
-    bucket = coordinator.vnodes.buckets.get(name)
+    bucket = coordinator.store.buckets.get(name)
     if pipeline.session.from_node:
         # The bucket will have other coordinators, so the client's node must choose again.
         raise Misrouted(str(being_converted(name)))

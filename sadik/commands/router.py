@@ -131,7 +131,7 @@ class Router:
         return stage
 
     def _open(self, name: bytes) -> None:
-        self._bucket: Bucket = self._coordinator.vnodes.buckets.get(name)
+        self._bucket: Bucket = self._coordinator.store.buckets.get(name)
         self._replication: Replication = self._coordinator.replication_of(name)
         self._name, self._is_local = name, self._replication.is_local(self._bucket)
         self._route, self._is_paused = self._replication.route, self._bucket.is_paused

@@ -142,23 +142,23 @@ NOTHING: Final = Encoded(b"")
 """No reply at all, as after CLIENT REPLY OFF."""
 
 
-def plain(reply: Reply) -> Any:
+def unwrapped(reply: Reply) -> Any:
     """Convert a reply into the Python client's values. Text is bytes, and an error is an ``ErrorReply``."""
     match reply:
         case list() | tuple():
-            return [one if type(one) is bytes else plain(one) for one in reply]
+            return [one if type(one) is bytes else unwrapped(one) for one in reply]
         case str():
             return reply.encode()
         case dict():
-            return {plain(name): plain(value) for name, value in reply.items()}
+            return {unwrapped(name): unwrapped(value) for name, value in reply.items()}
         case Encoded():
             return Parser(1 << 62).feed(reply.value)[0]
         case Failure():
             return ErrorReply(reply.value)
         case Joined():
-            return [one for part in reply.value for one in plain(part)]
+            return [one for part in reply.value for one in unwrapped(part)]
         case Special():
-            return plain(reply.value)
+            return unwrapped(reply.value)
     return reply
 
 

@@ -22,7 +22,7 @@ from sadik.commands.call import Call
 from sadik.commands.command import Command, Interruption
 from sadik.commands.error_replies import raise_if_error
 from sadik.commands.session import CommandError, Session
-from sadik.commands.values import OK, Failure, Reply, plain
+from sadik.commands.values import OK, Failure, Reply, unwrapped
 from sadik.errors import LimitReached, SadikError
 from sadik.kernels import typed
 from sadik.node.access.rights import Right
@@ -61,7 +61,7 @@ def mark(call: Call) -> Reply:
 async def _fetch_mark(call: Call, address: Address) -> str:
     """The mark of a key at its coordinator. While versions are mixed, it is made of the key's state."""
     coordinator, session = call.server.coordinator, _session_for(call, address)
-    bucket = coordinator.vnodes.buckets.get(address[0])
+    bucket = coordinator.store.buckets.get(address[0])
     found = await coordinator.replication_of(address[0]).remote_mark(bucket, address[1], call.options)
     if found is not None:
         return found
@@ -93,7 +93,7 @@ def _has_mark(call: Call, record: Record, known: str) -> bool:
     It reads from R replicas, so it knows of all changes up to this node's own mark.
     """
     own, coordinator = _mark_of(call, record), call.server.coordinator
-    if own == known or coordinator.vnodes.marks.is_own(known):
+    if own == known or coordinator.store.marks.is_own(known):
         return own == known
     if (earlier := coordinator.earlier_coordinator(record.bucket, record.key)) is None:
         return False
@@ -152,7 +152,7 @@ async def unchanged(call: Call, watched: Mapping[Address, str]) -> AsyncIterator
         for address in sorted(guarded):
             if isinstance(reply := await ask(address, b"TAKE"), Failure):
                 raise CommandError(f"EXECABORT Transaction discarded: {reply.code} of a watched key")
-            if not plain(reply):
+            if not unwrapped(reply):
                 break
             taken.append(address)
         yield len(taken) == len(guarded) and list(watched.values()) == await asyncio.gather(

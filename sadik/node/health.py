@@ -28,7 +28,7 @@ from sadik.errors import (
 )
 from sadik.ids import NodeId
 from sadik.members.health import MemberHealth
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data.store import Store
 
 UNREAD: Final = "nothing was read"
 """The end of the error text of a read without a quorum. Another coordinator would fail, too.
@@ -56,17 +56,17 @@ class NodeHealth:
         on_change: Called when this node, or by gossip another one, has become degraded or well.
     """
 
-    def __init__(self, node: NodeId, vnodes: Vnodes, clock_offset_max_ms: int) -> None:
+    def __init__(self, node: NodeId, store: Store, clock_offset_max_ms: int) -> None:
         self.degraded: frozenset[NodeId] = frozenset()
         self.troubled: frozenset[NodeId] = frozenset()
         self.trouble: SadikError | None = None
         self.is_stopping = False
-        self.member_health = MemberHealth(vnodes.clock)
+        self.member_health = MemberHealth(store.clock)
         self.tell: Callable[[bool], None] = lambda is_degraded: None
         self.on_change: Callable[[], None] = lambda: None
         self.node = node
-        self.clock = vnodes.clock
-        self._vnodes = vnodes
+        self.clock = store.clock
+        self._store = store
         self._offset_max_ms = clock_offset_max_ms
         self._seen = False, False, self.member_health.degraded
         self._checked_ns = 0
@@ -104,22 +104,22 @@ class NodeHealth:
         )
 
     def _memory_trouble(self) -> StorageError | None:
-        memory = self._vnodes.memory
+        memory = self._store.memory
         return memory.error() if memory.is_full else None
 
     def _disk_trouble(self, now_ns: int) -> StorageError | None:
         """The latest refusal of the disk, until a write succeeds or the engine says that one would."""
-        found = self._vnodes.refusal
+        found = self._store.refusal
         if found is None:
             return None
         if found is not self._last:
             self._last, self._checked_ns = found, now_ns
         elif now_ns - self._checked_ns > _DISK_CHECK_NS:
             self._checked_ns = now_ns
-            engine = self._vnodes.engine
+            engine = self._store.engine
             if engine.has_room() and engine.statistics().writable:
-                self._vnodes.refusal = None
-        return self._vnodes.refusal
+                self._store.refusal = None
+        return self._store.refusal
 
 
 def is_refusal(error: BaseException) -> bool:

@@ -41,7 +41,7 @@ from sadik.node.cluster_settings import ClusterSettings
 from sadik.node.coordinator.coordinator import Coordinator
 from sadik.node.data.items import Item, digest_in
 from sadik.node.data.replica import ReplicaService
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data.store import Store
 from sadik.node.elements.preloading import Preloader
 from sadik.node.forgetting.doubted_keys import end_doubt
 from sadik.node.forgetting.horizon import Horizon
@@ -149,7 +149,7 @@ class Node:
         settings = ClusterSettings(engine)
         offset_max_ms = config.limits.clock_offset_max_ms
         self.hybrid = HybridClock(clock, node=identity.node_id, clock_offset_max_ms=offset_max_ms)
-        self.vnodes = Vnodes(
+        self.store = Store(
             engine,
             self.buckets,
             clock=clock,
@@ -173,10 +173,10 @@ class Node:
         self.background = BackgroundRunner(clock)
         self.admission = AdmissionController(clock, self._requests)
         self.moves_pace = Pace(self.admission, bytes_per_second_max=config.peers.move_rate_max)
-        self.collector = Collector(self.vnodes, clock, config.limits.horizon_ms, offset_max_ms)
+        self.collector = Collector(self.store, clock, config.limits.horizon_ms, offset_max_ms)
         self._horizon = Horizon(config.limits.horizon_ms, config.peers.exchange_interval_ms)
         me = NodeId(identity.node_id)
-        self.transport = make_transport(config, identity.for_handshake(self.vnodes.actor))
+        self.transport = make_transport(config, identity.for_handshake(self.store.actor))
         self.peers = Peers(self.transport)
         self._layout_ticket, self._started = 0, False
         self._joins = bool(kept)
@@ -187,7 +187,7 @@ class Node:
                 cluster_id=identity.cluster_id,
                 node=me,
                 directory=identity.directory_id,
-                actor=self.vnodes.actor,
+                actor=self.store.actor,
                 founder=identity.founder,
                 await_layout=identity.await_layout,
                 partitions=identity.partitions,
@@ -215,7 +215,7 @@ class Node:
         self.buckets.on_change = self._on_bucket
         self.users.watchers.append(lambda name: self.members.local_change())
         settings.watchers.append(self.members.local_change)
-        self.buckets.newest = lambda: self.vnodes.bound.at_start
+        self.buckets.newest = lambda: self.store.bound.at_start
         self.hints = HintStore(
             hint_engine,
             clock,
@@ -227,7 +227,7 @@ class Node:
             node=me,
             config=config,
             settings=settings,
-            vnodes=self.vnodes,
+            store=self.store,
             sync=self.sync,
             peers=self.peers,
             view=self.members.view,
@@ -241,7 +241,7 @@ class Node:
         self.coordinator.about = StatusDocuments(
             identity=identity,
             config=config,
-            vnodes=self.vnodes,
+            store=self.store,
             buckets=self.buckets,
             members=self.members,
             hints=self.hints,
@@ -265,7 +265,7 @@ class Node:
         self.replica = ReplicaService(
             peers=self.peers,
             view=lambda: self.members.view,
-            vnodes=self.vnodes,
+            store=self.store,
             sync=self.sync,
             hints=self.hints,
             hint_sync=self.hint_sync,
@@ -293,7 +293,7 @@ class Node:
             self.buckets.get,
             self.trees,
             oversized=self.oversized,
-            merge=lambda items: bytes(self.vnodes.merge_items(items)),
+            merge=lambda items: bytes(self.store.merge_items(items)),
             without_forgotten=self.collector.without_forgotten,
             hasher=hasher,
         )
@@ -309,7 +309,7 @@ class Node:
             facts=self.buckets.summary.digest,
             hints=self.hints,
             copies=self.buckets.copies,
-            secure=lambda: self.sync.secure(self.vnodes.ticket_last),
+            secure=lambda: self.sync.secure(self.store.ticket_last),
             pace=Pace(self.admission),
         )
         self.copies = CopySource(
@@ -323,7 +323,7 @@ class Node:
         )
         fetcher = PartitionFetcher(
             me=me,
-            vnodes=self.vnodes,
+            store=self.store,
             holdings=holdings,
             sync=self.sync,
             peers=self.peers,
@@ -337,7 +337,7 @@ class Node:
             fetcher=fetcher,
             cleanup=PartitionCleanup(
                 oversized=self.oversized,
-                vnodes=self.vnodes,
+                store=self.store,
                 partition_bits=identity.partitions.bit_length() - 1,
                 peers=self.peers,
                 pace=self.moves_pace,
@@ -403,17 +403,17 @@ class Node:
 
     def _connect_collector(self) -> None:
         batches, reviver = self.coordinator.batches, self.collector.reviver
-        self.collector.confirmer = ExpiryConfirmer(batches, self.vnodes)
+        self.collector.confirmer = ExpiryConfirmer(batches, self.store)
         reviver.share = lambda item: share(self.peers, self._primaries_of(*item[:2]), item)
-        self.vnodes.on_ended = reviver.on_ended
-        self.vnodes.on_gap = self.exchange.note_gap
+        self.store.on_ended = reviver.on_ended
+        self.store.on_gap = self.exchange.note_gap
 
     def _connect_proofs(self) -> None:
         record = self.members.proofs
         self.proofs = ProofParticipant(
             members=self.members,
             peers=self.peers,
-            vnodes=self.vnodes,
+            store=self.store,
             hints=self.hints,
             exchange=self.exchange,
             moves=self.moves,
@@ -421,10 +421,10 @@ class Node:
             has_cleared=self.collector.has_cleared,
             sync=self._sync_all,
         )
-        margin_ms = self.config.limits.clock_offset_max_ms + self.vnodes.backdating.reach_ms
+        margin_ms = self.config.limits.clock_offset_max_ms + self.store.backdating.reach_ms
         self.proof_leader = ProofLeader(self.members, self.proofs, margin_ms)
         self.moves.on_loss = self.proofs.note_loss
-        self.exchange.end_doubt = partial(end_doubt, self.vnodes, record, self.proofs, Pace(self.admission))
+        self.exchange.end_doubt = partial(end_doubt, self.store, record, self.proofs, Pace(self.admission))
         self.coordinator.forgotten = lambda: record.forgotten.stamp
 
     @classmethod
@@ -621,11 +621,11 @@ class Node:
     def _on_view(self, view: View) -> None:
         self.coordinator.on_view(view)
         # A node that is alone has nobody to compare with, so its writes need not pay for trees.
-        if view.holds_alone and self.vnodes.trees is not None:
-            self.vnodes.trees = None
-        elif not view.holds_alone and self.vnodes.trees is None:
+        if view.holds_alone and self.store.trees is not None:
+            self.store.trees = None
+        elif not view.holds_alone and self.store.trees is None:
             self.trees.rebuild()
-            self.vnodes.trees = self.trees
+            self.store.trees = self.trees
         self._set_horizon()
         self.replay.on_view(view)
         self.exchange.on_view(view)
@@ -637,10 +637,10 @@ class Node:
 
     def _on_switch(self, before: Bucket, bucket: Bucket) -> None:
         """A conversion has given the keys of a bucket other digests."""
-        self.vnodes.collection_cache.clear()
+        self.store.collection_cache.clear()
         self.collector.walk_again()
         self.proofs.suspend()
-        if self.vnodes.trees is not None:
+        if self.store.trees is not None:
             self.trees.add_bucket(self.engine, bucket)
         if bucket.space != before.staged.space and self.members.view.me >= 0:
             # The disk is from before the conversion.
@@ -661,8 +661,8 @@ class Node:
             self.on_fault(f"the outdated copy of a cache cannot be dropped: {error}")
             raise
         self.trees.drop_leaving(self.engine)
-        self.vnodes.collection_cache.clear()
-        self.vnodes.redraw_actor()
+        self.store.collection_cache.clear()
+        self.store.redraw_actor()
 
     def _set_horizon(self) -> None:
         self.proofs.check()
@@ -673,18 +673,18 @@ class Node:
         is_over = self.moves.is_over()
         up = (*view.up, is_over)
         seen = self._horizon.look(up, self.clock.wall_ms(), self.exchange.whole_rounds, waiting=waiting)
-        self.vnodes.horizon = _HORIZON_ALONE if view.holds_alone and is_over else seen
+        self.store.horizon = _HORIZON_ALONE if view.holds_alone and is_over else seen
 
     def _retire(self, space: int, n: int | str) -> None:
         """Retire the former space of a flushed bucket with ``n`` copies."""
-        if self.vnodes.trees is None:
+        if self.store.trees is None:
             self.engine.retire(space)
         else:
             self.trees.retire(self.engine, space, n)
 
     def _hinted_sets(self, digests: Sequence[bytes], bytes_max: int) -> list[bytes | None]:
         """Read the records that some hints name. A hint stays until an unreadable one is repaired."""
-        found = self.vnodes.sets(digests, bytes_max)
+        found = self.store.sets(digests, bytes_max)
         for digest in [one for one, stored in zip(digests, found, strict=False) if stored is None]:
             self.exchange.repair_record(digest)
         return found
@@ -706,9 +706,9 @@ class Node:
     async def _store_at(self, node: NodeId, items: Sequence[Item]) -> bytes:
         if node != self.coordinator.node_id:
             return await push_missed(self.peers, self.members.view, node, items)
-        statuses = self.vnodes.merge_items(items)
+        statuses = self.store.merge_items(items)
         # A set that was known already may not be durable yet, and its hint is removed after this.
-        await self.sync.secure(self.vnodes.ticket_last)
+        await self.sync.secure(self.store.ticket_last)
         return bytes(0 if status <= replica.KNOWN else status for status in statuses)
 
     def _store(self, name: str, data: bytes) -> None:
@@ -749,7 +749,7 @@ class Node:
 
     def _build_trees(self) -> bool:
         # The steps also retire flushed spaces, which must leave the disk even if no tree is needed.
-        is_needed = self.vnodes.trees is not None or bool(self.trees.leaving)
+        is_needed = self.store.trees is not None or bool(self.trees.leaving)
         return is_needed and self.trees.build_step(self.engine, self.buckets)
 
     def _primaries_of(self, digest: bytes, name: bytes) -> list[NodeId]:

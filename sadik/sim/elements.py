@@ -31,7 +31,7 @@ def shown_elements(node: Node, now_ms: int) -> dict[bytes, tuple[bytes, typed.Vi
                 continue
             key = entry.name[:own]
             if key not in keys:
-                (stored,) = node.vnodes.sets([digest_in(bucket, key)])
+                (stored,) = node.store.sets([digest_in(bucket, key)])
                 keys[key] = typed.look(stored or b"", bucket.floor, now_ms)
             if keys[key].kind == entry.name[own]:
                 view = typed.look(entry.value, keys[key].bottom, now_ms, True)

@@ -224,12 +224,12 @@ class SimNode:
         return witness.track_engine(self.name, engine, hinted=hinted, synced=synced)
 
     def _register_actors(self, node: Node) -> None:
-        self._vnodes = node.vnodes
+        self._store = node.store
         self._trace.meet(self.name, node.coordinator.fallback.actor, "*")
         self._note_actor()
 
     def _note_actor(self) -> int:
-        actor: int = self._vnodes.actor
+        actor: int = self._store.actor
         if not self.actors or self.actors[-1] != actor:
             self.actors.append(actor)
             self._trace.meet(self.name, actor)

@@ -259,7 +259,7 @@ class Stage:
     def _name_actors(self) -> None:
         """Give display names to the current actors of all serving nodes."""
         for node, names in product(self._cluster.up(), (self._names, self._log.names)):
-            names.meet(node.name, node.node.vnodes.actor)
+            names.meet(node.name, node.node.store.actor)
             names.meet(node.name, node.node.coordinator.fallback.actor, "*")
 
     def _on_stored(self, node: str, actor: int, key: bytes, encoded: Buffer, *rest: Any) -> None:

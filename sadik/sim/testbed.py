@@ -531,7 +531,7 @@ class Testbed:
                 asked[str(name)].append(place)
         found: dict[bytes, list[bytes]] = {place: [] for place in places}
         for node in self.cluster.up():
-            for place, held in zip(asked[node.name], node.node.vnodes.sets(asked[node.name]), strict=True):
+            for place, held in zip(asked[node.name], node.node.store.sets(asked[node.name]), strict=True):
                 found[place].append(held or b"")
         differing = {}
         for place, copies in found.items():

@@ -155,7 +155,7 @@ def play(part: ReplayRepetition) -> Played:
 
 def _has_siblings(bed: Testbed, key: bytes) -> bool:
     place = [bed.cluster.shape.digest(key)]
-    held = (found for node in bed.cluster.up() for found in node.node.vnodes.sets(place) if found)
+    held = (found for node in bed.cluster.up() for found in node.node.store.sets(place) if found)
     return any(len(versions.siblings(one, 0, 0)) > 1 for one in held)
 
 

@@ -101,7 +101,6 @@ class FakeAdministration:
             ],
             "buckets": [],
             "queues": [],
-            "lookups": {"hits": 1, "misses": 0},
             "sites": [{"site": "a", "round_trips_ms": {"b": 12.5}}],
             "events": [{"time_ms": 1, "level": "info", "text": "node n2 is down", "nodes": ["n1"]}],
         }

@@ -10,7 +10,7 @@ from typing import Any
 
 from sadik.client.replies import ErrorReply
 from sadik.commands.error_replies import refusal
-from sadik.commands.values import plain
+from sadik.commands.values import unwrapped
 from sadik.errors import SadikError
 
 
@@ -26,7 +26,7 @@ class FakeCommands:
 
     async def run(self, bucket: bytes, commands: Sequence[list[bytes]], is_gone: object = None) -> list[Any]:
         if isinstance(self.fault, SadikError):
-            return [plain(refusal(self.fault))] * len(commands)
+            return [unwrapped(refusal(self.fault))] * len(commands)
         return [self._reply(name, key) for name, key, *_ in commands]
 
     def _reply(self, name: bytes, key: bytes) -> Any:

@@ -12,7 +12,7 @@ import hashlib
 import json
 from dataclasses import dataclass, field
 
-from sadik.commands.plain_values import ReadOutcome
+from sadik.commands.sibling_values import ReadOutcome
 from sadik.errors import InvalidContext, LimitReached
 from sadik.ids import stamp_at
 from sadik.kernels import versions

@@ -40,7 +40,7 @@ def logins(
         durable=durable if node is None else node.sync.durable,
         clock=clock or SystemClock(),
         # Nodes with one seed would all draw the same passwords and tokens; each run has its own actor.
-        entropy=SeededEntropy(1 if node is None else node.vnodes.actor),
+        entropy=SeededEntropy(1 if node is None else node.store.actor),
         compute=_at_once,
         registry=Registry(process=False),
         pause=pause,

@@ -271,12 +271,12 @@ class World:
 
     def record(self, key: bytes, bucket: bytes = b"0") -> Record:
         """The node's record of a key."""
-        (record,) = self.node.vnodes.records([(self.node.buckets.get(bucket), key)]).values()
+        (record,) = self.node.store.records([(self.node.buckets.get(bucket), key)]).values()
         return record
 
     def store(self, record: Record) -> None:
         """Store a changed record without a command."""
-        self.node.vnodes.commit([record])
+        self.node.store.commit([record])
 
     def connect(self) -> Client:
         self._connected += 1

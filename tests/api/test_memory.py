@@ -66,7 +66,7 @@ def test_collections_leave_their_cache_unless_they_are_large_and_in_use() -> Non
     async def story() -> None:
         async with serving(1, BUCKETS[0]) as nodes:
             node, client = nodes.node("n1"), nodes.caller("n1")
-            index = node.vnodes.collection_cache
+            index = node.store.collection_cache
             for key, count in (("small", 3), ("cold", 300), ("hot", 300)):
                 await client("RPUSH", key, *["v" * 1000] * count)
                 assert await client("LLEN", key) == count
@@ -94,7 +94,7 @@ def test_the_limit_follows_a_container_that_is_resized(monkeypatch):
             for allowed, is_full in ((GIB, True), (2 * GIB, False)):
                 monkeypatch.setattr("sadik.env.platforms.allowed_bytes", lambda allowed=allowed: allowed)
                 await nodes.pass_s(3)
-                assert node.vnodes.memory.is_full == is_full
+                assert node.store.memory.is_full == is_full
             watch.stop()
 
     run(story())

@@ -50,7 +50,7 @@ def restoring_at(one: Cluster, name: str) -> RestoreService:
     node = one.node(name)
     return RestoreService(
         me=node.coordinator.node_id,
-        vnodes=node.vnodes,
+        store=node.store,
         view=lambda: node.members.view,
         peers=node.peers,
         sync=node.sync,

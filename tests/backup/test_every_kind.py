@@ -64,7 +64,7 @@ def test_a_backup_from_before_a_conversion_brings_lost_keys_back(first: dict, se
     async def lose_all_but_one_key(nodes: Nodes) -> None:
         await nodes.pass_s(1)
         for node in map(nodes.node, nodes.names):
-            node.vnodes.remove(
+            node.store.remove(
                 [one for one in node.engine.scan(b"", b"\xff" * 16, 9999) if b"empty" not in one.name]
             )
 

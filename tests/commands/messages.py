@@ -63,14 +63,14 @@ def full_disk(*arguments: object) -> int:
 
 def fill_disk_after_one_commit(node: Node) -> None:
     """A node stores one more transaction, and refuses the later ones."""
-    vnodes: Any = node.vnodes
-    store = vnodes.store
+    store: Any = node.store
+    original = store.commit_batch
 
     def store_once(*arguments: Any) -> int:
-        vnodes.store = full_disk
-        return store(*arguments)
+        store.commit_batch = full_disk
+        return original(*arguments)
 
-    vnodes.store = store_once
+    store.commit_batch = store_once
 
 
 def spoil(one: Cluster, name: str, digest: bytes) -> None:

@@ -209,7 +209,7 @@ class Nodes(Cluster):
 
     def digest(self, key: bytes, bucket: bytes = BUCKET) -> bytes:
         """The digest of a key, which begins with its slot."""
-        return digest_in_bucket(self.node(next(iter(self.lives))).vnodes.buckets.get(bucket), key)
+        return digest_in_bucket(self.node(next(iter(self.lives))).store.buckets.get(bucket), key)
 
     def caller(self, name: str) -> Caller:
         return Caller(self, name)

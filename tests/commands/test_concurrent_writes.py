@@ -196,7 +196,7 @@ def test_an_update_stays_above_an_expired_value_that_arrives_late(claim):
         assert await caller("DBSIZE") == 0
         await send(caller, claim, "k")
         for name in NAMES:
-            nodes.node(name).vnodes.merge_items(
+            nodes.node(name).store.merge_items(
                 [(nodes.digest(b"k"), digest.address_name(BUCKET, b"k"), late)]
             )
         assert await caller("GET", "k") == "mine"

@@ -243,7 +243,7 @@ def test_the_setting_reaches_a_node_that_was_down_and_survives_restarts() -> Non
             await nodes.pass_s(2)
             assert await nodes.caller("n3")("CONFIG", "GET", SETTING) == [SETTING, "gxE"]
             assert await nodes.caller("n3")("CONFIG", "SET", SETTING, "") == OK
-            assert not any(nodes.node(name).vnodes.changes.has_listeners for name in nodes.names)
+            assert not any(nodes.node(name).store.changes.has_listeners for name in nodes.names)
 
     run(story())
 

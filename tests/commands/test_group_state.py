@@ -74,7 +74,7 @@ def test_gaps_and_ended_series_go_once_all_replicas_have_all_writes():
                 await nodes.pass_s(1)
                 for words in (["XADD", "s", "MAXLEN", 1, "*", "f", "v"], [*READ, "NOACK", *NEW]):
                     for life in nodes.lives.values():
-                        life.node.vnodes.proven = life.clock.wall_ms() - 60_000 << 16
+                        life.node.store.proven = life.clock.wall_ms() - 60_000 << 16
                     assert not isinstance(await call(*words), Error | None)
             members = await stream_of(nodes)
             # The last id, two counters, the group, its consumer, one series and its entry.
@@ -170,7 +170,7 @@ def test_a_consumer_during_a_long_copy_makes_the_group_lose_nothing(monkeypatch,
             await fill(call, 80)
             nodes.jitter(1)
             for life in nodes.lives.values():
-                life.node.vnodes.proven = life.clock.wall_ms() + 60_000 << 16
+                life.node.store.proven = life.clock.wall_ms() + 60_000 << 16
             copying = asyncio.create_task(nodes.caller("n2")(command, "s", "new"))
             while not copying.done():
                 await call(*READ, "COUNT", 1, "STREAMS", read, ">")

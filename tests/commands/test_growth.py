@@ -40,7 +40,7 @@ REMOVING = {
 async def use(nodes: Nodes, used_mib: int, *names: str) -> None:
     """Let some nodes, or all, use so much of 100 MiB, and wait until the others know."""
     for name in names or nodes.names:
-        nodes.node(name).vnodes.memory.note(used_mib << 20, 100 << 20)
+        nodes.node(name).store.memory.note(used_mib << 20, 100 << 20)
     await nodes.pass_s(8)
 
 

@@ -43,7 +43,7 @@ def test_a_transaction_that_is_too_large_for_one_commit_runs_in_order(asked: str
     async def story() -> None:
         async with cluster(3, peers={"peer_queue_bytes_max": 16 << 20}) as one:
             client, keys = (await served(one))[asked], one.keys_of(["n1"], 20)
-            one.node("n1").vnodes.read_bytes_max = 2 << 20
+            one.node("n1").store.read_bytes_max = 2 << 20
             await (client.call(b"WATCH", keys[0]) if watches else client.call(b"PING"))
             writes = b"".join(command(b"SETRANGE", key, b"999999", b"x") for key in keys)
             client.send(
@@ -70,7 +70,7 @@ def engine_reads(monkeypatch, nodes):
     """The sizes of the values that transactions load on any node."""
     sizes = []
     for name in nodes.names:
-        engine = nodes.node(name).vnodes.engine
+        engine = nodes.node(name).store.engine
 
         def get(digest, get=engine.get):
             sizes.append(len(found := get(digest) or b""))
@@ -87,7 +87,7 @@ def test_an_exact_step_is_refused_as_soon_as_it_writes_too_much(monkeypatch, way
 
     async def story():
         async with serving(1, "exact") as nodes:
-            nodes.node("n1").vnodes.read_bytes_max = 50_000
+            nodes.node("n1").store.read_bytes_max = 50_000
             caller, keys = nodes.caller("n1"), [f"{{t}}{number}" for number in range(100)]
             writes = [["SETRANGE", key, "9999", "x"] for key in keys]
             loaded = engine_reads(monkeypatch, nodes)
@@ -107,7 +107,7 @@ def test_a_step_is_refused_as_soon_as_it_replaces_too_much(monkeypatch, bucket, 
         async with serving(1, bucket) as nodes:
             caller, keys = nodes.caller("n1"), [f"{{t}}{number}" for number in range(100)]
             await caller.pipeline([["SET", key, "x" * 10_000] for key in keys])
-            nodes.node("n1").vnodes.read_bytes_max = 50_000
+            nodes.node("n1").store.read_bytes_max = 50_000
             loaded = engine_reads(monkeypatch, nodes)
             mset = ["MSET", *(word for key in keys for word in (key, "v"))]
             assert "hold more than" in str(await caller.run(way, [mset], keys))
@@ -123,7 +123,7 @@ def test_mset_replaces_large_values_in_several_commits(bucket, way):
         async with serving(1, bucket) as nodes:
             caller, keys = nodes.caller("n1"), [f"{{t}}{number}" for number in range(100)]
             await caller.pipeline([["SET", key, "x" * 10_000] for key in keys])
-            nodes.node("n1").vnodes.read_bytes_max = 50_000
+            nodes.node("n1").store.read_bytes_max = 50_000
             # A connection with quorums of its own uses no batch.
             assert await caller("SADIK.QUORUM", "W", "1") == OK
             held = []

@@ -19,9 +19,9 @@ from sadik.commands.values import (
     Unordered,
     Verbatim,
     pack,
-    plain,
     size_of,
     unpack,
+    unwrapped,
 )
 from sadik.errors import ProtocolError
 
@@ -58,7 +58,7 @@ def test_replies_reach_another_node_as_they_are(replies) -> None:
 
 @given(REPLIES)
 def test_the_plain_value_is_what_a_client_reads(reply) -> None:
-    assert [plain(reply)] == Parser(1 << 20).feed(encode(reply, 3))
+    assert [unwrapped(reply)] == Parser(1 << 20).feed(encode(reply, 3))
 
 
 @given(st.lists(st.binary(min_size=10, max_size=300), max_size=20))

@@ -29,7 +29,7 @@ class Station:
         for number, lane in enumerate(self.lanes):
             lane.attach(number, self.line)
             lane.prefix = PREFIX
-            lane.plain = True
+            lane.is_fast = True
 
     def on_first(self) -> None:
         self.wakes += 1
@@ -40,7 +40,7 @@ class Station:
     def take(self, room: int = 10) -> Any:
         """The result of a round, in comparable form."""
         runs, batch = self.twin.Runs(), batch_class(self.twin)(64, 4096)
-        others, received = self.twin.take_plain(self.line.take(), batch, room, runs)
+        others, received = self.twin.take_fast(self.line.take(), batch, room, runs)
         shown = [
             (owner, str(result) if isinstance(result, ProtocolError) else result) for owner, result in others
         ]
@@ -67,7 +67,7 @@ def test_lanes_with_input_stand_in_line_once_and_wake_once(twin: Any) -> None:
 def test_a_lane_that_is_not_plain_is_left_to_its_owner(twin: Any) -> None:
     """In MULTI, before AUTH, while blocked: nothing is pulled."""
     station = Station(twin, 2)
-    station.lanes[0].plain = False
+    station.lanes[0].is_fast = False
     for lane in station.lanes:
         lane.receive(b"GET a\r\n")
     assert station.take() == ([1], [1], [(0, twin.ASIDE)], 14)
@@ -116,7 +116,7 @@ def test_twins_take_alike(sent: list[tuple[int, bytes]], aside: set[int], room: 
     stations = [Station(native, 4), Station(reference, 4)]
     for station in stations:
         for number in aside:
-            station.lanes[number].plain = False
+            station.lanes[number].is_fast = False
         for number, piece in sent:
             station.lanes[number].receive(piece)
     for _ in range(3):
@@ -188,7 +188,7 @@ def test_twins_expect_alike(steps: list[tuple[str, int]]) -> None:
 def test_a_line_holds_lanes_only(twin: Any) -> None:
     """Checked before anything is read as a lane."""
     with pytest.raises((TypeError, AttributeError)):
-        twin.take_plain([object()], batch_class(twin)(1, 1), 1, twin.Runs())
+        twin.take_fast([object()], batch_class(twin)(1, 1), 1, twin.Runs())
 
 
 def test_a_native_line_expects_lanes_only() -> None:

@@ -53,7 +53,7 @@ def lanes_of(twin: Any, count: int, pairs: Pairs | None = None) -> list[Any]:
     lanes = [twin.ClientBuffer(1 << 20, 1 << 20) for _ in range(count)]
     for number, lane in enumerate(lanes):
         lane.attach(number, line)
-        lane.plain = True
+        lane.is_fast = True
         lane.wait()
         lane.transport = Transport()
         if pairs:
@@ -89,7 +89,7 @@ def test_each_run_goes_to_its_socket_and_its_lane_goes_on(twin: Any, pairs: Pair
     batch = answered(twin, [(1, 0, 0, 0), (0, 0, 0, 3), (0, 1, 0, 0), (0, 1, 0, 0)], b"abc")
     assert runs.answer(range(3), batch) == (4, 5 + 12 + 5, [], [], [])
     assert [end.recv(100) for _, end in pairs] == [OK, b"$3\r\nabc\r\n_\r\n", b"$-1\r\n"]
-    assert [(lane.plain, lane.waiting) for lane in lanes] == [(True, False)] * 3
+    assert [(lane.is_fast, lane.waiting) for lane in lanes] == [(True, False)] * 3
 
 
 @TWINS
@@ -109,7 +109,7 @@ def test_a_lane_that_needs_attention_is_its_owner_s(twin: Any, pairs: Pairs) -> 
     lanes = lanes_of(twin, 3, pairs)
     lanes[1].needs_attention = True
     assert runs_of(twin, lanes, [1, 2, 3]).answer(range(3), writes(twin, 3)) == (3, 15, [], [1], [])
-    assert [(lane.plain, lane.waiting) for lane in lanes] == [(True, False), (False, True), (True, False)]
+    assert [(lane.is_fast, lane.waiting) for lane in lanes] == [(True, False), (False, True), (True, False)]
     assert pairs[1][1].recv(100) == OK
 
 
@@ -118,17 +118,17 @@ def test_a_lane_that_does_not_wait_stays_as_it_is(twin: Any) -> None:
     """Answered within its turn; a lane that was not plain, of a client in MULTI, does not become so."""
     lanes = lanes_of(twin, 2)
     lanes[0].waiting = lanes[1].waiting = False
-    lanes[1].plain = True
+    lanes[1].is_fast = True
     runs_of(twin, lanes, [1, 2]).answer(range(2), writes(twin, 2))
-    assert [(lane.plain, lane.waiting) for lane in lanes] == [(False, False), (True, False)]
+    assert [(lane.is_fast, lane.waiting) for lane in lanes] == [(False, False), (True, False)]
 
 
 @TWINS
 def test_waiting_stirs_lanes_that_were_not_plain(twin: Any) -> None:
     lanes = lanes_of(twin, 2)
-    lanes[0].plain, lanes[1].plain = True, False
+    lanes[0].is_fast, lanes[1].is_fast = True, False
     runs_of(twin, lanes, [1, 2]).wait()
-    assert [(lane.plain, lane.waiting, lane.needs_attention) for lane in lanes] == [
+    assert [(lane.is_fast, lane.waiting, lane.needs_attention) for lane in lanes] == [
         (False, True, False),
         (False, True, True),
     ]
@@ -246,10 +246,14 @@ def test_a_run_with_an_error_in_it_is_left_to_its_owner(twin: Any, pairs: Pairs)
     for status in (columns.AGAIN, columns.LIMIT, columns.CLOCK, columns.FAILED):
         batch = answered(twin, [(1, 0, 0, 0), (1, 0, 0, 0), (0, status, 0, 0), (1, 0, 0, 0)], b"")
         for lane in lanes:
-            lane.plain = True
+            lane.is_fast = True
             lane.wait()
         assert runs_of(twin, lanes, [1, 3, 4]).answer(range(3), batch) == (2, 10, [], [], [1])
-        assert [(lane.plain, lane.waiting) for lane in lanes] == [(True, False), (False, True), (True, False)]
+        assert [(lane.is_fast, lane.waiting) for lane in lanes] == [
+            (True, False),
+            (False, True),
+            (True, False),
+        ]
         assert [pairs[number][1].recv(100) for number in (0, 2)] == [OK, OK]
 
 
@@ -282,5 +286,5 @@ def test_twins_answer_alike(
         runs = runs_of(twin, lanes, [stop for stop, _, _ in spans])
         batch = answered(twin, operations, values)
         given_ = outcome(lambda: runs.answer(numbers, batch))  # noqa: B023
-        seen.append((given_, [(lane.plain, lane.waiting) for lane in lanes]))
+        seen.append((given_, [(lane.is_fast, lane.waiting) for lane in lanes]))
     assert seen[0] == seen[1]

@@ -154,7 +154,7 @@ def test_twins_agree_on_views(data: bytes, floor: int, now_ms: int) -> None:
     same("is_dead", data)
     same("all_gone_at", data)
     same("next_expiry", data, now_ms)
-    same("is_plain", data, floor)
+    same("is_lasting_value", data, floor)
 
 
 @given(sets, sets, times)

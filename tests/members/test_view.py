@@ -21,7 +21,7 @@ from tests.members.layouts import clusters, layout_of, nodes_of, partition_diges
 STRANGER = NodeId("stranger")
 
 
-def plain_row(view: View, partition: int, n: int) -> tuple[list[int], int, int]:
+def fast_row(view: View, partition: int, n: int) -> tuple[list[int], int, int]:
     """(reachable, coordinator, live primaries) of a partition, as the rules read."""
     order = view.order[partition].tolist()
     primaries, rest = order[:n], [number for number in order[n:] if view.up[number]]
@@ -63,7 +63,7 @@ def test_targets_are_what_the_rules_say(
         assert targets.everywhere == (n >= len(nodes))
         assert (targets.primaries == layout.order[:, : targets.n]).all()
         for partition in range(partitions):
-            reachable, coordinator, live = plain_row(view, partition, targets.n)
+            reachable, coordinator, live = fast_row(view, partition, targets.n)
             assert targets.reachable[partition].tolist() == reachable
             assert targets.coordinator[partition] == coordinator
             assert targets.live_primaries[partition] == live

@@ -14,10 +14,10 @@ from sadik.kernels import batch as columns
 from sadik.kernels import packets, replica, segment, versions
 from sadik.node import node as assembly
 from sadik.node.coordinator.fallback import FallbackCoordinator
-from sadik.node.data import records, store
+from sadik.node.data import batch_store, records
 from sadik.node.data.items import HINT
 from sadik.node.data.replica import ReplicaService
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data.store import Store
 from sadik.storage.engine import ABSENT, ERROR
 from sadik.storage.log_engine import LogEngine
 from tests.mutants.mutant import Shim, mutant, overridden, replaced, wrapped_handlers
@@ -27,14 +27,14 @@ from tests.mutants.mutant import Shim, mutant, overridden, replaced, wrapped_han
 def actor_kept_after_a_loss() -> Iterator[None]:
     """riak_kv#679, the lost clock. A node has lost its copy of a key, here by rot. It coordinates the next
     write under the same actor. The others take its earlier writes for replaced, and drop them."""
-    with replaced(Vnodes, "redraw_actor", _note_losses):
+    with replaced(Store, "redraw_actor", _note_losses):
         yield
 
 
-def _note_losses(vnodes: Vnodes) -> None:
-    vnodes._losses_known = vnodes.engine.losses
-    if vnodes.trees is not None:
-        vnodes.trees.rebuild()
+def _note_losses(store: Store) -> None:
+    store._losses_known = store.engine.losses
+    if store.trees is not None:
+        store.trees.rebuild()
 
 
 @mutant(
@@ -55,13 +55,13 @@ def merge_takes_an_error_for_absence() -> Iterator[None]:
     """riak_kv#679, at a merge. A record cannot be read, and the merge of a write from another node takes it
     for absent. Nobody notes a loss, so the actor stays, and its next write replaces the lost values. Riak had
     this bug even with actor epochs."""
-    merge = Vnodes._merge
+    merge = Store._merge
 
-    def blind(self: Vnodes, *arguments: Any) -> Any:
-        with replaced(Vnodes, "redraw_actor", _note_losses):
+    def blind(self: Store, *arguments: Any) -> Any:
+        with replaced(Store, "redraw_actor", _note_losses):
             return merge(self, *arguments)
 
-    with replaced(Vnodes, "_merge", blind):
+    with replaced(Store, "_merge", blind):
         yield
 
 
@@ -96,33 +96,33 @@ def the_tombstone_of_a_fallback_wins() -> Iterator[None]:
             batch, _, reasons, _ = packets.decode_sets([frame[2]])
             for index in range(batch.count if HINT in reasons else 0):
                 if versions.is_dead(batch.payload(index)):
-                    _bury(self._vnodes, batch.digest(index), batch.name(index))
+                    _bury(self._store, batch.digest(index), batch.name(index))
 
     with overridden(assembly, "ReplicaService", _on_sets=erase):
         yield
 
 
-def _bury(vnodes: Vnodes, key: bytes, name: bytes) -> None:
-    mine = vnodes.sets([key])[0]
+def _bury(store: Store, key: bytes, name: bytes) -> None:
+    mine = store.sets([key])[0]
     if not mine or versions.is_dead(mine):
         return
     entries, values = versions.decode(mine)
     left = versions.encode(entries, [value for value in values if value.flags & versions.TOMBSTONE])
     batch = columns.Batch.of_sets([(key, name, left)])
-    vnodes.lay_out(batch)
+    store.lay_out(batch)
     batch.flags[0] = segment.FLAG_DEAD
     for column, one in ((batch.before, mine), (batch.after, left)):
         column[:] = versions.fingerprint(key, one).to_bytes(8, sys.byteorder)
-    vnodes.store(batch, ())
+    store.commit_batch(batch, ())
 
 
 @mutant("Z5", caught_by=("D1", "M4"), profiles=("disks", "crashes"), fast=True)
 def actor_kept_on_disk() -> Iterator[None]:
     """riak_kv#679, with an id on disk. The actor is stored in the data directory. So a restored backup or a
     copied disk writes under an actor that has been used since."""
-    begin = Vnodes.__init__
+    begin = Store.__init__
 
-    def reuse(self: Vnodes, *arguments: Any, **named: Any) -> None:
+    def reuse(self: Store, *arguments: Any, **named: Any) -> None:
         begin(self, *arguments, **named)
         known = dict(self.engine.system_items()).get(b"actor")
         if known:
@@ -130,7 +130,7 @@ def actor_kept_on_disk() -> Iterator[None]:
         else:
             self.engine.system_put(b"actor", self.actor.to_bytes(8, "little"))
 
-    with replaced(Vnodes, "__init__", reuse):
+    with replaced(Store, "__init__", reuse):
         yield
 
 
@@ -171,7 +171,7 @@ def the_last_writer_wins() -> Iterator[None]:
         batch.newest_only[:] = b"\1" * batch.count
         return replica.merge(batch, *arguments)
 
-    with replaced(store, "replica", Shim(replica, merge=newest_only)):
+    with replaced(batch_store, "replica", Shim(replica, merge=newest_only)):
         yield
 
 

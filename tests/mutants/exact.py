@@ -11,7 +11,7 @@ from sadik.commands import transactions
 from sadik.ids import stamp_at
 from sadik.node.changes.marks import WatchMarks
 from sadik.node.data.ranges import digest_range
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data.store import Store
 from sadik.node.exact import bucket, copying, expiry, following, term, voting
 from sadik.node.exact.bucket import ExactBucket
 from sadik.node.exact.copying import CopyReceiver
@@ -72,7 +72,7 @@ def reads_need_no_round() -> Iterator[None]:
 
 @mutant("A1", caught_by=("A1",), profiles=_EXACT)
 def handlers_reply_without_a_majority() -> Iterator[None]:
-    """Only plain operations wait for their round. Other commands tell of writes that only the owner has."""
+    """Only the fast path waits for its round. Other commands tell of writes that only the owner has."""
     commit, confirm = ExactReplication.commit, Term.confirm
 
     def at_once(self: ExactReplication, *arguments: Any) -> Any:
@@ -216,13 +216,13 @@ def a_write_leaves_the_mark() -> Iterator[None]:
 @mutant("A4", claims=("test_a_replica_has_the_records_of_its_position_after_a_crash",))
 def a_position_is_stored_before_its_records() -> Iterator[None]:
     """A step is two writes. After a crash between them, a replica lacks records of its position."""
-    store_step = Vnodes.store_step
+    store_step = Store.store_step
 
     def in_two(self: Any, batch: Any, removed: Any, system: Any) -> int:
         ticket = store_step(self, None, (), system)
         return store_step(self, batch, removed, []) if batch is not None or removed else ticket
 
-    with replaced(Vnodes, "store_step", in_two):
+    with replaced(Store, "store_step", in_two):
         yield
 
 

@@ -12,8 +12,8 @@ from sadik.kernels import batch as columns
 from sadik.kernels import replica, versions
 from sadik.members.membership import Membership
 from sadik.node import node
-from sadik.node.data import store
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data import batch_store
+from sadik.node.data.store import Store
 from sadik.node.forgetting.horizon import Horizon
 from sadik.node.forgetting.participant import ProofParticipant
 from sadik.node.garbage_collection import collector
@@ -32,9 +32,9 @@ from tests.mutants.mutant import Shim, mutant, replaced, wrapped_handlers
 def a_plain_set_keeps_the_expiry() -> Iterator[None]:
     """A SET without an expiry takes over the expiry of the old value, as with KEEPTTL. So the new value
     expires, too."""
-    apply = Vnodes.apply
+    apply = Store.apply
 
-    def keep(self: Vnodes, batch: columns.Batch, stored: ReadBatch, *asking: bool) -> int:
+    def keep(self: Store, batch: columns.Batch, stored: ReadBatch, *asking: bool) -> int:
         times, links = memoryview(batch.ttl_ms).cast("q"), memoryview(batch.previous).cast("i")
         now_ms = self.clock.wall_ms()
         for index in range(stored.taken):
@@ -51,7 +51,7 @@ def a_plain_set_keeps_the_expiry() -> Iterator[None]:
         del times, links
         return apply(self, batch, stored, *asking)
 
-    with replaced(Vnodes, "apply", keep):
+    with replaced(Store, "apply", keep):
         yield
 
 
@@ -86,7 +86,7 @@ def a_flush_hides_writes_that_come_after_it() -> Iterator[None]:
 
     with (
         replaced(HybridClock, "observe", lambda self, stamp: None),
-        replaced(store, "replica", Shim(replica, apply=unaware)),
+        replaced(batch_store, "replica", Shim(replica, apply=unaware)),
         wrapped_handlers("getset mset set sadik.put", write_unaware),
     ):
         yield

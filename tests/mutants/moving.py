@@ -15,7 +15,7 @@ from sadik.kernels import versions
 from sadik.members import view
 from sadik.members.layout import SWITCHED, Layout
 from sadik.node.coordinator import coordinator
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data.store import Store
 from sadik.node.moves import moves
 from sadik.node.moves.cleanup import PartitionCleanup
 from sadik.node.moves.copying import PartitionFetcher
@@ -95,7 +95,7 @@ def a_copy_is_believed_without_a_comparison() -> Iterator[None]:
 def a_copy_replaces_newer_values() -> Iterator[None]:
     """A new replica copies a partition while clients write. The copied values replace the newer ones."""
 
-    def overwrite(self: Vnodes, batch: columns.Batch) -> int:
+    def overwrite(self: Store, batch: columns.Batch) -> int:
         # What is here is removed, and merged with nothing.
         digests = [batch.digest(index) for index in range(batch.count)]
         held = zip(digests, self.sets(digests), strict=True)
@@ -105,10 +105,10 @@ def a_copy_replaces_newer_values() -> Iterator[None]:
             self.trees.update(n, len(digests), b"".join(digests), before, bytes(8 * len(digests)))
         return merge(self, batch)
 
-    merge, take = Vnodes.merge, PartitionFetcher._merge
+    merge, take = Store.merge, PartitionFetcher._merge
 
     def take_whole(self: PartitionFetcher, page: Any) -> int:
-        with replaced(Vnodes, "merge", overwrite):
+        with replaced(Store, "merge", overwrite):
             return take(self, page)
 
     with replaced(PartitionFetcher, "_merge", take_whole), replaced(PartitionFetcher, "_compare", _believe):

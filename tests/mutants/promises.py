@@ -25,7 +25,7 @@ from sadik.node.coordinator import batches
 from sadik.node.coordinator.coordinator import Coordinator
 from sadik.node.coordinator.fallback import FallbackCoordinator
 from sadik.node.coordinator.updates import Updates
-from sadik.node.data import store
+from sadik.node.data import batch_store
 from sadik.node.data.replica import ReplicaService
 from sadik.node.forgetting.horizon import Horizon
 from sadik.node.quorums.options import RequestOptions
@@ -76,7 +76,7 @@ def a_set_claims_to_have_seen_everything() -> Iterator[None]:
                 batch.after[8 * index : 8 * index + 8] = after.to_bytes(8, sys.byteorder)
         return last
 
-    with replaced(store, "replica", Shim(replica, apply=raised)):
+    with replaced(batch_store, "replica", Shim(replica, apply=raised)):
         yield
 
 
@@ -85,8 +85,8 @@ def hints_are_acknowledged_before_the_sync() -> Iterator[None]:
     """With `--sync always` the answer of a fallback counts before its hint is on disk."""
     begin = FallbackCoordinator.__init__
 
-    def careless(self: FallbackCoordinator, vnodes: Any, hints: Any, sync: SyncService, *rest: Any) -> None:
-        begin(self, vnodes, hints, sync, *rest)
+    def careless(self: FallbackCoordinator, store: Any, hints: Any, sync: SyncService, *rest: Any) -> None:
+        begin(self, store, hints, sync, *rest)
         # Of all who wait for hints: there is one such service in a node.
         sync.pending = lambda ticket: False  # type: ignore[method-assign]
 
@@ -149,7 +149,7 @@ def a_node_that_was_away_takes_no_more_writes() -> Iterator[None]:
     start, commit = Coordinator.start, Updates.commit
 
     def begin(self: Any) -> None:
-        self.batches.updates.behind = bool(self.vnodes.engine.scan(b"", b"\xff" * 16, 1))
+        self.batches.updates.behind = bool(self.store.engine.scan(b"", b"\xff" * 16, 1))
         start(self)
 
     def refuse(self: Any, records: Any, *rest: Any) -> Any:

@@ -14,7 +14,7 @@ from sadik.node.access.users import Account, UserRegistry
 from sadik.node.buckets.registry import ELEMENTS, BucketRegistry
 from sadik.node.buckets.spaces import SkippedSpaces
 from sadik.node.data.items import Item
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data.store import Store
 from sadik.node.garbage_collection import pruning
 from sadik.storage.engine import PackedScan
 from tests.mutants.mutant import mutant, replaced
@@ -42,7 +42,7 @@ def a_removed_element_is_forgotten_at_once() -> Iterator[None]:
 def an_old_collection_is_taken_for_empty() -> Iterator[None]:
     """Nobody has written the key of a collection since the horizon. A node removes the key, although the
     collection has elements."""
-    with replaced(Vnodes, "may_have_elements", lambda self, bucket, name: False):
+    with replaced(Store, "may_have_elements", lambda self, bucket, name: False):
         yield
 
 
@@ -136,7 +136,7 @@ def a_remembered_password_outlives_its_change() -> Iterator[None]:
 
 @mutant("sites", claims=(_SITES,))
 def a_stand_in_answers_for_another_site() -> Iterator[None]:
-    """A node stands in for a replica in another site. The plain twin of the kernel counts its answer towards
+    """A node stands in for a replica in another site. The reference kernel counts its answer towards
     the quorum of that site."""
     with_site = quorum.Tally._with_site
 
@@ -149,7 +149,7 @@ def a_stand_in_answers_for_another_site() -> Iterator[None]:
 
 @mutant("sites", claims=(_SITES,))
 def a_stand_in_of_the_next_layout_counts_for_no_site() -> Iterator[None]:
-    """Data moves, and a node stands in for a new replica in its own site. The plain twin of the kernel does
+    """Data moves, and a node stands in for a new replica in its own site. The reference kernel does
     not count its answer towards the quorum of that site."""
     with_site = quorum.Tally._with_site
 

@@ -14,10 +14,10 @@ from sadik.kernels import batch as columns
 from sadik.kernels import replica, typed, versions
 from sadik.node.coordinator import coordinator, merged_reads, refusals
 from sadik.node.coordinator.coordinator import Coordinator
-from sadik.node.data import records, store
+from sadik.node.data import batch_store, records
 from sadik.node.data.records import Record
+from sadik.node.data.store import Store
 from sadik.node.data.transaction import Transaction
-from sadik.node.data.vnode import Vnodes
 from sadik.node.garbage_collection import collector, pruning
 from sadik.node.replication.quorum import QuorumReplication
 from tests.mutants.mutant import Shim, mutant, overridden, replaced, wrapped_handlers
@@ -69,7 +69,7 @@ def a_collection_in_memory_never_expires() -> Iterator[None]:
 
     def timeless(handler: Handler, call: Call) -> Any:
         (record,) = call.records
-        if call.transaction.vnodes.collection_cache.get(record.digest) is not None:
+        if call.transaction.store.collection_cache.get(record.digest) is not None:
             record.now_ms, record._is_seen = stamp_ms(versions.stamp_max(record.stored)), False
         return handler(call)
 
@@ -126,13 +126,13 @@ def an_expired_key_leaves_nothing() -> Iterator[None]:
 def a_collection_in_memory_has_what_the_disk_refused() -> Iterator[None]:
     """The index of collections takes over a batch before the engine does. The disk is full, the command is
     refused, and the index shows its elements."""
-    store = Vnodes._store
+    original = Store._store
 
-    def early(self: Vnodes, batch: columns.Batch, *rest: Any) -> int:
+    def early(self: Store, batch: columns.Batch, *rest: Any) -> int:
         self.collection_cache.update(batch)
-        return store(self, batch, *rest)
+        return original(self, batch, *rest)
 
-    with replaced(Vnodes, "_store", early):
+    with replaced(Store, "_store", early):
         yield
 
 
@@ -174,7 +174,7 @@ def a_write_is_stored_before_it_is_routed() -> Iterator[None]:
             batch.places[index], batch.status[index] = columns.END, columns.FAILED
         return last
 
-    with replaced(store, "replica", Shim(replica, apply=apply)):
+    with replaced(batch_store, "replica", Shim(replica, apply=apply)):
         yield
 
 

@@ -69,7 +69,7 @@ def a_transaction_is_not_validated() -> Iterator[None]:
     ) -> None:
         def answered(is_same: bool) -> None:
             for record in transaction.unasked:
-                record.base = transaction.vnodes.sets([record.digest])[0] or b""
+                record.base = transaction.store.sets([record.digest])[0] or b""
             done(is_same)
 
         ask(self, transaction, options, deadline_ns, answered, is_update)

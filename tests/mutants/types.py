@@ -12,7 +12,7 @@ from sadik.kernels import batch as columns
 from sadik.kernels import typed, versions
 from sadik.node.coordinator import merged_reads, read_repair, routing
 from sadik.node.data.items import Item, key_bytes
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data.store import Store
 from sadik.node.garbage_collection import collector
 from sadik.node.repair.hint_replay import HintReplay
 from tests.mutants.mutant import mutant, replaced
@@ -58,9 +58,9 @@ def hints_of_elements_go_nowhere() -> Iterator[None]:
 def totals_replace_each_other() -> Iterator[None]:
     """A counter is merged like a value for which the last writer wins. Of the sums of several nodes only the
     newest is kept."""
-    merge = Vnodes._merge
+    merge = Store._merge
 
-    def newest_only(self: Vnodes, batch: columns.Batch) -> int:
+    def newest_only(self: Store, batch: columns.Batch) -> int:
         ticket = merge(self, batch)
         for index in range(batch.count):
             place = batch.digest(index)
@@ -72,7 +72,7 @@ def totals_replace_each_other() -> Iterator[None]:
                 ticket = self.engine.put(place, batch.name(index), versions.encode(entries, left), space)
         return ticket
 
-    with replaced(Vnodes, "_merge", newest_only):
+    with replaced(Store, "_merge", newest_only):
         yield
 
 
@@ -80,9 +80,9 @@ def totals_replace_each_other() -> Iterator[None]:
 def an_index_in_memory_misses_the_writes_of_others() -> Iterator[None]:
     """The index of a collection gets the writes of its own node, and not those that come from other
     replicas."""
-    merge = Vnodes._merge
+    merge = Store._merge
 
-    def unnoticed(self: Vnodes, batch: columns.Batch) -> int:
+    def unnoticed(self: Store, batch: columns.Batch) -> int:
         index = self.collection_cache
         update, index.update = index.update, lambda batch: None
         try:
@@ -90,7 +90,7 @@ def an_index_in_memory_misses_the_writes_of_others() -> Iterator[None]:
         finally:
             index.update = update
 
-    with replaced(Vnodes, "_merge", unnoticed):
+    with replaced(Store, "_merge", unnoticed):
         yield
 
 

@@ -23,7 +23,7 @@ from sadik.api.process import open_engine, open_hint_engine
 from sadik.api.resp.information import ServerFacts
 from sadik.api.resp.server import RespServer
 from sadik.commands.instruments import RespInstruments
-from sadik.commands.plain_values import PlainValues
+from sadik.commands.sibling_values import SiblingValues
 from sadik.config import ClusterConfig, LimitsConfig, LogConfig, NodeConfig, StorageConfig
 from sadik.errors import CorruptRecord, SadikError
 from sadik.ids import NodeId
@@ -684,7 +684,7 @@ class Cluster:
         self._clients += 1
         return NodeClient(self.server(name), self._clients)
 
-    def plain(self, name: str) -> PlainValues:
+    def plain(self, name: str) -> SiblingValues:
         """Reads and writes values with their contexts at a node, as HTTP does."""
         return self.server(name).values
 
@@ -797,7 +797,7 @@ class Cluster:
 
     def holds(self, name: str, key: bytes, bucket: bytes = BUCKET) -> bytes:
         """The version set of a key in a node's own data, ``b""`` for none."""
-        (found,) = self.node(name).vnodes.sets([self.digest(key, bucket)])
+        (found,) = self.node(name).store.sets([self.digest(key, bucket)])
         return b"?" if found is None else found
 
     def put(self, name: str, key: bytes, one: bytes, bucket: bytes = BUCKET) -> None:
@@ -816,14 +816,14 @@ class Cluster:
 
     def deafen(self, name: str) -> Callable[[], None]:
         """Let a node acknowledge version sets that it does not store, until the result is called."""
-        vnodes: Any = self.node(name).vnodes
+        store: Any = self.node(name).store
 
         def merge(batch: Any) -> int:
             batch.status[:] = bytes((replica.MERGED,)) * len(batch.status)
             return 0
 
-        vnodes.merge = merge
-        return lambda: delattr(vnodes, "merge")
+        store.merge = merge
+        return lambda: delattr(store, "merge")
 
     def snapshot(self, name: str) -> Callable[[], None]:
         """Note a node's records. The result brings them back, as if the node had missed all later writes."""
@@ -833,11 +833,11 @@ class Cluster:
         def roll_back() -> None:
             digests = [entry.digest for entry in _entries(node.engine)]
             node.engine.remove_many(digests)
-            node.vnodes.collection_cache.remove(digests)
+            node.store.collection_cache.remove(digests)
             for entry in held:
                 node.engine.put(entry.digest, entry.name, entry.value, entry.space)
             # An actor must hold all that it has written.
-            node.vnodes.redraw_actor()
+            node.store.redraw_actor()
 
         return roll_back
 

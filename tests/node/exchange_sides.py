@@ -20,7 +20,7 @@ from sadik.members.layout import Layout
 from sadik.members.view import View
 from sadik.node.buckets.registry import BucketProperties, BucketRegistry
 from sadik.node.data.items import Item
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data.store import Store
 from sadik.node.pace import AdmissionController, Pace
 from sadik.node.repair import exchange_messages as messages
 from sadik.node.repair.exchange_answers import ExchangeResponder
@@ -119,7 +119,7 @@ class Side:
         for name, n in ((b"two", 2), (b"three", 3)):
             self.buckets.set_properties(name, BucketProperties(n=n))
         wall = HandClock()
-        self.vnodes = Vnodes(
+        self.store = Store(
             self.engine,
             self.buckets,
             clock=wall,
@@ -130,7 +130,7 @@ class Side:
             clock_offset_max_ms=500,
         )
         self.trees = Trees(partition_bits)
-        self.vnodes.trees = self.trees
+        self.store.trees = self.trees
         self.layout = 7
         self.facts = b"facts"
         self.without_forgotten: Callable[[bytes, bytes], bytes] = lambda name, stored: stored
@@ -153,7 +153,7 @@ class Side:
             pass
 
     def merge(self, items: Sequence[Item]) -> bytes:
-        return bytes(self.vnodes.merge_items(items))
+        return bytes(self.store.merge_items(items))
 
     def put(self, key: int, stored: bytes, bucket: bytes = BUCKET) -> None:
         """Merge a version set into what is there, as a write from elsewhere does."""

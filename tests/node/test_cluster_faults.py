@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 import pytest
 
-from sadik.commands.plain_values import PlainValues
+from sadik.commands.sibling_values import SiblingValues
 from sadik.errors import InvalidRequest, SadikError
 from sadik.ids import NodeId
 from sadik.node.quorums.options import RequestOptions
@@ -252,7 +252,7 @@ class Campaign:
         story = self.client(self.one.lives[name], self.one.plain(name), key, blind)
         self._clients[self.one.loop.create_task(story)] = self.one.lives[name]
 
-    async def client(self, life: Life, values: PlainValues, key: bytes, blind: float) -> None:
+    async def client(self, life: Life, values: SiblingValues, key: bytes, blind: float) -> None:
         """Read, but for a share of ``blind``, and write with the context."""
         value = self._value()
         options = RequestOptions(timeout_ms=600)

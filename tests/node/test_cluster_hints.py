@@ -196,7 +196,7 @@ def test_a_fallback_draws_a_new_actor_when_delivered_hints_are_gone() -> None:
             before = one.node(stand_in).coordinator.fallback.actor
             assert (await one.set(stand_in, key, b"v")).ok
             assert [actor for actor, _ in dots(one.kept(stand_in, key))] == [before]
-            assert before != one.node(stand_in).vnodes.actor
+            assert before != one.node(stand_in).store.actor
             for name in primaries:
                 await one.restart(name, agreed=False)
             await one.wait_until(one.no_hints, "hints are delivered")
@@ -569,7 +569,7 @@ def test_writes_without_context_through_a_fallback_are_siblings_however_its_hint
             await one.wait_until(one.is_agreed)
             await put(b"c")
             actors = {actor for actor, _ in dots(one.kept(others[0], b"k"))}
-            assert stand_in.vnodes.actor not in actors
+            assert stand_in.store.actor not in actors
             for name in primaries:
                 await one.restart(name, agreed=False)
             await one.wait_until(one.no_hints, "hints are delivered")

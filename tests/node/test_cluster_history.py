@@ -153,7 +153,7 @@ def test_z3_a_merge_that_meets_a_read_error_does_not_take_it_for_nothing() -> No
             assert (await one.set(b, KEY, b"acknowledged")).ok
             ledger.look(one)
             spoil(one.lives[b].disk, b"acknowledged")
-            before = one.node(b).vnodes.actor
+            before = one.node(b).store.actor
             # A's write reaches B alone: a merge, not a write of B's own.
             assert (await one.set(a, KEY, b"from a", w=1)).ok
             (item,) = [
@@ -161,11 +161,11 @@ def test_z3_a_merge_that_meets_a_read_error_does_not_take_it_for_nothing() -> No
                 for digest, stored in one.holdings(a).items()
                 if digest == one.digest(KEY)
             ]
-            one.node(b).vnodes.merge_items([item])
-            assert one.node(b).vnodes.actor != before
+            one.node(b).store.merge_items([item])
+            assert one.node(b).store.actor != before
             # The next write at B does not replace what B has not seen.
             assert (await one.set(b, KEY, b"from b")).ok
-            assert one.node(b).vnodes.actor in {actor for actor, _ in dots(one.holds(b, KEY))}
+            assert one.node(b).store.actor in {actor for actor, _ in dots(one.holds(b, KEY))}
             await one.settle()
             ledger.look(one)
             for name in one.names:
@@ -177,7 +177,7 @@ def test_z3_a_merge_that_meets_a_read_error_does_not_take_it_for_nothing() -> No
 
 
 def _name(one: Cluster, key: bytes) -> bytes:
-    return one.node("n1").vnodes.records([(one.node("n1").buckets.get(b"0"), key)])[b"0", key].name
+    return one.node("n1").store.records([(one.node("n1").buckets.get(b"0"), key)])[b"0", key].name
 
 
 def test_z4_a_tombstone_that_a_fallback_hands_over_late_leaves_the_new_value_alone() -> None:
@@ -245,7 +245,7 @@ def test_z4_a_tombstone_is_not_handed_over_once_its_delete_may_be_forgotten() ->
             assert hints.statistics().expired == 1
             for name in (first, second, third):
                 assert one.values(name, KEY) == [b"new"]
-            one.node(third).vnodes.merge_items([(one.digest(KEY), _name(one, KEY), tombstone)])
+            one.node(third).store.merge_items([(one.digest(KEY), _name(one, KEY), tombstone)])
             await one.settle()
             for name in (first, second, third):
                 assert one.values(name, KEY) == [b"new"]
@@ -340,10 +340,10 @@ def test_z5_a_restored_backup_mints_under_another_actor_and_is_brought_up_to_dat
                 assert (await one.set("n3", KEY, b"number %d" % number)).ok
             await one.wait_until(one.equal)
             ledger.look(one)
-            actor = one.node("n3").vnodes.actor
+            actor = one.node("n3").store.actor
             one.crash("n3")
             node = await one.restart("n3", files=backup)
-            assert node.vnodes.actor != actor
+            assert node.store.actor != actor
             assert one.values("n3", KEY) == [b"before the backup"]
             assert (await one.set("n3", KEY, b"after", w=1)).ok
             ledger.look(one)
@@ -369,7 +369,7 @@ def test_z5_a_cloned_directory_is_refused_beside_the_node_that_it_was_copied_fro
             clone = await one.open("clone", files=original_disk(one).fork())
             await one.pass_s(3.0)
             for name in ("n1", "n2"):
-                assert one.node(name).members._links[NodeId("n3")].actor == original.vnodes.actor
+                assert one.node(name).members._links[NodeId("n3")].actor == original.store.actor
             assert not any(clone.transport.is_up(NodeId(name)) for name in ("n1", "n2"))
             assert (await one.set("clone", KEY, b"w")).refused
             assert (await one.get("clone", KEY)).refused
@@ -394,7 +394,7 @@ def test_after_a_failed_sync_a_node_refuses_and_its_next_run_is_another_actor() 
         async with cluster(3, engine="log", storage={"sync": "always"}) as one:
             ledger = Ledger()
             assert (await one.set("n1", KEY, b"before", w=3)).ok
-            actor = one.node("n1").vnodes.actor
+            actor = one.node("n1").store.actor
             one.lives["n1"].disk.inject(Fault("sync", errno.EIO, path="*/log/*", loses=True))
             reply = await one.set("n1", KEY, b"unknown", w=3)
             assert reply.unknown
@@ -405,7 +405,7 @@ def test_after_a_failed_sync_a_node_refuses_and_its_next_run_is_another_actor() 
             disk = one.crash("n1")
             disk.power_cut(random.Random(2), keep="none")
             node = await one.restart("n1", files=disk)
-            assert node.vnodes.actor != actor
+            assert node.store.actor != actor
             assert (await one.set("n1", KEY, b"after")).ok
             await one.settle()
             ledger.look(one)

@@ -52,7 +52,7 @@ def test_what_was_read_too_late_is_not_written() -> None:
             assert (await one.set("n1", KEY, b"v", w=3)).ok
             coordinator = one.node("n1").coordinator
             bucket = one.node("n1").buckets.get(BUCKET)
-            (record,) = one.node("n1").vnodes.records([(bucket, KEY)]).values()
+            (record,) = one.node("n1").store.records([(bucket, KEY)]).values()
             record.put(b"w", -1)
             now_ns = one.node("n1").clock.monotonic_ns()
             refusals = coordinator.batches.updates.commit(

@@ -19,7 +19,7 @@ from sadik.errors import (
 )
 from sadik.ids import NodeId
 from sadik.node.buckets.registry import BucketRegistry
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data.store import Store
 from sadik.node.health import NodeHealth, is_refusal
 from sadik.sim.outside import EPOCH_MS, SeededEntropy
 from sadik.storage.memory_engine import MemoryEngine
@@ -28,9 +28,9 @@ from tests.clocks import HandClock
 ME, OTHER = NodeId("n1"), NodeId("n2")
 
 
-def health_of() -> tuple[NodeHealth, HandClock, Vnodes, list[bool]]:
+def health_of() -> tuple[NodeHealth, HandClock, Store, list[bool]]:
     clock, engine, told = HandClock(EPOCH_MS), MemoryEngine(), []
-    vnodes = Vnodes(
+    store = Store(
         engine,
         BucketRegistry(engine),
         clock=clock,
@@ -40,22 +40,22 @@ def health_of() -> tuple[NodeHealth, HandClock, Vnodes, list[bool]]:
         horizon=0,
         clock_offset_max_ms=500,
     )
-    health = NodeHealth(ME, vnodes, 500)
+    health = NodeHealth(ME, store, 500)
     health.tell = told.append
-    return health, clock, vnodes, told
+    return health, clock, store, told
 
 
 def test_a_node_whose_disk_refuses_is_unfit_until_a_write_would_succeed() -> None:
-    health, clock, vnodes, told = health_of()
+    health, clock, store, told = health_of()
     health.look()
     assert (health.reason, health.trouble, told) == ("", None, [])
-    vnodes.refusal = full = StorageFull("no room")
+    store.refusal = full = StorageFull("no room")
     health.look()
     assert (health.reason, health.trouble, told) == ("no room", full, [True])
     # Writes of others still reach it as a replica; each refusal is news.
     for _ in range(5):
         clock.now_ms += 900
-        vnodes.refusal = StorageFull("no room")
+        store.refusal = StorageFull("no room")
         health.look()
         assert health.reason == "no room"
     clock.now_ms += 1100

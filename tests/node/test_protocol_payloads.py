@@ -22,8 +22,8 @@ from sadik.members import bootstrap, gossip, layout, move_reports, staging, stat
 from sadik.node.access.quotas import UsageMessage
 from sadik.node.buckets import facts
 from sadik.node.coordinator import calls, refusals
+from sadik.node.data.batch_store import NOT_STORED
 from sadik.node.data.items import EXCHANGE, HINT, READ_REPAIR, WRITE, encode_items
-from sadik.node.data.store import NOT_STORED
 from sadik.node.elements import comparison, reading
 from sadik.node.exact import messages as exact
 from sadik.node.moves import overview

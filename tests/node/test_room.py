@@ -15,7 +15,7 @@ KEYS, LIMIT = 400, 64 << 20
 
 def leave_room(node, what, records):
     if what == "memory":
-        node.vnodes.memory.note(LIMIT - records * INDEX_BYTES, LIMIT)
+        node.store.memory.note(LIMIT - records * INDEX_BYTES, LIMIT)
     else:
         held = node.coordinator.meter.usage(node.buckets.get(b"0")).held
         node.coordinator.meter.disk_free_bytes = lambda: records * held.size // held.records

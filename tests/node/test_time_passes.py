@@ -238,7 +238,7 @@ async def story(seed: int) -> None:
             assert await asking.call(rng.choice(one.names), b"PTTL", MORTAL) == left
         if hours:
             await collect(one, hours, but=rng.choice(one.names))
-            assert max(life.node.vnodes.horizon for life in one.lives.values()) > 0
+            assert max(life.node.store.horizon for life in one.lives.values()) > 0
             # The nodes measure each other's clocks again.
             await one.pass_s(3)
             asking.now_ms = one.lives["n1"].clock.wall_ms()

@@ -51,7 +51,7 @@ def test_a_request_that_walks_through_all_buckets_fails_a_run(monkeypatch: pytes
     encode_context = Coordinator.encode_context
 
     def careless(coordinator: Coordinator, *arguments: Any) -> Any:
-        assert all(one.name for one in coordinator.vnodes.buckets.by_name.values())
+        assert all(one.name for one in coordinator.store.buckets.by_name.values())
         return encode_context(coordinator, *arguments)
 
     monkeypatch.setattr(Coordinator, "encode_context", careless)

@@ -20,7 +20,7 @@ def test_a_tree_that_has_missed_a_write_has_another_root_than_its_data() -> None
         roots = merkle_roots(node.node)
         assert len(roots) > 5
         assert all(root.kept == root.rebuilt for root in roots)
-        node.node.vnodes.trees = None
+        node.node.store.trees = None
         await ask(cluster, one, one.take(Step(0, 0, "set", (1,))))
         assert sum(root.kept != root.rebuilt for root in merkle_roots(node.node)) == 1
 

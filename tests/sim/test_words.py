@@ -11,7 +11,7 @@ from sadik.comms.messages import REPLY, Kind
 from sadik.kernels import replica
 from sadik.kernels.reference.batch import OF_CLIENTS
 from sadik.node.data import items
-from sadik.node.data.store import NOT_STORED
+from sadik.node.data.batch_store import NOT_STORED
 from sadik.sim import words
 from sadik.sim.history import FaultKind
 from sadik.sim.words import Captions, DisplayNames, fault_words, text

@@ -379,10 +379,11 @@ def test_buckets_shows_a_cache_and_the_queues(tmp_path: Path, page: Browser) -> 
             *["XADD events * f v"] * 5,
             "XGROUP CREATE events mailers 0",
             "XREADGROUP GROUP mailers ann COUNT 2 STREAMS events >",
+            *["GET missing", "SET there 1", "GET there", "GET there", "XLEN events"],
         ):
             nodes[0].command(*line.encode().split())
         page.open(address(nodes[1], "#/buckets"))
-        for text in ("cache, allkeys-lfu", "% of 1", "mailers: lag 3, 2 pending", "<b>jobs"):
+        for text in ("cache, allkeys-lfu", "% of 1", "mailers: lag 3, 2 pending", "<b>jobs", "% of 4"):
             says(page, text)
         page.size(360, 700, phone=True)
         assert page.run("document.documentElement.scrollWidth") <= 360

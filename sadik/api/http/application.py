@@ -51,7 +51,7 @@ from sadik.api.http.problems import ProblemError
 from sadik.api.http.transfers import ByteBudget, Reservation, body_bytes, read_body, send
 from sadik.api.logins import Logins
 from sadik.api.traces import Note, Tracer, overriding_method
-from sadik.commands.plain_values import PlainValues
+from sadik.commands.sibling_values import SiblingValues
 from sadik.env.clock import Clock
 from sadik.errors import InvalidContext, InvalidRequest, LimitReached, SadikError, WrongType
 from sadik.metrics import Registry
@@ -93,7 +93,7 @@ class Application:
         limits: HttpLimits,
         logins: Logins,
         run: typed_routes.CommandRunner,
-        values: PlainValues,
+        values: SiblingValues,
         backups: backup_routes.Backups | None = None,
         quotas: Quotas | None = None,
         tracer: Tracer | None = None,

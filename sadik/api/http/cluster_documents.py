@@ -464,7 +464,7 @@ class Links(TypedDict):
 
 
 class BucketSize(TypedDict):
-    """A bucket with estimates that count each key once. Evictions count since the start of the nodes."""
+    """A bucket with estimates that count each key once. Its events count since the start of the nodes."""
 
     bucket: str
     kind: Literal["plain", "exact", "cache"]
@@ -474,6 +474,8 @@ class BucketSize(TypedDict):
     bytes: int
     bytes_max: int | None
     evicted: int
+    hits: int
+    misses: int
 
 
 class QueueGroup(TypedDict):
@@ -492,13 +494,6 @@ class QueueSize(TypedDict):
     type: Literal["list", "stream"]
     length: int
     groups: list[QueueGroup]
-
-
-class Lookups(TypedDict):
-    """The reads of Redis clients since the start of the nodes."""
-
-    hits: int
-    misses: int
 
 
 class TogetherBucket(TypedDict):
@@ -545,7 +540,6 @@ class Overview(TypedDict):
     together: NotRequired[list[TogetherBucket]]
     buckets: list[BucketSize]
     queues: list[QueueSize]
-    lookups: Lookups
     links: NotRequired[Links]
 
 

@@ -41,7 +41,7 @@ from sadik.node.whole_buckets.pauses import being_converted
 
 if TYPE_CHECKING:
     from sadik.commands.call import Call
-    from sadik.commands.plain_values import PlainValues
+    from sadik.commands.sibling_values import SiblingValues
     from sadik.env.clock import Clock
     from sadik.kernels import versions
     from sadik.node.coordinator.coordinator import Coordinator
@@ -98,7 +98,7 @@ class Lines:
     def __init__(
         self,
         coordinator: Coordinator,
-        values: PlainValues,
+        values: SiblingValues,
         run: CommandRunner,
         find_refused: FindRefused,
         clock: Clock,
@@ -128,13 +128,13 @@ class Lines:
                 silence.
         """
         order, page = self.key_order(bucket), await self._page(bucket, cursor, within)
-        if self.key_order(bucket) != order or self._coordinator.vnodes.buckets.get(bucket).stops_reads:
+        if self.key_order(bucket) != order or self._coordinator.store.buckets.get(bucket).stops_reads:
             raise being_converted(bucket)
         return page
 
     def key_order(self, bucket: bytes) -> str:
         """A tag that is the same for all pages of an export, unless a conversion has made its cursor void."""
-        return self._coordinator.vnodes.buckets.key_order(bucket)[:8].hex()
+        return self._coordinator.store.buckets.key_order(bucket)[:8].hex()
 
     async def _page(self, bucket: bytes, cursor: int, within: bytes | None) -> tuple[bytes, int, bytes]:
         keys, following = await self._coordinator.scan(bucket, cursor, PAGE_KEYS, asks_all=True)
@@ -173,7 +173,7 @@ class Lines:
         return b"".join(lines), following, b""
 
     def _cursor_of(self, record: Record) -> int:
-        place = HashedKey.of(self._coordinator.vnodes.buckets.get(record.bucket), record.key).digest
+        place = HashedKey.of(self._coordinator.store.buckets.get(record.bucket), record.key).digest
         return int.from_bytes(place[:8], "big") >> (64 - CURSOR_BITS)
 
     async def _first_scans(self, bucket: bytes, records: Sequence[Record]) -> dict[bytes, _ScannedPage]:

@@ -19,7 +19,7 @@ from sadik.api.listening import Listener, listen
 from sadik.api.logins import Logins
 from sadik.api.traces import Tracer
 from sadik.commands.client_errors import ClientErrors
-from sadik.commands.plain_values import PlainValues
+from sadik.commands.sibling_values import SiblingValues
 from sadik.config import NodeConfig
 from sadik.env.certificates import Certificates
 from sadik.env.clock import Clock, SystemClock
@@ -62,7 +62,7 @@ class HttpServer:
         registry: Registry,
         *,
         run: CommandRunner,
-        values: PlainValues,
+        values: SiblingValues,
         clock: Clock | None = None,
         limits: HttpLimits | None = None,
         administration: Administration | None = None,

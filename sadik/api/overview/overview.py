@@ -62,7 +62,6 @@ class OverviewService:
 
     Args:
         requests, errors: The latency histograms and the error counts that ``CounterSampler`` reads.
-        lookups: Gives the hits and the misses of reads.
         disk: Looks at the disk of the data directory; None without one.
         events: This node's log events, the oldest first.
         certificate_ends_ms: Tells when the node's certificate ends; None without TLS.
@@ -79,11 +78,10 @@ class OverviewService:
         events: Sequence[LogEvent] = (),
         certificate_ends_ms: Callable[[], int | None] = lambda: None,
         cluster_port: ClusterPort | None = None,
-        lookups: Callable[[], tuple[int, int]] = lambda: (0, 0),
     ) -> None:
         self._node = node
         self._clock = clock
-        self._disk, self._lookups = disk, lookups
+        self._disk = disk
         self._events = events
         self._cluster_port = cluster_port
         self._certificate_ends_ms = certificate_ends_ms
@@ -185,9 +183,6 @@ class OverviewService:
             "events": [{**one, "nodes": [*dict.fromkeys(map(node_of, one["nodes"]))]} for one in events],
             "buckets": bucket_documents(self._node, {name: one.buckets for name, one in by_name.items()}),
             "queues": queue_documents(one.queues for one in reports),
-            "lookups": {
-                name: sum(one.lookups[at] for one in reports) for at, name in enumerate(("hits", "misses"))
-            },
             **({"links": msgspec.structs.asdict(read_plan(links))} if links else {}),
             **({"exact": exact} if exact else {}),
             **({"together": [one.document() for one in together]} if together else {}),
@@ -202,7 +197,6 @@ class OverviewService:
                 started_ms=self._started_ms,
                 disk=self._disk(),
                 events=self._events,
-                lookups=self._lookups(),
                 cluster_port=self._cluster_port,
                 certificate_ends_ms=self._certificate_ends_ms(),
             )

@@ -96,7 +96,6 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
         conversions: The conversions that it drives.
         limits_hit: ``LimitHits.recent``.
         buckets, queues: Its largest ones.
-        lookups: The hits and the misses of its Redis clients.
     """
 
     version: str
@@ -134,7 +133,6 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
     build: str = ""
     buckets: list[BucketUsage] = []
     queues: list[QueueLength] = []
-    lookups: tuple[int, int] = (0, 0)
     limits_hit: list[str] = []
     oversized: list[OversizedKey] = []
     conversions: list[ConversionProgress] = []
@@ -155,7 +153,6 @@ def report(
     events: Sequence[LogEvent],
     certificate_ends_ms: int | None = None,
     cluster_port: ClusterPort | None = None,
-    lookups: tuple[int, int] = (0, 0),
 ) -> NodeReport:
     """Make this node's current report."""
     instruments, collector = node.instruments, node.collector
@@ -182,7 +179,6 @@ def report(
         events=list(events),
         buckets=largest_buckets(node),
         queues=longest_queues(node),
-        lookups=lookups,
         together=_shares(node),
         oversized=node.oversized.keys(),
         conversions=node.coordinator.conversions.progress(),

@@ -27,12 +27,14 @@ _NAME_BYTES_MAX: Final = 200
 
 
 class BucketUsage(NamedTuple):
-    """One node's part of a bucket. ``evicted`` counts since the node's start."""
+    """One node's part of a bucket. Evictions, hits and misses count since the node's start."""
 
     bucket: bytes
     keys: int
     size: int
     evicted: int
+    hits: int
+    misses: int
 
 
 class GroupLag(NamedTuple):
@@ -57,17 +59,18 @@ def largest_buckets(node: Node) -> list[BucketUsage]:
     engine, found = node.engine, []
     for one in node.buckets.some(_SEEN_MAX):
         size = engine.count_bytes(one.space) + engine.count_bytes(one.space | ELEMENTS)
-        found.append(BucketUsage(one.name, engine.count(one.space), size, node.evictor.evicted[one.name]))
+        keys, evicted = engine.count(one.space), node.evictor.evicted[one.name]
+        found.append(BucketUsage(one.name, keys, size, evicted, one.hits, one.misses))
     return nlargest(_SHOWN_MAX, found, key=lambda one: one.size)
 
 
 def longest_queues(node: Node) -> list[QueueLength]:
     """The longest lists and streams among those in this node's memory."""
-    cache, found = node.vnodes.collection_cache, []
+    cache, found = node.store.collection_cache, []
     queues = [one for one in cache.some(_SEEN_MAX) if one.kind in (typed.LIST, typed.STREAM) and len(one)]
     for one in nlargest(_SHOWN_MAX, queues, key=len):
         bucket, key = node.buckets.of(one.key), one.key[3 + one.key[0] :]
-        (record,) = node.vnodes.records([(bucket, key)]).values()
+        (record,) = node.store.records([(bucket, key)]).values()
         # A deleted collection stays in the cache until its next use.
         if record.readable and record.view.kind == one.kind and record.view.bottom <= one.floor:
             names = _shown(bucket.name), _shown(key)
@@ -123,6 +126,8 @@ def _bucket_document(node: Node, name: bytes, parts: Mapping[NodeId, BucketUsage
         "bytes": whole("size"),
         "bytes_max": properties.bytes_max or None,
         "evicted": whole("evicted"),
+        "hits": sum(one.hits for one in parts.values()),
+        "misses": sum(one.misses for one in parts.values()),
     }
 
 

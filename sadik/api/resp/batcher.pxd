@@ -16,6 +16,7 @@ cdef class Batcher:
 
     cpdef is_loading(self)
     cpdef _run_batch(self, runs, Batch batch)
+    cpdef _answer_bucket(self, runs, batch, numbers, bucket)
     cpdef _count(self, runs, batch, first, counts)
     cpdef _close(self, runs, numbers, needing)
     @cython.locals(buffer=ClientBuffer, commands=list, again=list, ended=list)

@@ -34,6 +34,7 @@ from sadik.env.clock import Clock
 from sadik.errors import ProtocolError
 from sadik.kernels import batch as columns
 from sadik.kernels import resp
+from sadik.node.buckets.registry import Bucket
 from sadik.node.coordinator.coordinator import Coordinator
 
 log = logging.getLogger("sadik.resp")
@@ -109,7 +110,7 @@ class Batcher:
                 batch = columns.Batch(self._operations_max, self._bytes_max)
                 runs = BatchRuns()
                 runs.arrived_ns = arrived_ns
-                others, received = resp.take_plain(buffers, batch, self._run_operations_max, runs)
+                others, received = resp.take_fast(buffers, batch, self._run_operations_max, runs)
                 self._instruments.bytes_in.value += received
                 if not others:
                     if runs.lanes:
@@ -146,9 +147,24 @@ class Batcher:
 
     def _answer(self, runs: BatchRuns, batch: columns.Batch, numbers: Sequence[int]) -> None:
         """Send the replies of some runs."""
-        instruments = self._instruments
         if self.on_answered is not None:
             self.on_answered(runs, batch, numbers)
+        if len(batch.spans) == 1:
+            self._answer_bucket(runs, batch, numbers, batch.spans[0].bucket)
+            return
+        by_bucket: dict[bytes, list[int]] = {}
+        for number in numbers:
+            by_bucket.setdefault(runs.lanes[number].owner.session.bucket, []).append(number)
+        for name, some in by_bucket.items():
+            try:
+                self._answer_bucket(runs, batch, some, self._coordinator.store.bucket(name))
+            except Exception:
+                log.exception("a batch's answers in one bucket were not sent")
+
+    def _answer_bucket(
+        self, runs: BatchRuns, batch: columns.Batch, numbers: Sequence[int], bucket: Bucket
+    ) -> None:
+        instruments = self._instruments
         try:
             commands, sent, rest, needing, uneven = runs.answer(numbers, batch, self._clock.wall_ms())
             instruments.bytes_out.value += sent
@@ -159,8 +175,8 @@ class Batcher:
                 self._answer_leftovers(runs, batch, uneven)
             if numbers:
                 counts, hits, misses = runs.take_counts()
-                instruments.hits.value += hits
-                instruments.misses.value += misses
+                if hits or misses:
+                    instruments.count_lookups(bucket, hits, misses)
                 instruments.ok_replies.value += commands
                 self._count(runs, batch, runs.stops[numbers[0] - 1] if numbers[0] else 0, counts)
                 self._close(runs, numbers, needing)
@@ -232,8 +248,8 @@ class Batcher:
                 protocol = buffer.owner.session.protocol
                 buffer.owner.send(b"".join([encode(reply, protocol) for _, reply in answers]))
             self._count(runs, batch, first, [(name, 1) for name, _ in answers])
-            self._instruments.hits.value += leftovers.hits
-            self._instruments.misses.value += leftovers.misses
+            bucket = self._coordinator.store.bucket(buffer.owner.session.bucket)
+            self._instruments.count_lookups(bucket, leftovers.hits, leftovers.misses)
             for name, reply in answers:
                 if isinstance(reply, Failure):
                     self._instruments.failed(name, reply)
@@ -351,5 +367,5 @@ def _buffers_with_work(buffers: list[resp.ClientBuffer]) -> list[resp.ClientBuff
     return [
         buffer
         for buffer in buffers
-        if buffer.buffered() or (buffer.needs_attention if buffer.waiting else not buffer.plain)
+        if buffer.buffered() or (buffer.needs_attention if buffer.waiting else not buffer.is_fast)
     ]

@@ -25,7 +25,7 @@ async def find_refused(
 
     Later commands may have been applied, too.
     """
-    if server.coordinator.events.of_plain_writes:
+    if server.coordinator.events.of_fast_writes:
         numbered = enumerate(await server.executor.execute(session, commands))
         return next(((number, reply) for number, reply in numbered if isinstance(reply, Failure)), None)
     limits = server.limits
@@ -59,7 +59,7 @@ async def _run(server: Services, session: Session, batch: columns.Batch) -> list
     await answered(server.coordinator, batch)
     if max(batch.status) <= columns.NOTHING:
         return []
-    now_ms = server.coordinator.vnodes.clock.wall_ms()
+    now_ms = server.coordinator.store.clock.wall_ms()
     leftovers = Leftovers(batch, 0, batch.count, resp3=True, now_ms=now_ms)
     replies = await server.executor.execute(session, leftovers.parts + leftovers.rest)
     cut = len(leftovers.parts)

@@ -87,7 +87,7 @@ class RespConnection(asyncio.BaseProtocol):
         backlogged: Input beyond the limit waits to run, so no more is read.
         blocked: The client does not read its replies, so none of its input runs.
         buffer: The input, its parser, and a direct way to the socket. The event loop calls its ``receive``.
-            Its flag ``plain`` lets a turn take fast-path commands from it directly. It *waits* while a
+            Its flag ``is_fast`` lets a turn take fast-path commands from it directly. It *waits* while a
             request is in flight, and *needs attention* after anything meanwhile that the connection has to
             look at, such as input.
         received, unsent: Bytes of input and of unsent replies at the last tick. The connection is idle if
@@ -229,7 +229,7 @@ class RespConnection(asyncio.BaseProtocol):
         )
         self.buffer.authenticated = session.authenticated
         is_full = allowance is not None and allowance.is_full
-        self.buffer.reads_only = level < Level.WRITE or is_full or self.server.events.of_plain_writes
+        self.buffer.reads_only = level < Level.WRITE or is_full or self.server.events.of_fast_writes
         self.buffer.resp3 = session.protocol == 3
         self.buffer.prefix = bytes([len(session.bucket)]) + session.bucket
         self.update_buffer()
@@ -241,7 +241,7 @@ class RespConnection(asyncio.BaseProtocol):
         buffer.ignores_input = self.closing
         if self.closing or self.ended:
             self.session.end(is_lost=self.lost)
-        buffer.plain = self.uses_batch and not (
+        buffer.is_fast = self.uses_batch and not (
             buffer.waiting
             or self.closing
             or self.blocked

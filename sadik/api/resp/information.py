@@ -181,7 +181,7 @@ def error_counts(instruments: RespInstruments, *, with_invented: bool) -> dict[s
 
 def memory_of(coordinator: Coordinator, name: bytes) -> dict[str, str | int]:
     """The fields of the section Memory that depend on the connection's bucket."""
-    bucket, count_bytes = coordinator.vnodes.buckets.get(name), coordinator.vnodes.engine.count_bytes
+    bucket, count_bytes = coordinator.store.buckets.get(name), coordinator.store.engine.count_bytes
     spaces = (bucket.space, bucket.space | ELEMENTS) if bucket.stored else ()
     fields: dict[str, str | int] = {
         "used_memory_dataset": sum(map(count_bytes, spaces)),

@@ -42,7 +42,7 @@ cdef class Pipelines:
 
     @cython.locals(pipeline=Pipeline, client=PipelineClient, round_=PipelineRound, pipelines=list, session=Session, count=Py_ssize_t, together=Py_ssize_t, most=Py_ssize_t)
     cpdef run(self, commands, window, int64_t arrived_ns, bint loading)
-    @cython.locals(plain=Py_ssize_t, job=Job, command=Command, first=Command)
+    @cython.locals(fast=Py_ssize_t, job=Job, command=Command, first=Command)
     cdef _fill(self, Pipeline pipeline, connection, ClientBuffer buffer, Py_ssize_t most)
     @cython.locals(job=Job, at=Py_ssize_t, parts=list, is_on=bint, session=Session, now_ns=int64_t)
     cdef bytes _encoded(self, Pipeline pipeline, PipelineClient client)

@@ -36,7 +36,7 @@ _SINGLE_NODE_COMMANDS_MAX: Final = 128
 
 More would save no messages, and their objects would not fit into the processor's cache.
 """
-_FAST_PATH: Final = frozenset(resp.PLAIN)
+_FAST_PATH: Final = frozenset(resp.FAST_PATH)
 _FAST_PATH_MAX: Final = 8
 _SUBSCRIBES: Final = ("subscribe", "psubscribe", "ssubscribe")
 _COMMAND: Final = resp.COMMAND
@@ -159,10 +159,10 @@ class Pipelines:
         self, pipeline: Pipeline, connection: RespConnection, buffer: resp.ClientBuffer, most: int
     ) -> None:
         """Add the connection's next commands to a pipeline that has its first one."""
-        plain, pending = 0, connection.pending
+        fast, pending = 0, connection.pending
         job = pipeline.jobs[0]
         first = job.command
-        while not pipeline.is_closed and len(pipeline.jobs) < most and plain < _FAST_PATH_MAX:
+        while not pipeline.is_closed and len(pipeline.jobs) < most and fast < _FAST_PATH_MAX:
             if pending:
                 arguments: list[bytes] | None = pending.popleft()
             else:
@@ -174,8 +174,8 @@ class Pipelines:
                 return
             job = pipeline.jobs[-1]
             command = job.command
-            is_plain = command is not None and command is not first and command.name in _FAST_PATH
-            plain = plain + 1 if is_plain and connection.uses_batch else 0
+            is_fast = command is not None and command is not first and command.name in _FAST_PATH
+            fast = fast + 1 if is_fast and connection.uses_batch else 0
 
     def _fill_subscriptions(
         self, pipeline: Pipeline, connection: RespConnection, buffer: resp.ClientBuffer
@@ -339,7 +339,7 @@ class Pipelines:
         elif round_.in_flight and buffer.needs_attention:
             connection.resume()
         elif round_.in_flight:
-            buffer.plain = True
+            buffer.is_fast = True
 
 
 def _next_command(connection: RespConnection, buffer: resp.ClientBuffer) -> list[bytes] | None:

@@ -31,10 +31,10 @@ from sadik.client.replies import ErrorReply
 from sadik.commands.executor import Executor
 from sadik.commands.instruments import RespInstruments
 from sadik.commands.lua.script_store import ScriptStore
-from sadik.commands.plain_values import PlainValues
 from sadik.commands.replies import error
 from sadik.commands.session import Session
-from sadik.commands.values import Failure, Reply, plain
+from sadik.commands.sibling_values import SiblingValues
+from sadik.commands.values import Failure, Reply, unwrapped
 from sadik.commands.waiting import BlockedClients
 from sadik.config import NodeConfig
 from sadik.env.certificates import Certificates
@@ -104,13 +104,13 @@ class RespServer:
         self._facts = facts
         self._certificates = certificates
         self._ipv6_only = config.ipv6_only
-        self.budget = ClientBudget(coordinator.vnodes.memory, coordinator.limit_hits)
+        self.budget = ClientBudget(coordinator.store.memory, coordinator.limit_hits)
         self.waiting = BlockedClients(coordinator, clock)
         self.scripts = ScriptStore(
-            self.limits, self._ask_others, clock.monotonic_ns, coordinator.vnodes.memory
+            self.limits, self._ask_others, clock.monotonic_ns, coordinator.store.memory
         )
         self.executor = Executor(self, table.COMMANDS, config, clock)
-        self.values = PlainValues(self)
+        self.values = SiblingValues(self)
         self._connections: dict[int, RespConnection] = {}
         barrier = InputBarrier(lambda: self.batcher.window.hurry())
         order = MessageOrder(
@@ -275,14 +275,14 @@ class RespServer:
         """
         session = Session.of_http(bucket)
         session.is_gone = is_gone
-        return [plain(reply) for reply in await self.executor.execute(session, commands)]
+        return [unwrapped(reply) for reply in await self.executor.execute(session, commands)]
 
     async def find_refused(
         self, bucket: bytes, commands: Sequence[list[bytes]]
     ) -> tuple[int, ErrorReply] | None:
         """Run the writes of an HTTP request, and return the index and the error of the first failure."""
         found = await find_refused(self, Session.of_http(bucket), commands)
-        return None if found is None else (found[0], plain(found[1]))
+        return None if found is None else (found[0], unwrapped(found[1]))
 
     def sessions(self) -> list[Session]:
         """The sessions of all connections, as they are now."""

@@ -17,7 +17,7 @@ from sadik.commands.command import Command
 from sadik.commands.datatypes.strings import set_is_blind
 from sadik.commands.executor import Executor
 from sadik.commands.job import Job, Pipeline
-from sadik.commands.values import NOT_RUN, Failure, NoArray, Reply, Status, plain, size_of
+from sadik.commands.values import NOT_RUN, Failure, NoArray, Reply, Status, size_of, unwrapped
 from sadik.kernels import batch as columns
 from sadik.kernels import resp
 
@@ -118,7 +118,9 @@ def _requests_of_job(pipeline: Pipeline, job: Job, reply: Reply) -> Iterator[Tra
     if job.command.name == "sadik.get":
         # The context comes first, and the newest value is the first one.
         reply = (
-            next((value for value, *_ in plain(reply)[1]), None) if not isinstance(reply, Failure) else None
+            next((value for value, *_ in unwrapped(reply)[1]), None)
+            if not isinstance(reply, Failure)
+            else None
         )
     if isinstance(reply, bytes):
         found = [len(reply)]

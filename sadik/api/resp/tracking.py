@@ -237,7 +237,7 @@ class TrackingTable:
 
     def shrink(self) -> None:
         """Invalidate the oldest keys while the table is too large."""
-        share = _MEMORY_SHARE * self._coordinator.vnodes.memory.bytes_max
+        share = _MEMORY_SHARE * self._coordinator.store.memory.bytes_max
         while self._bytes > TABLE_BYTES_MAX or 0 < share < self._bytes or 0 < self.keys_max < len(self):
             self._coordinator.limit_hits.note("tracked_keys")
             (bucket, key), trackers = next(iter(self._readers.items()))
@@ -245,7 +245,7 @@ class TrackingTable:
 
     def _replicas_of(self, name: bytes, key: bytes) -> int:
         """The number of a key's primaries that are up."""
-        view, bucket = self._coordinator.view, self._coordinator.vnodes.buckets.get(name)
+        view, bucket = self._coordinator.view, self._coordinator.store.buckets.get(name)
         targets = view.targets(bucket.properties.n, name)
         if all(view.up):
             return targets.n

@@ -93,7 +93,7 @@ class Child:
         if self._spare is not None and not code:
             node, ticket = self._spare
             # The links are closed now. A write or a layout that came during the stop keeps the directory.
-            self._update_state(is_spare=is_outside(node) and node.vnodes.ticket_last == ticket)
+            self._update_state(is_spare=is_outside(node) and node.store.ticket_last == ticket)
         return code
 
     def _begin(self, serving: process.Serving) -> None:
@@ -165,7 +165,7 @@ class Child:
             await asyncio.sleep(_IDLE_S)
             if is_spare(node):
                 break
-        self._spare = node, node.vnodes.ticket_last
+        self._spare = node, node.store.ticket_last
         signal.raise_signal(signal.SIGTERM)
 
     async def _drained(self) -> None:

@@ -56,7 +56,7 @@ def _change_expiry(call: Call, field: Record, when: int) -> int:
         return _DELETED
     _allow_expiry(call, field)
     value = field.payload
-    field.expire_field(when, call.transaction.vnodes.proven)
+    field.expire_field(when, call.transaction.store.proven)
     keep_expiry(field, value, when)
     return _CHANGED
 
@@ -72,7 +72,7 @@ def _fields(call: Call, places: range, size: int = 0) -> tuple[list[Record], int
     for at in places:
         field = transaction.element(call.record, typed.HASH, call.arguments[at])
         if size and size + len(field.stored) > transaction.read_bytes_max:
-            raise transaction.vnodes.too_much()
+            raise transaction.store.too_much()
         size += len(field.stored)
         found.append(field)
     return found, size

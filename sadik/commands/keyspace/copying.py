@@ -24,7 +24,7 @@ from sadik.commands.keyspace.dumps import ADD
 from sadik.commands.keyspace.keys import selected_bucket
 from sadik.commands.keyspace.transfers import BOTH_KEYS_MAY_EXIST, TransferEnd
 from sadik.commands.session import CommandError, Session
-from sadik.commands.values import OK, Reply, plain
+from sadik.commands.values import OK, Reply, unwrapped
 from sadik.kernels import versions
 from sadik.node.access.rights import Right
 from sadik.node.data.records import Record
@@ -215,7 +215,7 @@ async def move(call: Call) -> Reply:
 
 async def run(call: Call, *arguments: bytes) -> Any:
     """Run one command at its key's coordinator, and return the reply as a Python value. Raises its error."""
-    return plain(await reply_to(call, *arguments))
+    return unwrapped(await reply_to(call, *arguments))
 
 
 async def reply_to(call: Call, *arguments: bytes) -> Reply:

@@ -13,7 +13,7 @@ from sadik.commands.call import Call
 from sadik.commands.command import Command, Handler
 from sadik.commands.containers import container
 from sadik.commands.session import CommandError, Session
-from sadik.commands.values import Reply, Status, plain
+from sadik.commands.values import Reply, Status, unwrapped
 from sadik.ids import stamp_ms
 from sadik.kernels import typed, versions
 from sadik.node.buckets.key_placement import DATABASES
@@ -48,7 +48,7 @@ def delete(call: Call) -> Reply:
 
 def sum_replies(replies: Sequence[Reply]) -> Reply:
     """One reply for the parts of a command that counts keys."""
-    return sum(plain(reply) for reply in replies)
+    return sum(unwrapped(reply) for reply in replies)
 
 
 def exists(call: Call) -> Reply:

@@ -24,7 +24,7 @@ from sadik.commands.lua.script_store import ScriptStore
 from sadik.commands.monitor_text import note_call
 from sadik.commands.publishing import check_message
 from sadik.commands.session import CommandError
-from sadik.commands.values import Failure, Reply, plain, size_of
+from sadik.commands.values import Failure, Reply, size_of, unwrapped
 from sadik.errors import Misrouted, SadikError
 from sadik.node.data.records import Record
 from sadik.node.data.remote_copies import Unread
@@ -275,7 +275,7 @@ class ScriptRun:
             if question not in self._questions:
                 self._questions.add(question)
                 self._check_kept([own.arguments, reply])
-            found = plain(reply)
+            found = unwrapped(reply)
             if isinstance(found, list | bytes):
                 # The reply of SCAN begins with its cursor.
                 self._listed.update(

@@ -13,7 +13,7 @@ from sadik.commands.command import REDIS_VERSION
 from sadik.commands.lua.interpreter import Interpreter, sha1
 from sadik.commands.lua.script_flags import body_of, flags_of
 from sadik.commands.session import CommandError, Session
-from sadik.commands.values import Failure, Reply, plain
+from sadik.commands.values import Failure, Reply, unwrapped
 from sadik.config import GIB, MIB, RespConfig
 from sadik.node.memory import MemoryLimit
 
@@ -123,7 +123,7 @@ class ScriptStore:
         if name in self._sources:
             return self._sources[name]
         replies = await self._ask_others(b"SCRIPT", b"SHOW", name)
-        found = next((plain(reply) for reply in replies if not isinstance(reply, Failure)), None)
+        found = next((unwrapped(reply) for reply in replies if not isinstance(reply, Failure)), None)
         return None if found is None else self._sources[self.load(found)]
 
     async def forget(self, *, everywhere: bool) -> None:

@@ -25,8 +25,8 @@ def is_settled(call: Call, owner: Record, written_ms: int) -> bool:
     """True if this node has got all writes to a key up to some time (decision 11)."""
     if not call.transaction.asks:
         return True
-    vnodes = call.transaction.vnodes
-    proven_ms = max(vnodes.proven, vnodes.horizon) >> STAMP_LOGIC_BITS
+    store = call.transaction.store
+    proven_ms = max(store.proven, store.horizon) >> STAMP_LOGIC_BITS
     return not owner.is_foreign and written_ms + call.server.underway_ms < proven_ms
 
 

@@ -87,7 +87,7 @@ class Batch:
         data: Names and payloads, as slices of int64 starts and lengths.
         kinds: uint8. digests: 16 bytes each.
         ttl_ms: int64: relative time to live of a SET, or of a key that another write begins; -1 for none.
-        commands: int32: the index of the operation's command in ``resp.PLAIN``. A command's first operation
+        commands: int32: the index of its command in ``resp.FAST_PATH``. A command's first operation
             adds 256 times the number of the command's operations.
         previous: int32: the latest write before it on the same address, -1 for none.
         latest: int32: the last write of the batch on the same address, itself perhaps, -1 for none.

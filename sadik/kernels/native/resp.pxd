@@ -75,7 +75,7 @@ cdef class ReadyQueue:
 cdef class ClientBuffer(Parser):
     cdef readonly object owner
     cdef ReadyQueue line
-    cdef public bint plain
+    cdef public bint is_fast
     cdef public bint waiting
     cdef public bint needs_attention
     cdef public bint ignores_input

@@ -26,11 +26,11 @@ COMMAND: Final[int]
 BATCH_FULL: Final[int]
 """The next operation finds no room: run the batch, and pull into another."""
 
-# A further result of ``take_plain``.
+# A further result of ``take_fast``.
 ASIDE: Final[int]
 """The client buffer was skipped, because its connection pulls the commands itself."""
 
-PLAIN: Final[tuple[str, ...]]
+FAST_PATH: Final[tuple[str, ...]]
 """Names of the fast-path commands, in the order of their numbers in ``Batch.commands``.
 SET has a second number, for its form with NX."""
 
@@ -81,7 +81,7 @@ class Parser:
 
         Fast-path commands are added to ``batch`` until this call has added ``room`` >= 0 operations. Any
         other command, a full batch or the end of the input stops it earlier. A command takes the fast path if
-        it is in ``PLAIN``, has valid arguments, and would fit into an empty batch. Valid are keys of 1 to
+        it is in ``FAST_PATH``, has valid arguments, and would fit into an empty batch. Valid are keys of 1 to
         65535 bytes, canonical integers, and a time to live of 1 to 2**48 milliseconds. Other commands come
         out as arguments. With ``batch=None`` all do, as in MULTI, before AUTH, or with client options.
 
@@ -136,10 +136,10 @@ class ClientBuffer(Parser):
     The event loop calls ``receive`` directly, so input runs no Python code of Sadik.
 
     Attributes:
-        plain: ``take_plain`` may pull from this buffer. It is False at first, and while the connection
+        plain: ``take_fast`` may pull from this buffer. It is False at first, and while the connection
             handles commands itself.
         waiting: Commands are in flight. Nothing is pulled until they are answered.
-        needs_attention: The connection sets this so that the answer does not set ``plain`` again.
+        needs_attention: The connection sets this so that the answer does not set ``is_fast`` again.
         ignores_input: Input is dropped from now on; ``dropped`` tells that some was.
         prefix: As in ``pull``.
         resp3: Replies are RESP3.
@@ -155,7 +155,7 @@ class ClientBuffer(Parser):
         """Attach the buffer to its connection and its server.
 
         Args:
-            owner: The connection, which ``take_plain`` returns.
+            owner: The connection, which ``take_fast`` returns.
             line: The server's ready queue.
         """
 
@@ -163,7 +163,7 @@ class ClientBuffer(Parser):
     def owner(self) -> Any: ...
     @property
     def received(self) -> int: ...
-    plain: bool
+    is_fast: bool
     waiting: bool
     needs_attention: bool
     ignores_input: bool
@@ -181,7 +181,7 @@ class ClientBuffer(Parser):
         """Join the ready queue, unless the buffer is queued already or not attached."""
 
     def wait(self) -> None:
-        """Set ``waiting`` and clear ``plain``. The buffer needs attention unless ``plain`` was set."""
+        """Set ``waiting`` and clear ``is_fast``. The buffer needs attention unless ``is_fast`` was set."""
 
     def send(self, data: bytes) -> int:
         """Write straight to the socket, unless the transport has bytes that wait. Returns how many went."""
@@ -226,7 +226,7 @@ class Runs:
         Cost: the system calls, and about 100 ns a client.
         """
 
-def take_plain(
+def take_fast(
     lanes: list[ClientBuffer], batch: Batch, room: int, runs: Runs
 ) -> tuple[list[tuple[Any, int | ProtocolError]], int]:
     """Pull the fast-path commands of all client buffers into one batch, and add their runs to ``runs``.

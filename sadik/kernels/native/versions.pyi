@@ -201,7 +201,7 @@ def all_gone_at(data: Buffer) -> int:
 def next_expiry(data: Buffer, after_ms: int) -> int:
     """The earliest expiry after ``after_ms`` among the set's values; -1 for none."""
 
-def is_plain(data: Buffer, floor: int) -> bool:
+def is_lasting_value(data: Buffer, floor: int) -> bool:
     """Whether a set is just one value above the floor, without expiry. It needs no garbage collection."""
 
 def due(left: Buffer, met: Buffer, now_ms: int) -> int:

@@ -38,7 +38,7 @@ SITES_MAX = 28
 
 _NOBODY: Final = 0xFFFF
 _N_MAX: Final = 16
-_PLAIN_SETS: Final = 4
+_BASE_SETS: Final = 4
 """The number of basic replica sets. Two more follow for each site: its current and its next replicas."""
 _NO_NODES: Final[tuple[list[int], list[int]]] = [], []
 
@@ -106,7 +106,7 @@ class _Count:
 
     def __init__(self, run: int) -> None:
         self.run = run
-        count = _PLAIN_SETS + 2 * SITES_MAX
+        count = _BASE_SETS + 2 * SITES_MAX
         self.need, self.got, self.hope = [0] * count, [0] * count, [0] * count
         self.waits = self.decided = False
 
@@ -296,7 +296,7 @@ class Tally:
         """Add the site's replica set to ``sets``, if the answering node and the owner share a site."""
         if not self._by_site or table.site[node] != table.site[owner]:
             return sets
-        first = _PLAIN_SETS + 2 * table.site[node]
+        first = _BASE_SETS + 2 * table.site[node]
         return sets | (sets & ALL > 0) << first | (sets & NEXT > 0) << first + 1
 
     def settle(self, index: Buffer, sets: int, good: Buffer | None = None) -> list[int]:
@@ -393,7 +393,7 @@ def _set_needs(
     if wanted < 0:
         for site in {home} if wanted == LOCAL else {home, *copies}:
             if copies[site]:
-                need[_PLAIN_SETS + 2 * site + following] = copies[site] // 2 + 1
+                need[_BASE_SETS + 2 * site + following] = copies[site] // 2 + 1
             else:
                 # This node is a fallback for replicas in other sites.
                 need[2 * following] = 1
@@ -414,7 +414,7 @@ def _farthest_asked(need: list[int], table: Table, asked: list[int]) -> int:
     """The farthest site that an operation must ask to reach its quorum."""
     if need[1]:
         return SITES_MAX
-    sites = need[_PLAIN_SETS::2]
+    sites = need[_BASE_SETS::2]
     if any(sites):
         return max(site for site, wanted in enumerate(sites) if wanted)
     live = sorted(table.site[node] for node in asked if node != _NOBODY)
@@ -430,7 +430,7 @@ def _is_short(table: Table, replicas: tuple[list[int], list[int]], need: list[in
     return (
         len(live) < need[2 * following]
         or len(primaries) < need[2 * following + 1]
-        or any(local[site] < wanted for site, wanted in enumerate(need[_PLAIN_SETS + following :: 2]))
+        or any(local[site] < wanted for site, wanted in enumerate(need[_BASE_SETS + following :: 2]))
     )
 
 

@@ -40,7 +40,7 @@ from sadik.kernels.reference.batch import (
     put,
 )
 from sadik.kernels.reference.collection_index import score_text
-from sadik.kernels.reference.resp_plain import is_decimal
+from sadik.kernels.reference.resp_fast_path import is_decimal
 from sadik.kernels.reference.segment import FLAG_DEAD
 from sadik.kernels.reference.typed import HEAD, SORTED, TOTAL, View, increment, is_typed, may_lapse
 from sadik.kernels.reference.typed import look as view_of

@@ -10,12 +10,12 @@ from typing import Any
 from sadik.errors import ProtocolError
 from sadik.kernels.buffers import Buffer
 from sadik.kernels.reference.batch import WRITES, Batch
-from sadik.kernels.reference.resp_plain import (
+from sadik.kernels.reference.resp_fast_path import (
+    FAST_PATH,
     FORMS,
-    PLAIN,
     ROWS,
     add_command,
-    add_plain,
+    add_fast,
     array,
     bulk,
     bulk_array,
@@ -23,10 +23,10 @@ from sadik.kernels.reference.resp_plain import (
     commands_of,
     decimal,
     encode_run,
+    fast_command,
     int_reply,
     integer,
     lookups,
-    plain,
     replies_to,
     stream_id,
     stream_name,
@@ -36,8 +36,8 @@ __all__ = [
     "ASIDE",
     "BATCH_FULL",
     "COMMAND",
+    "FAST_PATH",
     "NEED_INPUT",
-    "PLAIN",
     "ClientBuffer",
     "Parser",
     "ReadyQueue",
@@ -52,7 +52,7 @@ __all__ = [
     "int_reply",
     "stream_id",
     "stream_name",
-    "take_plain",
+    "take_fast",
 ]
 
 NEED_INPUT = 0
@@ -126,11 +126,11 @@ class Parser:
             if command is None:
                 return NEED_INPUT
             words, stop = command
-            known = plain(words) if batch is not None else None
+            known = fast_command(words) if batch is not None else None
             if known is not None and self.reads_only and ROWS[known.name].kind & WRITES:
                 known = None
             if batch is not None and known is not None:
-                added = add_plain(batch, prefix, limit, known)
+                added = add_fast(batch, prefix, limit, known)
                 if added is False:
                     return BATCH_FULL
                 if added:
@@ -315,7 +315,7 @@ class ClientBuffer(Parser):
     def __init__(self, bulk_bytes_max: int, request_bytes_max: int, arguments_max: int = 1048576) -> None:
         super().__init__(bulk_bytes_max, request_bytes_max, arguments_max)
         self.owner: Any = None
-        self.plain = self.waiting = self.needs_attention = self.ignores_input = self.dropped = False
+        self.is_fast = self.waiting = self.needs_attention = self.ignores_input = self.dropped = False
         self.prefix = b""
         self.resp3 = False
         self.transport: Any = None
@@ -344,8 +344,8 @@ class ClientBuffer(Parser):
 
     def wait(self) -> None:
         self.waiting = True
-        self.needs_attention = not self.plain
-        self.plain = False
+        self.needs_attention = not self.is_fast
+        self.is_fast = False
 
     def send(self, data: bytes) -> int:
         if self.descriptor < 0 or self.transport.is_closing():
@@ -429,11 +429,11 @@ class Runs:
             if lane.waiting and lane.needs_attention:
                 needing.append(lane.owner)
             elif lane.waiting:
-                lane.waiting, lane.plain = False, True
+                lane.waiting, lane.is_fast = False, True
         return commands, sent, rest, needing, uneven
 
 
-def take_plain(
+def take_fast(
     lanes: list[ClientBuffer], batch: Batch, room: int, runs: Runs
 ) -> tuple[list[tuple[Any, int | ProtocolError]], int]:
     others: list[tuple[Any, int | ProtocolError]] = []
@@ -442,7 +442,7 @@ def take_plain(
         received += lane.received - lane._counted
         lane._counted = lane.received
         result: int | ProtocolError = ASIDE
-        if lane.plain:
+        if lane.is_fast:
             before = batch.count
             try:
                 result = lane.pull(batch, lane.prefix, room)

@@ -109,11 +109,11 @@ def _passed(value: Value, began: int, now_ms: int) -> int | None:
 def _look_at_element(values: Sequence[Value], floor: int, now_ms: int) -> View:
     """The view of an element, without its total."""
     heads = [(value, head) for value in values if (head := _field_head(value))]
-    plain = [value for value in values if not _series(value) and not _field_head(value)]
+    untyped = [value for value in values if not _series(value) and not _field_head(value)]
     began = max((series[0] for value in values if (series := _series(value))), default=0)
-    deleted = max((value.stamp for value in plain if value.flags == TOMBSTONE), default=0)
+    deleted = max((value.stamp for value in untyped if value.flags == TOMBSTONE), default=0)
     bottom = max([floor, *(written_at(value) for value in values if not _series(value))])
-    rivals = [value for value in plain if value.flags != TOMBSTONE]
+    rivals = [value for value in untyped if value.flags != TOMBSTONE]
     rivals += [value for value, (_, reach, has_value) in heads if has_value and reach >= deleted]
     shown = max(rivals, key=lambda value: (written_at(value), age(value)), default=None)
     if shown is not None and written_at(shown) > floor:
@@ -132,12 +132,12 @@ def _look_at_element(values: Sequence[Value], floor: int, now_ms: int) -> View:
 def _look_at_key(values: Sequence[Value], floor: int, now_ms: int) -> View:
     """The view of a key, without its total."""
     heads = [(value, head) for value in values if (head := _head(value))]
-    plain = [value for value in values if value.stamp > floor and not _series(value) and not _head(value)]
+    untyped = [value for value in values if value.stamp > floor and not _series(value) and not _head(value)]
     bottom = max(
-        [floor, *(head[0] for value, head in heads if value.stamp > floor), *(it.stamp for it in plain)]
+        [floor, *(head[0] for value, head in heads if value.stamp > floor), *(it.stamp for it in untyped)]
     )
     expires_at_ms = -1
-    value = max(plain, key=age, default=None)
+    value = max(untyped, key=age, default=None)
     if value is not None and value.stamp < bottom:
         value = None
     kind = _kind_above(heads, bottom)

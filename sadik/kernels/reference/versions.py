@@ -293,7 +293,7 @@ def next_expiry(data: Buffer, after_ms: int) -> int:
     )
 
 
-def is_plain(data: Buffer, floor: int) -> bool:
+def is_lasting_value(data: Buffer, floor: int) -> bool:
     check_uint64(floor)
     entries, values = decode(data)
     return len(entries) == 1 and [
@@ -330,8 +330,8 @@ def is_live(value: Value, now_ms: int) -> bool:
 def siblings(data: Buffer, floor: int, now_ms: int) -> list[Value]:
     check_uint64(floor)
     check_time(now_ms)
-    plain = [value for value in decode(data)[1] if value.kind not in TYPED]
-    live = [value for value in plain if value.stamp > floor and is_live(value, now_ms)]
+    untyped = [value for value in decode(data)[1] if value.kind not in TYPED]
+    live = [value for value in untyped if value.stamp > floor and is_live(value, now_ms)]
     return sorted(live, key=age, reverse=True)
 
 

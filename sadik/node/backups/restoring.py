@@ -29,9 +29,9 @@ from sadik.members.view import View
 from sadik.node.background import wait_all
 from sadik.node.buckets.facts import Bucket
 from sadik.node.data import pages
+from sadik.node.data.batch_store import NO_MEMORY, NOT_STORED
 from sadik.node.data.items import EXCHANGE, Item, hash_names, key_bytes
-from sadik.node.data.store import NO_MEMORY, NOT_STORED
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data.store import Store
 from sadik.node.exact.records import ExactRecords
 from sadik.node.exact.restoring import Piece, pieces_of
 from sadik.node.forgetting.participant import ProofParticipant
@@ -70,7 +70,7 @@ class RestoreService:
         self,
         *,
         me: NodeId,
-        vnodes: Vnodes,
+        store: Store,
         view: Callable[[], View],
         peers: Peers,
         sync: SyncService,
@@ -82,7 +82,7 @@ class RestoreService:
     ) -> None:
         self._writing = writing
         self._me = me
-        self._vnodes = vnodes
+        self._store = store
         self._view = view
         self._peers = peers
         self._sync = sync
@@ -98,7 +98,7 @@ class RestoreService:
             The result of ``merge`` for no records, with ``warnings`` of deletes that the restore may undo.
             It ``is_first`` if this cluster has never had data of that cluster, so it has deleted none.
         """
-        warnings, engine = [], self._vnodes.engine
+        warnings, engine = [], self._store.engine
         name = _RESTORED + digest.digest(cluster_id.encode(errors="replace")).hex().encode()
         is_first = cluster_id != self._cluster_id and name not in dict(engine.system_items())
         if is_first:
@@ -130,12 +130,12 @@ class RestoreService:
             StorageError: This node's engine refuses.
         """
         await self._pace.rest()
-        began_ns = self._vnodes.clock.monotonic_ns()
+        began_ns = self._store.clock.monotonic_ns()
         batch, buckets = self._decode(packet)
-        decoding_ns = self._vnodes.clock.monotonic_ns() - began_ns
+        decoding_ns = self._store.clock.monotonic_ns() - began_ns
         with self._writing(buckets):
             is_outdated = await self._proofs.outdated_since(made_ms)
-            began_ns = self._vnodes.clock.monotonic_ns() - decoding_ns
+            began_ns = self._store.clock.monotonic_ns() - decoding_ns
             if cluster_id != self._cluster_id:
                 return await self._merge(batch, buckets, began_ns, len(packet))
             wanted = {
@@ -151,7 +151,7 @@ class RestoreService:
         reasons: list[str] = []
         shares: dict[NodeId, array[int]] = {}
         for name, numbers in buckets.items():
-            bucket = self._vnodes.buckets.get(name)
+            bucket = self._store.buckets.get(name)
             if bucket.is_exact:
                 mismatched += len(numbers)
                 reasons.append(f"{_shown_bucket(name)} is exact here, and plain in the backup")
@@ -160,9 +160,9 @@ class RestoreService:
                 shares.setdefault(node, array("i")).frombytes(index.tobytes())
             if bucket.floor:
                 hidden += sum(versions.stamp_max(batch.payload(i)) <= bucket.floor for i in numbers)
-        self._pace.count(self._vnodes.clock.monotonic_ns() - began_ns, size)
+        self._pace.count(self._store.clock.monotonic_ns() - began_ns, size)
         stored = [
-            self._store(node, packets.pass_sets(batch, index, EXCHANGE)) for node, index in shares.items()
+            self._save(node, packets.pass_sets(batch, index, EXCHANGE)) for node, index in shares.items()
         ]
         refused: dict[bytes, str] = {}
         for (node, sent), statuses in zip(shares.items(), await wait_all(stored), strict=True):
@@ -173,16 +173,16 @@ class RestoreService:
         reasons += [f"{_shown_key(name)}: {reason}" for name, reason in refused.items()]
         return _document(buckets, hidden=hidden, refused=mismatched + len(refused), reasons=reasons)
 
-    async def _store(self, node: NodeId, packet: bytes) -> bytes:
+    async def _save(self, node: NodeId, packet: bytes) -> bytes:
         """Have a replica merge a page. Returns the status of each set, or none if it has taken all."""
         if node != self._me:
             return await self._peers.call(
                 node, Kind.REPAIRS, packet, timeout_ms=TIMEOUT_MS["exchange"], lane=BULK
             )
-        began_ns, batch = self._vnodes.clock.monotonic_ns(), packets.decode_sets([packet])[0]
-        self._vnodes.merge(batch)
-        self._pace.count(self._vnodes.clock.monotonic_ns() - began_ns)
-        await self._sync.durable(self._vnodes.ticket_last)
+        began_ns, batch = self._store.clock.monotonic_ns(), packets.decode_sets([packet])[0]
+        self._store.merge(batch)
+        self._pace.count(self._store.clock.monotonic_ns() - began_ns)
+        await self._sync.durable(self._store.ticket_last)
         return bytes(batch.status)
 
     async def write_exact(self, packet: bytes) -> dict[str, Any]:
@@ -194,7 +194,7 @@ class RestoreService:
             InvalidRequest, Unavailable, StorageError: As ``merge``.
         """
         await self._pace.rest()
-        began_ns = self._vnodes.clock.monotonic_ns()
+        began_ns = self._store.clock.monotonic_ns()
         batch, buckets = self._decode(packet)
         with self._writing(buckets):
             return await self._write_exact(batch, buckets, began_ns, len(packet))
@@ -207,13 +207,13 @@ class RestoreService:
         reasons: list[str] = []
         shares: dict[tuple[bytes, int], list[Piece]] = {}
         for name, numbers in buckets.items():
-            if not self._vnodes.buckets.get(name).is_exact:
+            if not self._store.buckets.get(name).is_exact:
                 refused += len(numbers)
                 reasons.append(f"{_shown_bucket(name)} is plain here, and exact in the backup")
                 continue
             for piece in pieces_of(_item(batch, i) for i in numbers):
                 shares.setdefault((name, view.partition_of(piece.key[0])), []).append(piece)
-        self._pace.count(self._vnodes.clock.monotonic_ns() - began_ns, size)
+        self._pace.count(self._store.clock.monotonic_ns() - began_ns, size)
         places = list(shares)
         for first in range(0, len(places), _AT_ONCE):
             asked = [self._exact.restore(*place, shares[place]) for place in places[first : first + _AT_ONCE]]
@@ -227,7 +227,7 @@ class RestoreService:
             spans = batch.buckets()
         except (ProtocolError, ValueError) as error:
             raise InvalidRequest(f"this is no packet of version sets: {error}") from None
-        hash_names(batch, self._vnodes.buckets.tagged, self._vnodes.buckets.hasher)
+        hash_names(batch, self._store.buckets.tagged, self._store.buckets.hasher)
         buckets: ByBucket = {}
         for name, first, stop, _ in spans:
             buckets.setdefault(name, []).extend(range(first, stop))

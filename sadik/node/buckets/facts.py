@@ -136,6 +136,7 @@ class Bucket:
         is_braked: It is a cache, and this node evicts more slowly than clients write.
         is_paused: The writes of clients wait, because it is held, braked, or at the end of a conversion.
         is_undecided: A transaction on keys of several partitions gives it ``updates=one``.
+        hits, misses: The keys that reads at this node have found, and have not found.
     """
 
     name: bytes
@@ -160,6 +161,8 @@ class Bucket:
     generation: int = 0
     staged: StagedCopy = NO_COPY
     is_sealed: bool = False
+    hits: int = 0
+    misses: int = 0
 
     @property
     def stops_reads(self) -> bool:

@@ -103,8 +103,8 @@ class Evictor(BackgroundWorker):
     def __init__(self, coordinator: Coordinator, peers: Peers, is_move_over: Callable[[], bool]) -> None:
         super().__init__("eviction")
         self._coordinator = coordinator
-        self._vnodes, self._buckets = coordinator.vnodes, coordinator.vnodes.buckets
-        self._clock = coordinator.vnodes.clock
+        self._store, self._buckets = coordinator.store, coordinator.store.buckets
+        self._clock = coordinator.store.clock
         self._is_move_over = is_move_over
         self._wake = asyncio.Event()
         self._replicas = EvictionProtocol(
@@ -139,13 +139,13 @@ class Evictor(BackgroundWorker):
         self._wake.set()
 
     def _on_use(self, bucket: Bucket, digests: Buffer, writes: bool, is_merged: bool) -> None:
-        if not self._vnodes.changes.is_evicting:
+        if not self._store.changes.is_evicting:
             self._recency.note(digests)
         if not is_merged:
             self._uses.note(bucket, digests)
         if writes:
             self._wake.set()
-            if not self._vnodes.changes.is_evicting and (cache := self._caches.get(bucket.name)) is not None:
+            if not self._store.changes.is_evicting and (cache := self._caches.get(bucket.name)) is not None:
                 cache.written += len(memoryview(digests)) // DIGEST_BYTES
                 if not bucket.is_braked:
                     self._brake(cache)
@@ -169,7 +169,7 @@ class Evictor(BackgroundWorker):
         return super()._on_error(error)
 
     async def _step(self) -> None:
-        replicas, engine = self._replicas, self._vnodes.engine
+        replicas, engine = self._replicas, self._store.engine
         self._follow_buckets()
         self._recency.fit(sum([engine.count(cache.bucket.space) for cache in self._caches.values()]))
         # All nodes settle at the full second, so they share the work of it.
@@ -204,14 +204,14 @@ class Evictor(BackgroundWorker):
         buckets = self._buckets.caches
         for name in sorted(self._caches.keys() ^ buckets.keys()):
             if name in buckets:
-                hand = ClockHand(self._vnodes.engine, self._recency, buckets[name], self._coordinator.entropy)
+                hand = ClockHand(self._store.engine, self._recency, buckets[name], self._coordinator.entropy)
                 self._caches[name] = _CacheState(buckets[name], hand)
             else:
                 self._coordinator.pauses.brake(self._caches.pop(name).bucket, is_on=False)
 
     def _fit_memory(self, cache: _CacheState, *, is_due: bool) -> None:
         """Stop the growth of a cache before the node's memory is full."""
-        memory, stored = self._vnodes.memory, self._replicas.bytes_of(cache.bucket)
+        memory, stored = self._store.memory, self._replicas.bytes_of(cache.bucket)
         used = memory.used_bytes / (memory.bytes_max or math.inf)
         if used >= _HOLD_AT and cache.room == math.inf:
             cache.room = max(stored, _ROOM_BYTES_MIN)
@@ -248,7 +248,7 @@ class Evictor(BackgroundWorker):
         is_volatile = keeps_some_keys(bucket.properties)
         # A node that is behind may not know that a key has lost its time to live.
         is_behind = (
-            is_volatile and self._coordinator.takeover.is_passed_over and not self._vnodes.memory.is_full
+            is_volatile and self._coordinator.takeover.is_passed_over and not self._store.memory.is_full
         )
         if cache.share == math.inf or excess + room <= 0 or is_behind:
             return
@@ -270,7 +270,7 @@ class Evictor(BackgroundWorker):
             ):
                 return
             choice = cache.hand.choose(wanted + ahead, tombstones.leaving, takes_tombstones=forgets)
-            dead_bytes = cache.hand.dead_share * self._vnodes.engine.count_bytes(bucket.space)
+            dead_bytes = cache.hand.dead_share * self._store.engine.count_bytes(bucket.space)
             if not (forgets or cache.excludes) and dead_bytes > _EXCLUDE_AT * replicas.bytes_of(bucket):
                 cache.excludes = replicas.can_exclude(bucket)
                 if cache.excludes:
@@ -280,7 +280,7 @@ class Evictor(BackgroundWorker):
                 replicas.empty(bucket, "it is full of tombstones that not all nodes can confirm")
                 return
             if choice.flushed:
-                self._vnodes.remove(choice.flushed)
+                self._store.remove(choice.flushed)
                 self._wake.set()
             await replicas.bury(bucket, tombstones.make(bucket, choice), forgets=forgets)
             if choice.with_elements and replicas.bytes_of(bucket) <= cache.share - room:

@@ -40,7 +40,7 @@ class Exclusions:
         self.latest = _NOBODY
         self._peers = peers
         self.drop_copies: Callable[[list[bytes]], None] = lambda names: None
-        self._coordinator, self._engine = coordinator, coordinator.vnodes.engine
+        self._coordinator, self._engine = coordinator, coordinator.store.engine
         if stored := dict(self._engine.system_items()).get(_RECORD):
             with reading("the exclusion of a node from caches"):
                 self.latest = msgspec.msgpack.decode(stored, type=Exclusion)

@@ -77,14 +77,14 @@ class EvictionProtocol:
         is_move_over: Callable[[], bool],
         on_change: Callable[[], None],
     ) -> None:
-        self.tombstones = EvictionTombstones(coordinator.vnodes, evicted)
+        self.tombstones = EvictionTombstones(coordinator.store, evicted)
         self.on_buried: Callable[[NodeId, Bury], None] = lambda node, order: None
         self.on_used: Callable[[bytes], None] = lambda digests: None
         self.exclusions = Exclusions(coordinator, peers)
         self.has_failed = False
         self.sweeping: list[bytes] = []
         self._coordinator, self._me = coordinator, coordinator.node_id
-        self._buckets, self._engine = coordinator.vnodes.buckets, coordinator.vnodes.engine
+        self._buckets, self._engine = coordinator.store.buckets, coordinator.store.engine
         self._peers = peers
         self._is_move_over = is_move_over
         self._on_change = on_change
@@ -96,7 +96,7 @@ class EvictionProtocol:
         self._stamps |= {
             k: int.from_bytes(v[:8]) for k, v in self._engine.system_items() if k in self._stamps
         }
-        coordinator.vnodes.backdating.evicted = self._stamps[_SETTLED]
+        coordinator.store.backdating.evicted = self._stamps[_SETTLED]
         self._from_disk = [bucket for bucket in self._buckets.caches.values() if self.bytes_of(bucket)]
         # Settle waits for the requests under way, and then probes all nodes.
         self._endpoint = Endpoint(
@@ -185,7 +185,7 @@ class EvictionProtocol:
         view = self._coordinator.view
         lots = {lot: number for lot, (waiting, number) in self._lots.items() if not waiting}
         try:
-            stamp, exclusion = self._coordinator.vnodes.stamp_above(self.exclusions.latest.stamp), None
+            stamp, exclusion = self._coordinator.store.stamp_above(self.exclusions.latest.stamp), None
             nodes = [self._me, *self._others(absent := self.exclusions.absent())]
             if absent:
                 exclusion = Exclusion(absent, stamp, tuple(sorted(self._with_lots)))
@@ -216,8 +216,8 @@ class EvictionProtocol:
 
     def empty(self, bucket: Bucket, reason: str) -> None:
         """Flush a cache. Its floor hides every older value, so no tombstone is needed any more."""
-        keys, vnodes = self._engine.count(bucket.space), self._coordinator.vnodes
-        self._buckets.raise_floor(bucket.name, vnodes.stamp_above(bucket.floor))
+        keys, store = self._engine.count(bucket.space), self._coordinator.store
+        self._buckets.raise_floor(bucket.name, store.stamp_above(bucket.floor))
         self.tombstones.count_evicted(bucket, keys)
         log.warning("cache %s is emptied, because %s", repr(bucket.name)[1:], reason)
         self._tell_past(self._others())
@@ -285,7 +285,7 @@ class EvictionProtocol:
         if exclusion is not None:
             self.exclusions.check(exclusion)
             without, ticket = exclusion.node, self.exclusions.record(exclusion)
-        ticket = max(ticket, self._record(_SETTLED, order.stamp), coordinator.vnodes.ticket_last)
+        ticket = max(ticket, self._record(_SETTLED, order.stamp), coordinator.store.ticket_last)
         drained = coordinator.barrier.drain(self._others(without), _TIMEOUT_MS, without)
         await wait_all([coordinator.sync.secure(ticket), drained])
 
@@ -341,5 +341,5 @@ class EvictionProtocol:
             return 0
         ticket = self._engine.system_put(name, stamp.to_bytes(8))
         self._stamps[name] = stamp
-        self._coordinator.vnodes.backdating.evicted = self._stamps[_SETTLED]
+        self._coordinator.store.backdating.evicted = self._stamps[_SETTLED]
         return ticket

@@ -14,7 +14,7 @@ from sadik.node.buckets.registry import ELEMENTS, Bucket
 from sadik.node.caches.clock_hand import RECORD_BYTES, EvictionChoice
 from sadik.node.data.items import Item
 from sadik.node.data.ranges import range_of
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data.store import Store
 
 _ACTOR: Final = 255
 """The actor of eviction tombstones on all nodes. It writes no values, so its entry never covers one."""
@@ -47,11 +47,11 @@ class EvictionTombstones:
             of clients' deletes, too. The stamp stays when the bucket is no cache any more.
     """
 
-    def __init__(self, vnodes: Vnodes, evicted: CounterChild) -> None:
+    def __init__(self, store: Store, evicted: CounterChild) -> None:
         self.leaving: set[bytes] = set()
         self.evicted_by_bucket: Counter[bytes] = Counter()
         self.leaving_bytes: Counter[bytes] = Counter()
-        self._vnodes, self._engine = vnodes, vnodes.engine
+        self._store, self._engine = store, store.engine
         self.forgotten = {
             name.removeprefix(_EVICTED): int.from_bytes(value[:8])
             for name, value in self._engine.system_items()
@@ -62,7 +62,7 @@ class EvictionTombstones:
 
     def make(self, bucket: Bucket, choice: EvictionChoice) -> list[Item]:
         """A tombstone for each cold key. Raises ``ClockError``."""
-        now = self._vnodes.stamp_above(bucket.floor)
+        now = self._store.stamp_above(bucket.floor)
         earlier = max(now - stamp_at(_BACKDATE_MS), bucket.floor + 1)
         if keeps_some_keys(bucket.properties):
             # Any newer value must win, because it may have no time to live.
@@ -85,11 +85,11 @@ class EvictionTombstones:
         """Merge tombstones, and return those that the replica has taken. Raises ``StorageError``."""
         if not items:
             return []
-        keys, self._vnodes.changes.is_evicting = self._engine.count(bucket.space), True
+        keys, self._store.changes.is_evicting = self._engine.count(bucket.space), True
         try:
-            statuses = self._vnodes.merge_items(items)
+            statuses = self._store.merge_items(items)
         finally:
-            self._vnodes.changes.is_evicting = False
+            self._store.changes.is_evicting = False
         self.count_evicted(bucket, max(0, keys - self._engine.count(bucket.space)))
         return [item for item, status in zip(items, statuses, strict=True) if status <= replica.KNOWN]
 
@@ -100,7 +100,7 @@ class EvictionTombstones:
             (after, last), stamp = range_of(digest), versions.stamp_max(dead)
             while page := self._engine.scan(after, last, _PAGE_KEYS, _PAGE_BYTES, space):
                 own = [one for one in page if one.value and one.name.startswith(name)]
-                self._vnodes.remove([one for one in own if versions.stamp_max(one.value or b"") <= stamp])
+                self._store.remove([one for one in own if versions.stamp_max(one.value or b"") <= stamp])
                 after, seen = page[-1].digest, seen + len(page)
                 if seen >= _PAGE_KEYS:
                     seen = 0
@@ -112,7 +112,7 @@ class EvictionTombstones:
         # Two nodes may have chosen the same key.
         new = [item for item in items if item[0] not in self.leaving]
         size = sum([RECORD_BYTES + len(name) + len(dead) for _, name, dead in new])
-        self._lots[node, number] = _Lot(bucket, items, size, self._vnodes.clock.monotonic_ns() + _LOT_NS)
+        self._lots[node, number] = _Lot(bucket, items, size, self._store.clock.monotonic_ns() + _LOT_NS)
         self.leaving.update([item[0] for item in new])
         self.leaving_bytes[bucket.name] += size
 
@@ -133,8 +133,8 @@ class EvictionTombstones:
                 if one.space == bucket.space and _is_only_tombstone(one.value, sent[one[0]])
             ]
             if has_elements:
-                gone = [one for one in gone if not self._vnodes.may_have_elements(bucket, one.name)]
-            self._vnodes.remove(gone)
+                gone = [one for one in gone if not self._store.may_have_elements(bucket, one.name)]
+            self._store.remove(gone)
 
     def _note_forgotten(self, bucket: Bucket, stamp: int) -> None:
         """Raise a bucket's stamp in ``forgotten``. It runs a second ahead, so that it is seldom written."""
@@ -151,7 +151,7 @@ class EvictionTombstones:
 
     def give_up_overdue(self, *, all_of_them: bool = False) -> None:
         """Give up the lots whose ``Forget`` will not come."""
-        now_ns = self._vnodes.clock.monotonic_ns()
+        now_ns = self._store.clock.monotonic_ns()
         for place in [place for place, lot in self._lots.items() if all_of_them or lot.until_ns < now_ns]:
             self.give_up(*place)
 

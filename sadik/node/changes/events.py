@@ -18,7 +18,7 @@ from sadik.node.buckets.registry import Bucket
 from sadik.node.changes.endings import Ending, Endings, EventId, event_id
 from sadik.node.cluster_settings import ClusterSettings
 from sadik.node.data.items import digest_in_bucket, has_value, key_bytes
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data.store import Store
 from sadik.node.elements.collection_cache import range_of
 from sadik.storage.engine import Entry
 
@@ -59,18 +59,18 @@ class KeyEvents:
     Attributes:
         classes: The letters of the events that are switched on.
         of_commands: Some of these events come from commands.
-        of_plain_writes: Some come from fast-path writes. Kernels make no events, so handlers must run these.
+        of_fast_writes: Some come from fast-path writes. Kernels make no events, so handlers must run these.
         publish: Takes a channel, a message, the bucket and key of the event, and the id of an ending.
         endings: Knows which node has announced an expired or evicted key.
     """
 
     def __init__(
-        self, settings: ClusterSettings, vnodes: Vnodes, view: Callable[[], View], endings: Endings
+        self, settings: ClusterSettings, store: Store, view: Callable[[], View], endings: Endings
     ) -> None:
         self.publish: Callable[[bytes, bytes, bytes, bytes, EventId | None], None] = lambda *event: None
-        self._settings, self._vnodes, self._view = settings, vnodes, view
+        self._settings, self._store, self._view = settings, store, view
         self.endings = endings
-        self._started_ms = vnodes.clock.wall_ms()
+        self._started_ms = store.clock.wall_ms()
         # By the digest of a hash, the expiry and digest of the last field that the present write ends.
         self._last_fields: dict[bytes, tuple[int, bytes]] = {}
         settings.watchers.append(self._on_settings)
@@ -80,9 +80,9 @@ class KeyEvents:
         letters = frozenset(self._settings.get(SETTING).replace("A", _ALL))
         self.classes = letters if letters & {"K", "E"} and not self._settings.is_suspended else frozenset()
         self.of_commands = not self.classes.isdisjoint("g$lshztmn")
-        self.of_plain_writes = not self.classes.isdisjoint("g$shzn")
+        self.of_fast_writes = not self.classes.isdisjoint("g$shzn")
         self.endings.is_on = not self.classes.isdisjoint("xeh")
-        self._vnodes.changes.listen_to_ends(self._before_end if self.endings.is_on else None)
+        self._store.changes.listen_to_ends(self._before_end if self.endings.is_on else None)
 
     def announce(self, bucket: bytes, key: bytes, event: str, ending: EventId | None = None) -> None:
         """Publish an event, if its class is switched on."""
@@ -95,11 +95,11 @@ class KeyEvents:
 
     def _before_end(self, entry: Entry, following: bytes) -> Callable[[], None] | None:
         """The announcement for a record that a write replaces or removes (``feed.EndListener``)."""
-        stored, is_evicting = entry.value or b"", self._vnodes.changes.is_evicting
-        now_ms = self._vnodes.clock.wall_ms()
+        stored, is_evicting = entry.value or b"", self._store.changes.is_evicting
+        now_ms = self._store.clock.wall_ms()
         if not (is_evicting or 0 <= versions.next_expiry(stored, -1) <= now_ms):
             return None
-        bucket, own = self._vnodes.buckets.of(entry.name), key_bytes(entry.name)
+        bucket, own = self._store.buckets.of(entry.name), key_bytes(entry.name)
         key = entry.name[len(bucket.prefix) + 2 : own]
         if not bucket.has(entry.space) or (bucket.is_exact and not self.endings.coordinates(bucket, key)):
             return None
@@ -126,9 +126,9 @@ class KeyEvents:
         place, stored, now_ms = (
             digest_in_bucket(bucket, key),
             entry.value or b"",
-            self._vnodes.clock.wall_ms(),
+            self._store.clock.wall_ms(),
         )
-        owner = typed.look(self._vnodes.sets([place])[0] or b"", bucket.floor, now_ms)
+        owner = typed.look(self._store.sets([place])[0] or b"", bucket.floor, now_ms)
         before, now = (typed.look(stored, owner.bottom, at_ms, True) for at_ms in (0, now_ms))
         if owner.kind != typed.HASH or has_value(now) or not has_value(before):
             return None
@@ -155,7 +155,7 @@ class KeyEvents:
         return after_write
 
     def _on_eviction(self, bucket: Bucket, key: bytes, stored: bytes, following: bytes) -> None:
-        stamp, now_ms = versions.stamp_max(stored), self._vnodes.clock.wall_ms()
+        stamp, now_ms = versions.stamp_max(stored), self._store.clock.wall_ms()
         announce = partial(self._announce_once, bucket.name, key, "evicted", stamp)
         if self.endings.coordinates(bucket, key):
             announce()
@@ -178,7 +178,7 @@ class KeyEvents:
 
     def _stores_fields(self, bucket: Bucket, place: bytes, bottom: int) -> bool:
         """Whether a hash has a field that is live, or whose expiry is still to be announced."""
-        (after, last), engine = range_of(place), self._vnodes.engine
+        (after, last), engine = range_of(place), self._store.engine
         while after < last:
             page = engine.scan_packed(after, last, _PAGE_FIELDS, _PAGE_BYTES, (bucket.space,), dead=False)
             for one in engine.entries(bytes(page.digests)):
@@ -190,7 +190,7 @@ class KeyEvents:
     def _is_news(self, bucket: Bucket, stored: bytes, following: bytes, expiry_ms: int) -> bool:
         """Whether a record has really lasted until its expiry, and no other node has announced that."""
         if versions.stamp_max(stored) < versions.stamp_max(following) < stamp_at(max(expiry_ms, 0)):
-            writer, actor = max(versions.context(following), key=lambda one: one[1])[0], self._vnodes.actor
+            writer, actor = max(versions.context(following), key=lambda one: one[1])[0], self._store.actor
             # An update of this node is backdated. Any other such write has come before the expiry.
             if writer not in (actor, versions.ephemeral(actor)):
                 return False

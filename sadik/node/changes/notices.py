@@ -24,7 +24,7 @@ from sadik.errors import ProtocolError
 from sadik.ids import NodeId
 from sadik.kernels import versions
 from sadik.node.data.items import BucketName, Item, key_bytes
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data.store import Store
 
 log = logging.getLogger("sadik.coordinator")
 
@@ -59,9 +59,9 @@ class ChangeNotices:
         on_notice: Takes the notices of the buckets that this node follows, its own notices too.
     """
 
-    def __init__(self, me: NodeId, vnodes: Vnodes, peers: Peers) -> None:
+    def __init__(self, me: NodeId, store: Store, peers: Peers) -> None:
         self.on_notice: Callable[[ChangeNotice], None] = lambda notice: None
-        self._me, self._vnodes, self._peers = me, vnodes, peers
+        self._me, self._store, self._peers = me, store, peers
         self._wanted: frozenset[bytes] = frozenset()
         # For each linked node, the buckets that it is known to report.
         self._confirmed: dict[NodeId, frozenset[bytes]] = {}
@@ -136,11 +136,11 @@ class ChangeNotices:
             others.setdefault(name, []).append(node)
         self._followers = {name: nodes for name, nodes in others.items() if nodes}
         self._states = {name: self._state_of(name) for name in self._followers}
-        self._vnodes.changes.listen_to_buckets(dict.fromkeys(self._followers, self.report))
+        self._store.changes.listen_to_buckets(dict.fromkeys(self._followers, self.report))
 
     def _state_of(self, name: bytes) -> object:
         """The facts of a bucket that change the results of reads without a write."""
-        bucket = self._vnodes.buckets.get(name)
+        bucket = self._store.buckets.get(name)
         return bucket.floor, bucket.life, bucket.generation, bucket.is_exact, bucket.properties.resolver
 
     def on_bucket(self, name: bytes) -> None:

@@ -29,7 +29,7 @@ from sadik.node.buckets.facts import Conversion, ConversionPhase, spare_of
 from sadik.node.buckets.registry import BucketProperties
 from sadik.node.conversions.messages import LEVEL, Action, ConvertReply, ConvertRequest, Step
 from sadik.node.conversions.participant import ConversionParticipant
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data.store import Store
 from sadik.node.exact.records import ExactRecords
 from sadik.node.quorums.options import RequestOptions
 from sadik.node.room import shortages
@@ -101,7 +101,7 @@ class Conversions:
     def __init__(
         self,
         view: Callable[[], View],
-        vnodes: Vnodes,
+        store: Store,
         pauses: WritePauses,
         participant: ConversionParticipant,
         whole: BucketRequests,
@@ -113,10 +113,10 @@ class Conversions:
         self.waits: dict[bytes, str] = {}
         self._me = peers.node
         self._view = view
-        self._vnodes, self._buckets = vnodes, vnodes.buckets
+        self._store, self._buckets = store, store.buckets
         self._pauses = pauses
         self._participant = participant
-        self._now_ns = vnodes.clock.monotonic_ns
+        self._now_ns = store.clock.monotonic_ns
         self._whole = whole
         self._exact = exact
         self._is_up, self._limits = peers.is_up, peers.limits
@@ -300,7 +300,7 @@ class Conversions:
         self, name: bytes, target: bytes, *, copies: bool, has_spare: bool = False
     ) -> Conversion:
         bucket = self._buckets.get(name)
-        stamp = max(self._vnodes.stamp_above(0), bucket.conversion.stamp + 1 if bucket.conversion else 0)
+        stamp = max(self._store.stamp_above(0), bucket.conversion.stamp + 1 if bucket.conversion else 0)
         own = Conversion(stamp, ConversionPhase.PAUSED, 0, self._me, has_spare, target)
         if copies:
             self.check_level(LEVEL, "conversions of buckets with keys")
@@ -370,7 +370,7 @@ class Conversions:
             target = replace(target, updates="one")
         own, floor = replace(own, phase=ConversionPhase.SWITCHED), 0 if target.consistent else floor
         facts = {"conversion": own, "generation": own.generation, "floor": floor}
-        self._buckets.set_properties(name, target, self._vnodes.stamp_above(0), **facts)
+        self._buckets.set_properties(name, target, self._store.stamp_above(0), **facts)
         return own
 
     async def _copy_pages(
@@ -433,7 +433,7 @@ class Conversions:
 
     async def _change_empty(self, name: bytes, own: Conversion) -> None:
         """Give a bucket without records its new properties, or empty and remove a bucket."""
-        buckets, stamp = self._buckets, partial(self._vnodes.stamp_above, 0)
+        buckets, stamp = self._buckets, partial(self._store.stamp_above, 0)
         if (target := own.properties) is not None:
             buckets.set_properties(name, target, stamp())
         else:
@@ -455,7 +455,7 @@ class Conversions:
 
     async def _remove_spare(self, spare: bytes) -> None:
         await self._whole.flush(spare)
-        self._buckets.remove(spare, self._vnodes.stamp_above(0))
+        self._buckets.remove(spare, self._store.stamp_above(0))
 
     # Agreement.
 

@@ -39,21 +39,21 @@ def page_in_exact_form(page: PackedScan, floor: int, now_ms: int, resolve: Resol
 def in_exact_form(item: Item, floor: int, now_ms: int, resolve: Resolve) -> bytes:
     """A version set in the form of an exact bucket; ``b""`` if it has no value left."""
     _, name, stored = item
-    if not stored or versions.is_plain(stored, floor):
+    if not stored or versions.is_lasting_value(stored, floor):
         return stored
     stored = above(stored, floor)
     entries, values = versions.decode(stored)
-    plain = [one for one in values if one.kind not in (typed.HEAD, typed.TOTAL)]
-    if len(plain) < 2 or key_bytes(name) < len(name):
+    untyped = [one for one in values if one.kind not in (typed.HEAD, typed.TOTAL)]
+    if len(untyped) < 2 or key_bytes(name) < len(name):
         # No client sees the siblings of an element, and its next write replaces them.
         return stored
-    kept, living = max(plain, key=lambda one: (one.stamp, one.actor)), versions.siblings(stored, 0, now_ms)
-    if living and len(plain) == len(values):
+    kept, living = max(untyped, key=lambda one: (one.stamp, one.actor)), versions.siblings(stored, 0, now_ms)
+    if living and len(untyped) == len(values):
         if kept.flags == versions.TOMBSTONE and kept.kind != typed.EXPIRED:
             kept = living[0]
         elif len(living) > 1 and kept == living[0]:
             kept = kept._replace(payload=_shown([one.payload for one in living], resolve))
-    return versions.encode(entries, sorted([kept, *(one for one in values if one not in plain)]))
+    return versions.encode(entries, sorted([kept, *(one for one in values if one not in untyped)]))
 
 
 def _shown(payloads: list[bytes], resolve: Resolve) -> bytes:

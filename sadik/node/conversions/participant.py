@@ -32,7 +32,7 @@ from sadik.node.conversions.messages import (
 )
 from sadik.node.conversions.sender import SHARE_MIN, CopySender
 from sadik.node.data import pages
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data.store import Store
 from sadik.node.exact.hard_state import STAMP_LIMIT
 from sadik.node.exact.service import ExactService
 from sadik.node.pace import Pace
@@ -70,7 +70,7 @@ class ConversionParticipant:
     def __init__(
         self,
         view: Callable[[], View],
-        vnodes: Vnodes,
+        store: Store,
         sync: SyncService,
         peers: Peers,
         exact: ExactService,
@@ -78,7 +78,7 @@ class ConversionParticipant:
     ) -> None:
         self.on_cancel: Callable[[bytes], None] = lambda name: None
         self._view = view
-        self._vnodes, self._buckets = vnodes, vnodes.buckets
+        self._store, self._buckets = store, store.buckets
         self._sync = sync
         self._peers = peers
         self._exact = exact
@@ -106,18 +106,18 @@ class ConversionParticipant:
     def _answer(
         self, sender: NodeId, request: ConvertRequest
     ) -> ConvertReply | Coroutine[Any, Any, ConvertReply]:
-        order, began_ns = request.order, self._vnodes.clock.monotonic_ns()
+        order, began_ns = request.order, self._store.clock.monotonic_ns()
         if isinstance(order, Step):
             return self._do(request, order)
         copy = self._copy_of(request)
         if isinstance(order, Fetch):
             reply = copy.sender.page_for(order)
         else:
-            reply = self._check(order) if isinstance(order, Check) else self._store(copy, order)
+            reply = self._check(order) if isinstance(order, Check) else self._save(copy, order)
         # A page of the source leaves at once, because a barrier waits only for the values that were sent.
         if reply.packet or (isinstance(order, Records) and not order.is_paced):
             return reply
-        self._pace.count(self._vnodes.clock.monotonic_ns() - began_ns, share_min=SHARE_MIN)
+        self._pace.count(self._store.clock.monotonic_ns() - began_ns, share_min=SHARE_MIN)
         return self._after_rest(reply)
 
     async def _after_rest(self, reply: ConvertReply) -> ConvertReply:
@@ -125,7 +125,7 @@ class ConversionParticipant:
         return reply
 
     def _copy_of(self, request: ConvertRequest) -> _Copy:
-        copy, engine = self._copies.get(request.bucket), self._vnodes.engine
+        copy, engine = self._copies.get(request.bucket), self._store.engine
         if copy is None or copy.stamp != request.stamp:
             raise Unavailable(f"node {self._peers.node} has restarted, or has called the conversion off")
         if engine.losses != copy.losses or engine.in_doubt:
@@ -153,7 +153,7 @@ class ConversionParticipant:
                 is_copied = await sender.copy(_PROGRESS_S)
             case Action.CATCH_UP:
                 await sender.catch_up()
-                await self._sync.on_disk(self._vnodes.ticket_last)
+                await self._sync.on_disk(self._store.ticket_last)
             case Action.SEAL:
                 self._buckets.get(name).is_sealed = True
                 await sender.catch_up()
@@ -184,12 +184,12 @@ class ConversionParticipant:
             source,
             target,
             view=self._view(),
-            vnodes=self._vnodes,
+            store=self._store,
             peers=self._peers,
             pace=self._pace,
             call=partial(self._call, name, stamp),
         )
-        self._copies[name] = _Copy(stamp, source, target, sender, self._vnodes.engine.losses)
+        self._copies[name] = _Copy(stamp, source, target, sender, self._store.engine.losses)
         return ticket
 
     async def _call(self, name: bytes, stamp: int, node: NodeId, order: Order) -> ConvertReply:
@@ -204,16 +204,16 @@ class ConversionParticipant:
 
     # The staged copy.
 
-    def _store(self, copy: _Copy, records: Records) -> ConvertReply:
-        vnodes, batch, stamp = self._vnodes, None, 0
+    def _save(self, copy: _Copy, records: Records) -> ConvertReply:
+        store, batch, stamp = self._store, None, 0
         if records.packet:
-            if vnodes.memory.is_full:
+            if store.memory.is_full:
                 raise LimitReached(f"node {self._peers.node} has no memory for the copy of the bucket")
             batch = packets.decode_sets([records.packet])[0]
             # Replicas of a plain bucket would never repair or move a record from the future.
             is_bound = copy.source.is_exact and not copy.target.is_exact
             stamp = pages.as_replacements(
-                batch, copy.target.space, vnodes.hybrid.limit() if is_bound else STAMP_LIMIT
+                batch, copy.target.space, store.hybrid.limit() if is_bound else STAMP_LIMIT
             )
             if replica.CLOCK in batch.status[: batch.count]:
                 raise InvalidRequest(
@@ -222,11 +222,11 @@ class ConversionParticipant:
                 )
             if batch.status.count(replica.MERGED, 0, batch.count) < batch.count:
                 raise ProtocolError("a page of a conversion holds an invalid version set")
-        vnodes.store_staged(copy.target, batch, pages.split_digests(records.removed), stamp)
+        store.store_staged(copy.target, batch, pages.split_digests(records.removed), stamp)
         return ConvertReply(stamp=stamp)
 
     def _check(self, check: Check) -> ConvertReply:
-        status = self._vnodes.compare(
+        status = self._store.compare(
             len(check.digests) // DIGEST_BYTES, check.digests, check.fingerprints
         ).status
         same = len(status) - len(status.lstrip(bytes((replica.SAME,))))

@@ -30,7 +30,7 @@ from sadik.node.conversions.messages import Check, ConvertReply, Fetch, Order, R
 from sadik.node.data import pages
 from sadik.node.data.items import EXCHANGE, Item, key_bytes
 from sadik.node.data.ranges import partition_ranges
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data.store import Store
 from sadik.node.pace import Pace
 from sadik.node.repair.pushes import push
 from sadik.storage.engine import DIGEST_BYTES, PackedScan
@@ -89,13 +89,13 @@ class CopySender:
         target: Bucket,
         *,
         view: View,
-        vnodes: Vnodes,
+        store: Store,
         peers: Peers,
         pace: Pace,
         call: Callable[[NodeId, Order], Awaitable[ConvertReply]],
     ) -> None:
         self._source, self._target = source, target
-        self._view, self._vnodes, self._peers, self._pace, self._call = view, vnodes, peers, pace, call
+        self._view, self._store, self._peers, self._pace, self._call = view, store, peers, pace, call
         self._old, self._new = (view.targets(one.properties.n).primaries for one in (source, target))
         self._used = (
             [source.properties.partition or 0] if source.properties.together else range(len(self._old))
@@ -103,16 +103,16 @@ class CopySender:
         self.partitions = [one for one in self._used if self._old[one, 0] == view.me]
         self.sent = self.checked = self.stamp = 0
         self._loses_siblings = target.is_exact and not source.is_exact
-        self._resolve = partial(vnodes.buckets.resolvers.resolve_or_none, source)
+        self._resolve = partial(store.buckets.resolvers.resolve_or_none, source)
         # Both passes must choose the same sibling, so they go by one time.
-        self._now_ms = vnodes.clock.wall_ms()
+        self._now_ms = store.clock.wall_ms()
         # By digest, the names of the changed records that are not sent yet.
         self._changed: dict[bytes, bytes] = {}
         self._page_calls, self._change_calls = _Window(), _Window()
         self._sending = asyncio.Lock()
         self._tasks: list[asyncio.Task[None]] = []
         self._is_following = True
-        vnodes.changes.track(source.name, self._changed)
+        store.changes.track(source.name, self._changed)
 
     def stop(self) -> None:
         self._stop_following()
@@ -124,7 +124,7 @@ class CopySender:
     def _stop_following(self) -> None:
         if self._is_following:
             self._is_following = False
-            self._vnodes.changes.track(self._source.name, None)
+            self._store.changes.track(self._source.name, None)
 
     # The steps of the driver. Each raises the first error of any work so far.
 
@@ -178,7 +178,7 @@ class CopySender:
     async def _walk(self, partitions: Sequence[int], take: Callable[[PackedScan, Ranges], int]) -> None:
         """Give ``take`` each page of some partitions with its ranges. It returns the bytes that it sends."""
         ranges = list(partition_ranges(partitions, self._view.partition_bits)) if partitions else []
-        now_ns = self._vnodes.clock.monotonic_ns
+        now_ns = self._store.clock.monotonic_ns
         while ranges:
             began_ns, page = now_ns(), self._read(ranges)
             covered, ranges = _split(ranges, page.last)
@@ -190,11 +190,11 @@ class CopySender:
                 await self.catch_up()
 
     def _read(self, ranges: Ranges, scale: int = 1) -> PackedScan:
-        engine = self._vnodes.engine
+        engine = self._store.engine
         others = [space for space in engine.spaces() if not self._source.has(space)]
         page = pages.read_page(engine, ranges, scale * PAGE_KEYS, scale * PAGE_BYTES, others)
         if page.unreadable:
-            self._vnodes.check_losses()
+            self._store.check_losses()
             raise self._unreadable()
         return page
 
@@ -222,7 +222,7 @@ class CopySender:
                 raise ProtocolError("a page of a copy that does not go on")
             if reply.packet:
                 batch = packets.decode_sets([reply.packet])[0]
-                self._vnodes.merge(batch)
+                self._store.merge(batch)
                 if max(batch.status[: batch.count]) > replica.KNOWN:
                     raise Unavailable(f"node {self._peers.node} refuses a record of node {node}")
             fetch = Fetch(_split(fetch.ranges, reply.last)[1], b"")
@@ -256,7 +256,7 @@ class CopySender:
         """Send each record that has changed so far, as it is when its turn comes."""
         digests, at = list(self._changed), 0
         while at < len(digests):
-            found = self._vnodes.sets(digests[at : at + PAGE_KEYS], PAGE_BYTES)
+            found = self._store.sets(digests[at : at + PAGE_KEYS], PAGE_BYTES)
             some, at = digests[at : at + len(found)], at + len(found)
             senders = self._old[self._view.partitions_of(len(some), b"".join(some)), 0].tolist()
             shares: dict[int, list[Item]] = {number: [] for number in senders}
@@ -283,7 +283,7 @@ class CopySender:
         self._send(self._placed(pages.page_of([item for item in items if item[2]])), self._change_calls)
         gone = self._placed(pages.page_of([item for item in items if not item[2]]))
         for node, index in self._shares(gone):
-            self._change_calls.add(self._store(node, Records(b"", _digests_at(gone, index))))
+            self._change_calls.add(self._save(node, Records(b"", _digests_at(gone, index))))
 
     # The way to the new replicas.
 
@@ -309,9 +309,9 @@ class CopySender:
             if len(index) < page.taken:
                 batch = packets.decode_sets([whole])[0] if batch is None else batch
                 packet = packets.pass_sets(batch, index.tobytes(), EXCHANGE)
-            window.add(self._store(node, Records(packet, is_paced=window is self._page_calls)), len(packet))
+            window.add(self._save(node, Records(packet, is_paced=window is self._page_calls)), len(packet))
 
-    async def _store(self, node: NodeId, records: Records) -> None:
+    async def _save(self, node: NodeId, records: Records) -> None:
         reply = await self._call(node, records)
         self.stamp = max(self.stamp, reply.stamp)
 

@@ -3,7 +3,7 @@ cimport cython
 from sadik.kernels.native.batch cimport Batch
 from sadik.node.coordinator.flight cimport Flight
 from sadik.node.coordinator.quorum_tracker cimport QuorumTracker
-from sadik.node.data.store cimport BatchSpan, Store
+from sadik.node.data.batch_store cimport BatchSpan, BatchStore
 
 cdef int _REFUSED, _ASIDE, _FAR, _UPDATED
 cdef object _CLIENT, _ASKED, _HERE, _ASKING
@@ -14,7 +14,7 @@ cdef class Batches:
     cdef readonly object node, view, routes, touched, health, now_ns, updates, _peers
     cdef readonly bint forwards_updates
     cdef public object on_behind, awake_until_ns
-    cdef Store _vnodes
+    cdef BatchStore _store
     cdef object _fallback, _exact, _instruments, _timeout_ms
     cdef Py_ssize_t _bytes_max
     cdef bint _has_others

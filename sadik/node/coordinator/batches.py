@@ -44,8 +44,8 @@ from sadik.node.coordinator.refusals import encode_failures
 from sadik.node.coordinator.routing import Choice, Routes
 from sadik.node.coordinator.touched import TouchedKeys
 from sadik.node.coordinator.updates import Updates
-from sadik.node.data.store import BatchSpan
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data.batch_store import BatchSpan
+from sadik.node.data.store import Store
 from sadik.node.exact.batches import ExactBatches, leave_to_handlers
 from sadik.node.exact.service import ExactService
 from sadik.node.health import NodeHealth
@@ -89,7 +89,7 @@ class Batches:
         *,
         node: NodeId,
         config: NodeConfig,
-        vnodes: Vnodes,
+        store: Store,
         sync: SyncService,
         peers: Peers,
         view: View,
@@ -99,19 +99,19 @@ class Batches:
         instruments: CoordinatorInstruments,
     ) -> None:
         self.node = node
-        self.health = NodeHealth(node, vnodes, config.limits.clock_offset_max_ms)
-        self.now_ns = vnodes.clock.monotonic_ns
+        self.health = NodeHealth(node, store, config.limits.clock_offset_max_ms)
+        self.now_ns = store.clock.monotonic_ns
         self.on_behind: Callable[[NodeId], None] = lambda node: None
         self.forwards_updates = False
         self._timeout_ms = config.limits.request_timeout_ms
         self._bytes_max = config.peers.in_flight_bytes_max
-        self._vnodes = vnodes
+        self._store = store
         self._peers = peers
         self.touched = TouchedKeys()
         self.awake_until_ns = 0
         self._fallback = fallback
         self._instruments = instruments
-        self._exact = ExactBatches(exact, vnodes, instruments, self._take_own, config.limits.value_bytes_max)
+        self._exact = ExactBatches(exact, store, instruments, self._take_own, config.limits.value_bytes_max)
         self.quorums = QuorumTracker(
             node=node,
             peers=peers,
@@ -119,11 +119,11 @@ class Batches:
             hint_sync=fallback.sync,
             missed=MissedWrites(hints, instruments.hints_lost),
             exact=self._exact,
-            differences=DivergentReads(vnodes, peers, instruments, self.run),
+            differences=DivergentReads(store, peers, instruments, self.run),
             health=self.health,
             instruments=instruments,
         )
-        self.updates = Updates(self, vnodes, fallback, instruments.refused)
+        self.updates = Updates(self, store, fallback, instruments.refused)
         self.on_routes(Routes(Choice(view)))
 
     def __len__(self) -> int:
@@ -214,7 +214,7 @@ class Batches:
             Whether some operation waits for another site.
         """
         count, data, starts, lengths = batch.count, batch.data, batch.name_starts, batch.name_lengths
-        buckets = self._vnodes.buckets
+        buckets = self._store.buckets
         digest.name_digests(count, data, starts, lengths, batch.digests, buckets.hasher)
         if tagged := buckets.tagged:
             digest.apply_tags(count, data, starts, lengths, batch.digests, tagged, buckets.hasher)
@@ -229,7 +229,7 @@ class Batches:
         try:
             found = ticket = 0
             if self._admit(flight):
-                if self._vnodes.buckets.unbatched:
+                if self._store.buckets.unbatched:
                     refusals.leave_unbatched(flight.batch, source == _CLIENT)
                 found = self.route(flight, source)
                 if flight.batch.writes and self.touched.is_recording:
@@ -251,13 +251,13 @@ class Batches:
             self.refuse(flight, overload)
             return False
         try:
-            self._vnodes.lay_out(batch)
+            self._store.lay_out(batch)
         except SadikError:
             # A bucket cannot be recorded, on a full disk say. Run singly, each write gets its error and each
             # read its answer.
             refusals.leave(batch, 0)
             return False
-        stored = flight.stored = self._vnodes.read(batch)
+        stored = flight.stored = self._store.read(batch)
         if stored.taken < batch.count:
             refusals.leave(batch, stored.taken)
         return True
@@ -314,13 +314,13 @@ class Batches:
             return 0
         try:
             has_asked = self._has_others and source == _ASKED
-            ticket = self._vnodes.apply(
+            ticket = self._store.apply(
                 flight.batch, flight.stored, self._has_others and not has_asked, has_asked
             )
         except StorageError as error:
             self._fail_writes(flight, source, error)
             ticket = 0
-        flight.began = self._vnodes.applied_at
+        flight.began = self._store.applied_at
         return ticket
 
     def _fail_writes(self, flight: Flight, source: int, error: StorageError) -> None:
@@ -351,7 +351,7 @@ class Batches:
     def _run_as_fallback(self, flight: Flight) -> None:
         """Run the operations none of whose primaries can be reached, on the hints that this node keeps."""
         part = self._part_of(flight, _with_place(flight.batch, columns.STAND_IN))
-        self._vnodes.lay_out(part.batch)
+        self._store.lay_out(part.batch)
         part.is_fallback = True
         self.route(part, quorum.SUBSTITUTE)
         self.ask(part, self._fallback.apply(part, self.view))

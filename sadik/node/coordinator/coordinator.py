@@ -41,7 +41,7 @@ from sadik.node.coordinator.forwards import ForwardService
 from sadik.node.coordinator.routing import Routing, node_hint
 from sadik.node.data.field_heads import LEVEL as FIELDS_LEVEL
 from sadik.node.data.records import Record
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data.store import Store
 from sadik.node.elements.loans import Loans
 from sadik.node.elements.reading import CollectionReader
 from sadik.node.elements.watches import Watches
@@ -107,7 +107,7 @@ class Coordinator(CommandForwarder):
         node: NodeId,
         config: NodeConfig,
         settings: ClusterSettings,
-        vnodes: Vnodes,
+        store: Store,
         sync: SyncService,
         peers: Peers,
         view: View,
@@ -120,7 +120,7 @@ class Coordinator(CommandForwarder):
     ) -> None:
         self.about: StatusDocuments = cast(StatusDocuments, None)
         self.takeover: Takeover = cast(Takeover, None)
-        self.vnodes = vnodes
+        self.store = store
         self.sync = sync
         self.hints = hints
         self.entropy = entropy
@@ -130,20 +130,20 @@ class Coordinator(CommandForwarder):
         self.has_others = not view.alone
         self._check_level: Callable[[int, str], None] = lambda level, what: None
         self._check_told_level = self._check_level
-        self._made_ns = vnodes.clock.monotonic_ns()
+        self._made_ns = store.clock.monotonic_ns()
         self._takes_field_expiries = False
-        vnodes.buckets.resolvers.node = node
-        self._buckets = vnodes.buckets
+        store.buckets.resolvers.node = node
+        self._buckets = store.buckets
         self._context_key = context_key
         # Gives the stamp below which the cluster forgets deletes.
         self.forgotten: Callable[[], int] = lambda: 0
         self._ticker: asyncio.TimerHandle | None = None
         self._open = False
         self._was_ready = False
-        self.fallback = FallbackCoordinator(vnodes, hints, hint_sync, entropy)
+        self.fallback = FallbackCoordinator(store, hints, hint_sync, entropy)
         self.exact = ExactService(
             node,
-            vnodes=vnodes,
+            store=store,
             sync=sync,
             peers=peers,
             view=view,
@@ -155,7 +155,7 @@ class Coordinator(CommandForwarder):
         batches = Batches(
             node=node,
             config=config,
-            vnodes=vnodes,
+            store=store,
             sync=sync,
             peers=peers,
             view=view,
@@ -164,13 +164,11 @@ class Coordinator(CommandForwarder):
             exact=self.exact,
             instruments=instruments,
         )
-        self._collections = CollectionReader(batches, vnodes, hints, peers)
-        self.limit_hits = LimitHits(vnodes.clock)
+        self._collections = CollectionReader(batches, store, hints, peers)
+        self.limit_hits = LimitHits(store.clock)
         self.load_collection = self._collections.indexed
-        self.exact_records = ExactRecords(
-            self.exact, vnodes, peers, self.load_collection, batches.deadline_ns
-        )
-        routing = Routing(lambda: batches.routes, vnodes.buckets, self.exact_records.owner)
+        self.exact_records = ExactRecords(self.exact, store, peers, self.load_collection, batches.deadline_ns)
+        routing = Routing(lambda: batches.routes, store.buckets, self.exact_records.owner)
         super().__init__(batches, peers)
         self.holder, self.earlier_coordinator = routing.holder, routing.earlier_coordinator
         # The bound methods save a call for each batch.
@@ -183,10 +181,10 @@ class Coordinator(CommandForwarder):
         self._stale_reads = instruments.stale_reads
         self.evicted = instruments.evicted
         self.loans = Loans(self.batches.now_ns, 2 * config.limits.request_timeout_ms)
-        self.watches = Watches(self.batches, routing, vnodes, peers, self.loans)
+        self.watches = Watches(self.batches, routing, store, peers, self.loans)
         self.peers, self.settings, self.limits = peers, settings, peers.limits
         self._timeout_ms = config.limits.request_timeout_ms
-        self.notices = ChangeNotices(node, vnodes, peers)
+        self.notices = ChangeNotices(node, store, peers)
         self.loans.on_overdue = self.notices.report_gaps
         self._settings_calls = Endpoint(
             peers,
@@ -201,20 +199,20 @@ class Coordinator(CommandForwarder):
             routing,
             self._collections,
             self.fallback,
-            vnodes,
+            store,
             hints,
             peers,
             self.loans,
             config.limits,
         )
         self._expiry_checks = ExpiryChecks(self._quorum_replication, batches.deadline_ns)
-        endings = Endings(batches, routing, peers, vnodes.clock, self._expiry_checks)
-        self.events = KeyEvents(settings, vnodes, lambda: batches.view, endings)
+        endings = Endings(batches, routing, peers, store.clock, self._expiry_checks)
+        self.events = KeyEvents(settings, store, lambda: batches.view, endings)
         self._exact_replication = ExactReplication(
-            self.exact, self.exact_records, vnodes, self.loans, config.limits, instruments
+            self.exact, self.exact_records, store, self.loans, config.limits, instruments
         )
         self._whole = BucketRequests(
-            self.batches, vnodes, sync, peers, hints, self.exact, entropy, config.limits.request_timeout_ms
+            self.batches, store, sync, peers, hints, self.exact, entropy, config.limits.request_timeout_ms
         )
         self.listing = self._whole.listing
         self.scan = self.listing.page
@@ -222,20 +220,20 @@ class Coordinator(CommandForwarder):
         self.random_key = self._whole.random_key
         self.explain = self._whole.explain
         self.keys_here = self._whole.keys_here
-        self.meter = UsageMeter(vnodes.engine, vnodes.memory)
+        self.meter = UsageMeter(store.engine, store.memory)
         self.barrier = Barrier(
             peers, hints, lambda: batches.quorums.flying, (lambda: self.under_way, self.loans.all)
         )
         self.pauses = WritePauses(
-            self.barrier, vnodes, sync, peers, hints, self.meter, config.limits.request_timeout_ms
+            self.barrier, store, sync, peers, hints, self.meter, config.limits.request_timeout_ms
         )
-        self.one_coordinator = OneCoordinator(lambda: batches.view, vnodes.buckets, batches.now_ns)
-        participant = ConversionParticipant(lambda: batches.view, vnodes, sync, peers, self.exact, pace)
+        self.one_coordinator = OneCoordinator(lambda: batches.view, store.buckets, batches.now_ns)
+        participant = ConversionParticipant(lambda: batches.view, store, sync, peers, self.exact, pace)
         self.conversions = Conversions(
-            lambda: batches.view, vnodes, self.pauses, participant, self._whole, self.exact_records, peers
+            lambda: batches.view, store, self.pauses, participant, self._whole, self.exact_records, peers
         )
         self._changes = BucketChanges(
-            lambda: batches.view, vnodes, sync, self._whole, self.exact_records, self.pauses, self.conversions
+            lambda: batches.view, store, sync, self._whole, self.exact_records, self.pauses, self.conversions
         )
         self.flush, self.set_properties = self._changes.flush, self._changes.set_properties
         self.remove_bucket, self.cancel_conversion = self._changes.remove, self.conversions.cancel
@@ -410,7 +408,7 @@ class Coordinator(CommandForwarder):
 
     async def change_setting(self, name: str, value: str) -> None:
         """Change a setting here and at all linked nodes. Gossip tells those that do not answer."""
-        await self.sync.secure(self.settings.put(name, value, self.vnodes.clock.wall_ms()))
+        await self.sync.secure(self.settings.put(name, value, self.store.clock.wall_ms()))
         if not self.settings.is_suspended:
             await self._settings_calls.ask_all(self.linked_members(), self.settings.export())
 
@@ -423,7 +421,7 @@ class Coordinator(CommandForwarder):
 
         A member with an unknown level prevents that only in the first seconds after this node's start.
         """
-        is_early = self.vnodes.clock.monotonic_ns() - self._made_ns < _LEVELS_TOLD_NS
+        is_early = self.store.clock.monotonic_ns() - self._made_ns < _LEVELS_TOLD_NS
         return self._have_all_level(_GROUPS_LEVEL, told_only=not is_early)
 
     # Transactions and contexts.

@@ -22,7 +22,7 @@ from sadik.node.coordinator.flight import Flight, ReplicaRequest
 from sadik.node.coordinator.merged_reads import find_deleted_collections, show_merged
 from sadik.node.coordinator.read_repair import find_stale, learn_differences, repair_own
 from sadik.node.data.items import READ_REPAIR, encode_items
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data.store import Store
 from sadik.node.instruments import CoordinatorInstruments
 
 Decide = Callable[[Flight, list[int]], None]
@@ -34,13 +34,13 @@ class DivergentReads:
 
     def __init__(
         self,
-        vnodes: Vnodes,
+        store: Store,
         peers: Peers,
         instruments: CoordinatorInstruments,
         run: Callable[[Flight, int], None],
     ) -> None:
-        self._vnodes = vnodes
-        self._now_ns = vnodes.clock.monotonic_ns
+        self._store = store
+        self._now_ns = store.clock.monotonic_ns
         self._peers = peers
         self._instruments = instruments
         self._run = run
@@ -53,7 +53,7 @@ class DivergentReads:
         """
         flight, underway = request.flight, self._underway_before(request.flight, flying)
         return learn_differences(
-            flight, request.node, request.index, payload, self._vnodes, self._instruments, underway
+            flight, request.node, request.index, payload, self._store, self._instruments, underway
         )
 
     def _underway_before(self, flight: Flight, flying: Iterable[Flight]) -> int:
@@ -62,7 +62,7 @@ class DivergentReads:
         oldest = next((other for other in earlier if other.batch.writes), None)
         if oldest is None:
             return 0
-        return stamp_at(self._vnodes.clock.wall_ms() - (self._now_ns() - oldest.begun_ns) // 1_000_000 - 1)
+        return stamp_at(self._store.clock.wall_ms() - (self._now_ns() - oldest.begun_ns) // 1_000_000 - 1)
 
     def show(self, flight: Flight, runs: list[int], decide: Decide) -> bool:
         """Answer reads with the merge of all replicas that have answered.
@@ -70,7 +70,7 @@ class DivergentReads:
         Returns:
             False if the runs must wait. ``decide`` gets them later.
         """
-        now_ms = self._vnodes.clock.wall_ms()
+        now_ms = self._store.clock.wall_ms()
         if deleted := find_deleted_collections(flight, runs, now_ms):
             self._recreate_collections(flight, runs, deleted, decide)
         else:
@@ -79,11 +79,11 @@ class DivergentReads:
 
     def _recreate_collections(self, flight: Flight, runs: list[int], keys: list[int], decide: Decide) -> None:
         """Repeat the KEY and MAKE of collections that others know are deleted, then answer the runs."""
-        batch, vnodes = flight.batch, self._vnodes
+        batch, store = flight.batch, self._store
         items = {batch.digest(i): (batch.digest(i), batch.name(i), flight.merged[i]) for i in keys}
 
         def end(*, is_made: bool) -> None:
-            made = dict(zip(items, vnodes.sets(list(items)), strict=True))
+            made = dict(zip(items, store.sets(list(items)), strict=True))
             for i, merged in flight.merged.items():
                 if batch.kinds[i] == columns.KEY:
                     flight.merged[i] = versions.merge(merged, made.get(batch.digest(i)) or b"")
@@ -99,7 +99,7 @@ class DivergentReads:
             end(is_made=not answered.errors)
 
         flight.open += 1
-        if not repair_own(vnodes, list(items.values())):
+        if not repair_own(store, list(items.values())):
             end(is_made=False)
             return
         pairs = batch.pick(np.array([(i, i + 1) for i in keys], np.int32).tobytes())
@@ -110,9 +110,9 @@ class DivergentReads:
 
     def repair(self, flight: Flight, view: View) -> None:
         """Bring the replicas up to date that the reads of a batch have found behind."""
-        own, stale = find_stale(flight, view, self._instruments.repaired, self._vnodes.clock.wall_ms())
+        own, stale = find_stale(flight, view, self._instruments.repaired, self._store.clock.wall_ms())
         if own:
-            repair_own(self._vnodes, own)
+            repair_own(self._store, own)
         for node, items in stale.items():
             # If the message is lost with its link, the next read or exchange finds the difference again.
             self._peers.send(

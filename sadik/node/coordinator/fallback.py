@@ -23,7 +23,7 @@ from sadik.node.coordinator.flight import Flight
 from sadik.node.coordinator.refusals import end, leave
 from sadik.node.data.items import Item
 from sadik.node.data.records import DotSource, Record, draw_actor
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data.store import Store
 from sadik.node.repair.hints import HintStore
 from sadik.storage.engine import ABSENT, ERROR, STORED, ReadBatch
 from sadik.storage.service import SyncService
@@ -40,21 +40,21 @@ class FallbackCoordinator(DotSource):
         sync: Syncs the store of hints.
     """
 
-    def __init__(self, vnodes: Vnodes, hints: HintStore, sync: SyncService, entropy: Entropy) -> None:
-        super().__init__(draw_actor(entropy), vnodes.horizon)
+    def __init__(self, store: Store, hints: HintStore, sync: SyncService, entropy: Entropy) -> None:
+        super().__init__(draw_actor(entropy), store.horizon)
         self.sync = sync
-        self._vnodes = vnodes
+        self._store = store
         self._hints = hints
         self._entropy = entropy
         hints.on_sets_lost = self.redraw_actor
-        vnodes.before_leaving = self.keep_hinted
+        store.before_leaving = self.keep_hinted
 
     def redraw_actor(self) -> None:
         self.actor = draw_actor(self._entropy)
 
     def stamp_above(self, stamp: int) -> int:
         """A new stamp above ``stamp`` (``DotSource``)."""
-        return self._vnodes.stamp_above(stamp)
+        return self._store.stamp_above(stamp)
 
     def apply(self, flight: Flight, view: View) -> int:
         """Run a batch of operations on the hints; returns the ticket of the new hints.
@@ -64,11 +64,11 @@ class FallbackCoordinator(DotSource):
         """
         batch = flight.batch
         digests = [batch.digest(i) for i in range(batch.count)]
-        kept = self._hints.sets_for(digests, self._vnodes.read_bytes_max)
+        kept = self._hints.sets_for(digests, self._store.read_bytes_max)
         stored = flight.stored = read_batch_of(kept)
         if stored.taken < batch.count:
             leave(batch, stored.taken)
-        first, limit, now_ms = self._vnodes.hybrid.begin(batch.count)
+        first, limit, now_ms = self._store.hybrid.begin(batch.count)
         stamp_last = replica.apply(batch, stored, self.actor, first, limit, now_ms, asks=True)
         for i in range(batch.count) if columns.ASKING in batch.places else ():
             if batch.places[i] == columns.ASKING:
@@ -76,15 +76,15 @@ class FallbackCoordinator(DotSource):
         if not stamp_last:
             return 0
         if stamp_last <= limit:
-            self._vnodes.hybrid.advance(stamp_last)
+            self._store.hybrid.advance(stamp_last)
         ticket, links = 0, memoryview(batch.previous).cast("i")
         for i in range(batch.count):
             if made := batch.set(i):
                 bucket = flight.bucket(i)
                 targets = view.targets(bucket.properties.n, bucket.name)
                 try:
-                    if self._vnodes.memory.is_full and batch.kinds[i] != columns.DELETE:
-                        raise self._vnodes.memory.error()
+                    if self._store.memory.is_full and batch.kinds[i] != columns.DELETE:
+                        raise self._store.memory.error()
                     ticket = max(ticket, self._keep(view, batch.digest(i), batch.name(i), made, targets))
                 except (StorageError, LimitReached) as error:
                     # A set that is refused here must not be sent to other nodes.
@@ -102,12 +102,12 @@ class FallbackCoordinator(DotSource):
         Otherwise a write would drop these hints as seen. The actor of the fallback mints such a write,
         because that actor has minted the hints.
         """
-        record.dot_source, self.horizon = self, self._vnodes.horizon
+        record.dot_source, self.horizon = self, self._store.horizon
         if self._hints.may_have_sets(record.digest) and (
-            kept := self._hints.sets_for([record.digest], self._vnodes.read_bytes_max)[0]
+            kept := self._hints.sets_for([record.digest], self._store.read_bytes_max)[0]
         ):
             merged = versions.merge(record.stored, kept)
-            is_lww = self._vnodes.buckets.get(record.bucket).properties.lww
+            is_lww = self._store.buckets.get(record.bucket).properties.lww
             record.begin_with(versions.keep_newest(merged) if is_lww else merged)
 
     def is_involved(self, batch: columns.Batch) -> bool:
@@ -122,8 +122,8 @@ class FallbackCoordinator(DotSource):
         A record that cannot be read gets no hints. Fewer keys are read if their sets are too large together.
         The node's copy of a key counts only if the node is a replica of the key.
         """
-        digests, limit = [batch.digest(i) for i in range(batch.count)], self._vnodes.read_bytes_max
-        sets = self._vnodes.sets(digests, limit)
+        digests, limit = [batch.digest(i) for i in range(batch.count)], self._store.read_bytes_max
+        sets = self._store.sets(digests, limit)
         kept = (
             self._hints.sets_for(digests[: len(sets)], limit) if self._hints.has_sets else [b""] * len(sets)
         )
@@ -147,7 +147,7 @@ class FallbackCoordinator(DotSource):
         """
         ticket = 0
         for record in records:
-            n = self._vnodes.buckets.get(record.bucket).properties.n
+            n = self._store.buckets.get(record.bucket).properties.n
             targets = view.targets(n, record.bucket)
             try:
                 ticket = max(ticket, self._keep(view, record.digest, record.name, record.stored, targets))

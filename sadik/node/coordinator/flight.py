@@ -13,7 +13,7 @@ from sadik.kernels import batch as columns
 from sadik.kernels import quorum
 from sadik.node.buckets.registry import Bucket
 from sadik.node.coordinator.routing import Routes
-from sadik.node.data.store import BatchSpan
+from sadik.node.data.batch_store import BatchSpan
 from sadik.node.quorums.options import RequestOptions
 from sadik.storage.engine import STORED, ReadBatch
 

@@ -19,7 +19,7 @@ from sadik.members.view import View
 from sadik.metrics.instruments import CounterChild
 from sadik.node.coordinator.flight import Flight
 from sadik.node.data.items import Item
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data.store import Store
 from sadik.node.instruments import CoordinatorInstruments
 
 log = logging.getLogger("sadik.coordinator")
@@ -30,7 +30,7 @@ def learn_differences(
     node: NodeId,
     index: bytes,
     payload: bytes,
-    vnodes: Vnodes,
+    store: Store,
     instruments: CoordinatorInstruments,
     underway: int,
 ) -> bytes:
@@ -56,7 +56,7 @@ def learn_differences(
     for place, status, one in found:
         i, readable = chosen[place], status != replica.UNREADABLE
         try:
-            if readable and _is_in_step(one, flight.before(i), vnodes.actor, flight.began, underway):
+            if readable and _is_in_step(one, flight.before(i), store.actor, flight.began, underway):
                 continue
             known = flight.merged.get(i) or flight.after(i)
             merged = versions.merge(known, one)
@@ -70,8 +70,8 @@ def learn_differences(
             if merged != known or (known and flight.bucket(i).floor > floors[i]):
                 flight.merged[i] = merged
                 # A write that follows the read must have a higher stamp.
-                if (stamp := versions.stamp_max(one)) <= vnodes.hybrid.limit():
-                    vnodes.hybrid.advance(stamp)
+                if (stamp := versions.stamp_max(one)) <= store.hybrid.limit():
+                    store.hybrid.advance(stamp)
         theirs[i] = one if readable else None
         good[place] = readable
     if not all(good):
@@ -160,10 +160,10 @@ def find_stale(
     return own, stale
 
 
-def repair_own(vnodes: Vnodes, items: Sequence[Item]) -> bool:
+def repair_own(store: Store, items: Sequence[Item]) -> bool:
     """Merge the sets of other replicas into the local replica; True if the replica has taken all of them."""
     try:
-        return max(vnodes.merge_items(items)) <= replica.KNOWN
+        return max(store.merge_items(items)) <= replica.KNOWN
     except StorageError as error:
         log.warning("%d own records are behind and cannot be repaired: %s", len(items), error)
         return False

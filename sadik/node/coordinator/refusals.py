@@ -26,7 +26,7 @@ from sadik.kernels import quorum, replica
 from sadik.members.view import NOBODY, Targets, View
 from sadik.node.coordinator.flight import Flight
 from sadik.node.coordinator.routing import Routes
-from sadik.node.data.store import NO_MEMORY, NOT_STORED
+from sadik.node.data.batch_store import NO_MEMORY, NOT_STORED
 from sadik.node.health import NodeHealth, is_refusal
 from sadik.node.quorums.options import RequestOptions
 from sadik.node.quorums.sizes import QuorumSizes, quorum_sizes_of

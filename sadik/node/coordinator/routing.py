@@ -102,7 +102,7 @@ class Routes:
     Attributes:
         earlier: The choices since the last one that all nodes have confirmed. This node begins updates of a
             key only if it coordinates the key in all of them.
-        avoided: The nodes that get reads and plain writes only if no other replica can.
+        avoided: The nodes that get reads and blind writes only if no other replica can.
         is_leaving: This node begins no updates, because it is about to be passed over.
         is_checked: This node runs a forwarded update only if it is the coordinator. An earlier version would
             not learn of a better choice.

@@ -4,7 +4,7 @@ from sadik.kernels.native.batch cimport Batch
 from sadik.node.coordinator.batches cimport Batches
 from sadik.node.coordinator.flight cimport Flight
 from sadik.node.data.records cimport Record
-from sadik.node.data.store cimport Store
+from sadik.node.data.batch_store cimport BatchStore
 
 cdef object _PEER, _READER
 cdef int _STRANGE, _SHORT
@@ -22,7 +22,7 @@ cdef class PendingCommit:
 
 cdef class Updates:
     cdef Batches _batches
-    cdef Store _vnodes
+    cdef BatchStore _store
     cdef object _refused, _fallback
 
     @cython.locals(batches=Batches, flight=Flight)

@@ -35,7 +35,7 @@ from sadik.node.coordinator.flight import Flight
 from sadik.node.coordinator.routing import Routes
 from sadik.node.data.items import KEY_DIGEST_BYTES
 from sadik.node.data.records import Record
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data.store import Store
 from sadik.node.health import UNREAD
 from sadik.node.quorums.options import RequestOptions
 from sadik.node.replication.interface import Failures, by_key
@@ -81,11 +81,11 @@ class Updates:
     """Runs updates: a quorum read, then a write. ``refused`` counts the reads refused for overload."""
 
     def __init__(
-        self, batches: Batches, vnodes: Vnodes, fallback: FallbackCoordinator, refused: CounterChild
+        self, batches: Batches, store: Store, fallback: FallbackCoordinator, refused: CounterChild
     ) -> None:
         self._refused = refused
         self._batches = batches
-        self._vnodes = vnodes
+        self._store = store
         self._fallback = fallback
 
     def _ask(
@@ -99,13 +99,13 @@ class Updates:
         """Read a batch of GETs from R replicas; True if the batch waits for another site."""
         batches = self._batches
         batch.link()
-        self._vnodes.lay_out(batch)
+        self._store.lay_out(batch)
         flight = Flight(batch, [batch.count], _ignore, batches.now_ns(), deadline_ns, options)
         flight.is_internal, flight.are_updates = True, is_update
         batches.route(flight, _READER)
         uses_hints = self._fallback.is_involved(batch)
         flight.done = partial(self._on_read, flight, None if uses_hints else batches.view, then)
-        stored = flight.stored = self._fallback.held(batch) if uses_hints else self._vnodes.read(batch)
+        stored = flight.stored = self._fallback.held(batch) if uses_hints else self._store.read(batch)
         if stored.taken < batch.count:
             refusals.leave(batch, stored.taken)
         replica.look(batch, stored)
@@ -172,7 +172,7 @@ class Updates:
             failed += [i for i, place in enumerate(question.places) if place == columns.END]
         if items := {i: (question.digest(i), question.name(i), one) for i, one in news.items() if one}:
             try:
-                statuses = self._vnodes.merge_items(list(items.values()))
+                statuses = self._store.merge_items(list(items.values()))
                 failed += [i for i, one in zip(items, statuses, strict=True) if one > replica.KNOWN]
             except StorageError:
                 self._batches.health.look()
@@ -229,7 +229,7 @@ class Updates:
             if not part:
                 continue
             try:
-                batch = self._vnodes.batch_of(part)
+                batch = self._store.batch_of(part)
             except SadikError as error:
                 # The disk may have refused a new bucket.
                 batches.health.look()
@@ -269,7 +269,7 @@ class Updates:
         if flight.is_fallback:
             batch.places[:] = bytes((columns.HERE,)) * batch.count
             return self._fallback.keep(records, self._batches.view)
-        return self._vnodes.store(batch, records)
+        return self._store.commit_batch(batch, records)
 
 
 def _filter_foreign(records: list[Record], is_foreign: bool) -> list[Record]:

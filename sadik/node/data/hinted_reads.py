@@ -5,13 +5,13 @@ from __future__ import annotations
 import numpy as np
 
 from sadik.kernels import replica, versions
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data.store import Store
 from sadik.node.repair.hints import HintStore
 from sadik.storage.engine import DIGEST_BYTES
 
 
 def compare_with_hints(
-    vnodes: Vnodes, hints: HintStore, digests: bytearray, fingerprints: bytearray
+    store: Store, hints: HintStore, digests: bytearray, fingerprints: bytearray
 ) -> replica.Compared:
     """Compare with the merge of the stored sets and those that this node keeps for others.
 
@@ -20,11 +20,11 @@ def compare_with_hints(
     """
     keys = [bytes(digests[at : at + DIGEST_BYTES]) for at in range(0, len(digests), DIGEST_BYTES)]
     theirs = np.frombuffer(fingerprints, np.uint64).tolist()
-    limit = vnodes.read_bytes_max
+    limit = store.read_bytes_max
     status, sets, lengths = bytearray(), bytearray(), []
     while len(status) < len(keys) and len(sets) < limit:
         rest = keys[len(status) :]
-        stored = vnodes.sets(rest, limit)
+        stored = store.sets(rest, limit)
         hinted = hints.sets_for(rest[: len(stored)], limit)
         for key, mine, kept, wanted in zip(rest, stored, hinted, theirs[len(status) :], strict=False):
             held = versions.merge(mine or b"", kept)

@@ -415,7 +415,7 @@ class Record:
         """Give a live field another expiry, -1 for none. Raises as ``put``.
 
         Args:
-            proven: ``Vnodes.proven``.
+            proven: ``Store.proven``.
         """
         view, dot_source = self._whole_view(), self.dot_source
         stamp = self._stamp_above(max(versions.stamp_max(self.stored), self.bottom))

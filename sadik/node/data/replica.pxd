@@ -2,14 +2,14 @@ cimport cython
 
 from sadik.kernels.native.batch cimport Batch
 from sadik.metrics.children cimport CounterChild
-from sadik.node.data.store cimport Store
+from sadik.node.data.batch_store cimport BatchStore
 
 cdef int _MERGED, _KNOWN, _HINT, _LAST_REASON
 cdef object _READS_REPLY, _REPAIRS_REPLY
 
 
 cdef class ReplicaService:
-    cdef readonly Store _vnodes
+    cdef readonly BatchStore _store
     cdef object _peers, _sync, _hint_sync, _hints, _relays
     cdef list _received
     cdef CounterChild _reads_served

@@ -23,9 +23,9 @@ from sadik.kernels import packets, replica
 from sadik.members.view import View
 from sadik.node.coordinator.relays import Relays
 from sadik.node.data import items
+from sadik.node.data.batch_store import NO_MEMORY, NOT_STORED
 from sadik.node.data.hinted_reads import compare_with_hints
-from sadik.node.data.store import NO_MEMORY, NOT_STORED
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data.store import Store
 from sadik.node.instruments import CoordinatorInstruments
 from sadik.node.repair.hints import HintStore
 from sadik.storage.service import SyncService
@@ -52,7 +52,7 @@ class ReplicaService:
         self,
         *,
         peers: Peers,
-        vnodes: Vnodes,
+        store: Store,
         sync: SyncService,
         hints: HintStore,
         hint_sync: SyncService,
@@ -60,7 +60,7 @@ class ReplicaService:
         view: Callable[[], View],
     ) -> None:
         self._peers = peers
-        self._vnodes = vnodes
+        self._store = store
         self._sync = sync
         self._hint_sync = hint_sync
         self._hints = hints
@@ -80,10 +80,10 @@ class ReplicaService:
             return
         ticket = 0
         try:
-            ticket = self._vnodes.merge(batch)
+            ticket = self._store.merge(batch)
         except MemoryFull:
             # The deletes among the sets are stored.
-            ticket = self._vnodes.ticket_last
+            ticket = self._store.ticket_last
         except StorageError as error:
             log.warning("version sets from other nodes are not stored: %s", error)
         replies: Replies = []
@@ -95,7 +95,7 @@ class ReplicaService:
                 worst = max(worst, status[index])
                 if status[index] == _KNOWN:
                     # A set that is known here may not be durable yet.
-                    ticket = self._vnodes.ticket_last
+                    ticket = self._store.ticket_last
             received = self._received[min(reason, _LAST_REASON)]
             received.value += stop - first
             # The sender of a refill counts the sets that were new here.
@@ -134,7 +134,7 @@ class ReplicaService:
                 self._peers.send(node, Kind.HINTED | REPLY, frame.request, (bytes((replica.INVALID,)),))
                 continue
             self._received[_HINT].value += batch.count
-            if self._vnodes.memory.is_overfull:
+            if self._store.memory.is_overfull:
                 refusal = bytes((NO_MEMORY,)) * batch.count
                 self._peers.send(node, Kind.HINTED | REPLY, frame.request, (refusal,))
                 continue
@@ -159,9 +159,9 @@ class ReplicaService:
             return
         self._reads_served.value += count
         if self._hints.may_have_sets(digests):
-            compared = compare_with_hints(self._vnodes, self._hints, digests, fingerprints)
+            compared = compare_with_hints(self._store, self._hints, digests, fingerprints)
         else:
-            compared = self._vnodes.compare(count, digests, fingerprints)
+            compared = self._store.compare(count, digests, fingerprints)
         first = 0
         for number, (node, frame) in enumerate(messages):
             stop = stops[number]

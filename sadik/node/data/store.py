@@ -1,424 +1,337 @@
-"""The part of a batch that a node does on its own data: read, apply or merge, store, compare.
+"""A node's own data as records and single version sets.
 
-The coordinator and the replica both write through ``Store``. This module is compiled (``store.pxd``).
+``Store`` has all partitions of this node in one engine. An operation finds its partition by its digest alone.
+The class knows buckets, stamps and the actor, but no clients, peers or quorums.
 """
 
 from __future__ import annotations
 
-import struct
-from collections.abc import Callable, Sequence
-from typing import Final
-
-import numpy as np
+from array import array
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 
 from sadik.causality.clock import HybridClock
+from sadik.env.clock import Clock
 from sadik.env.entropy import Entropy
-from sadik.errors import StorageError
-from sadik.ids import STAMP_LOGIC_BITS
+from sadik.errors import LimitReached, StorageError
 from sadik.kernels import batch as columns
-from sadik.kernels import deadlines, replica, versions
-from sadik.kernels.buffers import Buffer
-from sadik.node.buckets.registry import Bucket, BucketRegistry
-from sadik.node.changes.feed import ChangeFeed
-from sadik.node.data.items import hash_names
-from sadik.node.data.records import Record, RecordOwner, draw_actor
-from sadik.node.data.stamps import GAP, Backdating, StampBound
-from sadik.node.elements.collection_cache import CollectionCache
-from sadik.node.memory import MemoryLimit, growing
-from sadik.node.repair.trees import Trees
-from sadik.storage.engine import DIGEST_BYTES, ERROR, Engine, ReadBatch
+from sadik.kernels import typed, versions
+from sadik.members.copies import Copies
+from sadik.node.buckets.registry import ELEMENTS, Bucket, BucketRegistry
+from sadik.node.changes.marks import WatchMarks
+from sadik.node.data.batch_store import BatchStore
+from sadik.node.data.items import HashedKey, Item, digest_in
+from sadik.node.data.ranges import LAST_DIGEST
+from sadik.node.data.records import Record
+from sadik.node.elements.collection_cache import range_of
+from sadik.storage.engine import ERROR, STORED, VALUE_BYTES_MAX, Engine, Entry, by_space
 
-NOT_STORED: Final = 5
-"""Status of a version set that the engine did not take. ``replica.merge`` has the other statuses."""
-NO_MEMORY: Final = 6
-"""Status of a version set for which the node has no memory."""
-_TIME: Final = struct.Struct("=q")
-_AT_ONCE: Final = _TIME.pack(0)
+Address = tuple[bytes, ...]
+"""Bucket and key; for an element of the key also its kind (``typed``) with its name."""
 
+BucketAddress = tuple[Bucket, *tuple[bytes, ...]]
+"""An address that has the ``Bucket`` object in place of the bucket's name."""
+BeforeRemoval = Callable[[bytes, Callable[[Sequence[int]], Sequence[Item]]], Awaitable[None]]
 
-class BatchSpan:
-    """The operations ``first`` <= i < ``stop`` of a batch, which belong to one bucket."""
-
-    def __init__(self, first: int, stop: int, bucket: Bucket, writes: bool) -> None:
-        self.first = first
-        self.stop = stop
-        self.bucket = bucket
-        self.writes = writes
+_PAGE_KEYS = 512
+_SEARCH_KEYS = 16
+_PAGE_BYTES = 4 * 1024 * 1024
 
 
-class Store(RecordOwner):
-    """Runs batches on an engine, and keeps indexes and Merkle trees in step with it.
+class Store(BatchStore):
+    """Version sets over an engine: batches (``BatchStore``), records and single sets.
 
     Attributes:
-        actor: The actor id of this run. A new one is drawn whenever stored sets were given up or lost.
-        backdating: Says how far back an update may be dated.
-        bound: Lies above every stamp on this disk, those of earlier runs too.
-        applied_at: The wall clock at the latest ``apply``, as a stamp.
-        ticket_last: Ticket of the latest write.
-        refusal: Why the engine has refused the latest write; None if it took the write.
-        memory: Says whether the node has memory for more data.
-        deadlines: Stored keys of which a value will expire.
-        collection_cache: Collections in memory.
-        changes: Tells its listeners of changed keys.
+        horizon: No other node can hold a value below this stamp that this node lacks.
+        proven: Every replica durably has every write below this stamp, and no older copy can arrive.
+        on_ended: Gets the digests of the keys whose collections a merge has ended.
+        on_gap: Called if a merge has brought back a collection whose elements this node may have removed.
+        marks: Tell WATCH whether a key has changed.
+        before_leaving: Awaited before keys are removed because other nodes have them now. It gets their
+            digests, and a function that gives the items of some of them.
     """
 
     def __init__(
         self,
         engine: Engine,
         buckets: BucketRegistry,
+        *,
+        clock: Clock,
         hybrid: HybridClock,
         entropy: Entropy,
         read_bytes_max: int,
-        value_bytes_max: int,
+        horizon: int,
         clock_offset_max_ms: int,
-        collections_bytes_max: int,
+        value_bytes_max: int = VALUE_BYTES_MAX,
+        collections_bytes_max: int = 256 << 20,
+        underway_ms: int = 0,
     ) -> None:
-        self.engine = engine
-        self.bound = StampBound(engine, hybrid, clock_offset_max_ms)
-        self.backdating = Backdating(0)
-        self.buckets = buckets
-        self.hybrid = hybrid
-        self.applied_at = 0
-        self.ticket_last = 0
-        self.refusal: StorageError | None = None
-        self.memory = MemoryLimit()
-        self.trees: Trees | None = None
-        self.read_bytes_max = read_bytes_max
-        self._value_bytes_max = value_bytes_max
-        self._entropy = entropy
-        self.deadlines = deadlines.Deadlines()
-        self.collection_cache = CollectionCache(
-            engine, collections_bytes_max, entropy, self._note_unreadable, buckets.hasher, self.memory
-        )
-        self.changes = ChangeFeed(engine)
-        self._losses_known = engine.losses
-        RecordOwner.__init__(self, draw_actor(entropy), 0)
+        limits = read_bytes_max, value_bytes_max, clock_offset_max_ms, collections_bytes_max
+        super().__init__(engine, buckets, hybrid, entropy, *limits)
+        self.backdating.reach_ms = underway_ms
+        self.horizon = horizon
+        self.proven = 0
+        self.clock = clock
+        self.before_leaving: BeforeRemoval = _do_nothing
+        self.on_ended: Callable[[Sequence[bytes]], None] = lambda digests: None
+        self.on_gap: Callable[[], None] = lambda: None
+        self.marks = WatchMarks(self.changes, self.collection_cache, self.actor)
 
-    def lay_out(self, batch: columns.Batch, merging: bool = False) -> None:
-        """Fill in the spaces, floors and properties of a batch's buckets.
+    def stamps_greatest(self, bucket: Bucket) -> Iterator[int]:
+        """The greatest stamp in each page of a bucket.
 
-        A bucket is recorded before its first write. Reads record nothing, so names that nobody writes to
-        take no room.
-
-        Args:
-            merging: The data comes from another node, which has checked the limit of buckets.
-        Raises:
-            InvalidRequest, LimitReached, StorageError: A bucket cannot be recorded.
+        This walks through the whole bucket, so the caller should let other work run between the pages.
         """
-        spans: list[BatchSpan] = []
-        for name, first, stop, writes in batch.buckets():
-            bucket = self.buckets.by_name.get(name)
-            if bucket is None or not bucket.stored or bucket.is_removed:
-                bucket = self._new_bucket(name, writes, merging)
-            properties = bucket.properties
-            ttl_ms = properties.ttl_ms
-            batch.set_bucket(
-                first, stop, bucket.space, bucket.floor, properties.lww, -1 if ttl_ms is None else ttl_ms
+        after = b""
+        while bucket.stored and (
+            page := self.engine.scan(after, LAST_DIGEST, _PAGE_KEYS, _PAGE_BYTES, bucket.space)
+        ):
+            after = page[-1].digest
+            yield max(
+                [versions.stamp_max(entry.value) for entry in page if entry.value is not None], default=0
             )
-            spans.append(BatchSpan(first, stop, bucket, writes))
-            if properties.evict is True:
-                digests = batch.digests[DIGEST_BYTES * first : DIGEST_BYTES * stop]
-                self.buckets.on_use(bucket, digests, writes, merging)
-        batch.spans = spans
 
-    def bucket(self, name: bytes) -> Bucket:
-        """``BucketRegistry.get``, for compiled callers."""
-        bucket = self.buckets.by_name.get(name)
-        return self.buckets.get(name) if bucket is None else bucket
+    # Batches.
 
-    def _new_bucket(self, name: bytes, writes: bool, merging: bool) -> Bucket:
-        buckets = self.buckets
-        find: Callable[[bytes], Bucket] = (
-            buckets.get if not writes else buckets.for_merge if merging else buckets.for_write
-        )
-        try:
-            return find(name)
-        except StorageError as error:
-            self.refusal = error
-            raise
-
-    # Reading.
-
-    def read(self, batch: columns.Batch) -> ReadBatch:
-        """Read the stored sets of as many operations as the read limit allows, and of one at least."""
-        # A value may grow by every write of the batch.
-        is_short = batch.count * batch.used <= self.read_bytes_max or not self._reads_own_writes(batch)
-        return self._read(batch.count if is_short else self._answerable(batch), batch.digests)
-
-    def _reads_own_writes(self, batch: columns.Batch) -> bool:
-        """Whether the values that a batch writes may make the replies to its reads too long."""
-        if batch.writes in (0, batch.count):
-            return False
-        has_appends = batch.kinds.find(columns.APPEND, 0, batch.count) >= 0
-        return has_appends or batch.count * batch.longest > self.read_bytes_max
-
-    def _read(self, count: int, digests: Buffer) -> ReadBatch:
-        stored = self.engine.read_batch(count, digests, self.read_bytes_max)
-        self.check_losses()
-        return stored
-
-    def check_losses(self) -> None:
-        """Draw a new actor if the engine has lost anything.
-
-        An actor may mint for a key only while its node holds all that it has minted there.
-        """
-        if self.engine.losses != self._losses_known:
-            self.redraw_actor()
-
-    def _answerable(self, batch: columns.Batch) -> int:
-        """The number of operations whose replies stay within the read limit together.
-
-        The engine counts the bytes that it reads, but not reads of values that the same batch writes. One
-        SET of a megabyte and a thousand GETs of it fit into a megabyte of input, and their replies into a
-        gigabyte.
-        """
-        count = batch.count
-        links = np.frombuffer(batch.previous, np.int32, count)
-        lengths = np.frombuffer(batch.payload_lengths, np.int64, count)
-        kinds = np.frombuffer(batch.kinds, np.uint8, count)
-        appends = kinds == columns.APPEND
-        lengths = np.where(appends, (lengths * appends).cumsum() + batch.longest, lengths)
-        repeated = np.where((links >= 0) & (kinds == columns.GET), lengths[links], 0)
-        within = int(np.searchsorted(repeated.cumsum(), self.read_bytes_max, side="right"))
-        return max(within, 1)
-
-    def _note_unreadable(self, digest: bytes) -> None:
-        if self.trees is not None:
-            self.trees.note_unreadable(digest)
-
-    def redraw_actor(self) -> None:
-        self._losses_known = self.engine.losses
-        self.actor = draw_actor(self._entropy)
-        if self.trees is not None:
-            self.trees.rebuild()
-
-    def compare(self, count: int, digests: Buffer, fingerprints: Buffer) -> replica.Compared:
-        """This node's answer to each of a coordinator's reads: "same", or its own set.
-
-        The answer ends once it has reached the read limit. The remaining reads get the status UNREADABLE.
-        """
-        stored = self._read(count, digests)
-        taken = stored.taken
-        part = replica.compare_batch(taken, digests, fingerprints, stored.status, stored.data, stored.offsets)
-        return part if taken == count else self._compare_rest(count, digests, fingerprints, part)
-
-    def _compare_rest(
-        self, count: int, digests: Buffer, fingerprints: Buffer, compared: replica.Compared
-    ) -> replica.Compared:
-        """Go on with a comparison whose stored sets were too much for one read."""
-        status, sets, offsets = compared
-        while len(status) < count and len(sets) < self.read_bytes_max:
-            done = len(status)
-            keys, wanted = memoryview(digests)[DIGEST_BYTES * done :], memoryview(fingerprints)[8 * done :]
-            stored = self._read(count - done, keys)
-            part = replica.compare_batch(
-                stored.taken, keys, wanted, stored.status, stored.data, stored.offsets
-            )
-            status += part.status
-            offsets += (np.frombuffer(part.set_offsets, np.int64)[1:] + len(sets)).tobytes()
-            sets += part.sets
-        left = count - len(status)
-        status += bytes((replica.UNREADABLE,)) * left
-        offsets += bytes(offsets[-8:]) * left
-        return replica.Compared(status, sets, offsets)
-
-    # Writing.
-
-    def stamp_above(self, stamp: int) -> int:
-        """A new stamp of this node, greater than ``stamp`` and than all earlier ones (``DotSource``).
-
-        Raises ClockError if the stamp would be too far ahead of the wall clock.
-        """
-        return self.hybrid.mint(stamp)
-
-    def batch_of(self, records: Sequence[Record]) -> columns.Batch:
-        """Changed records as a batch of writes with finished sets, for ``store``. Raises like ``lay_out``."""
-        digests, names, sets, met = [], [], [], []
-        name, newest_only = b"", False
-        for record in records:
-            if record.bucket is not name:
-                name = record.bucket
-                newest_only = self.bucket(name).properties.lww
-            if newest_only:
-                record.stored = versions.keep_newest(record.stored)
-            digests.append(record.digest)
-            names.append(record.name)
-            sets.append(record.stored)
-            met.append(record.base)
-        batch = columns.Batch.of_sets(zip(digests, names, sets, strict=True))
-        self.lay_out(batch)
-        replica.describe(batch, met, self.hybrid.look()[1])
-        return batch
-
-    def store(self, batch: columns.Batch, records: Sequence[Record]) -> int:
-        """Store the batch of some records (``batch_of``). Raises like ``apply``."""
-        # A key that is ahead of the clock has greater stamps than the clock gives.
-        stamp_last: int = self.hybrid.last
-        for record in records:
-            stamp_last = max(stamp_last, versions.stamp_max(record.stored))
-        ticket = self._store(batch, stamp_last, self.hybrid.limit())
-        for record in records:
-            record.base = record.stored
-            record.changed = False
-        return ticket
-
-    def apply(
-        self, batch: columns.Batch, stored: ReadBatch, asks: bool = False, has_asked: bool = False
+    def store_step(
+        self, batch: columns.Batch | None, removed: Sequence[bytes], system: Sequence[tuple[bytes, bytes]]
     ) -> int:
-        """Run the reads and writes of a batch in order, on the sets that were read for it.
-
-        Args:
-            asks: Operations that would make a collection are not done, and get the place ASKING.
-            has_asked: Other replicas were asked for the keys, so updates are backdated.
-        Returns:
-            The ticket of the write; 0 if nothing was stored.
-        Raises:
-            StorageError: Nothing was stored.
-        """
-        gap = GAP if batch.writes and (asks or has_asked) else 0
-        stamp_first, stamp_limit, now_ms = self.hybrid.begin(gap + batch.count)
-        self.applied_at = now_ms << STAMP_LOGIC_BITS
-        stamp_first, earliest = stamp_first + gap, 0
-        if has_asked:
-            is_cache = True in [span.bucket.properties.evict for span in batch.spans]
-            earliest = self.backdating.earliest(now_ms, self.horizon, is_cache)
-        stamp_last = replica.apply(
-            batch, stored, self.actor, stamp_first, stamp_limit, now_ms, self._value_bytes_max, asks, earliest
-        )
-        if not stamp_last:
-            return 0
-        if self.memory.is_full:
-            self.memory.refuse_growth(batch)
-        return self._store(batch, stamp_last, stamp_limit)
-
-    def merge(self, batch: columns.Batch) -> int:
-        """Merge version sets of other nodes into the stored ones.
-
-        The batch gets the statuses of ``replica.merge``.
-
-        Returns:
-            The ticket of the write; 0 if nothing was stored.
-        Raises:
-            MemoryFull: Some sets have the status ``NO_MEMORY``. The others are merged, up to ``ticket_last``.
-            StorageError: All sets have the status ``NOT_STORED``.
-        """
+        """``Engine.write_step`` for an exact bucket, whose records are in no Merkle tree."""
+        if has_listeners := self.changes.has_listeners:
+            self.changes.prepare(batch, removed)
         try:
-            self.lay_out(batch, True)
-            refused = self._leave_out_growing(batch) if self.memory.is_overfull else None
-            ticket = self._merge(batch)
-        except StorageError:
-            batch.status[:] = bytes((NOT_STORED,)) * batch.count
-            raise
-        if refused:
-            for index in refused:
-                batch.status[index] = NO_MEMORY
-            raise self.memory.error()
-        return ticket
-
-    def _leave_out_growing(self, batch: columns.Batch) -> list[int]:
-        """Empty the sets that need more memory, so that the merge skips them; returns their places."""
-        refused = growing(self.engine, batch)
-        for index in refused:
-            batch.payload_lengths[8 * index : 8 * index + 8] = bytes(8)
-        return refused
-
-    def _leave_out_misplaced(self, batch: columns.Batch) -> None:
-        """Empty the sets whose digests are of another generation, as a late hint or repair may bring them."""
-        given = bytes(batch.digests)
-        hash_names(batch, self.buckets.tagged, self.buckets.hasher)
-        if batch.digests != given:
-            for index in range(batch.count):
-                if not given.startswith(batch.digest(index), DIGEST_BYTES * index):
-                    batch.payload_lengths[8 * index : 8 * index + 8] = bytes(8)
-
-    def _merge(self, batch: columns.Batch) -> int:
-        may_be_misplaced = False
-        for span in batch.spans:
-            if span.bucket.generation or span.bucket.is_sealed:
-                may_be_misplaced = True
-            if span.bucket.is_exact:
-                # Only an owner writes here. An empty set is refused as invalid.
-                batch.payload_lengths[8 * span.first : 8 * span.stop] = bytes(8 * (span.stop - span.first))
-        if may_be_misplaced:
-            self._leave_out_misplaced(batch)
-        stored = self.read(batch)
-        stamp_limit, now_ms = self.hybrid.look()
-        stamp_last, unreadable = replica.merge(batch, stored, stamp_limit, now_ms)
-        ticket = self._store_merged(batch, stamp_last, stamp_limit, now_ms) if stamp_last else 0
-        # An engine in doubt calls every new key unreadable, and the node compares all of its data anyway.
-        if unreadable and not self.engine.in_doubt:
-            # These sets have replaced records that could not be read, and may be older than those were.
-            for index in range(stored.taken):
-                if stored.status[index] == ERROR and batch.status[index] == replica.MERGED:
-                    self._note_unreadable(batch.digest(index))
-        done = stored.taken
-        while done < batch.count:
-            # The stored sets may be much larger than the new ones. The rest is merged in parts.
-            rest = batch.pick(np.arange(done, batch.count, dtype=np.int32).tobytes())
-            rest.link()
-            self.lay_out(rest, True)
-            stored = self.read(rest)
-            stamp_last, _ = replica.merge(rest, stored, stamp_limit, now_ms)
-            if stamp_last:
-                ticket = self._store_merged(rest, stamp_last, stamp_limit, now_ms)
-            batch.status[done : done + stored.taken] = rest.status[: stored.taken]
-            done += stored.taken
-        return ticket
-
-    def _store_merged(self, batch: columns.Batch, stamp_last: int, stamp_limit: int, now_ms: int) -> int:
-        self._store(batch, stamp_last, stamp_limit)
-        if _AT_ONCE in batch.due or _TIME.pack(now_ms) in batch.due:
-            self.note_due(batch, now_ms)
-        return self.ticket_last
-
-    def note_due(self, batch: columns.Batch, now_ms: int) -> None:
-        """Called after a merge in which ``Batch.due`` of some key may be 0, or the present time."""
-
-    def _store(self, batch: columns.Batch, stamp_last: int, stamp_limit: int) -> int:
-        # A write that follows a read must win by its stamp, too, so the clock follows the stored stamps. It
-        # does not follow a key that a wrong clock has left in the future.
-        if stamp_last <= stamp_limit:
-            self.hybrid.advance(stamp_last)
-        has_listeners = self.changes.has_listeners
-        if has_listeners:
-            self.changes.prepare(batch)
-        try:
-            if stamp_last >= self.bound.stamp:
-                self.bound.cover(stamp_last)
-            for span in batch.spans:
-                if span.writes and stamp_last > span.bucket.newest:
-                    span.bucket.newest = stamp_last
-            ticket = self.engine.write_batch(
-                batch.count,
-                batch.digests,
-                batch.data,
-                batch.name_starts,
-                batch.name_lengths,
-                batch.sets,
-                batch.set_offsets,
-                batch.spaces,
-                batch.flags,
-            )
+            self.ticket_last = self.engine.write_step(batch, removed, system)
         except StorageError as error:
             self.refusal = error
             raise
-        self.refusal = None
-        self.ticket_last = ticket
         if has_listeners:
             self.changes.tell(batch)
-        self.collection_cache.update(batch)
-        self.deadlines.add(batch.count, batch.digests, batch.due)
-        if self.trees is not None:
-            self._update_trees(batch, self.trees)
-        return ticket
+        if batch is not None:
+            self.refusal = None
+            self.collection_cache.update(batch)
+            self.deadlines.add(batch.count, batch.digests, batch.due)
+        self.collection_cache.remove(removed)
+        return self.ticket_last
 
-    def _update_trees(self, batch: columns.Batch, trees: Trees) -> None:
-        digests: Buffer
-        before: Buffer
-        after: Buffer
-        for span in batch.spans:
-            digests, before, after, first = batch.digests, batch.before, batch.after, span.first
-            if first:
-                digests = memoryview(digests)[DIGEST_BYTES * first :]
-                before, after = memoryview(before)[8 * first :], memoryview(after)[8 * first :]
-            trees.forests[span.bucket.properties.n].update_many(span.stop - first, digests, before, after)
+    def store_staged(
+        self, target: Bucket, batch: columns.Batch | None, removed: Sequence[bytes], stamp: int
+    ) -> None:
+        """Change the staged copy of a bucket. ``stamp`` is the greatest one in the batch."""
+        if target.is_exact:
+            self.ticket_last = self.engine.write_step(batch, removed, ())
+        elif batch is None:
+            self.ticket_last = self.engine.remove_many(removed)
+        else:
+            if stamp <= self.hybrid.limit():
+                self.hybrid.advance(stamp)
+            if stamp >= self.bound.stamp:
+                self.bound.cover(stamp)
+            bucket = self.bucket(target.name)
+            bucket.newest = max(bucket.newest, stamp)
+            names = batch.count, batch.digests, batch.data, batch.name_starts, batch.name_lengths
+            self.ticket_last = self.engine.write_batch(
+                *names, batch.sets, batch.set_offsets, batch.spaces, batch.flags
+            )
+        if batch is not None:
+            self.deadlines.add(batch.count, batch.digests, batch.due)
+
+    # Version sets from other nodes, and for them.
+
+    def note_due(self, batch: columns.Batch, now_ms: int) -> None:
+        """Report the collections that a merge has ended or brought back (``BatchStore``)."""
+        due = memoryview(batch.due).cast("q")[: batch.count].tolist()
+        if 0 in due:
+            self.on_gap()
+        if ended := [batch.digest(i) for i, due_ms in enumerate(due) if due_ms == now_ms]:
+            self.on_ended(ended)
+
+    def merge_items(self, items: Sequence[Item]) -> bytearray:
+        """Merge each (digest, name, set), and return the statuses. Raises like ``merge``."""
+        batch = columns.Batch.of_sets(items, merging=True)
+        self.merge(batch)
+        return batch.status
+
+    def sets(self, digests: Sequence[bytes], bytes_max: int | None = None) -> list[bytes | None]:
+        """Read the stored set of each digest: ``b""`` if there is none, None if it is unreadable.
+
+        Args:
+            bytes_max: Fewer sets come back if all would take more bytes, but at least one.
+        """
+        found: list[bytes | None] = []
+        while len(found) < len(digests):
+            rest = digests[len(found) :]
+            stored = self.engine.read_batch(
+                len(rest), b"".join(rest), self.read_bytes_max if bytes_max is None else bytes_max
+            )
+            offsets = memoryview(stored.offsets).cast("q")
+            for index in range(stored.taken):
+                if stored.status[index] == ERROR:
+                    found.append(None)
+                elif stored.status[index] == STORED:
+                    found.append(bytes(stored.data[offsets[index] : offsets[index + 1]]))
+                else:
+                    found.append(b"")
+            if bytes_max is not None:
+                break
+        self.check_losses()
+        return found
+
+    # Records, for commands that need the old value.
+
+    def records(
+        self,
+        addresses: Iterable[BucketAddress],
+        others: Mapping[bytes, bytes] | None = None,
+    ) -> dict[Address, Record]:
+        """Records by address, read in one batch. The key of each element is read, too.
+
+        Args:
+            others: The sets of other replicas by digest. Each record is merged with its set.
+        Raises:
+            InvalidRequest: A key of more than 65535 bytes.
+            LimitReached: The stored bytes together exceed the read limit. An address counts each time that it
+                is named, because one MGET can name the same megabyte a thousand times.
+        """
+        found: dict[Address, HashedKey] = {}
+        repeats: list[Address] = []
+        for bucket, *place in addresses:
+            address = (bucket.name, *place)
+            if address in found:
+                repeats.append(address)
+            else:
+                found[address] = HashedKey.of(bucket, *place)
+        if not found:
+            return {}
+        stored = self._read(len(found), b"".join(named.digest for named in found.values()))
+        if stored.taken < len(found):
+            raise self.too_much()
+        offsets = memoryview(stored.offsets).cast("q")
+        records: dict[Address, Record] = {}
+        for index, (address, named) in enumerate(found.items()):
+            base = (
+                bytes(stored.data[offsets[index] : offsets[index + 1]])
+                if stored.status[index] == STORED
+                else b""
+            )
+            other = others.get(named.digest, b"") if others else b""
+            # If the record cannot be read here, the answer of the other replicas counts, even an empty one.
+            readable = stored.status[index] != ERROR or (others is not None and named.digest in others)
+            merged = versions.merge(base, other) if other else base
+            if named.bucket.properties.lww:
+                merged = versions.keep_newest(merged)
+            record = records[address] = self.record_of(named, merged, base=base, readable=readable)
+            if len(address) > 2:
+                record.element_kind = address[2][0]
+        for address, record in records.items():
+            if len(address) > 2:
+                record.owner = records[address[:2]]
+        if repeats:
+            bytes_asked = offsets[-1] + sum(len(records[address].stored) for address in repeats)
+            if bytes_asked > max(self.read_bytes_max, offsets[-1]):
+                raise self.too_much()
+        return records
+
+    def record_of(self, named: HashedKey, stored: bytes, *, base: bytes, readable: bool = True) -> Record:
+        """A record of an address whose set is known. ``base`` is the set that the engine holds."""
+        record = Record(
+            bucket=named.bucket.name,
+            key=named.key,
+            name=named.name,
+            digest=named.digest,
+            stored=stored,
+            base=base,
+            readable=readable,
+            floor=named.bucket.floor,
+            now_ms=self.clock.wall_ms(),
+            dot_source=self,
+        )
+        record.journal = self
+        return record
+
+    def may_have_elements(self, bucket: Bucket, name: bytes) -> bool:
+        """Whether any record is stored in the digest range of a key's elements."""
+        after, last = range_of(digest_in(bucket, name))
+        return bool(self.engine.scan(after, last, 1, _PAGE_BYTES, bucket.space | ELEMENTS))
+
+    def has_elements(self, record: Record) -> bool:
+        """Whether this node holds a live element of a collection (``RecordOwner``)."""
+        view, bucket = record.view, self.buckets.get(record.bucket)
+        cached = self.collection_cache.get(record.digest)
+        if cached is not None and (cached.collection.key, cached.collection.kind) == (record.name, view.kind):
+            if cached.collection.floor < view.bottom:
+                cached.collection.raise_floor(view.bottom)
+            if cached.collection.floor == view.bottom and cached.collection.expired_at_ms <= record.now_ms:
+                return len(cached.collection) > cached.collection.count_expired(record.now_ms)
+        return any(name is not None for name in self.search_elements(bucket, record))
+
+    def search_elements(self, bucket: Bucket, record: Record, kind: int = 0) -> Iterator[bytes | None]:
+        """The names of a collection's live elements. None stands for a hidden one, or for some tombstones.
+
+        Args:
+            kind: The kind of the elements; by default that of the collection.
+        """
+        view, now_ms = record.view, self.clock.wall_ms()
+        start = record.name + bytes((kind or view.kind,))
+        after, last = range_of(record.digest)
+        count, without = 1, (bucket.space,)
+        while after < last:
+            page = self.engine.scan_packed(after, last, count, _PAGE_BYTES, without, dead=False)
+            if not page.taken:
+                yield None
+            for entry in self.engine.entries(bytes(page.digests)):
+                is_live = False
+                if entry.value is not None and entry.name.startswith(start) and bucket.has(entry.space):
+                    shown = typed.look(entry.value, view.bottom, now_ms, True)
+                    is_live = shown.value is not None or shown.total is not None
+                yield entry.name[len(start) :] if is_live else None
+            after, count = page.last, _SEARCH_KEYS
+
+    def too_much(self, bytes_max: int = 0) -> LimitReached:
+        """The refusal of a request whose keys hold more than a limit, by default ``read_bytes_max``."""
+        limit = bytes_max or self.read_bytes_max
+        return LimitReached(f"the keys of this request hold more than {limit} bytes; ask for fewer at once")
+
+    def commit(self, records: Iterable[Record]) -> int:
+        """Store the records that changed, in one batch; returns the ticket, 0 when nothing changed.
+
+        Raises:
+            LimitReached, StorageError: None of them was stored.
+        """
+        changed = [record for record in records if record.changed]
+        return self.commit_batch(self.batch_of(changed), changed) if changed else 0
+
+    def remove(self, entries: Sequence[Entry]) -> None:
+        """Forget keys that have no value left, all or none of them.
+
+        Raises:
+            StorageError: They are still there.
+        """
+        if not entries:
+            return
+        gone = [entry.digest for entry in entries]
+        if has_listeners := self.changes.has_listeners:
+            self.changes.prepare(None, gone)
+        self.engine.remove_many(gone)
+        if has_listeners:
+            self.changes.tell(None)
+        self.collection_cache.remove(gone)
+        for space, removed in by_space(entries).items():
+            if not space & ELEMENTS and len(self.collection_cache):
+                for entry in removed:
+                    self.collection_cache.forget_empty(entry.digest)
+            if self.trees is not None:
+                n = self.buckets.of(removed[0].name).properties.n
+                fingerprints = [versions.fingerprint(entry.digest, entry.value or b"") for entry in removed]
+                digests = b"".join([entry.digest for entry in removed])
+                self.trees.update(n, len(removed), digests, array("Q", fingerprints), bytes(8 * len(removed)))
+
+    def remove_elements(self, n: Copies, digests: Sequence[bytes], fingerprints: bytearray) -> None:
+        """``remove`` for elements in buckets of property ``n``, with their fingerprints (uint64 each)."""
+        self.changes.track_removal(digests)
+        self.engine.remove_many(digests)
+        self.collection_cache.remove(digests)
+        if self.trees is not None:
+            self.trees.update(n, len(digests), b"".join(digests), fingerprints, bytes(len(fingerprints)))
+
+
+async def _do_nothing(digests: bytes, items: Callable[[Sequence[int]], Sequence[Item]]) -> None:
+    """Default of ``before_leaving``."""

@@ -7,7 +7,7 @@ from sadik.node.data.remote_copies cimport RemoteCopies
 from sadik.node.elements.collection_cache cimport CacheEntry, CollectionCache
 from sadik.node.elements.used cimport UsedElements
 from sadik.node.data.records cimport RecordOwner, Record
-from sadik.node.data.store cimport Store
+from sadik.node.data.batch_store cimport BatchStore
 
 
 cdef int _HASH, _LIST
@@ -16,7 +16,7 @@ cdef frozenset _NO_LOANS
 
 
 cdef class Transaction(RecordOwner):
-    cdef public object vnodes, bucket, now_ms, default_expiry_ms, on_key, on_progress, loaded
+    cdef public object store, bucket, now_ms, default_expiry_ms, on_key, on_progress, loaded
     cdef public RemoteCopies copies
     cdef public bint asks, is_blind, has_read, is_dependent, is_fragile, has_loans, is_guessed, is_one_group
     cdef public list unasked, used, log
@@ -24,7 +24,7 @@ cdef class Transaction(RecordOwner):
     cdef public Py_ssize_t size, read_bytes_max, blanks, draws, hits, misses
     cdef object _first_actor, _loans, _prepare, _get, _floor, _ticket, _name, _rule, _hasher
     cdef uint64_t _stamp, _stamp_limit, _step_stamp, _earliest
-    cdef Store _store
+    cdef BatchStore _store
     cdef readonly CollectionCache index
     cdef Py_ssize_t _set_bytes_max, _siblings_max, _step
     cdef bint _any_loans, _keeps_newest, _limits_siblings, _is_stored, _is_committed
@@ -80,7 +80,7 @@ cdef class Transaction(RecordOwner):
     cpdef dict keys_written(self, Py_ssize_t first, Py_ssize_t stop)
     @cython.locals(record=Record, collection=CollectionIndex)
     cpdef close(self)
-    @cython.locals(record=Record, at=Py_ssize_t, found=list, store=Store)
+    @cython.locals(record=Record, at=Py_ssize_t, found=list, store=BatchStore)
     cpdef is_valid(self)
     @cython.locals(record=Record)
     cpdef list changes(self)

@@ -28,7 +28,7 @@ from sadik.node.data.items import HashedKey
 from sadik.node.data.records import Record, RecordOwner
 from sadik.node.data.remote_copies import CLOCKS, CollectionRef, RemoteCopies, Unloaded, Unread
 from sadik.node.data.stamps import GAP
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data.store import Store
 from sadik.node.elements.loans import Loans
 from sadik.node.elements.used import UsedElements
 from sadik.storage.engine import NAME_BYTES_MAX
@@ -83,7 +83,7 @@ class Transaction(RecordOwner):
 
     def __init__(
         self,
-        vnodes: Vnodes,
+        store: Store,
         loans: Loans,
         bucket: Bucket,
         copies: RemoteCopies,
@@ -92,12 +92,12 @@ class Transaction(RecordOwner):
         set_bytes_max: int,
         siblings_max: int,
     ) -> None:
-        self.vnodes = self._store = vnodes
+        self.store = self._store = store
         self.read_bytes_max = self._store.read_bytes_max
         self.bucket = bucket
         self.copies = copies
         self.asks = asks
-        self.now_ms = vnodes.clock.wall_ms()
+        self.now_ms = store.clock.wall_ms()
         self.unasked: list[Record] = []
         self.uncompared: dict[CollectionRef, Record] = {}
         self.used: list[Record] = []
@@ -199,7 +199,7 @@ class Transaction(RecordOwner):
         except CorruptRecord:
             stored = base = b""
             readable = False
-            self.vnodes.check_losses()
+            self.store.check_losses()
         # The node draws a new actor when it meets a record that cannot be read.
         self.actor = self._store.actor
         if self.copies.sets and place in self.copies.sets:
@@ -257,7 +257,7 @@ class Transaction(RecordOwner):
             if _kind_of(record) or (elements is not None and elements.records):
                 return fresh
             if self.is_dependent and record.is_current and not record.is_foreign:
-                if deletes and self.vnodes.may_have_elements(self.bucket, record.name):
+                if deletes and self.store.may_have_elements(self.bucket, record.name):
                     return fresh
                 if record.bottom > known and _has_kinds(record.stored):
                     # A counter or collection has expired.
@@ -427,7 +427,7 @@ class Transaction(RecordOwner):
 
     def _find_live(self, owner: Record, elements: UsedElements) -> bool:
         """Look for a live element in the engine."""
-        for name in islice(self.vnodes.search_elements(self.bucket, owner), _SEARCHED_MAX):
+        for name in islice(self.store.search_elements(self.bucket, owner), _SEARCHED_MAX):
             if name is not None:
                 record = self._element(owner, owner.kind, name)
                 if record.exists:
@@ -477,7 +477,7 @@ class Transaction(RecordOwner):
 
     def has_hidden(self, owner: Record, kind: int) -> bool:
         """Whether this node stores elements of a key that its present kind hides (``RecordOwner``)."""
-        return any(name is not None for name in self.vnodes.search_elements(self.bucket, owner, kind))
+        return any(name is not None for name in self.store.search_elements(self.bucket, owner, kind))
 
     # Loans. The lent elements of a list are hidden.
 
@@ -538,7 +538,7 @@ class Transaction(RecordOwner):
         if mark == len(self.log):
             return
         if not self._is_stored:
-            self.vnodes.buckets.check_room(self.bucket.name)
+            self.store.buckets.check_room(self.bucket.name)
         for at in range(mark, len(self.log)):
             record = self.log[at]
             stored = record.stored
@@ -626,7 +626,7 @@ class Transaction(RecordOwner):
             return False
         if self.is_fragile and store.ticket_last != self._ticket:
             return False
-        now_ms = self.vnodes.clock.wall_ms()
+        now_ms = self.store.clock.wall_ms()
         for at, record in enumerate(self._records):
             if record.collection is not None and not self._is_unchanged(record, record.collection):
                 return False
@@ -657,11 +657,11 @@ class Transaction(RecordOwner):
             self._loans.end(place, elements.returned)
             self._loans.add(place, elements.lent)
         is_first, self._is_committed = not self._is_committed, True
-        for at in range(len(self.log) if is_first and self.log and len(self.vnodes.marks) else 0):
+        for at in range(len(self.log) if is_first and self.log and len(self.store.marks) else 0):
             # A member that was removed and added again looks unchanged in the commit.
             record, earlier = self.log[at], self._earlier[at]
             if earlier is not None and record.owner is not None and versions.is_dead(earlier):
-                self.vnodes.marks.forget(record.digest)
+                self.store.marks.forget(record.digest)
 
     def release(self) -> None:
         """Drop the records, which refer to each other. Large copies must not wait for the cycle collector."""

@@ -33,7 +33,7 @@ cdef class CollectionComparison:
 
 
 cdef class CollectionComparer:
-    cdef object _vnodes, _peers, _view
+    cdef object _store, _peers, _view
     cdef CollectionCache _cache
     cdef dict _asked, _known
 

@@ -24,7 +24,7 @@ from sadik.node.buckets.registry import Bucket
 from sadik.node.data.items import CollectionKind, Digest, Item
 from sadik.node.data.records import Record
 from sadik.node.data.remote_copies import CollectionRef
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data.store import Store
 from sadik.node.elements.collection_cache import CacheEntry
 from sadik.node.quorums.sizes import QuorumSizes, replies_needed
 
@@ -137,9 +137,9 @@ class CollectionComparison:
 class CollectionComparer:
     """Asks other replicas for the deltas of collections, and answers their requests."""
 
-    def __init__(self, vnodes: Vnodes, peers: Peers) -> None:
-        self._vnodes = vnodes
-        self._cache = vnodes.collection_cache
+    def __init__(self, store: Store, peers: Peers) -> None:
+        self._store = store
+        self._cache = store.collection_cache
         self._peers = peers
         # By request: the node, its comparisons, and the time at which they were sent.
         self._asked: dict[int, tuple[NodeId, list[CollectionComparison], int]] = {}
@@ -215,7 +215,7 @@ class CollectionComparer:
                 )
             )
         if self._peers.send(node, Kind.NEWS, request, (encode(DeltaRequests(tuple(questions))),)):
-            self._asked[request] = node, asked, self._vnodes.clock.monotonic_ns()
+            self._asked[request] = node, asked, self._store.clock.monotonic_ns()
         else:
             self._give_up(asked)
 
@@ -279,7 +279,7 @@ class CollectionComparer:
                 if key[:8] != asked.digest[:8] or not is_element(known.key, key, name, known.hasher):
                     raise ProtocolError("an element of another collection")
             asked.is_same = False
-            if max(self._vnodes.merge_items(answer.items)) > replica.KNOWN:
+            if max(self._store.merge_items(answer.items)) > replica.KNOWN:
                 return False
         elif state == _NEWS:
             unshared = asked.fingerprint
@@ -290,7 +290,7 @@ class CollectionComparer:
 
     def _is_near_expiry(self, cached: CacheEntry) -> bool:
         """Whether a field expires about now, so that replicas differ because their clocks do."""
-        now_ms = self._vnodes.clock.wall_ms()
+        now_ms = self._store.clock.wall_ms()
         has_just_expired = cached.collection.expired_at_ms > max(0, now_ms - _SKEW_MS)
         return has_just_expired or cached.collection.count_expired(now_ms + _SKEW_MS) > 0
 
@@ -307,7 +307,7 @@ class CollectionComparer:
     def _answer(self, question: DeltaRequest) -> CollectionDelta:
         cached, record, fingerprint = self._cache.get(question.digest), question.record, question.fingerprint
         if cached is not None and cached.collection.next_expiry() >= 0:
-            cached.collection.expire(self._vnodes.clock.wall_ms())
+            cached.collection.expire(self._store.clock.wall_ms())
         is_same = cached is not None and cached.collection.fingerprint == fingerprint
         if cached is None or not is_same or cached.collection.record_print != record:
             cached = self._refreshed(question)
@@ -323,7 +323,7 @@ class CollectionComparer:
         if changed is None:
             return CollectionDelta(_UNLIKE)
         keys = b"".join([question.digest[:8] + low for low in changed])
-        entries = self._vnodes.engine.entries(keys, _ITEM_BYTES_MAX)
+        entries = self._store.engine.entries(keys, _ITEM_BYTES_MAX)
         items = tuple([(one.digest, one.name, one.value) for one in entries if one.value is not None])
         if len(items) < len(changed):
             return CollectionDelta(_UNLIKE)
@@ -331,12 +331,12 @@ class CollectionComparer:
 
     def _refreshed(self, question: DeltaRequest) -> CacheEntry | None:
         """The collection of a question above its present floor. A small one is read into memory."""
-        vnodes, cache, place = self._vnodes, self._cache, question.digest
-        entries = vnodes.engine.entries(place)
+        store, cache, place = self._store, self._cache, question.digest
+        entries = store.engine.entries(place)
         if not entries or (record := entries[0].value) is None:
             return None
         name = entries[0].name
-        bucket, now_ms = vnodes.buckets.of(name), vnodes.clock.wall_ms()
+        bucket, now_ms = store.buckets.of(name), store.clock.wall_ms()
         kind, _, floor, _, _, _, _ = typed.glance(record, bucket.floor, now_ms, False)
         if kind != question.kind:
             return None

@@ -28,15 +28,15 @@ class Preloader(BackgroundWorker):
 
     def __init__(self, coordinator: Coordinator) -> None:
         super().__init__("preloading")
-        self._coordinator, self._vnodes = coordinator, coordinator.vnodes
+        self._coordinator, self._store = coordinator, coordinator.store
 
     async def _run(self) -> None:
-        vnodes, memory = self._vnodes, self._vnodes.memory
+        store, memory = self._store, self._store.memory
         tried_ns: dict[bytes, int] = {}
         while True:
-            now_ns = vnodes.clock.monotonic_ns()
+            now_ns = store.clock.monotonic_ns()
             tried_ns = {half: at_ns for half, at_ns in tried_ns.items() if now_ns - at_ns < _AGAIN_NS}
-            for half, records in vnodes.engine.statistics().large_collections.items():
+            for half, records in store.engine.statistics().large_collections.items():
                 needed = memory.used_bytes + max(0, ORDER_BYTES * records - memory.reserved_bytes)
                 is_tight = needed > _MEMORY_SHARE * memory.bytes_max > 0
                 if records >= _RECORDS_MIN and half not in tried_ns and not is_tight:
@@ -45,12 +45,12 @@ class Preloader(BackgroundWorker):
             await asyncio.sleep(_PAUSE_S)
 
     async def _load(self, digest: bytes) -> None:
-        vnodes = self._vnodes
-        if vnodes.collection_cache.get(digest) is not None:
+        store = self._store
+        if store.collection_cache.get(digest) is not None:
             return
-        for name in [one.name for one in vnodes.engine.scan(*range_of(digest), 1) if one.value]:
-            bucket, key = vnodes.buckets.of(name), name[3 + name[0] : key_bytes(name)]
-            (record,) = vnodes.records([(bucket, key)]).values()
+        for name in [one.name for one in store.engine.scan(*range_of(digest), 1) if one.value]:
+            bucket, key = store.buckets.of(name), name[3 + name[0] : key_bytes(name)]
+            (record,) = store.records([(bucket, key)]).values()
             if record.readable and record.view.kind in (typed.LIST, typed.SORTED, typed.STREAM):
                 named = HashedKey.of(bucket, key)
                 await self._coordinator.load_collection(named, record.view.kind, record.view.bottom)

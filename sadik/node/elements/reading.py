@@ -37,7 +37,7 @@ from sadik.node.data import amounts
 from sadik.node.data.items import READ_REPAIR, CollectionKind, HashedKey, Item, encode_items
 from sadik.node.data.records import Record
 from sadik.node.data.remote_copies import CLOCKS, CollectionRef
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data.store import Store
 from sadik.node.elements.clocks import ReplicaClocks
 from sadik.node.elements.comparison import CollectionComparer, is_element
 from sadik.node.quorums.sizes import QuorumSizes, replies_needed
@@ -122,15 +122,15 @@ the node's own data. None says that a replica knows a later floor.
 class CollectionReader:
     """Compares whole collections with other replicas, and answers other nodes that do."""
 
-    def __init__(self, batches: Batches, vnodes: Vnodes, hints: HintStore, peers: Peers) -> None:
+    def __init__(self, batches: Batches, store: Store, hints: HintStore, peers: Peers) -> None:
         self._batches = batches
-        self._vnodes = vnodes
+        self._store = store
         self._hints = hints
         self._peers = peers
-        self._buckets = vnodes.buckets
+        self._buckets = store.buckets
         self._tasks: set[asyncio.Task[None]] = set()
-        self._comparison = CollectionComparer(vnodes, peers)
-        self._clocks = ReplicaClocks(vnodes.hybrid, peers)
+        self._comparison = CollectionComparer(store, peers)
+        self._clocks = ReplicaClocks(store.hybrid, peers)
         self.on_tick, self.replicas = self._comparison.on_tick, self._comparison.replicas
         self._loading: dict[bytes, asyncio.Future[None]] = {}
         self._room = asyncio.Semaphore(_CONCURRENT_MAX)
@@ -224,12 +224,12 @@ class CollectionReader:
             local.apart.update(self._hints.elements(named.digest))
             for key, (name, _) in local.apart.items():
                 shown.put(key, name, self._sets(local, [key])[key][1])
-        shown.expire(self._vnodes.clock.wall_ms())
+        shown.expire(self._store.clock.wall_ms())
         return local
 
     async def indexed(self, named: HashedKey, kind: int, floor: int) -> kernel.CollectionIndex:
         """This node's own elements of a collection, which are read into memory if need be."""
-        cache = self._vnodes.collection_cache
+        cache = self._store.collection_cache
         while True:
             if (cached := cache.find(named.name, named.digest, kind, floor)) is not None:
                 return cached.collection
@@ -253,7 +253,7 @@ class CollectionReader:
         """The name and version set of each of these elements that this node knows."""
         found: dict[bytes, tuple[bytes, bytes]] = {}
         if local.is_replica:
-            for entry in self._vnodes.engine.entries(b"".join(digests)):
+            for entry in self._store.engine.entries(b"".join(digests)):
                 found[entry.digest] = (entry.name, entry.value or b"")
         for key in digests if local.apart else ():
             if key in local.apart:
@@ -334,7 +334,7 @@ class CollectionReader:
             node, named, local, reply, timeout_ms, is_primary
         ):
             return False
-        cached = self._vnodes.collection_cache.get(named.digest)
+        cached = self._store.collection_cache.get(named.digest)
         if cached is not None and cached.collection is found and reply.incarnation:
             cached.note(node, reply.incarnation, reply.mark, 0)
         return True
@@ -392,7 +392,7 @@ class CollectionReader:
             if merged != theirs:
                 stale.append((key, name, merged))
         if local.is_replica and own:
-            repair_own(self._vnodes, own)
+            repair_own(self._store, own)
         for key, name, merged in own:
             local.shown.put(key, name, merged)
             if not local.is_replica:
@@ -404,7 +404,7 @@ class CollectionReader:
     async def _serve(self, peer: NodeId, request: CollectionRequest) -> CollectionReply:
         bucket = self._buckets.get(request.bucket)
         named = HashedKey.of(bucket, request.key)
-        (record,) = self._vnodes.records([(bucket, request.key)]).values()
+        (record,) = self._store.records([(bucket, request.key)]).values()
         if record.readable and record.view.bottom > request.floor:
             return CollectionReply(record.view.bottom)
         local = await self._local_copy(named, request.kind, request.floor)
@@ -413,7 +413,7 @@ class CollectionReader:
             raise CorruptRecord("a record of this collection cannot be read")
         if request.parts:
             return self._answer(named, local, request)
-        cached = self._vnodes.collection_cache.get(named.digest)
+        cached = self._store.collection_cache.get(named.digest)
         place = (
             (0, 0) if cached is None or cached.collection is not found else (cached.incarnation, found.mark())
         )

@@ -26,7 +26,7 @@ from sadik.ids import NodeId
 from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.routing import Routing
 from sadik.node.data.items import BucketName, CollectionKind, HashedKey
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data.store import Store
 from sadik.node.elements.loans import Loans, token_of
 from sadik.node.elements.stream_records import GROUPS, backlog_of
 
@@ -71,12 +71,10 @@ class Watch(Packed, array_like=True, frozen=True):
 class Watches:
     """The watches of this node's clients, and those that this node keeps as a coordinator."""
 
-    def __init__(
-        self, batches: Batches, routing: Routing, vnodes: Vnodes, peers: Peers, loans: Loans
-    ) -> None:
+    def __init__(self, batches: Batches, routing: Routing, store: Store, peers: Peers, loans: Loans) -> None:
         self._batches = batches
         self._routing = routing
-        self._vnodes = vnodes
+        self._store = store
         self._peers = peers
         self._loans = loans
         # For this node's clients: the coordinator that was asked, and the call that wakes them.
@@ -159,7 +157,7 @@ class Watches:
 
     def on_bucket(self, name: bytes) -> None:
         """Begin the watches of a bucket anew, because its keys may have other digests or coordinators."""
-        bucket = self._vnodes.buckets.get(name)
+        bucket = self._store.buckets.get(name)
         for token, places in list(self._watchers.items()):
             for place in [place for place in places if place.bucket == name]:
                 if token != token_of(HashedKey.of(bucket, place.key).digest):
@@ -220,7 +218,7 @@ class Watches:
                 self._note_served(token, place, node)
 
     def _register(self, node: NodeId, place: Watched, since_ms: int) -> None:
-        named = HashedKey.of(self._vnodes.buckets.get(place.bucket), place.key)
+        named = HashedKey.of(self._store.buckets.get(place.bucket), place.key)
         token, view = token_of(named.digest), self._batches.view
         targets = view.targets(named.bucket.properties.n, place.bucket)
         self._note_served(token, place, node)
@@ -231,7 +229,7 @@ class Watches:
             self._polled[node, place] = None
         else:
             self._watchers.setdefault(token, {}).setdefault(place, {})[node] = since_ms
-            self._vnodes.changes.listen(token, self._on_change)
+            self._store.changes.listen(token, self._on_change)
             self._check_soon([token])
 
     def _drop(self, token: int, place: Watched, node: NodeId) -> None:
@@ -241,7 +239,7 @@ class Watches:
         del places[place]
         if not places:
             del self._watchers[token]
-            self._vnodes.changes.leave(token, self._on_change)
+            self._store.changes.leave(token, self._on_change)
 
     def _on_change(self, digest: bytes, name: bytes, stored: bytes) -> None:
         if (token := token_of(digest)) not in self._changed:
@@ -281,10 +279,10 @@ class Watches:
 
     def _count(self, place: Watched) -> int | None:
         """The elements that pops can take; one at least if the number is unknown. None asks for polls."""
-        vnodes = self._vnodes
-        named = HashedKey.of(vnodes.buckets.get(place.bucket), place.key)
+        store = self._store
+        named = HashedKey.of(store.buckets.get(place.bucket), place.key)
         try:
-            cached = vnodes.collection_cache.current(named, place.kind, vnodes.clock.wall_ms())
+            cached = store.collection_cache.current(named, place.kind, store.clock.wall_ms())
             if place.after.startswith(GROUPS):
                 # If the group has gone, all of its consumers get the error. Only a read searches its gaps.
                 backlog = None if cached is None else backlog_of(cached.collection, place.after)
@@ -297,7 +295,7 @@ class Watches:
                 return len(cached.collection) - sum(
                     name in cached.collection for name in self._loans.of(named.digest)
                 )
-            (record,) = vnodes.records([(named.bucket, place.key)]).values()
+            (record,) = store.records([(named.bucket, place.key)]).values()
             return record.kind == place.kind and record.exists
         except SadikError:
             # The pop gets the error, or the answer of other replicas.

@@ -20,9 +20,9 @@ from sadik.members.view import View
 from sadik.node.coordinator import refusals
 from sadik.node.coordinator.flight import Flight
 from sadik.node.coordinator.refusals import encode_failures
+from sadik.node.data.batch_store import BatchSpan
 from sadik.node.data.items import Item
-from sadik.node.data.store import BatchSpan
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data.store import Store
 from sadik.node.exact import expiry, voting
 from sadik.node.exact.bucket import ExactBucket
 from sadik.node.exact.hard_state import STAMP_LIMIT
@@ -38,7 +38,7 @@ Answer = Callable[[Flight, bytes, bytes], None]
 """Gets a batch, some of its operations, and their encoded answers."""
 
 _READS: Final = bytes(kind for kind in range(256) if not kind & columns.WRITES)
-_TIMES_LEFT: Final = frozenset(1 << 8 | resp.PLAIN.index(name) for name in ("ttl", "pttl"))
+_TIMES_LEFT: Final = frozenset(1 << 8 | resp.FAST_PATH.index(name) for name in ("ttl", "pttl"))
 """TTL and PTTL in the column ``commands``."""
 
 
@@ -105,13 +105,13 @@ class ExactBatches:
     def __init__(
         self,
         exact: ExactService,
-        vnodes: Vnodes,
+        store: Store,
         instruments: CoordinatorInstruments,
         answer: Answer,
         value_bytes_max: int,
     ) -> None:
         self._exact = exact
-        self._vnodes = vnodes
+        self._store = store
         self._instruments = instruments
         self._answer = answer
         self._value_bytes_max = value_bytes_max
@@ -186,23 +186,23 @@ class ExactBatches:
 
     def _apply(self, term: Term, part: columns.Batch) -> None:
         """Run operations on this node's records. Raises a ``SadikError`` if nothing is done."""
-        vnodes = self._vnodes
+        store = self._store
         if not term.is_open:
             raise Misrouted(OWNER_CHANGED)
-        vnodes.lay_out(part)
-        now_ms = vnodes.clock.wall_ms()
-        stored = vnodes.read(part)
+        store.lay_out(part)
+        now_ms = store.clock.wall_ms()
+        stored = store.read(part)
         if expired := _expired(term, part, stored, now_ms):
             expiry.delete(term, expired)
-            stored = vnodes.read(part)
+            stored = store.read(part)
         if stored.taken < part.count:
             refusals.leave(part, stored.taken)
         stamp = term.stamp_above(0)
         stamp = replica.apply(part, stored, term.actor, stamp, STAMP_LIMIT, now_ms, self._value_bytes_max)
         if stamp:
             try:
-                if vnodes.memory.is_full or term in vnodes.memory.full_terms:
-                    vnodes.memory.refuse_growth(part)
+                if store.memory.is_full or term in store.memory.full_terms:
+                    store.memory.refuse_growth(part)
                 term.write(part, expiry.packet_of(part), stamp=stamp)
             except StorageError as error:
                 refusals.fail_writes(part, error)
@@ -210,7 +210,7 @@ class ExactBatches:
     def _on_confirmed(
         self, flight: Flight, index: bytes, part: columns.Batch, error: Unavailable | None
     ) -> None:
-        took_ns = self._vnodes.clock.monotonic_ns() - flight.begun_ns
+        took_ns = self._store.clock.monotonic_ns() - flight.begun_ns
         self._instruments.count_confirmed(error is None, took_ns, part.count - part.writes, part.writes)
         if error is not None:
             unknown, unread = outcome_of(error, wrote=True), outcome_of(error, wrote=False)

@@ -267,7 +267,7 @@ class ExactBucket:
         if following in self._followings:
             self._followings.remove(following)
             self._set_role(following.partitions, None)
-            if self.hard_state.vnodes.refusal is not None or self.hard_state.vnodes.memory.is_overfull:
+            if self.hard_state.store.refusal is not None or self.hard_state.store.memory.is_overfull:
                 # The local disk or memory is the cause, so the owner is still there.
                 self._places.pass_by(following.partitions, following.owner)
 

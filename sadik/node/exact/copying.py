@@ -51,8 +51,8 @@ def page_of(hard_state: HardState, after: bytes, last: bytes, count: int) -> tup
     """The first records of a range, keys and elements, and the digest up to which none is left out."""
     found: list[Entry] = []
     for space in (hard_state.bucket.space, hard_state.bucket.space | ELEMENTS):
-        page = hard_state.vnodes.engine.scan(after, last, count, PAGE_BYTES, space)
-        if page and hard_state.vnodes.engine.scan(page[-1].digest, last, 1, 1, space):
+        page = hard_state.store.engine.scan(after, last, count, PAGE_BYTES, space)
+        if page and hard_state.store.engine.scan(page[-1].digest, last, 1, 1, space):
             last = page[-1].digest
         found += page
     return [entry for entry in found if entry.digest <= last], last

@@ -29,7 +29,7 @@ def has_expired(term: Term, name: bytes, stored: bytes, now_ms: int) -> bool:
     if key == name:
         return 0 <= typed.look(stored, 0, 0).expires_at_ms <= now_ms
     # The expiry may be that of a value which a delete of the key has ended.
-    (owner,) = term.hard_state.vnodes.sets([digest_in(term.hard_state.bucket, key)])
+    (owner,) = term.hard_state.store.sets([digest_in(term.hard_state.bucket, key)])
     if owner is None:
         return False
     return 0 <= typed.look(stored, typed.look(owner, 0, 0).bottom, 0, True).expires_at_ms <= now_ms
@@ -62,7 +62,7 @@ def write_records(term: Term, records: Sequence[Record], removed: Sequence[bytes
             term.write(None, b"", removed)
         return
     check_entry([len(record.stored) + len(record.name) for record in records])
-    batch = term.hard_state.vnodes.batch_of(records)
+    batch = term.hard_state.store.batch_of(records)
     stamp = max([versions.stamp_max(record.stored) for record in records])
     term.write(batch, packet_of(batch), removed, stamp=stamp)
     for record in records:
@@ -74,14 +74,14 @@ def delete(term: Term, keys: Iterable[Item], removed: Sequence[bytes] = ()) -> N
 
     A key with elements leaves a tombstone, which hides them.
     """
-    bucket, vnodes = term.hard_state.bucket, term.hard_state.vnodes
+    bucket, store = term.hard_state.bucket, term.hard_state.store
     records: list[Record] = []
     gone = list(removed)
     for digest, name, stored in keys:
         if key_bytes(name) < len(name):
             gone.append(digest)
             continue
-        if not vnodes.may_have_elements(bucket, name):
+        if not store.may_have_elements(bucket, name):
             gone.append(digest)
         elif not stored or not versions.is_dead(stored):
             record = Record(
@@ -103,7 +103,7 @@ def delete(term: Term, keys: Iterable[Item], removed: Sequence[bytes] = ()) -> N
 
 def collect(term: Term, entries: Iterable[Entry], now_ms: int) -> int:
     """Remove the given records if no request can see them. Returns how many keys have expired."""
-    bucket, vnodes = term.hard_state.bucket, term.hard_state.vnodes
+    bucket, store = term.hard_state.bucket, term.hard_state.store
     ended: list[Item] = []
     hidden: list[bytes] = []
     owners: dict[bytes, typed.View | None] = {}
@@ -114,12 +114,12 @@ def collect(term: Term, entries: Iterable[Entry], now_ms: int) -> int:
         if key == name:
             is_expired = has_expired(term, name, stored, now_ms)
             expired += is_expired
-            is_empty = typed.look(stored, 0, 0).kind and not vnodes.may_have_elements(bucket, name)
+            is_empty = typed.look(stored, 0, 0).kind and not store.may_have_elements(bucket, name)
             if is_expired or is_empty or versions.is_dead(stored):
                 ended.append((digest, name, stored))
             continue
         if key not in owners:
-            (found,) = vnodes.sets([digest_in(bucket, key)])
+            (found,) = store.sets([digest_in(bucket, key)])
             owners[key] = None if found is None else typed.look(found, 0, 0)
         if (owner := owners[key]) is not None:
             view = typed.look(stored, owner.bottom, 0, True)

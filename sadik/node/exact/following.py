@@ -53,7 +53,7 @@ class Following:
     def confirm(self) -> None:
         """Tell the owner of all that is stored now, once it is durable. Raises ``StorageError``."""
         self._hard_state.save()
-        is_full = self._hard_state.vnodes.memory.is_full
+        is_full = self._hard_state.store.memory.is_full
         message = Confirm(self._round, self._hard_state.incarnation, not self._copying.left, is_full)
         self._hard_state.when_durable(partial(self._send, message))
 

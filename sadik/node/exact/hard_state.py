@@ -23,7 +23,7 @@ from sadik.kernels import packets, replica
 from sadik.members.persistence import reading
 from sadik.node.buckets.registry import Bucket
 from sadik.node.data.pages import as_replacements
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data.store import Store
 from sadik.node.exact.voting import DOUBTED, INCOMPLETE, NO_BALLOT, NOWHERE, SOUND, Ballot, Position, Voters
 from sadik.node.memory import growing
 from sadik.storage.service import SyncService
@@ -136,7 +136,7 @@ class HardState:
         self,
         bucket: Bucket,
         partition_bits: int,
-        vnodes: Vnodes,
+        store: Store,
         sync: SyncService,
         entropy: Entropy,
         stored: Mapping[bytes, bytes],
@@ -146,7 +146,7 @@ class HardState:
         count = 1 << partition_bits
         self.bucket = bucket
         self.partition_bits = partition_bits
-        self.vnodes = vnodes
+        self.store = store
         self.incarnation = random_uint64(entropy)
         self.promised = [NO_BALLOT] * count
         self.cursors = [TermCursor(*NOWHERE)] * count
@@ -253,7 +253,7 @@ class HardState:
         return bool(self.opened[partition >> 3] >> (partition & 7) & 1)
 
     def note_loss(self, partitions: Iterable[int], *, is_total: bool) -> None:
-        now_ms = self.vnodes.clock.wall_ms()
+        now_ms = self.store.clock.wall_ms()
         self.losses = [
             *self.recent_losses(),
             SalvagedPartitions(self.bucket.name, now_ms, sorted(partitions), is_total),
@@ -261,7 +261,7 @@ class HardState:
         self._is_saved = False
 
     def recent_losses(self) -> list[SalvagedPartitions]:
-        now_ms = self.vnodes.clock.wall_ms()
+        now_ms = self.store.clock.wall_ms()
         return [one for one in self.losses if now_ms - one.time_ms < LOSS_SHOWN_MS]
 
     def renew_incarnation(self) -> None:
@@ -322,7 +322,7 @@ class HardState:
     ) -> None:
         if not self._is_saved:
             system.append((self._name, self._table()))
-        self._ticket = self.vnodes.store_step(batch, removed, system)
+        self._ticket = self.store.store_step(batch, removed, system)
         self._is_saved = True
 
     async def durable(self) -> None:
@@ -335,7 +335,7 @@ class HardState:
 
         After a failed sync it is never called, and the other nodes take the silence for "unknown".
         """
-        if not self._awaits_syncs or self._ticket <= self.vnodes.engine.durable_ticket:
+        if not self._awaits_syncs or self._ticket <= self.store.engine.durable_ticket:
             done()
             return
 
@@ -359,8 +359,8 @@ class HardState:
         if not any(given):
             return None
         batch = packets.decode_sets(list(given))[0]
-        if self.vnodes.memory.is_overfull and growing(self.vnodes.engine, batch):
-            raise self.vnodes.memory.error()
+        if self.store.memory.is_overfull and growing(self.store.engine, batch):
+            raise self.store.memory.error()
         as_replacements(batch, self.bucket.space, STAMP_LIMIT)
         if batch.status.count(replica.MERGED) < batch.count:
             raise ProtocolError("an entry of an exact bucket holds an invalid version set")

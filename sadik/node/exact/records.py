@@ -34,7 +34,7 @@ from sadik.node.coordinator.calls import TICK_MS
 from sadik.node.data.items import BucketName, HashedKey, Item
 from sadik.node.data.ranges import digest_range, range_of
 from sadik.node.data.records import EXACT_ACTOR, DotSource, Record
-from sadik.node.data.vnode import Address, BucketAddress, Vnodes
+from sadik.node.data.store import Address, BucketAddress, Store
 from sadik.node.exact import expiry, restoring
 from sadik.node.exact.batches import no_owner
 from sadik.node.exact.service import ExactService
@@ -123,17 +123,17 @@ class ExactRecords:
     def __init__(
         self,
         exact: ExactService,
-        vnodes: Vnodes,
+        store: Store,
         peers: Peers,
         load: Load,
         deadline_ns: Callable[[RequestOptions], int],
     ) -> None:
         self._buckets = exact.buckets
-        self._vnodes = vnodes
+        self._store = store
         self._peers = peers
         self._load = load
         self.deadline_ns = deadline_ns
-        self._now_ns = vnodes.clock.monotonic_ns
+        self._now_ns = store.clock.monotonic_ns
         peers.serve(Kind.OWNER, self._serve)
 
     def partition_of(self, bucket: bytes, key: bytes) -> int:
@@ -149,12 +149,12 @@ class ExactRecords:
 
     def _records(self, term: Term | None, addresses: Sequence[Address]) -> Found:
         """This node's records. The owner first deletes the keys that have expired."""
-        vnodes = self._vnodes
-        wanted: list[BucketAddress] = [(vnodes.buckets.get(bucket), *place) for bucket, *place in addresses]
+        store = self._store
+        wanted: list[BucketAddress] = [(store.buckets.get(bucket), *place) for bucket, *place in addresses]
         while True:
-            before_ms = vnodes.clock.wall_ms()
-            records = vnodes.records(wanted)
-            now_ms = max(before_ms, vnodes.clock.wall_ms())
+            before_ms = store.clock.wall_ms()
+            records = store.records(wanted)
+            now_ms = max(before_ms, store.clock.wall_ms())
             expired: list[Item] = []
             for record in records.values():
                 record.dot_source = term or COPIED
@@ -189,7 +189,7 @@ class ExactRecords:
                     raise WrongType
                 return None
             if (
-                cached := self._vnodes.collection_cache.find(
+                cached := self._store.collection_cache.find(
                     named.name, named.digest, kind, record.view.bottom
                 )
             ) is not None:
@@ -283,7 +283,7 @@ class ExactRecords:
     async def _answer(self, term: Term, request: OwnerRequest) -> OwnerReply:
         """The owner's reply, which is not confirmed yet."""
         if isinstance(request, ReadSets):
-            now_ms = self._vnodes.clock.wall_ms()
+            now_ms = self._store.clock.wall_ms()
             addresses = [(request.bucket, *place) for place in request.places]
             found = self._records(term, addresses)
             records = [found[address] for address in addresses]
@@ -309,7 +309,7 @@ class ExactRecords:
                     await self._local_collection(
                         term, HashedKey.of(term.hard_state.bucket, request.key), record.kind
                     )
-            return OwnerReply(self._vnodes.marks.of(record.digest, term))
+            return OwnerReply(self._store.marks.of(record.digest, term))
         if isinstance(request, ReadCollection):
             named = HashedKey.of(term.hard_state.bucket, request.key)
             collection = await self._local_collection(term, named, request.kind)
@@ -330,7 +330,7 @@ class ExactRecords:
     def _elements(self, named: HashedKey) -> list[Item]:
         items: list[Item] = []
         (after, last), size = range_of(named.digest), 0
-        while page := self._vnodes.engine.scan(
+        while page := self._store.engine.scan(
             after, last, _PAGE_KEYS, _PAGE_BYTES, named.bucket.space | ELEMENTS
         ):
             for digest, _, _, name, stored in page:
@@ -338,9 +338,9 @@ class ExactRecords:
                     raise CorruptRecord("a record of this collection cannot be read")
                 items.append((digest, name, stored))
                 size += len(name) + len(stored)
-            if size > self._vnodes.read_bytes_max:
+            if size > self._store.read_bytes_max:
                 raise LimitReached(
-                    f"the collection takes more than {self._vnodes.read_bytes_max} bytes, too much to "
+                    f"the collection takes more than {self._store.read_bytes_max} bytes, too much to "
                     "send to another node; give the keys of this command the same {tag}"
                 )
             after = page[-1].digest
@@ -349,7 +349,7 @@ class ExactRecords:
     async def _clear(self, term: Term, partition: int) -> None:
         hard_state = term.hard_state
         after, last = digest_range(partition, hard_state.partition_bits)
-        while page := self._vnodes.engine.scan(after, last, _PAGE_KEYS, _PAGE_BYTES, hard_state.bucket.space):
+        while page := self._store.engine.scan(after, last, _PAGE_KEYS, _PAGE_BYTES, hard_state.bucket.space):
             if not term.is_open:
                 raise Misrouted(OWNER_CHANGED)
             lost = [entry.digest for entry in page if entry.value is None]

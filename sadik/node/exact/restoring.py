@@ -152,7 +152,7 @@ def _creation(stored: bytes) -> set[bytes]:
 
 def _lacking(term: Term, record: Record, piece: Piece) -> list[Item]:
     """The records by which a piece continues its collection."""
-    found = term.hard_state.vnodes.sets([digest for digest, _, _ in piece.elements])
+    found = term.hard_state.store.sets([digest for digest, _, _ in piece.elements])
     items = [item for item, stored in zip(piece.elements, found, strict=True) if stored == b""]
     if not _is_unfinished(piece.key[2]):
         items.append((record.digest, record.name, marked(record.stored, is_unfinished=False)))
@@ -160,7 +160,7 @@ def _lacking(term: Term, record: Record, piece: Piece) -> list[Item]:
 
 
 def _differing(term: Term, piece: Piece) -> Iterable[bool]:
-    found = term.hard_state.vnodes.sets([digest for digest, _, _ in piece.elements])
+    found = term.hard_state.store.sets([digest for digest, _, _ in piece.elements])
     return (stored != item[2] for item, stored in zip(piece.elements, found, strict=True))
 
 
@@ -172,7 +172,7 @@ def _remove_remains(term: Term, record: Record, piece: Piece) -> bool:
     """
     if record.exists or _continues_collection(record, piece):
         return False
-    engine, space = term.hard_state.vnodes.engine, term.hard_state.bucket.space | ELEMENTS
+    engine, space = term.hard_state.store.engine, term.hard_state.bucket.space | ELEMENTS
     after, last = range_of(record.digest)
     gone: list[bytes] = []
     while not gone and (page := engine.scan(after, last, _PAGE_RECORDS, _PAGE_BYTES, space)):

@@ -14,7 +14,7 @@ from sadik.errors import StorageError, Unavailable
 from sadik.ids import NodeId
 from sadik.members.view import View
 from sadik.node.buckets.facts import Bucket
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data.store import Store
 from sadik.node.exact import expiry
 from sadik.node.exact.bucket import ElectionCounts, ExactBucket
 from sadik.node.exact.election import Answers, poll_replicas
@@ -53,7 +53,7 @@ class ExactService:
         self,
         me: NodeId,
         *,
-        vnodes: Vnodes,
+        store: Store,
         sync: SyncService,
         peers: Peers,
         view: View,
@@ -68,7 +68,7 @@ class ExactService:
         self.counts = ElectionCounts()
         self._spaces: dict[bytes, int] = {}
         self._me = me
-        self._vnodes = vnodes
+        self._store = store
         self._sync = sync
         self._always_syncs = always_syncs
         self._view = view
@@ -77,10 +77,10 @@ class ExactService:
         self._sessions = ReplicaSessions(peers, self._on_new)
         peers.watch(lambda identity: self._on_link(identity.node), lambda node, reason: self._on_link(node))
         self._degraded: Collection[NodeId] = frozenset()
-        self._memory, self._is_full = vnodes.memory, False
+        self._memory, self._is_full = store.memory, False
         self._is_running = False
-        self._was_in_doubt = vnodes.engine.in_doubt
-        for name in vnodes.buckets.names():
+        self._was_in_doubt = store.engine.in_doubt
+        for name in store.buckets.names():
             self.on_bucket(name)
         if has_lost or self._was_in_doubt:
             self._renew_incarnations()
@@ -88,11 +88,11 @@ class ExactService:
             # The operator gives the option only once, so the new incarnations must survive a power cut.
             for bucket in self.buckets.values():
                 bucket.hard_state.save()
-            vnodes.engine.sync()
+            store.engine.sync()
 
     def on_bucket(self, name: bytes) -> None:
         """The properties of a bucket have changed."""
-        found = self._vnodes.buckets.get(name)
+        found = self._store.buckets.get(name)
         if name in self.buckets and self._spaces[name] != found.space:
             self._close(name)
         if found.staged.space > found.space and not found.staged.stamp:
@@ -105,7 +105,7 @@ class ExactService:
                 self._hard_state_of(found),
                 self._me,
                 sessions=self._sessions,
-                clock=self._vnodes.clock,
+                clock=self._store.clock,
                 entropy=self._entropy,
                 members=lambda: self.members(),
                 may_elect=self._may_elect,
@@ -114,26 +114,26 @@ class ExactService:
                 counts=self.counts,
             )
             self.buckets[name].degraded = self._degraded
-            self._vnodes.collection_cache.clear()
+            self._store.collection_cache.clear()
         self.buckets[name].on_view(self._view)
         if self._is_running and found.conversion is not None:
             # Clients may be waiting for the first election.
             asyncio.get_running_loop().call_soon(self._tick_early)
 
     def _hard_state_of(self, bucket: Bucket) -> HardState:
-        stored, bits = dict(self._vnodes.engine.system_items()), self._view.partition_bits
+        stored, bits = dict(self._store.engine.system_items()), self._view.partition_bits
         return HardState(
-            bucket, bits, self._vnodes, self._sync, self._entropy, stored, always_syncs=self._always_syncs
+            bucket, bits, self._store, self._sync, self._entropy, stored, always_syncs=self._always_syncs
         )
 
     def _close(self, name: bytes) -> None:
         """Close an exact bucket whose space was retired, and delete its hard state."""
         self.buckets.pop(name).stop()
-        self._vnodes.collection_cache.clear()
+        self._store.collection_cache.clear()
         self._remove_hard_state(self._spaces.pop(name))
 
     def _remove_hard_state(self, space: int) -> None:
-        engine, hard_state = self._vnodes.engine, b"exact:%d" % space
+        engine, hard_state = self._store.engine, b"exact:%d" % space
         names = [one for one, _ in engine.system_items() if (one + b":").startswith(hard_state + b":")]
         with suppress(StorageError):
             for one in names:
@@ -158,7 +158,7 @@ class ExactService:
 
     def _tick_early(self) -> None:
         if self._is_running:
-            self.on_tick(self._vnodes.clock.monotonic_ns())
+            self.on_tick(self._store.clock.monotonic_ns())
 
     def on_tick(self, now_ns: int) -> None:
         self._is_running = True
@@ -258,7 +258,7 @@ class ExactService:
 
     def on_unreadable(self, digest: bytes) -> None:
         """Doubt the partition of a record that cannot be read, in the buckets that it may belong to."""
-        for entry in self._vnodes.engine.entries(digest) if self.buckets else ():
+        for entry in self._store.engine.entries(digest) if self.buckets else ():
             for bucket in self.buckets.values():
                 if entry.value is None and (not entry.space or bucket.hard_state.bucket.has(entry.space)):
                     bucket.doubt(bucket.hard_state.partition_of(digest))
@@ -271,7 +271,7 @@ class ExactService:
 
     def _is_in_doubt(self) -> bool:
         """Whether any record may be lost. The node takes no part until the loss is accepted."""
-        in_doubt = self._vnodes.engine.in_doubt
+        in_doubt = self._store.engine.in_doubt
         if in_doubt and not self._was_in_doubt:
             self._renew_incarnations()
         elif in_doubt:
@@ -285,8 +285,8 @@ class ExactService:
     def _renew_incarnations(self) -> None:
         for bucket in self.buckets.values():
             bucket.renew_incarnation()
-        for name, one in self._vnodes.buckets.converted.items():
-            if one.staged.is_prepared and (staged := self._vnodes.buckets.staged_form(name)).is_exact:
+        for name, one in self._store.buckets.converted.items():
+            if one.staged.is_prepared and (staged := self._store.buckets.staged_form(name)).is_exact:
                 hard_state = self._hard_state_of(staged)
                 hard_state.renew_incarnation()
                 with suppress(StorageError):

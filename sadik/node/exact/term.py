@@ -366,9 +366,9 @@ class Term(DotSource):
         is_open = not self.is_retiring and is_majority(self.cursor.voters, self._up_to_date_voters())
         roomy = [voter for voter in self._up_to_date_voters() if not self._followers[voter.node].is_full]
         if is_open and not is_majority(self.cursor.voters, roomy):
-            self.hard_state.vnodes.memory.full_terms.add(self)
+            self.hard_state.store.memory.full_terms.add(self)
         else:
-            self.hard_state.vnodes.memory.full_terms.discard(self)
+            self.hard_state.store.memory.full_terms.discard(self)
         if is_open != self.is_open:
             self.is_open = is_open
             self._host.on_change(self.partitions)

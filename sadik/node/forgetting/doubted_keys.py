@@ -11,7 +11,7 @@ from typing import Final
 from sadik.ids import stamp_ms
 from sadik.members.proof_record import ProofRecord
 from sadik.node.data.ranges import LAST_DIGEST
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data.store import Store
 from sadik.node.forgetting.participant import ProofParticipant
 from sadik.node.pace import Pace
 from sadik.node.repair.trees import bucket_of
@@ -20,21 +20,21 @@ _PAGE_KEYS: Final = 256
 _PAGE_BYTES: Final = 4 * 1024 * 1024
 
 
-async def end_doubt(vnodes: Vnodes, proofs: ProofRecord, participant: ProofParticipant, pace: Pace) -> None:
+async def end_doubt(store: Store, proofs: ProofRecord, participant: ProofParticipant, pace: Pace) -> None:
     """Give up the unreadable regions, and remove the old records that no other replica has.
 
     Call this after a comparison with all nodes, which has rewritten every key that another replica has.
     """
-    engine = vnodes.engine
+    engine = store.engine
     if not (proofs.forgotten.stamp or participant.evicted):
         engine.accept_loss()
         return
     doubted: list[bytes] = []
-    after, began_ns = b"", vnodes.clock.monotonic_ns()
+    after, began_ns = b"", store.clock.monotonic_ns()
     while page := engine.scan(after, LAST_DIGEST, _PAGE_KEYS, _PAGE_BYTES):
         doubted += [entry.digest for entry in page if entry.value is None]
-        await pace.rest(vnodes.clock.monotonic_ns() - began_ns)
-        after, began_ns = page[-1].digest, vnodes.clock.monotonic_ns()
+        await pace.rest(store.clock.monotonic_ns() - began_ns)
+        after, began_ns = page[-1].digest, store.clock.monotonic_ns()
     participant.note_loss()
     is_outdated = await participant.outdated_since(stamp_ms(proofs.forgotten.stamp))
     # No request may run between the end of the doubt and the removals.
@@ -43,8 +43,8 @@ async def end_doubt(vnodes: Vnodes, proofs: ProofRecord, participant: ProofParti
         digest
         for digest in doubted
         for entry in engine.entries(digest)
-        if bucket_of(entry, vnodes.buckets.get) and is_outdated((digest, entry.name, entry.value or b""))
+        if bucket_of(entry, store.buckets.get) and is_outdated((digest, entry.name, entry.value or b""))
     ]
     engine.remove_many(outdated)
-    vnodes.collection_cache.remove(outdated)
-    vnodes.check_losses()
+    store.collection_cache.remove(outdated)
+    store.check_losses()

@@ -20,7 +20,7 @@ from sadik.kernels import digest, versions
 from sadik.members.membership import Membership
 from sadik.node.barrier import Barrier
 from sadik.node.data.items import Item
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data.store import Store
 from sadik.node.forgetting.messages import TIMEOUT_MS, ProofReply, ProofRequest, ProofStep
 from sadik.node.moves.moves import MoveService
 from sadik.node.repair.exchange_rounds import Exchanges
@@ -28,7 +28,7 @@ from sadik.node.repair.hints import HintStore
 
 
 class ProofParticipant:
-    """Answers PROOF calls, and sets ``Vnodes.proven``.
+    """Answers PROOF calls, and sets ``Store.proven``.
 
     Args:
         has_cleared: ``Collector.has_cleared``.
@@ -43,7 +43,7 @@ class ProofParticipant:
         *,
         members: Membership,
         peers: Peers,
-        vnodes: Vnodes,
+        store: Store,
         hints: HintStore,
         exchange: Exchanges,
         moves: MoveService,
@@ -54,7 +54,7 @@ class ProofParticipant:
         self.evicted: dict[bytes, int] = {}
         self._members = members
         self._record = members.proofs
-        self._vnodes = vnodes
+        self._store = store
         self._hints = hints
         self._exchange = exchange
         self._moves = moves
@@ -77,7 +77,7 @@ class ProofParticipant:
     def suspend(self) -> None:
         """Stop removing tombstones until a new proof is complete."""
         self._suspensions += 1
-        self._vnodes.proven = 0
+        self._store.proven = 0
         self._exchange.merges_moving = False
 
     def note_loss(self) -> None:
@@ -87,10 +87,10 @@ class ProofParticipant:
 
     def check(self) -> None:
         """Suspend the proof if the engine has lost data, or if new writes could get stamps below it."""
-        if self._vnodes.engine.losses != self._losses:
-            self._losses = self._vnodes.engine.losses
+        if self._store.engine.losses != self._losses:
+            self._losses = self._store.engine.losses
             self.note_loss()
-        if self._now_ms() < stamp_ms(self._vnodes.proven):
+        if self._now_ms() < stamp_ms(self._store.proven):
             self.suspend()
 
     async def outdated_since(self, made_ms: int) -> Callable[[Item], bool]:
@@ -107,11 +107,11 @@ class ProofParticipant:
         damaged = _damaged_since(replies, made_ms)
         evicted = dict(sorted(one for reply in replies.values() for one in reply.evicted.items()))
         # The horizon of a node alone lies in the future, and ends no tombstone.
-        horizon = self._vnodes.horizon if stamp_ms(self._vnodes.horizon) < self._now_ms() else 0
+        horizon = self._store.horizon if stamp_ms(self._store.horizon) < self._now_ms() else 0
 
         def is_outdated(item: Item) -> bool:
             place, name, stored = item
-            bucket, view = self._vnodes.buckets.of(name), members.view
+            bucket, view = self._store.buckets.of(name), members.view
             forgotten = max(self._record.forgotten.stamp, horizon, evicted.get(bucket.name, 0))
             if bucket.life:
                 # The bucket has kept no tombstones while it was exact.
@@ -131,7 +131,7 @@ class ProofParticipant:
         """
         damaged, view = _damaged_since(await self._suspend_all(), made_ms), self._members.view
         is_damaged = np.array([node in damaged for node in view.nodes])
-        primaries = [view.targets(n).primaries for n in self._vnodes.buckets.copies()] if damaged else []
+        primaries = [view.targets(n).primaries for n in self._store.buckets.copies()] if damaged else []
         return sorted(damaged) if any(is_damaged[one].all(axis=1).any() for one in primaries) else []
 
     async def _suspend_all(self) -> dict[NodeId, ProofReply]:
@@ -179,7 +179,7 @@ class ProofParticipant:
             case ProofStep.FORGET if request.proof == self._record.recorded:
                 # The log has this value before the first removal.
                 self._record.forget(request.proof)
-                self._vnodes.proven = request.proof.stamp
+                self._store.proven = request.proof.stamp
         return ""
 
     async def _drain(self) -> str:
@@ -203,7 +203,7 @@ class ProofParticipant:
         return digest.digest(b"%d %d %b" % (self._members.facts.actor, self._suspensions, self._cluster()))
 
     def _now_ms(self) -> int:
-        return max(0, self._vnodes.clock.wall_ms())
+        return max(0, self._store.clock.wall_ms())
 
 
 def _damaged_since(replies: Mapping[NodeId, ProofReply], time_ms: int) -> set[NodeId]:

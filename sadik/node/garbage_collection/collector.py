@@ -6,7 +6,7 @@
 * An expired value or a tombstone stays while it hides an older sibling. Redis commands show the newest value,
   so the older one would appear again.
 * A value below its bucket's truncation stamp (FLUSHDB) goes.
-* A tombstone goes once every replica has it (``Vnodes.proven``), or after the horizon. An entry without
+* A tombstone goes once every replica has it (``Store.proven``), or after the horizon. An entry without
   values goes when no other copy can hold what it covers. Neither goes while a node of the layout is away.
 * The head of an emptied collection stays until the horizon, because another node may be adding an element.
 * A key with nothing left is removed from the engine.
@@ -14,7 +14,7 @@
   its record (``confirming.py``).
 * A deleted collection goes on if it has elements that are newer than the delete (``revival.py``).
 
-Keys that expire or hide elements are found by their time (``Vnodes.deadlines``), and tombstones by their flag
+Keys that expire or hide elements are found by their time (``Store.deadlines``), and tombstones by their flag
 (``sweeping.py``). A slow walk through all keys finds the rest, and the garbage of earlier runs. Each step
 reads a page, decides by a pure function, and writes what changed as one batch.
 """
@@ -36,7 +36,7 @@ from sadik.node.data import field_heads
 from sadik.node.data.items import digest_in, has_value, key_bytes
 from sadik.node.data.ranges import LAST_DIGEST
 from sadik.node.data.records import Record
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data.store import Store
 from sadik.node.garbage_collection import pruning
 from sadik.node.garbage_collection.pruning import collect
 from sadik.node.garbage_collection.revival import Reviver
@@ -108,14 +108,14 @@ class Collector:
         confirmer: None for a replica without a node around it.
     """
 
-    def __init__(self, vnodes: Vnodes, clock: Clock, horizon_ms: int, skew_ms: int = 0) -> None:
+    def __init__(self, store: Store, clock: Clock, horizon_ms: int, skew_ms: int = 0) -> None:
         self.confirmer: Confirmer | None = None
-        self.reviver = Reviver(vnodes)
+        self.reviver = Reviver(store)
         self._removed = 0
         self.reduced = 0
         self.expired = 0
         self.collect_exact: Callable[[Sequence[Entry], int], int] = lambda entries, now_ms: 0
-        self._vnodes = vnodes
+        self._store = store
         self._clock = clock
         self._horizon_ms = horizon_ms
         self._after = b""
@@ -134,8 +134,8 @@ class Collector:
         self._awaited = 0
         self.sibling_keys = self.siblings_max = 0
         self._sibling_keys = self._siblings_max = 0
-        self._hidden = HiddenElements(vnodes, self._to_owners, self.reviver, skew_ms)
-        self._tombstones = TombstoneSweeper(vnodes, self._hidden, self._to_owners)
+        self._hidden = HiddenElements(store, self._to_owners, self.reviver, skew_ms)
+        self._tombstones = TombstoneSweeper(store, self._hidden, self._to_owners)
         # The end of the last ``expire``, if it has left work.
         self._paused_ns: int | None = None
 
@@ -154,7 +154,7 @@ class Collector:
             return False
         if self._ask_again_ms >= 0 or any(time_ms <= since_ms for time_ms in self._asked.values()):
             return False
-        return not 0 <= self._vnodes.deadlines.first <= since_ms and self._hidden.has_cleared(since_ms)
+        return not 0 <= self._store.deadlines.first <= since_ms and self._hidden.has_cleared(since_ms)
 
     def step(self) -> bool:
         """Collect the garbage of the next page of keys; False at the end of a round.
@@ -162,17 +162,17 @@ class Collector:
         Raises:
             StorageError: The engine refused; the page is looked at again in the next round.
         """
-        page = self._vnodes.engine.scan(self._after, LAST_DIGEST, _PAGE_KEYS, _PAGE_BYTES)
+        page = self._store.engine.scan(self._after, LAST_DIGEST, _PAGE_KEYS, _PAGE_BYTES)
         if not page:
             self._after, self._is_first_round = b"", False
             self.expiring, self._counting = self._counting, {}
             self.sibling_keys, self._sibling_keys = self._sibling_keys, 0
             self.siblings_max, self._siblings_max = self._siblings_max, 0
             awaited, self._awaited = self._awaited, 0
-            if len(self._vnodes.deadlines) > 2 * awaited + _OBSOLETE_MAX:
+            if len(self._store.deadlines) > 2 * awaited + _OBSOLETE_MAX:
                 # Most deadlines belong to keys that were flushed or overwritten. The next round finds the
                 # valid ones again.
-                self._vnodes.deadlines, self._is_first_round = deadlines.Deadlines(), True
+                self._store.deadlines, self._is_first_round = deadlines.Deadlines(), True
             return False
         self._after = page[-1].digest
         now_ms = self._clock.wall_ms() - GRACE_MS
@@ -221,11 +221,11 @@ class Collector:
         return True
 
     def _expire_page(self, now_ms: int) -> bool:
-        first_ms = self._vnodes.deadlines.first
-        digests = self._vnodes.deadlines.take(now_ms, _PAGE_KEYS)
+        first_ms = self._store.deadlines.first
+        digests = self._store.deadlines.take(now_ms, _PAGE_KEYS)
         if digests:
             self._expire_keys(digests, first_ms, now_ms, is_confirmed=False)
-        if self._ask_again_ms <= now_ms and not 0 <= self._vnodes.deadlines.first <= self._ask_again_ms:
+        if self._ask_again_ms <= now_ms and not 0 <= self._store.deadlines.first <= self._ask_again_ms:
             self._ask_again_ms = -1
         return bool(digests)
 
@@ -235,7 +235,7 @@ class Collector:
             changed: list[tuple[Entry, bytes]] = []
             unconfirmed: list[Entry] = []
             waiting: list[Entry] = []
-            entries = self._vnodes.engine.entries(digests, _PAGE_BYTES)
+            entries = self._store.engine.entries(digests, _PAGE_BYTES)
             if sum([len(entry.value or b"") for entry in entries]) >= _PAGE_BYTES:
                 digests = self._defer(digests, entries[-1].digest, first_ms)
             # A key that was written several times may have several deadlines.
@@ -268,8 +268,8 @@ class Collector:
                     left = self._prune_set(bucket, entry.name, entry.value, *decoded, now_ms)
                     if left != entry.value:
                         changed.append((entry, left))
-                    elif self._vnodes.changes.has_listeners and 0 <= _expiry_of(entry, bucket) <= now_ms:
-                        self._vnodes.changes.tell_expired(entry.digest)
+                    elif self._store.changes.has_listeners and 0 <= _expiry_of(entry, bucket) <= now_ms:
+                        self._store.changes.tell_expired(entry.digest)
                 waiting.append(entry)
             self._to_owners(exact, now_ms)
             self._write(changed, now_ms)
@@ -284,7 +284,7 @@ class Collector:
         return (
             self._has_replicas(bucket)
             and pruning.is_expired(key.value or b"", bucket.floor, now_ms)
-            and self._vnodes.may_have_elements(bucket, key.name)
+            and self._store.may_have_elements(bucket, key.name)
         )
 
     def _has_replicas(self, bucket: Bucket) -> bool:
@@ -311,7 +311,7 @@ class Collector:
                 self._expire_keys(b"".join(confirmed), since_ms, asked_ms, is_confirmed=True)
 
     def _schedule(self, digests: Sequence[bytes], due_ms: int) -> None:
-        self._vnodes.deadlines.add(len(digests), b"".join(digests), array("q", [due_ms] * len(digests)))
+        self._store.deadlines.add(len(digests), b"".join(digests), array("q", [due_ms] * len(digests)))
 
     def _check_again(self, entry: Entry, bucket: Bucket, now_ms: int) -> None:
         """Give an expired record of an exact bucket another deadline, because its owner may be lost.
@@ -320,7 +320,7 @@ class Collector:
         """
         if 0 <= (expiry_ms := _expiry_of(entry, bucket)) <= now_ms:
             due_ms = now_ms + max(GRACE_MS, now_ms - expiry_ms)
-            self._vnodes.deadlines.add(1, entry.digest, array("q", [due_ms]))
+            self._store.deadlines.add(1, entry.digest, array("q", [due_ms]))
 
     def _split_off_exact(self, entries: Iterable[Entry], now_ms: int) -> list[Entry]:
         """Pass the entries of exact buckets to their owners, and return those of plain buckets."""
@@ -341,7 +341,7 @@ class Collector:
         places = range(0, len(digests), DIGEST_BYTES)
         stop = next((at + DIGEST_BYTES for at in places if last and digests.startswith(last, at)), 0)
         count = (len(digests) - stop) // DIGEST_BYTES
-        self._vnodes.deadlines.add(count, digests[stop:], array("q", [due_ms] * count))
+        self._store.deadlines.add(count, digests[stop:], array("q", [due_ms] * count))
         return digests[:stop]
 
     def _schedule_expiry(self, entries: Iterable[Entry], now_ms: int) -> None:
@@ -350,13 +350,13 @@ class Collector:
         due = [one for one in times if one[0] >= 0]
         if due:
             digests = b"".join(digest for _, digest in due)
-            self._vnodes.deadlines.add(len(due), digests, array("q", [time for time, _ in due]))
+            self._store.deadlines.add(len(due), digests, array("q", [time for time, _ in due]))
 
     def _write(self, changes: Sequence[tuple[Entry, bytes]], now_ms: int) -> None:
         """Store the pruned version sets of some entries, and remove the empty ones."""
         changes = self._keep_recent_dots(changes, now_ms)
         gone = [entry for entry, left in changes if not left]
-        self._vnodes.remove(gone)
+        self._store.remove(gone)
         self._removed += len(gone)
         self.expired += sum(
             [
@@ -373,12 +373,12 @@ class Collector:
         for record in changed:
             (dead if versions.is_dead(record.stored) else living).append(record)
         if dead:
-            batch = self._vnodes.batch_of(dead)
+            batch = self._store.batch_of(dead)
             # These keys have had their deadlines.
             batch.due[:] = array("q", [-1] * len(dead))
-            self._vnodes.store(batch, dead)
+            self._store.commit_batch(batch, dead)
         with suppress(StorageFull):
-            self._vnodes.commit(living)
+            self._store.commit(living)
         self.reduced += len(changed)
         ended = [entry for entry, left in changes if entry.space & ELEMENTS and versions.is_dead(left)]
         self._note_fields(ended, now_ms)
@@ -390,13 +390,13 @@ class Collector:
 
         The update would be hidden at a replica that still has such a value.
         """
-        if self._vnodes.horizon > stamp_at(now_ms + GRACE_MS + self._horizon_ms):
+        if self._store.horizon > stamp_at(now_ms + GRACE_MS + self._horizon_ms):
             # The node is alone.
             return changes
         kept: list[tuple[Entry, bytes]] = []
         for entry, left in changes:
             stored = entry.value or b""
-            until_ms = 0 if left else self._vnodes.backdating.kept_until_ms(versions.stamp_max(stored))
+            until_ms = 0 if left else self._store.backdating.kept_until_ms(versions.stamp_max(stored))
             if until_ms <= now_ms or not 0 < versions.all_gone_at(stored) <= now_ms:
                 kept.append((entry, left))
                 continue
@@ -409,11 +409,11 @@ class Collector:
         """Note the hashes of the expired fields among some elements that have lost all values."""
         expired = [entry for entry in elements if field_heads.has_expired(entry.value or b"", now_ms)]
         for fields in by_space(expired).values():
-            self._tombstones.note_used(fields, self._vnodes.buckets.of(fields[0].name))
+            self._tombstones.note_used(fields, self._store.buckets.of(fields[0].name))
 
     def _bucket_of(self, entry: Entry) -> Bucket | None:
         """The bucket of an entry; None for an unreadable record, and for one in a retired space."""
-        bucket = self._vnodes.buckets.of(entry.name) if entry.name else None
+        bucket = self._store.buckets.of(entry.name) if entry.name else None
         return bucket if bucket is not None and bucket.has(entry.space) else None
 
     def _prune_entry(self, entry: Entry, now_ms: int) -> bytes | None:
@@ -430,7 +430,7 @@ class Collector:
             is_hidden = owner.is_ended or versions.stamp_max(entry.value) <= owner.bottom
             if is_hidden and versions.stamp_max(entry.value) > floor and not versions.is_dead(entry.value):
                 self._unsettled[digest_in(bucket, owner.name)] = None
-        if versions.is_plain(entry.value, floor):
+        if versions.is_lasting_value(entry.value, floor):
             return None
         if not is_element and not versions.is_dead(entry.value) and self._must_ask(entry, bucket, now_ms):
             self._unsettled[entry.digest] = None
@@ -446,7 +446,7 @@ class Collector:
                 self._sibling_keys += 1
                 self._siblings_max = max(self._siblings_max, live)
         left = self._prune_set(bucket, entry.name, entry.value, entries, values, now_ms)
-        if not left and is_element and self._vnodes.proven:
+        if not left and is_element and self._store.proven:
             self._tombstones.note_used([entry], bucket)
         return None if left == entry.value else left
 
@@ -459,7 +459,7 @@ class Collector:
             by_age: Forget by age alone, as a node does that has seen all others all the time.
         """
         entries, values = versions.decode(stored)
-        bucket = self._vnodes.buckets.of(name)
+        bucket = self._store.buckets.of(name)
         return self._prune_set(bucket, name, stored, entries, values, self._clock.wall_ms(), by_age=by_age)
 
     def _prune_set(
@@ -474,9 +474,9 @@ class Collector:
         by_age: bool = False,
     ) -> bytes:
         old = stamp_at(max(0, now_ms - self._horizon_ms))
-        past = old if by_age else self._vnodes.horizon
+        past = old if by_age else self._store.horizon
         aged = min(old, past)
-        own, proven = key_bytes(name), self._vnodes.proven
+        own, proven = key_bytes(name), self._store.proven
         if proven and own == len(name) and max(map(pruning.proof_needed, values), default=0) >= proven:
             proven = 0
         oldest, past = max(aged, proven), max(past, proven)
@@ -507,7 +507,7 @@ class Collector:
                 is_alone = past > stamp_at(self._clock.wall_ms() + self._horizon_ms)
                 used = max(versions.stamp_max(left), self._tombstones.last_used(digest_in(bucket, name)))
                 is_idle = is_alone or used < aged
-                return b"" if is_idle and not self._vnodes.may_have_elements(bucket, name) else left
+                return b"" if is_idle and not self._store.may_have_elements(bucket, name) else left
         else:
             left = collect(
                 stored,
@@ -523,11 +523,11 @@ class Collector:
             return left
         # A value that hides elements stays until they are gone, or a new collection would show them.
         before, after = (typed.look(one, bucket.floor, now_ms).bottom for one in (stored, left))
-        return stored if after < before and self._vnodes.may_have_elements(bucket, name) else left
+        return stored if after < before and self._store.may_have_elements(bucket, name) else left
 
     def _owner_of(self, key: bytes, bucket: Bucket, now_ms: int) -> _ParentKey:
         if self._owner[:2] != (key, now_ms):
-            (stored,) = self._vnodes.sets([digest_in(bucket, key)])
+            (stored,) = self._store.sets([digest_in(bucket, key)])
             view = typed.look(stored or b"", bucket.floor, now_ms)
             is_ended = bool(stored) and not has_value(view)
             confirmed = view.bottom
@@ -542,7 +542,7 @@ class Collector:
         It is made from the scanned entry, because a second read might exceed the read limit.
         """
         cut = 1 + entry.name[0]
-        bucket = self._vnodes.buckets.of(entry.name)
+        bucket = self._store.buckets.of(entry.name)
         record = Record(
             bucket=bucket.name,
             key=entry.name[cut + 2 :],
@@ -553,7 +553,7 @@ class Collector:
             readable=True,
             floor=bucket.floor,
             now_ms=now_ms,
-            dot_source=self._vnodes,
+            dot_source=self._store,
         )
         record.changed = True
         return record

@@ -18,7 +18,7 @@ from sadik.node.coordinator.flight import Flight
 from sadik.node.coordinator.read_repair import repair_own
 from sadik.node.coordinator.updates import News
 from sadik.node.data.items import HashedKey
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data.store import Store
 from sadik.node.quorums.options import RequestOptions
 from sadik.storage.engine import Entry
 
@@ -32,9 +32,9 @@ class ExpiryConfirmer:
     These primaries must be a majority. A mere quorum would miss an EXPIRE that is still on a slow link.
     """
 
-    def __init__(self, batches: Batches, vnodes: Vnodes) -> None:
+    def __init__(self, batches: Batches, store: Store) -> None:
         self._batches = batches
-        self._vnodes = vnodes
+        self._store = store
 
     @property
     def is_needed(self) -> bool:
@@ -46,7 +46,7 @@ class ExpiryConfirmer:
         view, groups = self._batches.view, defaultdict(list)
         unreachable: list[bytes] = []
         for entry in keys:
-            bucket = self._vnodes.buckets.of(entry.name)
+            bucket = self._store.buckets.of(entry.name)
             targets = view.targets(bucket.properties.n, bucket.name)
             live = int(targets.live_primaries[view.partition_of(entry.digest)])
             if 2 * live > targets.n:
@@ -58,7 +58,7 @@ class ExpiryConfirmer:
         deadline_ns = self._batches.deadline_ns()
         for (_, live), group in groups.items():
             self._batches.updates.read(
-                [self._vnodes.record_of(key, b"", base=b"") for key in group],
+                [self._store.record_of(key, b"", base=b"") for key in group],
                 RequestOptions(r=live, pr=live),
                 deadline_ns,
                 partial(self._on_read, group, done),
@@ -69,7 +69,7 @@ class ExpiryConfirmer:
         batch = flight.batch
         answered = {i for i in range(len(keys)) if i not in batch.errors and batch.places[i] != columns.END}
         items = [(keys[i].digest, keys[i].name, stored) for i, stored in news.items() if stored]
-        if items and not repair_own(self._vnodes, items):
+        if items and not repair_own(self._store, items):
             answered -= news.keys()
         done(
             [key.digest for i, key in enumerate(keys) if i in answered],

@@ -127,10 +127,12 @@ def prune_key(
     """
     view = typed.look(stored, floor, now_ms)
     heads = [value for value in values if value.kind == typed.HEAD and value.stamp > floor]
-    plain = [value for value in values if value.kind not in (typed.HEAD, typed.TOTAL) and value.stamp > floor]
+    untyped = [
+        value for value in values if value.kind not in (typed.HEAD, typed.TOTAL) and value.stamp > floor
+    ]
     # Among equal stamps, the string decides the expiry.
     newest = max(
-        [*heads, *plain], key=lambda one: (one.stamp, one.kind != typed.HEAD, one.actor), default=None
+        [*heads, *untyped], key=lambda one: (one.stamp, one.kind != typed.HEAD, one.actor), default=None
     )
     kept: set[versions.Value] = set()
     if view.kind or view.value or view.total is not None:
@@ -146,19 +148,19 @@ def prune_key(
             one for one in heads if _sets_expiry(one) and (not one.payload[16] or _creation(one)[0] > bottom)
         ]
         kept.update({one.payload[16]: one for one in sorted(expiries, key=_age)}.values())
-        ends = max(plain, key=_age, default=None)
+        ends = max(untyped, key=_age, default=None)
         if ends and (ends == view.value or ends.stamp >= tombstone_horizon or ends.stamp == view.bottom):
             kept.add(ends)
     elif newest and max(newest.stamp, newest.expires_at_ms << 16) >= tombstone_horizon:
         is_deleted = newest.flags & versions.TOMBSTONE
         gone = newest._replace(flags=versions.TOMBSTONE, kind=typed.EXPIRED, metadata=b"", payload=b"")
         kept = {newest if is_deleted else gone}
-        if newest.kind == typed.HEAD and (enders := [one for one in plain if one.stamp == view.bottom]):
+        if newest.kind == typed.HEAD and (enders := [one for one in untyped if one.stamp == view.bottom]):
             # Keep the value that has ended the collection, or an unpruned replica would revive it.
             kept = {newest, max(enders, key=_age)}
         elif newest.kind == typed.HEAD and typed.look(_set_of(newest), floor, now_ms).kind:
             # Another head has ended the collection. The newest head alone would bring the collection back.
-            kept = {*heads, *sorted(plain, key=_age)[-1:]}
+            kept = {*heads, *sorted(untyped, key=_age)[-1:]}
     totals = _live_totals(values, view.bottom)
     fold_horizon = tombstone_horizon if fold_horizon is None else fold_horizon
     upto = max(0, fold_horizon - _QUIET) // _FOLD_STEP * _FOLD_STEP

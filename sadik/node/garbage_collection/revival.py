@@ -17,7 +17,7 @@ from sadik.node.buckets.registry import Bucket
 from sadik.node.data.items import Item, has_value
 from sadik.node.data.pages import bounds
 from sadik.node.data.ranges import range_of
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data.store import Store
 from sadik.node.garbage_collection import pruning
 from sadik.storage.engine import PackedScan
 
@@ -46,15 +46,15 @@ class Reviver:
         share: Sends the record of a revived key to its other replicas.
     """
 
-    def __init__(self, vnodes: Vnodes) -> None:
+    def __init__(self, store: Store) -> None:
         self.share: Callable[[Item], None] = lambda item: None
-        self._vnodes = vnodes
+        self._store = store
 
     def revive(self, digest: bytes, name: bytes, stored: bytes, bottom: int, kind: int) -> None:
         """Give an ended key the head of a collection. Raises ``StorageError``."""
-        ttl_ms = self._vnodes.buckets.of(name).properties.ttl_ms
+        ttl_ms = self._store.buckets.of(name).properties.ttl_ms
         item = digest, name, pruning.reopen(stored, bottom, kind, ttl_ms)
-        self._vnodes.merge_items([item])
+        self._store.merge_items([item])
         self.share(item)
 
     def on_ended(self, digests: Sequence[bytes]) -> None:
@@ -62,11 +62,11 @@ class Reviver:
 
         This runs before the delete is acknowledged. So a quorum has the head once its client has the reply.
         """
-        vnodes, left = self._vnodes, _SEARCHED_MAX
-        now_ms = vnodes.clock.wall_ms()
+        store, left = self._store, _SEARCHED_MAX
+        now_ms = store.clock.wall_ms()
         with suppress(StorageError):
-            for digest, _, _, name, stored in vnodes.engine.entries(b"".join(digests)):
-                if not stored or not _is_deleted(stored, bucket := vnodes.buckets.of(name), now_ms):
+            for digest, _, _, name, stored in store.engine.entries(b"".join(digests)):
+                if not stored or not _is_deleted(stored, bucket := store.buckets.of(name), now_ms):
                     continue
                 bottom = typed.glance(stored, bucket.floor, now_ms, False)[2]
                 for page in self._pages(digest, bucket):
@@ -79,7 +79,7 @@ class Reviver:
 
     def _pages(self, digest: bytes, bucket: Bucket) -> Iterator[PackedScan]:
         """The elements of a key, without tombstones."""
-        engine, without = self._vnodes.engine, (bucket.space, *self._vnodes.buckets.leaving)
+        engine, without = self._store.engine, (bucket.space, *self._store.buckets.leaving)
         after, last = range_of(digest)
         while after < last:
             page = engine.scan_packed(after, last, _PAGE_KEYS, _PAGE_BYTES, without, dead=False)

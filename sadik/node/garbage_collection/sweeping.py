@@ -20,7 +20,7 @@ from sadik.node.buckets.registry import ELEMENTS, Bucket
 from sadik.node.data.items import KEY_DIGEST_BYTES, digest_in, has_value, key_bytes
 from sadik.node.data.pages import bounds
 from sadik.node.data.ranges import LAST_DIGEST, range_of
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data.store import Store
 from sadik.node.garbage_collection.pruning import is_expired, is_unconfirmed, proof_needed
 from sadik.node.garbage_collection.revival import Reviver, newer_kind
 from sadik.storage.engine import DIGEST_BYTES, Entry, PackedScan, by_space
@@ -49,9 +49,9 @@ ToOwners = Callable[[Sequence[Entry], int], None]
 """Passes records of exact buckets to their owners, with the present time."""
 
 
-def _may_hold_elements(vnodes: Vnodes, bucket: Bucket) -> bool:
+def _may_hold_elements(store: Store, bucket: Bucket) -> bool:
     """False if all stored elements of a bucket are tombstones."""
-    return vnodes.engine.count(bucket.space | ELEMENTS) > 0 or len(vnodes.buckets.by_name) > _COUNTED_BUCKETS
+    return store.engine.count(bucket.space | ELEMENTS) > 0 or len(store.buckets.by_name) > _COUNTED_BUCKETS
 
 
 def _is_proven(stored: bytes, proven: int) -> bool:
@@ -93,11 +93,11 @@ class HiddenElements:
         removed: Elements since the start.
     """
 
-    def __init__(self, vnodes: Vnodes, to_owners: ToOwners, reviver: Reviver, skew_ms: int) -> None:
+    def __init__(self, store: Store, to_owners: ToOwners, reviver: Reviver, skew_ms: int) -> None:
         self.removed = 0
         self._reviver = reviver
         self._skew = stamp_at(skew_ms)
-        self._vnodes = vnodes
+        self._store = store
         self._to_owners = to_owners
         self._keys: OrderedDict[bytes, _EndedKey] = OrderedDict()
         # The bottoms of large live collections. Without them each EXPIRE would cost a read of all elements.
@@ -108,8 +108,8 @@ class HiddenElements:
 
     def add(self, key: Entry, bucket: Bucket, since_ms: int, confirmed_ms: int = 0) -> None:
         """Queue a key for the removal of its hidden elements. ``_EndedKey`` explains the times."""
-        if not _may_hold_elements(self._vnodes, bucket):
-            self._vnodes.collection_cache.forget_empty(key.digest)
+        if not _may_hold_elements(self._store, bucket):
+            self._store.collection_cache.forget_empty(key.digest)
             return
         if (ended := self._keys.get(key.digest)) is None:
             ended = self._keys[key.digest] = _EndedKey(key.name, since_ms)
@@ -126,17 +126,17 @@ class HiddenElements:
 
     def step(self, now_ms: int) -> bool:
         """Read a page of elements; False if no key waits. After a ``StorageError`` the keys still wait."""
-        engine, flushed = self._vnodes.engine, self._vnodes.buckets.leaving
+        engine, flushed = self._store.engine, self._store.buckets.leaving
         hidden: dict[Copies, tuple[list[bytes], bytearray]] = defaultdict(lambda: ([], bytearray()))
         reached: list[tuple[bytes, bytes]] = []
         count, size = _STEP_ELEMENTS, _PAGE_BYTES
         # The keys are read for each page, because a later expiry may have arrived.
         waiting = list(islice(self._keys.items(), _PAGE_COLLECTIONS))
-        heads = self._vnodes.sets([digest for digest, _ in waiting], _PAGE_BYTES)
+        heads = self._store.sets([digest for digest, _ in waiting], _PAGE_BYTES)
         for (digest, ended), head in zip(waiting, heads, strict=False):
             if count <= 0 or size <= 0:
                 break
-            bucket = self._vnodes.buckets.of(ended.name)
+            bucket = self._store.buckets.of(ended.name)
             stored, at_ms = head or b"", now_ms
             if not bucket.is_exact and is_unconfirmed(stored, bucket.floor, now_ms):
                 at_ms = min(now_ms, ended.confirmed_ms)
@@ -159,7 +159,7 @@ class HiddenElements:
                 all_found += found
                 all_fingerprints += fingerprints
         for n, (all_found, all_fingerprints) in hidden.items():
-            self._vnodes.remove_elements(n, all_found, all_fingerprints)
+            self._store.remove_elements(n, all_found, all_fingerprints)
             self.removed += len(all_found)
         for digest, after in reached:
             self._advance(digest, after)
@@ -169,7 +169,7 @@ class HiddenElements:
         self, digest: bytes, ended: _EndedKey, stored: bytes, bottom: int, page: PackedScan, now_ms: int
     ) -> int:
         """Revive an ended key if a page has a newer element. Returns the stamp up to which elements go."""
-        floor = self._vnodes.buckets.of(ended.name).floor
+        floor = self._store.buckets.of(ended.name).floor
         if has_value(typed.look(stored, floor, now_ms)):
             return bottom
         has_expired = is_expired(stored, floor, now_ms)
@@ -195,7 +195,7 @@ class HiddenElements:
             ended.after = after
             self._keys[digest] = ended
             return
-        self._vnodes.collection_cache.forget_empty(digest)
+        self._store.collection_cache.forget_empty(digest)
         if ended.after:
             _remember(self._cleared, digest, ended.bottom)
         if ended.again_ms is not None:
@@ -203,16 +203,16 @@ class HiddenElements:
 
 
 class TombstoneSweeper:
-    """Sweeps through the dead records whenever ``Vnodes.proven`` has risen, and removes those below it.
+    """Sweeps through the dead records whenever ``Store.proven`` has risen, and removes those below it.
 
     Attributes:
         removed: Tombstones since the start.
     """
 
-    def __init__(self, vnodes: Vnodes, hidden: HiddenElements, to_owners: ToOwners) -> None:
+    def __init__(self, store: Store, hidden: HiddenElements, to_owners: ToOwners) -> None:
         self.removed = 0
-        self._vnodes = vnodes
-        self._clock = vnodes.clock
+        self._store = store
+        self._clock = store.clock
         self._hidden = hidden
         self._to_owners = to_owners
         # None between two sweeps.
@@ -245,9 +245,9 @@ class TombstoneSweeper:
 
     def note_used(self, elements: Sequence[Entry], bucket: Bucket) -> None:
         """Note the recent use of long-lived collections whose element tombstones are being removed."""
-        proven = self._vnodes.proven
+        proven = self._store.proven
         for half, name in {one.digest[:KEY_DIGEST_BYTES]: one.name for one in elements}.items():
-            for key in self._vnodes.engine.entries(digest_in(bucket, name[: key_bytes(name)])):
+            for key in self._store.engine.entries(digest_in(bucket, name[: key_bytes(name)])):
                 if versions.stamp_max(key.value or b"") < proven - stamp_at(_LASTING_MS):
                     _remember(self._used, half, proven)
 
@@ -255,16 +255,16 @@ class TombstoneSweeper:
         """Read a page of dead records; False if no sweep is due. After a ``StorageError`` it is read anew."""
         if self._after is None and not self._begin():
             return False
-        engine, began_ns = self._vnodes.engine, self._clock.monotonic_ns()
-        self._proven = min(self._proven, self._vnodes.proven)
+        engine, began_ns = self._store.engine, self._clock.monotonic_ns()
+        self._proven = min(self._proven, self._store.proven)
         page = engine.scan_packed(self._after or b"", LAST_DIGEST, _PAGE_KEYS, _PAGE_BYTES, dead=True)
         gone: list[Entry] = []
         readable = [entry for entry in engine.entries(self._sift(page)) if entry.value]
         for space, entries in by_space(readable).items():
-            bucket = self._vnodes.buckets.of(entries[0].name)
+            bucket = self._store.buckets.of(entries[0].name)
             if bucket.has(space):
                 gone += self._forgettable(entries, bucket, now_ms)
-        self._vnodes.remove(gone)
+        self._store.remove(gone)
         self.removed += len(gone)
         self._read += page.taken
         self._after, self._ended_ns = page.last, self._clock.monotonic_ns()
@@ -275,9 +275,9 @@ class TombstoneSweeper:
 
     def _sift(self, page: PackedScan) -> bytes:
         """The digests of a page's records that need a closer look. Most tombstones are too young."""
-        proven, stamp_max, values, names = self._vnodes.proven, versions.stamp_max, page.values, page.names
+        proven, stamp_max, values, names = self._store.proven, versions.stamp_max, page.values, page.names
         wanted = [stamp_max(values[start:stop]) < proven for start, stop in bounds(page.value_lengths)]
-        digests, scan, buckets = bytes(page.digests), self._vnodes.engine.scan, self._vnodes.buckets
+        digests, scan, buckets = bytes(page.digests), self._store.engine.scan, self._store.buckets
         for at, (start, stop) in enumerate(bounds(page.name_lengths) if self._exact or self._hiding else ()):
             bucket = names[start + 1 : start + 1 + names[start]]
             if wanted[at] or bucket in self._exact:
@@ -289,29 +289,29 @@ class TombstoneSweeper:
         return b"".join([digests[at : at + DIGEST_BYTES] for at in places])
 
     def _begin(self) -> bool:
-        vnodes, rested_ns = self._vnodes, self._clock.monotonic_ns() - self._ended_ns
+        store, rested_ns = self._store, self._clock.monotonic_ns() - self._ended_ns
         if rested_ns < min(_REST_FACTOR * self._wasted_ns, _REST_MAX_NS):
             return False
         is_asked = self._asked_ms > self._swept_ms
         # The next proof asks for a sweep anyway. If sweeps are long, that one serves this proof, too.
         if not is_asked and self._read >= _LONG_SWEEP and rested_ns < _LONG_REST_NS:
             return False
-        is_due = is_asked or vnodes.proven not in (0, self._proven)
+        is_due = is_asked or store.proven not in (0, self._proven)
         if not is_due and rested_ns < _EXACT_INTERVAL_NS:
             return False
-        buckets = vnodes.buckets.by_name.values()
+        buckets = store.buckets.by_name.values()
         self._exact = {one.name for one in buckets if one.is_exact}
-        self._hiding = {one.name for one in buckets if is_asked and _may_hold_elements(vnodes, one)}
+        self._hiding = {one.name for one in buckets if is_asked and _may_hold_elements(store, one)}
         if not (is_due or self._exact):
             self._ended_ns, self._wasted_ns = self._ended_ns + rested_ns, 0
             return False
-        self._after, self._proven, self._wasted_ns = b"", vnodes.proven, 0
+        self._after, self._proven, self._wasted_ns = b"", store.proven, 0
         self._began_ms, self._read = self._asked_ms, 0
         return True
 
     def _forgettable(self, entries: Sequence[Entry], bucket: Bucket, now_ms: int) -> list[Entry]:
         """Filter the dead records of one space for those that may be removed now."""
-        vnodes, proven = self._vnodes, self._vnodes.proven
+        store, proven = self._store, self._store.proven
         if bucket.is_exact:
             self._to_owners(entries, now_ms)
             return []
@@ -320,12 +320,12 @@ class TombstoneSweeper:
             self.note_used(old, bucket)
             return old
         old = [entry for entry in entries if _is_proven(entry.value or b"", proven)]
-        if not _may_hold_elements(vnodes, bucket):
+        if not _may_hold_elements(store, bucket):
             return old
         # A key stays while it has elements, which may have arrived after its delete.
         hiding: set[bytes] = set()
         for entry in entries:
-            if vnodes.engine.scan(*range_of(entry.digest), 1, 1, bucket.space | ELEMENTS):
+            if store.engine.scan(*range_of(entry.digest), 1, 1, bucket.space | ELEMENTS):
                 self._hidden.add(entry, bucket, self._swept_ms + 1)
                 hiding.add(entry.digest)
         return [entry for entry in old if entry.digest not in hiding]

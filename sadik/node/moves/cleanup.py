@@ -28,7 +28,7 @@ from sadik.node.buckets.spaces import SkippedSpaces
 from sadik.node.data.items import Item
 from sadik.node.data.ranges import digest_range
 from sadik.node.data.records import draw_actor
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data.store import Store
 from sadik.node.pace import Pace
 from sadik.node.repair import exchange_messages as messages
 from sadik.node.repair.oversized import OversizedSets
@@ -80,7 +80,7 @@ class PartitionCleanup:
     def __init__(
         self,
         *,
-        vnodes: Vnodes,
+        store: Store,
         oversized: OversizedSets,
         partition_bits: int,
         peers: Peers,
@@ -89,10 +89,10 @@ class PartitionCleanup:
         entropy: Entropy,
         layout: Callable[[], int],
     ) -> None:
-        self._vnodes = vnodes
+        self._store = store
         self._oversized = oversized
         self._bits = partition_bits
-        self._skipped = SkippedSpaces(vnodes.buckets)
+        self._skipped = SkippedSpaces(store.buckets)
         self._peers = peers
         self._pace = pace
         self._clock = clock
@@ -132,7 +132,7 @@ class PartitionCleanup:
                 if self._layout() != layout:
                     return empty
                 others = self._skipped.for_copies(n)
-                page = self._vnodes.engine.scan_packed(after, last, PAGE_KEYS, PAGE_BYTES, others)
+                page = self._store.engine.scan_packed(after, last, PAGE_KEYS, PAGE_BYTES, others)
                 if page.unreadable:
                     left += self._drop_corrupt(n, after, page.last)
                 if page.taken:
@@ -151,13 +151,13 @@ class PartitionCleanup:
         The present replicas have got their data from a quorum without these records. A record stays if this
         node may still be its replica, because its bucket has other copies or is unknown.
         """
-        engine, left = self._vnodes.engine, 0
+        engine, left = self._store.engine, 0
         while page := engine.scan(after, last, PAGE_KEYS, PAGE_BYTES):
             after = page[-1].digest
             for entry in page:
                 if entry.value is not None:
                     continue
-                known = self._vnodes.buckets.copies(entry.space)
+                known = self._store.buckets.copies(entry.space)
                 if all(is_within(one, n) for one in known) and engine.is_rotten(entry.digest):
                     engine.remove(entry.digest)
                 else:
@@ -172,13 +172,13 @@ class PartitionCleanup:
         fingerprints = _fingerprints(page.taken, page.digests, page.values, offsets)
         taken = await self._hand_over(page, fingerprints, nodes, layout, failed)
         if taken.any():
-            await self._vnodes.before_leaving(bytes(page.digests), partial(_items, page))
+            await self._store.before_leaving(bytes(page.digests), partial(_items, page))
         if self._layout() != layout:
             return page.taken
         if self._drawn_for != layout:
             # An actor may mint for a key only while its node holds all of the actor's writes to it. This node
             # may become a replica again, so it needs a new actor.
-            self._vnodes.actor = draw_actor(self._entropy)
+            self._store.actor = draw_actor(self._entropy)
             self._drawn_for = layout
         return page.taken - self._remove(n, page, fingerprints, taken)
 
@@ -243,13 +243,13 @@ class PartitionCleanup:
 
     def _remove(self, n: Copies, page: PackedScan, fingerprints: Fingerprints, taken: KeyMask) -> int:
         """Remove the keys of a page that were handed over and have not changed since; returns how many."""
-        engine, trees = self._vnodes.engine, self._vnodes.trees
+        engine, trees = self._store.engine, self._store.trees
         stored = engine.read_batch(page.taken, page.digests, VALUE_BYTES_MAX)
         now = _fingerprints(stored.taken, page.digests, stored.data, stored.offsets)
         going = np.flatnonzero(taken & (now == fingerprints))
         digests = [bytes(page.digests[at : at + DIGEST_BYTES]) for at in (DIGEST_BYTES * going).tolist()]
         engine.remove_many(digests)
-        self._vnodes.collection_cache.remove(digests)
+        self._store.collection_cache.remove(digests)
         if trees is not None:
             trees.update(
                 n, len(digests), b"".join(digests), fingerprints[going].tobytes(), bytes(8 * len(digests))

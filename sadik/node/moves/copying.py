@@ -24,7 +24,7 @@ from sadik.kernels import packets, replica
 from sadik.members.copies import Copies
 from sadik.node.data.items import Item
 from sadik.node.data.ranges import digest_range
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data.store import Store
 from sadik.node.moves.arrivals import Arrivals, ArrivedShare
 from sadik.node.moves.copy_messages import PARTITIONS_MAX, CopyPage, CopyRequest, decode_page
 from sadik.node.pace import Pace
@@ -80,7 +80,7 @@ class PartitionFetcher:
         self,
         *,
         me: NodeId,
-        vnodes: Vnodes,
+        store: Store,
         holdings: ExchangeStore,
         sync: SyncService,
         peers: Peers,
@@ -90,7 +90,7 @@ class PartitionFetcher:
         pause_ms: int = PAUSE_MS,
     ) -> None:
         self._me = me
-        self._vnodes = vnodes
+        self._store = store
         self._holdings = holdings
         self._sync = sync
         self._peers = peers
@@ -99,7 +99,7 @@ class PartitionFetcher:
         self._begin = begin
         self._pause_s = pause_ms / 1000
         self._bits = holdings.trees.partition_bits
-        self._arrivals = Arrivals(vnodes.engine, clock)
+        self._arrivals = Arrivals(store.engine, clock)
         self._resumed_ns = 0
         self.progress = CopyProgress()
 
@@ -129,7 +129,7 @@ class PartitionFetcher:
         await self._copy(n, share, sources)
         await self._compare(n, share, sources)
         self._arrivals.write()
-        await self._sync.secure(self._vnodes.ticket_last)
+        await self._sync.secure(self._store.ticket_last)
         return {
             partition: frozenset(
                 node for node in nodes if node == self._me or partition in share.compared.get(node, ())
@@ -214,7 +214,7 @@ class PartitionFetcher:
     def _merge(self, page: CopyPage) -> int:
         """Merge a page into this node's data. The later comparison finds any set that is refused."""
         batch, _, _, _ = packets.decode_sets([page.packet])
-        self._vnodes.merge(batch)
+        self._store.merge(batch)
         self.progress.keys += batch.count
         self.progress.bytes += len(page.packet)
         return batch.status.count(replica.MERGED, 0, batch.count)

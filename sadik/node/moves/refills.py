@@ -16,8 +16,8 @@ from sadik.ids import NodeId
 from sadik.kernels import replica
 from sadik.members.copies import Copies
 from sadik.node.background import wait_all
+from sadik.node.data.batch_store import NOT_STORED
 from sadik.node.data.items import REFILL
-from sadik.node.data.store import NOT_STORED
 from sadik.node.moves.copy_messages import CopyRequest
 from sadik.node.moves.copy_source import CopySource
 from sadik.node.moves.copying import CALL_TIMEOUT_MS, PartitionFetcher

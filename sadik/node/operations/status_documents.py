@@ -9,7 +9,7 @@ from sadik.config import NodeConfig
 from sadik.members.membership import Membership
 from sadik.members.placements import tokens
 from sadik.node.buckets.registry import BucketRegistry
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data.store import Store
 from sadik.node.garbage_collection.collector import Collector
 from sadik.node.identity import IdentityRecord
 from sadik.node.processes import whole_nodes
@@ -24,7 +24,7 @@ class StatusDocuments:
         *,
         identity: IdentityRecord,
         config: NodeConfig,
-        vnodes: Vnodes,
+        store: Store,
         buckets: BucketRegistry,
         members: Membership,
         hints: HintStore,
@@ -33,7 +33,7 @@ class StatusDocuments:
     ) -> None:
         self._identity = identity
         self._config = config
-        self._vnodes = vnodes
+        self._store = store
         self._buckets = buckets
         self._members = members
         self._hints = hints
@@ -42,13 +42,13 @@ class StatusDocuments:
 
     def status(self) -> dict[str, Any]:
         """State of this node: identity, membership, engine."""
-        statistics = self._vnodes.engine.statistics()
+        statistics = self._store.engine.statistics()
         gossip = self._members.statistics()
         return {
             "node": self._identity.node_id,
             "cluster": self._identity.cluster,
             "cluster_id": self._identity.cluster_id,
-            "actor": f"{self._vnodes.actor:016x}",
+            "actor": f"{self._store.actor:016x}",
             "zone": self._config.zone,
             "host": self._config.host_label or self._identity.node_id,
             "peer": str(self._config.advertise or self._config.peer),
@@ -63,7 +63,7 @@ class StatusDocuments:
             "engine": statistics.engine,
             "sync": self._config.storage.sync,
             "writable": statistics.writable,
-            "memory_max_bytes": self._vnodes.memory.bytes_max,
+            "memory_max_bytes": self._store.memory.bytes_max,
             "value_bytes_max": self._config.limits.value_bytes_max,
             "keys": statistics.keys,
             "stored_bytes": statistics.stored_bytes,

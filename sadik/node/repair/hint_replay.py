@@ -38,7 +38,7 @@ log = logging.getLogger("sadik.replay")
 Push = Callable[[NodeId, Sequence[Item]], Awaitable[bytes]]
 """Merges items at a node, which may be this one. Returns a status for each: 0 if it is durable there."""
 LocalSets = Callable[[Sequence[bytes], int], list[bytes | None]]
-"""Takes digests and a limit of bytes, and returns this node's version sets (``Vnodes.sets``).
+"""Takes digests and a limit of bytes, and returns this node's version sets (``Store.sets``).
 """
 Primaries = Callable[[bytes, bytes], Sequence[NodeId]]
 """Takes the digest and the name of a key, and returns its primaries."""

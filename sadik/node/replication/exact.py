@@ -21,8 +21,8 @@ from sadik.node.data import amounts
 from sadik.node.data.items import digest_in_bucket
 from sadik.node.data.records import Record
 from sadik.node.data.remote_copies import CollectionRef, KeyFingerprint, RemoteCopies, SentFingerprints
+from sadik.node.data.store import Store
 from sadik.node.data.transaction import Transaction
-from sadik.node.data.vnode import Vnodes
 from sadik.node.elements.loans import Loans
 from sadik.node.exact import expiry
 from sadik.node.exact.batches import no_owner
@@ -58,18 +58,18 @@ class ExactReplication:
         self,
         exact: ExactService,
         owners: ExactRecords,
-        vnodes: Vnodes,
+        store: Store,
         loans: Loans,
         limits: LimitsConfig,
         instruments: CoordinatorInstruments,
     ) -> None:
         self._buckets = exact.buckets
         self._owners = owners
-        self._vnodes = vnodes
+        self._store = store
         self._loans = loans
         self._limits = limits
         self._instruments = instruments
-        self._now_ns = vnodes.clock.monotonic_ns
+        self._now_ns = store.clock.monotonic_ns
         self._room = asyncio.Semaphore(_CONCURRENT_MAX)
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -130,7 +130,7 @@ class ExactReplication:
     def begin(self, bucket: Bucket, options: RequestOptions, copies: RemoteCopies) -> Transaction:
         prepare, limits = partial(self._prepare, self._buckets[bucket.name], options), self._limits
         return Transaction(
-            self._vnodes,
+            self._store,
             self._loans,
             bucket,
             copies,
@@ -163,12 +163,12 @@ class ExactReplication:
             self._owners.doubt(term, record.bucket, record.digest)
         elif term and expiry.has_expired(term, record.name, record.stored, record.now_ms):
             expiry.delete(term, [(record.digest, record.name, record.stored)])
-            record.base = self._vnodes.engine.get(record.digest) or b""
+            record.base = self._store.engine.get(record.digest) or b""
             record.begin_with(record.base)
 
     def mark(self, record: Record, is_marked: bool) -> str:
         return repr(
-            self._vnodes.marks.of(record.digest, record.dot_source)
+            self._store.marks.of(record.digest, record.dot_source)
             if isinstance(record.dot_source, Term)
             else 0
         )
@@ -262,7 +262,7 @@ class ExactReplication:
             copies.failed[reference] = failure
             return
         collection = copies.collections[owner.digest] = kernel.CollectionIndex(
-            owner.name, reference[1], reply.number, amounts.add_up, self._vnodes.buckets.hasher
+            owner.name, reference[1], reply.number, amounts.add_up, self._store.buckets.hasher
         )
         collection.is_whole = True
         copies.compared.add(reference)

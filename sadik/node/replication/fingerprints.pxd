@@ -10,7 +10,7 @@ from sadik.node.data.transaction cimport Transaction
 
 
 @cython.locals(cache=CollectionCache, cached=CacheEntry, collection=CollectionIndex, stored=bytes, bytes_left=Py_ssize_t, fingerprints=list)
-cpdef list fingerprints_of(vnodes, bucket, list keys, OtherReplicas replicas, node)
+cpdef list fingerprints_of(store, bucket, list keys, OtherReplicas replicas, node)
 @cython.locals(copies=RemoteCopies, record=Record, cached=CacheEntry, reference=tuple, unasked=list)
 cpdef confirm(Transaction transaction, OtherReplicas replicas, SentFingerprints sent)
 cdef CacheEntry _read_if_short(CollectionCache cache, bytes name, bytes place, tuple seen)

@@ -17,8 +17,8 @@ from sadik.kernels import digest, typed, versions
 from sadik.node.buckets.registry import Bucket
 from sadik.node.data.records import Record
 from sadik.node.data.remote_copies import KeyFingerprint, SentFingerprints
+from sadik.node.data.store import Store
 from sadik.node.data.transaction import Transaction
-from sadik.node.data.vnode import Vnodes
 from sadik.node.elements.collection_cache import CacheEntry, CollectionCache
 from sadik.node.elements.comparison import OtherReplicas
 
@@ -27,12 +27,12 @@ _ORDERED: Final = frozenset((typed.SORTED, typed.LIST, typed.STREAM))
 
 
 def fingerprints_of(
-    vnodes: Vnodes, bucket: Bucket, keys: list[bytes], replicas: OtherReplicas, node: NodeId
+    store: Store, bucket: Bucket, keys: list[bytes], replicas: OtherReplicas, node: NodeId
 ) -> list[KeyFingerprint]:
     """This node's fingerprints of the keys for which it makes a quorum with another node."""
-    cache, get, bytes_left = vnodes.collection_cache, vnodes.engine.get, vnodes.read_bytes_max
+    cache, get, bytes_left = store.collection_cache, store.engine.get, store.read_bytes_max
     bucket_name, rule, hasher, fingerprints = bucket.name, bucket.rule, bucket.hasher, []
-    floor, now_ms = bucket.floor, vnodes.clock.wall_ms()
+    floor, now_ms = bucket.floor, store.clock.wall_ms()
     for key in keys:
         name = digest.address_name(bucket_name, key)
         place = digest.name_digest(name, rule, hasher)
@@ -41,7 +41,7 @@ def fingerprints_of(
         try:
             stored = get(place) or b""
         except CorruptRecord:
-            vnodes.check_losses()
+            store.check_losses()
             continue
         record, cached = versions.fingerprint(place, stored), cache.get(place)
         if cached is None and stored:

@@ -33,7 +33,7 @@ cdef class QuorumReplication:
     cdef Batches _batches
     cdef Updates _updates
     cdef BucketQuorums _last_facts
-    cdef object _collections, _fallback, _vnodes, _hints, _loans, _hold, _flush
+    cdef object _collections, _fallback, _store, _hints, _loans, _hold, _flush
     cdef public object set_bytes_max
     cdef object _siblings_max
 

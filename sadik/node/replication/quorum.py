@@ -32,8 +32,8 @@ from sadik.node.data.remote_copies import (
     RemoteCopies,
     SentFingerprints,
 )
+from sadik.node.data.store import Store
 from sadik.node.data.transaction import Transaction
-from sadik.node.data.vnode import Vnodes
 from sadik.node.elements.comparison import OtherReplicas
 from sadik.node.elements.loans import Loans
 from sadik.node.elements.reading import CollectionReader, LocalCopy
@@ -78,7 +78,7 @@ class QuorumReplication:
         routing: Routing,
         collections: CollectionReader,
         fallback: FallbackCoordinator,
-        vnodes: Vnodes,
+        store: Store,
         hints: HintStore,
         peers: Peers,
         loans: Loans,
@@ -87,7 +87,7 @@ class QuorumReplication:
         self._batches = batches
         self._collections = collections
         self._fallback = fallback
-        self._vnodes = vnodes
+        self._store = store
         self._hints = hints
         self._loans = loans
         self.set_bytes_max, self._siblings_max = limits.set_bytes_max, limits.siblings_max
@@ -139,7 +139,7 @@ class QuorumReplication:
     def begin(self, bucket: Bucket, options: RequestOptions, copies: RemoteCopies) -> Transaction:
         facts = self._facts(bucket)
         transaction = Transaction(
-            self._vnodes,
+            self._store,
             self._loans,
             bucket,
             copies,
@@ -166,7 +166,7 @@ class QuorumReplication:
 
     def mark(self, record: Record, is_marked: bool) -> str:
         if is_marked and not record.is_foreign:
-            return f"{self._vnodes.marks.of(record.digest, self._batches.view.layout)} {record.exists}"
+            return f"{self._store.marks.of(record.digest, self._batches.view.layout)} {record.exists}"
         if not record.exists:
             return ""
         values = [] if record.kind else [(one.actor, one.stamp) for one in record.siblings()]
@@ -193,7 +193,7 @@ class QuorumReplication:
             # An update of a key's earlier coordinator may still be on its way.
             return []
         found = fingerprints.fingerprints_of(
-            self._vnodes, bucket, keys, self._other_replicas(bucket, options), node
+            self._store, bucket, keys, self._other_replicas(bucket, options), node
         )
         if self._hints.has_sets:
             # Hints count in the answer to a question, and fingerprints leave them out.
@@ -277,7 +277,7 @@ class QuorumReplication:
                     own.append((record.digest, record.name, merged))
         if own:
             # Collections in memory, marks and waiting clients hear of the news in this way.
-            repair_own(self._vnodes, own)
+            repair_own(self._store, own)
         pending.count()
 
     # Commits.

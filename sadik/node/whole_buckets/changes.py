@@ -21,7 +21,7 @@ from sadik.node.caches.messages import LEVEL as CACHES_LEVEL
 from sadik.node.caches.messages import POLICIES_LEVEL
 from sadik.node.conversions.driver import Conversions
 from sadik.node.conversions.messages import LEVEL as GENERATIONS_LEVEL
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data.store import Store
 from sadik.node.exact.records import ExactRecords
 from sadik.node.exact.service import BUCKETS_MAX
 from sadik.node.quorums.options import RequestOptions
@@ -45,7 +45,7 @@ class BucketChanges:
     def __init__(
         self,
         view: Callable[[], View],
-        vnodes: Vnodes,
+        store: Store,
         sync: SyncService,
         whole: BucketRequests,
         exact: ExactRecords,
@@ -55,8 +55,8 @@ class BucketChanges:
         self.resize: Callable[[bytes, Copies, Copies], Awaitable[object]] = _refuse_resize
         self.check_level: Callable[[int, str], None] = lambda level, what: None
         self._view = view
-        self._vnodes = vnodes
-        self._buckets = vnodes.buckets
+        self._store = store
+        self._buckets = store.buckets
         self._sync = sync
         self._whole = whole
         self._exact = exact
@@ -156,7 +156,7 @@ class BucketChanges:
         if converts:
             await self._conversions.run(bucket, properties)
         else:
-            stamp = self._vnodes.stamp_above(0)
+            stamp = self._store.stamp_above(0)
             await self._sync.durable(self._buckets.set_properties(bucket, properties, stamp))
 
     async def remove(self, bucket: bytes) -> bool:

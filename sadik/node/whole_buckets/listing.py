@@ -32,7 +32,7 @@ from sadik.node.buckets.registry import Bucket
 from sadik.node.coordinator.batches import Batches
 from sadik.node.data.items import HashedKey, digest_in_bucket
 from sadik.node.data.ranges import partition_ranges
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data.store import Store
 from sadik.node.exact.places import PartitionRoute
 from sadik.node.exact.service import ExactService
 from sadik.node.exact.term import Term, outcome_of
@@ -102,13 +102,13 @@ class BucketLister:
     """
 
     def __init__(
-        self, batches: Batches, vnodes: Vnodes, exact: ExactService, peers: Peers, timeout_ms: int
+        self, batches: Batches, store: Store, exact: ExactService, peers: Peers, timeout_ms: int
     ) -> None:
         self.is_complete: Callable[[], bool] = lambda: True
         self._exact = exact.buckets
         self._batches = batches
-        self._vnodes = vnodes
-        self._buckets = vnodes.buckets
+        self._store = store
+        self._buckets = store.buckets
         # The receiver may have to ask the owners of exact partitions.
         self._endpoint = Endpoint(
             peers,
@@ -288,7 +288,7 @@ class BucketLister:
 
     async def _list_stored(self, request: ScanRequest) -> _NodeList:
         bucket = self._buckets.get(request.bucket)
-        scan = self._vnodes.engine.scan
+        scan = self._store.engine.scan
         found: Found = {}
         gaps = ListingGaps.NONE if bucket.is_exact or self.is_complete() else ListingGaps.LOST
         looked = read = size = steps = 0
@@ -330,7 +330,7 @@ class BucketLister:
 
     def _gap_at(self, digest: bytes) -> ListingGaps:
         """Report an unreadable record for repair. The owner of an exact partition gives that partition up."""
-        engine, trees = self._vnodes.engine, self._vnodes.trees
+        engine, trees = self._store.engine, self._store.trees
         if engine.in_doubt:
             return ListingGaps.LOST
         if trees is not None:
@@ -372,7 +372,7 @@ class BucketLister:
 
     def _existing_keys(self, bucket: Bucket, page: Sequence[Entry]) -> Found:
         """The keys of a page that exist. A collection exists if it has a live element."""
-        look, floor, now_ms = typed.look, bucket.floor, self._vnodes.clock.wall_ms()
+        look, floor, now_ms = typed.look, bucket.floor, self._store.clock.wall_ms()
         start = len(bucket.prefix) + 2
         found: Found = {}
         for entry in page:
@@ -381,7 +381,7 @@ class BucketLister:
             view = look(entry.value, floor, now_ms)
             if view.kind:
                 named = HashedKey(bucket, entry.name[start:], entry.name, entry.digest)
-                exists = self._vnodes.record_of(named, entry.value, base=entry.value).exists
+                exists = self._store.record_of(named, entry.value, base=entry.value).exists
             else:
                 exists = view.value is not None or view.total is not None
             if exists:

@@ -19,7 +19,7 @@ from sadik.errors import SadikError, Unavailable
 from sadik.ids import NodeId
 from sadik.node.barrier import Barrier
 from sadik.node.buckets.registry import ELEMENTS, Bucket, BucketRegistry
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data.store import Store
 from sadik.node.repair.hints import HintStore
 from sadik.node.room import UsageMeter
 from sadik.node.whole_buckets.messages import PauseReply, PauseRequest
@@ -48,7 +48,7 @@ class WritePauses:
     def __init__(
         self,
         barrier: Barrier,
-        vnodes: Vnodes,
+        store: Store,
         sync: SyncService,
         peers: Peers,
         hints: HintStore,
@@ -57,7 +57,7 @@ class WritePauses:
     ) -> None:
         self.on_told: Callable[[bytes], Awaitable[None]] | None = None
         self._barrier = barrier
-        self._vnodes, self._buckets = vnodes, vnodes.buckets
+        self._store, self._buckets = store, store.buckets
         self._sync = sync
         self._peers = peers
         self._hints = hints
@@ -149,7 +149,7 @@ class WritePauses:
     # For all nodes.
 
     async def _answer(self, sender: NodeId, request: PauseRequest) -> PauseReply:
-        name, buckets, engine = request.bucket, self._buckets, self._vnodes.engine
+        name, buckets, engine = request.bucket, self._buckets, self._store.engine
         bucket = buckets.for_merge(name)
         if request.facts:
             buckets.merge(request.facts)
@@ -167,7 +167,7 @@ class WritePauses:
         spaces = bucket.space, bucket.space | ELEMENTS
         return PauseReply(
             buckets.export([name]),
-            self._vnodes.actor,
+            self._store.actor,
             any(map(engine.count_bytes, spaces)),
             self._hints.has_sets,
             self._meter.usage(bucket),

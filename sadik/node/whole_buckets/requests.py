@@ -24,7 +24,7 @@ from sadik.members.view import NOBODY
 from sadik.node.coordinator.batches import Batches
 from sadik.node.data.items import HashedKey, digest_in_bucket
 from sadik.node.data.records import Record
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data.store import Store
 from sadik.node.exact.report import PartitionOwnership, ownership_of, state_of
 from sadik.node.exact.service import ExactService
 from sadik.node.exact.voting import nodes_of
@@ -73,7 +73,7 @@ class BucketRequests:
     def __init__(
         self,
         batches: Batches,
-        vnodes: Vnodes,
+        store: Store,
         sync: SyncService,
         peers: Peers,
         hints: HintStore,
@@ -82,13 +82,13 @@ class BucketRequests:
         timeout_ms: int,
     ) -> None:
         self._batches = batches
-        self._vnodes = vnodes
-        self._buckets = vnodes.buckets
+        self._store = store
+        self._buckets = store.buckets
         self._sync = sync
         self._hints = hints
         self._exact = exact.buckets
-        listing = self.listing = BucketLister(batches, vnodes, exact, peers, timeout_ms)
-        self.random_key = KeySampler(listing, vnodes.buckets, lambda: batches.view, entropy).random_key
+        listing = self.listing = BucketLister(batches, store, exact, peers, timeout_ms)
+        self.random_key = KeySampler(listing, store.buckets, lambda: batches.view, entropy).random_key
         self._counts = Endpoint(
             peers, Kind.COUNT, CountRequest, CountReply, self._count_here, timeout_ms=timeout_ms
         )
@@ -126,7 +126,7 @@ class BucketRequests:
     def keys_here(self, bucket: bytes) -> int:
         """Keys of a bucket that this node stores."""
         found = self._buckets.get(bucket)
-        return self._vnodes.engine.count(found.space) if found.stored else 0
+        return self._store.engine.count(found.space) if found.stored else 0
 
     def _count_here(self, sender: NodeId, request: CountRequest) -> CountReply:
         return CountReply(self.keys_here(request.bucket))
@@ -150,8 +150,8 @@ class BucketRequests:
         others = [
             node for node, up in zip(view.nodes, view.up, strict=True) if up and node != self._batches.node
         ]
-        highest, ahead = _split_at_limit(await self._highest_stamp(bucket), self._vnodes.hybrid.limit())
-        asked_ns = self._vnodes.clock.monotonic_ns()
+        highest, ahead = _split_at_limit(await self._highest_stamp(bucket), self._store.hybrid.limit())
+        asked_ns = self._store.clock.monotonic_ns()
         replies = all_replies(
             await self._truncations.ask_all(others, TruncateRequest(bucket)), _stamps_unknown
         )
@@ -159,8 +159,8 @@ class BucketRequests:
         for node, reply in replies.items():
             found = _split_at_limit(reply.stamp, limits[node])
             highest, ahead = max(highest, found[0]), max(ahead, found[1])
-        stamp = self._vnodes.stamp_above(highest)
-        now_ns = self._vnodes.clock.monotonic_ns()
+        stamp = self._store.stamp_above(highest)
+        now_ns = self._store.clock.monotonic_ns()
         for node, limit in limits.items():
             # Gossip would spread the flush to this node, and the node could not write until its clock has
             # reached the stamp.
@@ -172,7 +172,7 @@ class BucketRequests:
         if ahead:
             stamp = max(stamp, ahead + 1)
         ticket = self._buckets.truncate(bucket, stamp)
-        self._vnodes.ticket_last = ticket
+        self._store.ticket_last = ticket
         await self._order_flush(others, TruncateRequest(bucket, stamp))
         await self._sync.durable(ticket)
 
@@ -181,29 +181,29 @@ class BucketRequests:
 
     async def _highest_stamp(self, bucket: bytes) -> int:
         """An upper bound of the stamps that this node has in a bucket."""
-        vnodes = self._vnodes
-        if vnodes.stamp_above(0) <= vnodes.bound.at_start:
+        store = self._store
+        if store.stamp_above(0) <= store.bound.at_start:
             # An earlier run may have minted higher stamps, right after a restart or if the wall clock went
             # back. The stored stamps tell. A jump ahead would drive the stamps away from the wall clock.
             greatest = 0
-            for stamp in vnodes.stamps_greatest(self._buckets.get(bucket)):
+            for stamp in store.stamps_greatest(self._buckets.get(bucket)):
                 greatest = max(greatest, stamp)
                 await asyncio.sleep(0)
-            return max(vnodes.hybrid.last, greatest)
-        return max(vnodes.hybrid.last, self._buckets.get(bucket).newest)
+            return max(store.hybrid.last, greatest)
+        return max(store.hybrid.last, self._buckets.get(bucket).newest)
 
     async def _truncate_here(self, sender: NodeId, request: TruncateRequest) -> TruncateReply:
         if request.facts:
             self._buckets.merge(request.facts)
         if not request.stamp:
-            return TruncateReply(await self._highest_stamp(request.bucket), self._vnodes.hybrid.limit())
+            return TruncateReply(await self._highest_stamp(request.bucket), self._store.hybrid.limit())
         # Later writes of this node must have higher stamps, or the flush would hide them. A stamp beyond the
         # clock's limit holds for this bucket alone.
-        if request.stamp <= self._vnodes.hybrid.limit():
-            self._vnodes.hybrid.observe(request.stamp)
+        if request.stamp <= self._store.hybrid.limit():
+            self._store.hybrid.observe(request.stamp)
         ticket = self._buckets.raise_floor(request.bucket, request.stamp)
         if ticket:
-            self._vnodes.ticket_last = ticket
+            self._store.ticket_last = ticket
             await self._sync.durable(ticket)
         return TruncateReply(request.stamp)
 
@@ -283,7 +283,7 @@ class BucketRequests:
 
     def _explain_record(self, request: ExplainRequest) -> ExplainReply:
         address = (self._buckets.get(request.bucket), request.key)
-        (record,) = self._vnodes.records([address]).values()
+        (record,) = self._store.records([address]).values()
         if not record.readable:
             return ExplainReply("error", [], 0, 0)
         if record.stored:
@@ -291,7 +291,7 @@ class BucketRequests:
             return ExplainReply("stored", record.context(), count, len(record.stored), _type_name(record))
         (kept,) = self._hints.sets_for([record.digest])
         if kept:
-            siblings = versions.siblings(kept, record.floor, self._vnodes.clock.wall_ms())
+            siblings = versions.siblings(kept, record.floor, self._store.clock.wall_ms())
             return ExplainReply("hinted", versions.context(kept), len(siblings), len(kept))
         return ExplainReply("absent", [], 0, 0)
 

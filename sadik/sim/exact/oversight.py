@@ -157,7 +157,7 @@ class ExactBucketChecks:
         held: dict[tuple[int, bytes], dict[str, bytes | None]] = {}
         for name, bucket in buckets.items():
             hard_state = bucket.hard_state
-            for entry in entries_of(hard_state.vnodes.engine):
+            for entry in entries_of(hard_state.store.engine):
                 if hard_state.bucket.has(entry.space):
                     place = hard_state.partition_of(entry.digest), entry.digest
                     held.setdefault(place, {})[name] = entry.value

@@ -158,7 +158,7 @@ class SimulatedMachines:
     def fill_memory(self, name: str, share: float) -> None:
         def measure() -> None:
             node = self._nodes[name].node
-            node.vnodes.memory.note(int(share * _MEMORY_BYTES), _MEMORY_BYTES)
+            node.store.memory.note(int(share * _MEMORY_BYTES), _MEMORY_BYTES)
             node.coordinator.health.look()
 
         self._post(name, measure)

@@ -118,7 +118,7 @@ def test_replies_that_are_made_again_take_no_room_twice() -> None:
         async with running(configuration(resp=limits)) as world:
             client, value = world.connect(), bytes(20_000)
             assert await client.call(b"SET", b"k", value) == OK
-            world.node.vnodes.store = full_disk
+            world.node.store.commit_batch = full_disk
             client.send(command(b"SETRANGE", b"k", b"0", b"x") + command(b"GETEX", b"k") * 3)
             assert (await client.wait(5))[1:] == [b"-OOM the disk is full\r\n", *[bulk(value)] * 3]
             queued = command(b"APPEND", b"k", b"x") + command(b"GET", b"k") * 3

@@ -61,7 +61,7 @@ async def fill(world: HeldWorld, *keys: bytes) -> None:
     for key in keys:
         assert await client.call(b"SET", key, bytes(1000)) == OK
     assert await client.call(b"CONFIG", b"RESETSTAT") == OK
-    world.node.vnodes.read_bytes_max = 1500
+    world.node.store.read_bytes_max = 1500
     world.submitted.clear()
 
 
@@ -101,7 +101,7 @@ def test_error_of_a_second_try_says_that_other_keys_were_done() -> None:
             client = world.connect()
             await fill(world, b"full", b"filled")
             # Handlers store their records in this way, and batches in another.
-            world.node.vnodes.store = full_disk
+            world.node.store.commit_batch = full_disk
             assert await client.call(b"MSET", b"a", b"1", b"b", b"3", b"full", b"2", b"filled", b"4") == (
                 b"-OOM the disk is full; other keys of it may have been applied\r\n"
             )

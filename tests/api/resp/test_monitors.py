@@ -88,7 +88,7 @@ def test_a_monitor_and_a_trace_end_independently_and_leave_nothing_behind() -> N
             assert [one.key for one in traced] == [b"both", b"trace"]
             assert seen(monitor) == ['0 client "GET" "both"', '0 client "GET" "monitor"']
             assert not server.executor.taps
-            assert client.connection.buffer.plain
+            assert client.connection.buffer.is_fast
 
     asyncio.run(story())
 

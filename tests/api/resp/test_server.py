@@ -489,13 +489,13 @@ def test_short_commands_that_make_long_values_are_not_stored_together(batched: b
     async def story() -> None:
         async with running() as world:
             sizes: list[int] = []
-            store = world.node.vnodes.store
+            store = world.node.store.commit_batch
 
             def measured(batch: Any, records: Sequence[Record]) -> int:
                 sizes.append(sum(len(record.stored) for record in records))
                 return store(batch, records)
 
-            world.node.vnodes.store = measured  # type: ignore[method-assign]
+            world.node.store.commit_batch = measured  # type: ignore[method-assign]
             grow = [
                 command(b"SETRANGE", b"k%d" % (number % 20), b"%d" % (3 * MIB), b"x") for number in range(40)
             ]
@@ -885,10 +885,10 @@ def test_unreadable_record_is_an_error_until_it_is_written_blindly() -> None:
     async def story() -> None:
         files = SimFiles()
         async with running(files=files) as world:
-            client, vnodes = world.connect(), world.node.vnodes
+            client, store = world.connect(), world.node.store
             await client.call(b"SET", b"k", b"first")
             await client.call(b"SET", b"other", b"x")
-            actor = vnodes.actor
+            actor = store.actor
             spoil(world, files, b"k")
             client.send(
                 command(b"GET", b"k")
@@ -900,13 +900,13 @@ def test_unreadable_record_is_an_error_until_it_is_written_blindly() -> None:
             replies = await client.wait(7)
             assert replies[3] == bulk(b"x")
             assert [is_error(replies[index], b"CORRUPT") for index in (2, 4, 5, 6)] == [True] * 4
-            assert vnodes.actor != actor
+            assert store.actor != actor
             client.send(
                 command(b"SET", b"k", b"second") + command(b"GET", b"k") + command(b"SET", b"k", b"3")
             )
             assert (await client.wait(10))[7:] == [OK, bulk(b"second"), OK]
             entries = world.record(b"k").context()
-            assert [entry[0] for entry in entries] == [vnodes.actor]
+            assert [entry[0] for entry in entries] == [store.actor]
 
     asyncio.run(story())
 

@@ -74,7 +74,7 @@ def test_each_kind_of_change_invalidates_once(count: int, bucket: str) -> None:
             assert await cache.drain() == (gone("http") if nodes.is_exact else [ALL])
             cache.close()
             await nodes.pass_s(0.02)
-            assert not any(nodes.node(name).vnodes.changes.has_listeners for name in nodes.names)
+            assert not any(nodes.node(name).store.changes.has_listeners for name in nodes.names)
 
     run(story())
 

@@ -162,14 +162,12 @@ def test_expired_fields_leave_without_a_command(bucket: str, restarts: bool) -> 
             noted: list[tuple[bytes, ...]] = []
             for name in nodes.names:
                 assert len(fields_at(nodes, name)) == 4
-                nodes.node(name).vnodes.changes.listen_to_buckets(
-                    {b"0": lambda _, items: noted.extend(items)}
-                )
+                nodes.node(name).store.changes.listen_to_buckets({b"0": lambda _, items: noted.extend(items)})
             await nodes.pass_s(14)
             for name in nodes.names:
                 dead = sorted(map(versions.is_dead, fields_at(nodes, name)))
                 assert dead == ([False] if nodes.is_exact else [False, True, True])
-                kept = nodes.node(name).vnodes.collection_cache.get(nodes.digest(b"h"))
+                kept = nodes.node(name).store.collection_cache.get(nodes.digest(b"h"))
                 assert kept is None or len(kept.collection) == 1
                 assert nodes.node(name).collector.expired == 0, "no key has expired"
             assert sorted(name[-1] for _, name, _ in noted) == sorted(b"abc" * 3)

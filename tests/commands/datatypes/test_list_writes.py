@@ -194,7 +194,7 @@ def test_a_list_grows_beyond_the_cache_of_collections():
     async def story():
         async with cluster(1) as one:
             client = one.connect("n1")
-            one.node("n1").coordinator.vnodes.collection_cache._bytes_max = 100_000
+            one.node("n1").coordinator.store.collection_cache._bytes_max = 100_000
             pushed = [await client.call(b"RPUSH", b"l", b"v" * 10_000) for _ in range(19)]
             assert pushed[5] == b":6\r\n"
             assert pushed[-1] == b":19\r\n"

@@ -7,6 +7,7 @@ import random
 import struct
 
 import pytest
+from tests.node.store import add, record_of, store_of
 
 from sadik.commands.datatypes.scores import increase, increased, parse_bound, parse_score, unpack
 from sadik.commands.replies import encode
@@ -15,7 +16,6 @@ from sadik.kernels import typed
 from tests.clocks import HandClock
 from tests.commands.nodes import OK, serving
 from tests.node.cluster import run
-from tests.node.vnodes import add, record_of, vnodes_of
 
 MEMBER = bytes((typed.SORTED,)) + b"ann"
 
@@ -50,9 +50,9 @@ def test_end_of_a_range_may_be_open(text: bytes, bound: tuple[float, bool]) -> N
 
 def test_amounts_add_up_exactly_where_floats_would_not() -> None:
     """Each node adds its own; the sum is the same on all."""
-    vnodes = vnodes_of(HandClock())
-    add(vnodes, b"k", typed.SORTED, {b"ann": struct.pack("<d", 0.0)})
-    member = record_of(vnodes, b"k", MEMBER)
+    store = store_of(HandClock())
+    add(store, b"k", typed.SORTED, {b"ann": struct.pack("<d", 0.0)})
+    member = record_of(store, b"k", MEMBER)
     for _ in range(10):
         increase(member, 0.1)
     assert unpack(member.payload) == 1.0

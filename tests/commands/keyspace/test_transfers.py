@@ -95,6 +95,6 @@ def test_the_user_needs_the_right_to_write_the_other_database():
 
 def test_a_full_node_moves_keys_but_copies_none(sadik: Harness):
     sadik("SET", "k", "v")
-    sadik.world.node.vnodes.memory.note(101 << 20, 100 << 20)
+    sadik.world.node.store.memory.note(101 << 20, 100 << 20)
     assert sadik("COPY", "k", "k", "DB", 1).startswith(b"-OOM")
     assert sadik("MOVE", "k", 1) == b":1\r\n"

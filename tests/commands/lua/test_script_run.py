@@ -246,7 +246,7 @@ def test_script_reads_no_more_bytes_than_a_request_may(nodes: int) -> None:
         async with cluster(nodes) as one:
             send = sender(one, "n1")
             await send("MSET", *flat((f"k{i}", "x" * 1000) for i in range(100)))
-            one.node("n1").vnodes.read_bytes_max = 50_000
+            one.node("n1").store.read_bytes_max = 50_000
             script = "for i = 0, ARGV[1] - 1 do redis.pcall('strlen', 'k' .. i) end return 1"
             assert await send("EVAL", script, 0, 40) == 1
             assert "hold more than 50000 bytes" in str(await send("EVAL", script, 0, 100))

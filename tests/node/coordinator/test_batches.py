@@ -22,7 +22,7 @@ from sadik.metrics.registry import Registry
 from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.fallback import FallbackCoordinator
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data.store import Store
 from sadik.node.instruments import CoordinatorInstruments
 from sadik.node.repair.hints import HintStore
 from sadik.sim.outside import EPOCH_MS
@@ -83,7 +83,7 @@ def coordinator(others: Any) -> Batches:
     """One of five nodes, with an empty disk."""
     config, clock, engine, kept = NodeConfig(), HandClock(EPOCH_MS), MemoryEngine(), MemoryEngine()
     entropy, worker = SeededEntropy(1), HandWorker()
-    vnodes = Vnodes(
+    store = Store(
         engine,
         BucketRegistry(engine),
         clock=clock,
@@ -98,12 +98,12 @@ def coordinator(others: Any) -> Batches:
     return Batches(
         node=ME,
         config=config,
-        vnodes=vnodes,
+        store=store,
         sync=SyncService(engine, worker, clock, "never", 1000),
         peers=others,
         view=View(1, LAYOUT, ME, LAYOUT.names),
         hints=hints,
-        fallback=FallbackCoordinator(vnodes, hints, hint_sync, entropy),
+        fallback=FallbackCoordinator(store, hints, hint_sync, entropy),
         instruments=CoordinatorInstruments(Registry(process=False)),
         exact=None,
     )

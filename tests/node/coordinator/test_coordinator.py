@@ -74,7 +74,7 @@ def test_a_batch_of_reads_beyond_the_read_limit_is_answered_in_parts() -> None:
             keys = [b"k%d" % number for number in range(5)]
             for key in keys:
                 assert (await one.set("n1", key, key * 500_000)).ok
-            one.node("n1").vnodes.read_bytes_max = 2 << 20
+            one.node("n1").store.read_bytes_max = 2 << 20
             parts = []
             while keys:
                 replies = await one.answer(one.submit("n1", [(GET, key, b"") for key in keys]))
@@ -116,10 +116,10 @@ def test_a_set_that_is_known_counts_as_durable_only_once_it_is() -> None:
             item = (one.digest(b"k"), b"\x010\x00\x01k", newer)
             two = one.node("n2")
             one.lives["n2"].worker.delay_s = 0.5
-            two.vnodes.merge_items([item])
-            assert two.sync.pending(two.vnodes.ticket_last)
+            two.store.merge_items([item])
+            assert two.sync.pending(two.store.ticket_last)
             assert await push(one.node("n1").peers, NodeId("n2"), [item], "exchange") == b"\0"
-            assert not two.sync.pending(two.vnodes.ticket_last)
+            assert not two.sync.pending(two.store.ticket_last)
 
     run(story())
 
@@ -133,7 +133,7 @@ def test_reads_of_many_big_values_at_once_are_refused_before_they_are_in_memory(
             for key in keys:
                 assert (await one.set("n1", key, key * 500_000)).ok
             node = one.node("n1")
-            node.vnodes.read_bytes_max = 2 << 20
+            node.store.read_bytes_max = 2 << 20
             before = one.node("n2").instruments.reads_served.value
             assert (await one.connect("n1").call(b"PFCOUNT", *keys)).startswith(b"-LIMIT")
             # The third value passes the limit.
@@ -293,11 +293,11 @@ def test_a_replica_compares_more_than_it_may_read_at_once() -> None:
                 assert (await one.set("n1", key, key * 500_000)).ok
             await one.pass_s(0.1)
             for name in ("n2", "n3"):
-                one.node(name).vnodes.read_bytes_max = 2 << 20
+                one.node(name).store.read_bytes_max = 2 << 20
             replies = await one.answer(one.submit("n1", [(GET, key, b"") for key in keys]))
             assert [reply.value for reply in replies] == [key * 500_000 for key in keys]
             digests = b"".join(one.digest(key) for key in keys)
-            found = one.node("n2").vnodes.compare(5, digests, bytes(40))
+            found = one.node("n2").store.compare(5, digests, bytes(40))
             # What differs is answered within the limit, and what one more read brings.
             assert found.status == bytes((replica.DIFFERENT,) * 4 + (replica.UNREADABLE,))
             offsets = memoryview(found.set_offsets).cast("q")
@@ -317,12 +317,12 @@ def test_a_replica_that_keeps_hints_compares_within_the_same_limit() -> None:
             for key in keys:
                 assert (await one.set(primaries[0], key, b"v" * 500_000, w=3)).ok
             replying = one.node(primaries[1])
-            replying.vnodes.read_bytes_max = 1 << 20
+            replying.store.read_bytes_max = 1 << 20
             kept = one.holds(primaries[1], keys[0])
             replying.hints.add_sets(NodeId("gone"), [(b"x" * 16, b"name", kept)])
             digests = b"".join(one.digest(key) for key in keys)
-            found = replying.vnodes.compare(len(keys), digests, bytes(48))
-            hinted = compare_with_hints(replying.vnodes, replying.hints, bytearray(digests), bytearray(48))
+            found = replying.store.compare(len(keys), digests, bytes(48))
+            hinted = compare_with_hints(replying.store, replying.hints, bytearray(digests), bytearray(48))
             assert hinted == found
             assert found.status.count(replica.UNREADABLE) == 2
 
@@ -342,8 +342,8 @@ def test_a_fallback_reads_no_more_at_once_than_a_primary() -> None:
             await one.wait_until(one.is_agreed)
             big, limit = b"v" * 100_000, 1 << 20
             assert (await one.set(order[3], b"k", big)).ok
-            vnodes = one.node(order[3]).vnodes
-            vnodes.read_bytes_max = limit
+            store = one.node(order[3]).store
+            store.read_bytes_max = limit
             # What is kept, and what the same batch has written.
             for first in ([], [(SET, b"k", big)]):
                 answered: list[int] = []

@@ -43,7 +43,7 @@ def test_any_node_takes_any_request_and_a_primary_coordinates_it() -> None:
                 primaries = one.preference(key)[:3]
                 assert sorted(holders(one, key)) == sorted(primaries)
                 (actor,) = {actor for actor, _ in dots(one.holds(primaries[0], key))}
-                assert actor in [one.node(name).vnodes.actor for name in primaries]
+                assert actor in [one.node(name).store.actor for name in primaries]
 
     run(story())
 
@@ -257,15 +257,15 @@ def test_a_write_with_context_goes_to_the_replica_that_answered_the_read() -> No
                 (actor,) = {
                     version.actor
                     for version in one.node(first)
-                    .vnodes.records([(one.node(first).buckets.get(b"0"), KEY)])[b"0", KEY]
+                    .store.records([(one.node(first).buckets.get(b"0"), KEY)])[b"0", KEY]
                     .siblings()
                     if version.payload == value
                 }
                 return actor
 
-            assert await write(read.context, b"w") == one.node(second).vnodes.actor
+            assert await write(read.context, b"w") == one.node(second).store.actor
             assert payloads(one.holds(first, KEY)) == [b"w"]
-            assert await write(None, b"x") == one.node(first).vnodes.actor
+            assert await write(None, b"x") == one.node(first).store.actor
             # The hint is advice: with that node away another primary does it.
             read = await one.plain(second).read(b"0", KEY, RequestOptions())
             # Read through a node without the key, it is the replica that answered first.
@@ -274,7 +274,7 @@ def test_a_write_with_context_goes_to_the_replica_that_answered_the_read() -> No
             assert decode_hint(through.context) in {node_hint(NodeId(name)) for name in primaries}
             one.crash(second)
             await one.wait_until(one.is_agreed)
-            assert await write(read.context, b"y") == one.node(first).vnodes.actor
+            assert await write(read.context, b"y") == one.node(first).store.actor
 
     run(story())
 

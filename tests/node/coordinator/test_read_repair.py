@@ -15,7 +15,7 @@ from sadik.members.view import View
 from sadik.node.buckets.registry import BucketProperties
 from sadik.node.coordinator.flight import Flight
 from sadik.node.coordinator.read_repair import find_stale
-from sadik.node.data.store import BatchSpan
+from sadik.node.data.batch_store import BatchSpan
 from tests.api.resp_node import command
 from tests.members.layouts import layout_of, nodes_of
 from tests.node.cluster import GET, cluster, run

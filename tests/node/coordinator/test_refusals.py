@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import pytest
+from tests.node.store import flight_of
 
 from sadik.errors import Misrouted, StorageFull
 from sadik.kernels import batch as columns
 from sadik.node.coordinator.refusals import set_refusal_errors
 from tests.node.cluster import GET, SET, Cluster, cluster, run
-from tests.node.vnodes import flight_of
 
 
 async def prepare(one: Cluster) -> None:
@@ -22,7 +22,7 @@ async def prepare(one: Cluster) -> None:
     await one.pass_s(0.1)
     one.put("n2", b"k", stale)
     one.put("n3", b"k", stale)
-    one.node("n1").vnodes.read_bytes_max = 1 << 20
+    one.node("n1").store.read_bytes_max = 1 << 20
 
 
 def test_a_read_before_a_write_that_is_left_is_answered() -> None:

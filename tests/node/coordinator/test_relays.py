@@ -60,9 +60,7 @@ def test_a_site_that_was_cut_off_gets_each_write_once() -> None:
                 bed.cut([1], heal=True)
             await bed.sleep(10)
             sent.append(float(bed.traffic_bytes()[0, 1] - before) / len(part) / 1000)
-        return sent, sum(
-            bool(one) for node in bed.nodes[1::2] for one in node.node.vnodes.sets(digests(keys))
-        )
+        return sent, sum(bool(one) for node in bed.nodes[1::2] for one in node.node.store.sets(digests(keys)))
 
     sent, held = measure(story, steady(nodes=4, zones=2, sync="interval"), link=[[FAST, SLOW], [SLOW, FAST]])
     assert held == 4000

@@ -5,6 +5,7 @@ from __future__ import annotations
 import struct
 
 import pytest
+from tests.node.store import BUCKET, add, put, record_of, store_of
 
 from sadik.errors import CorruptRecord, LimitReached, SadikError, WrongType
 from sadik.kernels import typed, versions
@@ -13,13 +14,12 @@ from sadik.node.data.amounts import UNIT
 from sadik.node.data.records import Record, draw_actor, require_values
 from sadik.sim.outside import SeededEntropy
 from tests.clocks import NOON, HandClock
-from tests.node.vnodes import BUCKET, add, put, record_of, vnodes_of
 
 
 @pytest.fixture
 def record() -> Record:
     """Of a key that nobody has written."""
-    return record_of(vnodes_of(HandClock()), b"k")
+    return record_of(store_of(HandClock()), b"k")
 
 
 def state_of(record):
@@ -112,10 +112,10 @@ def test_counter_of_too_many_runs_is_refused_until_it_is_set(record: Record, mon
 
 
 def test_collection_and_value_keep_out_of_each_others_way() -> None:
-    vnodes = vnodes_of(HandClock())
-    put(vnodes, b"value", b"v")
-    add(vnodes, b"hash", typed.HASH, {b"field": b"v"})
-    value, collection = record_of(vnodes, b"value"), record_of(vnodes, b"hash")
+    store = store_of(HandClock())
+    put(store, b"value", b"v")
+    add(store, b"hash", typed.HASH, {b"field": b"v"})
+    value, collection = record_of(store, b"value"), record_of(store, b"hash")
     for refused in (
         lambda: value.open(typed.SET),
         lambda: collection.open(typed.SET),
@@ -131,37 +131,37 @@ def test_collection_and_value_keep_out_of_each_others_way() -> None:
 
 def test_emptied_collection_is_free_for_any_type() -> None:
     """As in Redis, where a key goes with its last element."""
-    vnodes = vnodes_of(HandClock())
-    add(vnodes, b"k", typed.SET, {b"member": b""})
-    element = record_of(vnodes, b"k", bytes((typed.SET,)) + b"member")
+    store = store_of(HandClock())
+    add(store, b"k", typed.SET, {b"member": b""})
+    element = record_of(store, b"k", bytes((typed.SET,)) + b"member")
     owner = element.owner
     assert owner is not None
     owner.expire(NOON + 5)
     element.delete()
-    vnodes.commit([element])
+    store.commit([element])
     assert not owner.exists
     owner.forget_expiry()
     assert owner.expires_at_ms == -1
     owner.add(UNIT)
     assert (owner.kind, owner.payload) == (0, b"1")
-    vnodes.commit([owner])
-    assert record_of(vnodes, b"k").payload == b"1"
+    store.commit([owner])
+    assert record_of(store, b"k").payload == b"1"
 
 
 def test_elements_of_another_kind_are_hidden() -> None:
     """A hash that took the place of a set has none of its members."""
-    vnodes = vnodes_of(HandClock())
-    add(vnodes, b"k", typed.SET, {b"member": b""})
-    put(vnodes, b"k", None)
-    add(vnodes, b"k", typed.HASH, {b"field": b"v"})
-    assert not record_of(vnodes, b"k", bytes((typed.SET,)) + b"member").exists
-    assert record_of(vnodes, b"k", bytes((typed.HASH,)) + b"field").payload == b"v"
+    store = store_of(HandClock())
+    add(store, b"k", typed.SET, {b"member": b""})
+    put(store, b"k", None)
+    add(store, b"k", typed.HASH, {b"field": b"v"})
+    assert not record_of(store, b"k", bytes((typed.SET,)) + b"member").exists
+    assert record_of(store, b"k", bytes((typed.HASH,)) + b"field").payload == b"v"
 
 
 def test_score_of_an_element_adds_up_as_a_number() -> None:
-    vnodes = vnodes_of(HandClock())
-    add(vnodes, b"k", typed.SORTED, {b"ann": struct.pack("<d", 1.5)})
-    ann = record_of(vnodes, b"k", bytes((typed.SORTED,)) + b"ann")
+    store = store_of(HandClock())
+    add(store, b"k", typed.SORTED, {b"ann": struct.pack("<d", 1.5)})
+    ann = record_of(store, b"k", bytes((typed.SORTED,)) + b"ann")
     ann.add(UNIT)
     assert struct.unpack("<d", ann.payload) == (2.5,)
 
@@ -170,10 +170,10 @@ def test_key_of_a_clock_that_was_ahead_can_be_written() -> None:
     """It goes on from its own stamps; a context from nowhere that claims such ones is refused."""
     wall = HandClock()
     wall.now_ms += 3_600_000
-    ahead = vnodes_of(wall)
+    ahead = store_of(wall)
     put(ahead, b"k", b"of tomorrow")
     wall.now_ms = NOON
-    late = vnodes_of(wall, engine=ahead.engine)
+    late = store_of(wall, engine=ahead.engine)
     record = record_of(late, b"k")
     before = versions.stamp_max(record.stored)
     record.put(b"of today")

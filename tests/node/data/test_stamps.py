@@ -11,17 +11,17 @@ from sadik.errors import ClockError
 from sadik.ids import stamp_at
 from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.data.stamps import StampBound
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data.store import Store
 from sadik.sim.outside import SeededEntropy
 from sadik.storage import LogEngine, MemoryEngine
 from tests.clocks import NOON, HandClock
 
 
-def run(directory: Path, now_ms: int) -> tuple[LogEngine, Vnodes]:
+def run(directory: Path, now_ms: int) -> tuple[LogEngine, Store]:
     """One run of a node on a directory, with the wall clock at ``now_ms``."""
     engine = LogEngine.open(str(directory))
     wall = HandClock(now_ms)
-    vnodes = Vnodes(
+    store = Store(
         engine,
         BucketRegistry(engine),
         clock=wall,
@@ -31,21 +31,21 @@ def run(directory: Path, now_ms: int) -> tuple[LogEngine, Vnodes]:
         horizon=(1 << 64) - 1,
         clock_offset_max_ms=500,
     )
-    return engine, vnodes
+    return engine, store
 
 
-def put(vnodes: Vnodes, payload: bytes) -> None:
-    (record,) = vnodes.records([(vnodes.buckets.for_write(b"0"), b"k")]).values()
+def put(store: Store, payload: bytes) -> None:
+    (record,) = store.records([(store.buckets.for_write(b"0"), b"k")]).values()
     record.put(payload)
-    vnodes.commit([record])
+    store.commit([record])
 
 
-def greatest(vnodes: Vnodes) -> int:
-    return max(vnodes.stamps_greatest(vnodes.buckets.get(b"0")), default=0)
+def greatest(store: Store) -> int:
+    return max(store.stamps_greatest(store.buckets.get(b"0")), default=0)
 
 
-def value(vnodes: Vnodes) -> bytes:
-    (record,) = vnodes.records([(vnodes.buckets.get(b"0"), b"k")]).values()
+def value(store: Store) -> bytes:
+    (record,) = store.records([(store.buckets.get(b"0"), b"k")]).values()
     return record.payload
 
 
@@ -54,27 +54,27 @@ def test_a_flush_hides_what_an_earlier_run_wrote_though_the_clock_went_back(
     tmp_path: Path, back_ms: int
 ) -> None:
     """Within what stamps may be ahead, a flush right after a restart works, and so do writes after it."""
-    engine, vnodes = run(tmp_path, NOON)
-    put(vnodes, b"old")
+    engine, store = run(tmp_path, NOON)
+    put(store, b"old")
     engine.close()
-    engine, vnodes = run(tmp_path, NOON - back_ms)
-    vnodes.buckets.truncate(b"0", vnodes.stamp_above(greatest(vnodes)))
-    assert value(vnodes) == b""
-    put(vnodes, b"new")
-    assert value(vnodes) == b"new"
+    engine, store = run(tmp_path, NOON - back_ms)
+    store.buckets.truncate(b"0", store.stamp_above(greatest(store)))
+    assert value(store) == b""
+    put(store, b"new")
+    assert value(store) == b"new"
     engine.close()
 
 
 def test_a_flush_that_could_hide_nothing_is_refused(tmp_path: Path) -> None:
     """An hour back: an OK would be a lie."""
-    engine, vnodes = run(tmp_path, NOON)
-    put(vnodes, b"old")
+    engine, store = run(tmp_path, NOON)
+    put(store, b"old")
     engine.close()
-    engine, vnodes = run(tmp_path, NOON - 3_600_000)
+    engine, store = run(tmp_path, NOON - 3_600_000)
     with pytest.raises(ClockError, match="ahead of its wall clock"):
-        vnodes.stamp_above(greatest(vnodes))
-    assert vnodes.bound.at_start > vnodes.hybrid.limit()
-    assert value(vnodes) == b"old"
+        store.stamp_above(greatest(store))
+    assert store.bound.at_start > store.hybrid.limit()
+    assert value(store) == b"old"
     engine.close()
 
 
@@ -82,16 +82,16 @@ def test_a_flush_from_elsewhere_spares_what_was_written_ahead_of_the_clock_after
     """A bucket that was flushed while clocks were ahead goes on from there. What an update wrote to it was
     not known as newer than a flush that another node had made before.
     """
-    engine, vnodes = run(tmp_path, NOON)
-    vnodes.buckets.newest = lambda: vnodes.bound.at_start
+    engine, store = run(tmp_path, NOON)
+    store.buckets.newest = lambda: store.bound.at_start
     ahead = stamp_at(NOON + 3_600_000)
-    vnodes.buckets.truncate(b"0", ahead)
+    store.buckets.truncate(b"0", ahead)
     for payload in (b"one", b"two", b"three"):
-        put(vnodes, payload)
-    vnodes.buckets.raise_floor(b"0", ahead + 2)
-    assert value(vnodes) == b"three"
-    vnodes.buckets.raise_floor(b"0", ahead + 3)
-    assert value(vnodes) == b""
+        put(store, payload)
+    store.buckets.raise_floor(b"0", ahead + 2)
+    assert value(store) == b"three"
+    store.buckets.raise_floor(b"0", ahead + 3)
+    assert value(store) == b""
     engine.close()
 
 
@@ -116,9 +116,9 @@ def test_the_bound_is_written_ahead_and_seldom() -> None:
 def test_restarts_with_a_flush_each_do_not_run_away_from_the_wall_clock(tmp_path: Path) -> None:
     """Killed again and again within milliseconds, a node must still be able to flush and write."""
     for number in range(30):
-        engine, vnodes = run(tmp_path, NOON + number)
-        put(vnodes, b"%d" % number)
-        stamp = vnodes.stamp_above(greatest(vnodes))
-        vnodes.buckets.truncate(b"0", stamp)
-        assert value(vnodes) == b""
+        engine, store = run(tmp_path, NOON + number)
+        put(store, b"%d" % number)
+        stamp = store.stamp_above(greatest(store))
+        store.buckets.truncate(b"0", stamp)
+        assert value(store) == b""
         engine.close()

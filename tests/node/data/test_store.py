@@ -1,115 +1,48 @@
-"""Batches on the data of one node: merged, compared and stored, however much there is."""
+"""The records of one node, as they are read and committed."""
 
 from __future__ import annotations
 
-from itertools import permutations, product
-
 import pytest
+from tests.node.store import BUCKET, put, record_of, separate_store, store_of, written_items
 
-from sadik.errors import StorageError
-from sadik.kernels import batch as columns
-from sadik.kernels import digest, replica, versions
+from sadik.errors import LimitReached, StorageError
 from sadik.node.buckets.registry import BucketProperties
-from sadik.node.data.store import NOT_STORED
-from sadik.node.repair.trees import Trees
 from tests.clocks import HandClock
-from tests.node.cluster import FaultyMemory
-from tests.node.vnodes import put, record_of, separate_vnodes, vnodes_of, written_items
 
 
-def test_replicas_that_merge_the_same_hold_the_same() -> None:
-    """In whatever order, and however often, it comes."""
-    parts = written_items(*separate_vnodes(3))
-    held = set()
-    for order in permutations(parts):
-        one = vnodes_of(HandClock())
-        for part in (*order, order[0]):
-            one.merge_items(part)
-        assert set(one.merge_items(order[1])) == {replica.KNOWN}
-        assert len(record_of(one, b"k0").siblings()) == 3
-        held.add(tuple(one.sets([item[0] for item in parts[0]])))
-    assert len(held) == 1
+def test_refused_commit_leaves_the_records_to_be_tried_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    one = store_of(HandClock())
+    record = record_of(one, b"k")
+    record.put(b"v")
+    with monkeypatch.context() as broken:
+        broken.setattr(one.engine, "write_batch", lambda *args: (_ for _ in ()).throw(StorageError("full")))
+        with pytest.raises(StorageError):
+            one.commit([record])
+    assert record.changed
+    assert not record_of(one, b"k").exists
+    one.commit([record])
+    assert record_of(one, b"k").payload == b"v"
 
 
-def test_merge_of_more_than_may_be_read_at_once_takes_it_all() -> None:
-    here, there = separate_vnodes(2)
-    written_items(here, keys=40)
-    (sent,) = written_items(there, keys=40)
-    here.read_bytes_max = 200
-    assert bytes(here.merge_items(sent)) == bytes((replica.MERGED,)) * 40
-    here.read_bytes_max = 1 << 20
-    assert {len(record_of(here, b"k%d" % number).siblings()) for number in range(40)} == {2}
+def test_records_of_more_than_may_be_read_are_refused() -> None:
+    """One key that is named often counts as often: its replies take that much."""
+    one = store_of(HandClock(), read_bytes_max=1000)
+    put(one, b"big", bytes(600))
+    put(one, b"other", bytes(600))
+    bucket = one.buckets.get(BUCKET)
+    assert one.records([(bucket, b"big")])[BUCKET, b"big"].exists
+    for keys in ([b"big", b"other"], [b"big"] * 3):
+        with pytest.raises(LimitReached, match="1000 bytes"):
+            one.records([(bucket, key) for key in keys])
 
 
-def test_sets_that_the_disk_refuses_are_not_called_stored(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The sender keeps its hints for them."""
-
-    def refuse(*args: object) -> int:
-        raise StorageError("full")
-
-    here, there = separate_vnodes(2)
-    (sent,) = written_items(there)
-    batch = columns.Batch.of_sets(sent, merging=True)
-    monkeypatch.setattr(here.engine, "write_batch", refuse)
-    with pytest.raises(StorageError, match="full"):
-        here.merge(batch)
-    assert bytes(batch.status) == bytes((NOT_STORED,)) * 3
-
-
-def test_comparison_says_same_or_gives_the_set_within_its_limit() -> None:
-    one = vnodes_of(HandClock())
-    for number in range(4):
-        put(one, b"k%d" % number, bytes(600))
-    digests = [record_of(one, b"k%d" % number).digest for number in range(4)]
-    held = one.sets(digests)
-    prints = [versions.fingerprint(key, one) for key, one in zip(digests, held, strict=True)]
-    prints[1:] = [1, 1, 1]
-    one.read_bytes_max = 1000
-    found = one.compare(4, b"".join(digests), b"".join(one.to_bytes(8, "little") for one in prints))
-    assert bytes(found.status) == bytes(
-        (replica.SAME, replica.DIFFERENT, replica.DIFFERENT, replica.UNREADABLE)
-    )
-    assert bytes(found.sets) == held[1] + held[2]
-
-
-def test_loss_of_a_record_draws_a_new_actor() -> None:
-    """A dot that was given before the loss must never name another value."""
-    engine = FaultyMemory()
-    one = vnodes_of(HandClock(), engine=engine)
-    put(one, b"k", b"v")
-    before = one.actor
-    found = record_of(one, b"k")
-    assert one.actor == before
-    engine.spoil(found.digest)
-    assert not record_of(one, b"k").readable
-    assert one.actor != before
-    assert one.sets([found.digest]) == [None]
-
-
-@pytest.mark.parametrize(("kind", "known"), [(columns.GET, []), (columns.SET, [b"new"])])
-def test_only_writes_make_a_bucket(kind: int, known: list[bytes]) -> None:
-    """A read makes no bucket, because reads of random names would fill the table of buckets."""
-    one = vnodes_of(HandClock())
-    batch = columns.Batch()
-    batch.append(kind, digest.address_name(b"new", b"k"), b"")
-    batch.link()
-    one.lay_out(batch)
-    assert one.buckets.names() == known
-
-
-def test_each_bucket_of_a_batch_counts_in_the_trees_of_its_own_n() -> None:
-    here, there = separate_vnodes(2)
-    here.trees = Trees(2)
-    here.buckets.set_properties(b"two", BucketProperties(n=2))
-    while here.trees.build_step(here.engine, here.buckets):
-        pass
-    (sent,) = written_items(there)
-    names = [digest.address_name(b"two", b"k%d" % number) for number in range(3)]
-    other = [(digest.digest(name), name, one) for name, (_, _, one) in zip(names, sent, strict=True)]
-    here.merge_items([sent[0], *other, *sent[1:]])
-    built = Trees(2)
-    while built.build_step(here.engine, here.buckets):
-        pass
-    assert built.counts == here.trees.counts == [2, 3]
-    for n, partition in product((2, 3), range(4)):
-        assert here.trees.sums(n, partition) == built.sums(n, partition)
+def test_what_other_replicas_gave_is_part_of_the_record() -> None:
+    here, there = separate_store(2)
+    (sent,) = written_items(there, keys=1)
+    put(here, b"k0", b"own")
+    bucket = here.buckets.get(BUCKET)
+    (record,) = here.records([(bucket, b"k0")], {sent[0][0]: sent[0][2]}).values()
+    assert len(record.siblings()) == 2
+    here.buckets.set_properties(BUCKET, BucketProperties(lww=True))
+    (record,) = here.records([(bucket, b"k0")], {sent[0][0]: sent[0][2]}).values()
+    assert len(record.siblings()) == 1

@@ -92,7 +92,7 @@ def test_undo_of_some_keys_keeps_the_changes_of_others() -> None:
 def test_a_closed_run_has_left_no_trace(change: Callable[[Transaction], None]) -> None:
     async def story(one: Cluster) -> None:
         node, transaction = one.node("n1"), one.begin("n1")
-        kept = [node.vnodes.collection_cache.get(one.digest(key)).collection for key in (b"h", b"q")]
+        kept = [node.store.collection_cache.get(one.digest(key)).collection for key in (b"h", b"q")]
 
         def state() -> object:
             return one.holdings("n1"), [(members.fingerprint, dict(members.items())) for members in kept]

@@ -1,4 +1,4 @@
-"""Two nodes that ask each other whether they show the same of a collection: two vnodes, and a wire."""
+"""Two nodes that ask each other whether they show the same of a collection: two store, and a wire."""
 
 from __future__ import annotations
 
@@ -8,18 +8,18 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from tests.node.store import BUCKET, add, record_of, store_of
 
 from sadik.comms.messages import REPLY, Kind
 from sadik.comms.transport import Frame
 from sadik.ids import NodeId
 from sadik.kernels import digest, typed
 from sadik.node.data.items import HashedKey
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data.store import Store
 from sadik.node.elements.collection_cache import CacheEntry
 from sadik.node.elements.comparison import CollectionComparer, CollectionComparison, is_element
 from sadik.sim.loop import run
 from tests.clocks import HandClock
-from tests.node.vnodes import BUCKET, add, record_of, vnodes_of
 
 
 class Wire:
@@ -58,7 +58,7 @@ class Pair:
     def __init__(self) -> None:
         self.wires = Wire("here"), Wire("there")
         self.wires[0].other, self.wires[1].other = self.wires[1], self.wires[0]
-        self.nodes = vnodes_of(HandClock()), vnodes_of(HandClock())
+        self.nodes = store_of(HandClock()), store_of(HandClock())
         self.nodes[1].actor += 2
         self.comparisons = [
             CollectionComparer(node, wire)  # type: ignore[arg-type]
@@ -113,7 +113,7 @@ def tell(story: Callable[[Pair], Coroutine[Any, Any, None]]) -> None:
     run(main())
 
 
-def fields(node: Vnodes) -> set[bytes]:
+def fields(node: Store) -> set[bytes]:
     elements = (bytes((typed.HASH,)) + name for name in (b"a", b"b", b"c", b"d"))
     return {element[1:] for element in elements if record_of(node, b"k", element).exists}
 

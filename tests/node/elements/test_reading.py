@@ -63,12 +63,12 @@ def test_what_one_replica_has_missed_is_read_and_repaired():
             # Behind its back, as after a write that never reached it.
             node = one.node("n3")
             lost = [entry for entry in node.engine.scan(b"", b"\xff" * 16, 10_000) if b"f1" in entry.name]
-            node.vnodes.remove(lost)
+            node.store.remove(lost)
             assert len(lost) == 111
             assert len(await members(one, "n3", b"h", r=1) or {}) == 389
             assert len(await members(one, "n3", b"h") or {}) == 500
             assert len(await members(one, "n3", b"h", r=1) or {}) == 500
-            node.vnodes.remove(lost)
+            node.store.remove(lost)
             assert len(await members(one, "n1", b"h", r=3) or {}) == 500
             await one.wait_until(one.equal, "the other one is repaired")
 
@@ -82,14 +82,14 @@ def test_what_collection_takes_away_is_no_loss():
             await command(one, "n1", b"HSET", b"h", *fields(0, 10))
             assert len(await members(one, "n1", b"h") or {}) == 10
             await command(one, "n1", b"HDEL", b"h", b"f3")
-            node.vnodes.remove(
+            node.store.remove(
                 [entry for entry in node.engine.scan(b"", b"\xff" * 16, 99) if b"f3" in entry.name]
             )
-            kept = node.vnodes.collection_cache.get(digest)
+            kept = node.store.collection_cache.get(digest)
             assert len(await members(one, "n1", b"h") or {}) == 9
             # It was neither read again nor compared by parts.
             assert kept is not None
-            assert kept is node.vnodes.collection_cache.get(digest)
+            assert kept is node.store.collection_cache.get(digest)
             assert kept.collection.record is not None
             assert kept.known.incarnation
 
@@ -107,7 +107,7 @@ def test_keys_with_tags():
             for key in (b"{t}a", b"{t}b"):
                 await command(one, "n1", b"HSET", key, *fields(0, 50, key))
             lost = [entry for entry in node.engine.scan(b"", b"\xff" * 16, 10_000) if b"f1" in entry.name]
-            node.vnodes.remove(lost)
+            node.store.remove(lost)
             for name in one.names:
                 for key in (b"{t}a", b"{t}b"):
                     assert await members(one, name, key) == {b"f%d" % i: key for i in range(50)}
@@ -121,7 +121,7 @@ def test_a_node_that_holds_no_replica_asks_those_that_do():
             first, _, _, _, last = one.preference(b"h")
             await command(one, first, b"HSET", b"h", *fields(0, 100))
             assert await members(one, last, b"h") == {b"f%d" % i: b"v" for i in range(100)}
-            assert len(one.node(last).vnodes.collection_cache) == 0
+            assert len(one.node(last).store.collection_cache) == 0
             assert one.node(last).engine.scan(b"", b"\xff" * 16, 10) == []
 
     run(story())
@@ -157,7 +157,7 @@ def test_refusals():
             for first in range(0, 1200, 100):
                 await command(one, "n1", b"HSET", b"big", *fields(first, first + 100, b"v" * 1000))
             assert await members(one, "n1", b"big") == {b"f%d" % at: b"v" * 1000 for at in range(1200)}
-            assert one.node("n1").vnodes.collection_cache.bytes_used < 1 << 20
+            assert one.node("n1").store.collection_cache.bytes_used < 1 << 20
             one.crash("n2")
             one.crash("n3")
             await one.wait_until(lambda: not one.sees("n1", "n2") and not one.sees("n1", "n3"))
@@ -309,7 +309,7 @@ def test_commands_on_a_key_whose_elements_are_elsewhere(words, reply, left):
             await one.wait_until(one.equal)
             # Behind its back, as after writes that never reached it.
             node = one.node(first)
-            node.vnodes.remove(
+            node.store.remove(
                 [entry for entry in node.engine.scan(b"", b"\xff" * 16, 9) if b"h\x02" in entry.name]
             )
             sent = words.encode().split(b" ")
@@ -373,7 +373,7 @@ def test_a_large_sorted_set_is_loaded_before_its_first_read(monkeypatch):
             await one.stop("n1")
             await one.restart("n1")
             await one.pass_s(2)
-            cache = one.node("n1").vnodes.collection_cache
+            cache = one.node("n1").store.collection_cache
             assert len(cache) == 1
             assert (await command(one, "n1", b"ZCARD", b"z"), len(cache)) == (b":12000\r\n", 1)
 

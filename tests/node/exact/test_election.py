@@ -157,7 +157,7 @@ def test_a_power_cut_of_the_only_follower_with_the_last_writes_loses_none(sync, 
             for number in range(20):
                 if number == 10:
                     await one.isolate(third)
-                    await one.node(second).sync.on_disk(one.node(second).vnodes.ticket_last)
+                    await one.node(second).sync.on_disk(one.node(second).store.ticket_last)
                 assert not (await call(one, owner, *words.split())).startswith(b"-")
             one.crash(owner)
             one.crash(second).power_cut(random.Random(1))

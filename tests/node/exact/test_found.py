@@ -8,7 +8,7 @@ import random
 import pytest
 
 from sadik.errors import StorageFull
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data.store import Store
 from sadik.node.exact.messages import Compare
 from sadik.node.exact.records import Clear
 from sadik.node.exact.sessions import ReplicaSession
@@ -125,7 +125,7 @@ def test_a_start_with_accept_loss_fails_if_the_disk_does_not_take_the_new_life(m
             await one.stop("n2")
             accept_loss(one, "n2", True)
             with monkeypatch.context() as patch:
-                patch.setattr(Vnodes, "store_step", refuse)
+                patch.setattr(Store, "store_step", refuse)
                 with pytest.raises(StorageFull):
                     await one.open("n2")
 

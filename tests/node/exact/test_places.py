@@ -22,7 +22,7 @@ def check_against_a_new_computation(one, name):
         assert kept.current(is_passed) == new.current(is_passed)
     hard_state = bucket.hard_state
     hard_state.save()
-    stored = stored_states(dict(hard_state.vnodes.engine.system_items()), hard_state.bucket.space)
+    stored = stored_states(dict(hard_state.store.engine.system_items()), hard_state.bucket.space)
     assert stored == {
         partition: (cursor.position, hard_state.conditions[partition])
         for partition, cursor in enumerate(hard_state.cursors)

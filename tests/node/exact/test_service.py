@@ -21,7 +21,7 @@ def test_no_hint_repair_or_exchange_can_write_to_an_exact_bucket():
             node, before = one.node("n2"), records_at(one, "n2")
             stray = versions.event(b"", None, 77, node.hybrid.mint(), payload=b"stray")
             named = [HashedKey.of(node.buckets.get(bucket), b"k") for bucket in (BUCKET, b"plain")]
-            statuses = node.vnodes.merge_items([(one.digest, one.name, stray) for one in named])
+            statuses = node.store.merge_items([(one.digest, one.name, stray) for one in named])
             assert list(statuses) == [replica.INVALID, replica.MERGED]
             await one.repair()
             assert records_at(one, "n2") == before
@@ -50,10 +50,10 @@ def test_an_idle_exact_bucket_stores_nothing():
         async with exact_cluster(3) as one:
             await call(one, "n1", "SET", "k", "v")
             await at_rest(one)
-            tickets = [one.node(name).vnodes.ticket_last for name in one.names]
+            tickets = [one.node(name).store.ticket_last for name in one.names]
             await call(one, "n2", "MGET", "k", "a", "b")
             await one.pass_s(10)
-            assert [one.node(name).vnodes.ticket_last for name in one.names] == tickets
+            assert [one.node(name).store.ticket_last for name in one.names] == tickets
 
     run(story())
 
@@ -78,7 +78,7 @@ def test_a_new_exact_bucket_names_the_member_that_it_waits_for():
         async with cluster(4, spares=1, engine="log") as one:
             one.crash("n4")
             node = one.node("n1")
-            node.buckets.set_properties(BUCKET, BucketProperties(consistent=True), node.vnodes.stamp_above(0))
+            node.buckets.set_properties(BUCKET, BucketProperties(consistent=True), node.store.stamp_above(0))
             await one.pass_s(0.5)
             for words in ("SET k v", "RPUSH l v"):
                 assert b"no owner now, and n4 cannot be reached" in await call(one, "n2", *words.split())

@@ -43,7 +43,7 @@ async def forget(one, *, repairs=False):
     """Wait for a proof of all that was written, and let all nodes collect."""
     stamp = max(life.clock.wall_ms() + 1 for life in one.lives.values()) << 16
     for _ in range(200):
-        if all(life.node.vnodes.proven > stamp for life in one.lives.values()):
+        if all(life.node.store.proven > stamp for life in one.lives.values()):
             collect(one)
             return
         if repairs:
@@ -92,9 +92,9 @@ def test_a_proof_is_made_while_clients_write_one_key_without_a_pause():
             for _ in range(3000):
                 one.submit("n1", [(SET, b"hot", b"v")])
                 await one.pass_s(0.01)
-                if node.vnodes.proven > began:
+                if node.store.proven > began:
                     break
-            assert node.vnodes.proven > began
+            assert node.store.proven > began
             assert node.exchange.statistics().total.keys_compared
 
     run(story())
@@ -142,7 +142,7 @@ def test_a_power_cut_after_a_proof_brings_no_deleted_value_back():
     async def story():
         async with proving(storage={"sync": "never"}) as one:
             assert (await one.set("n1", b"k", b"v", w=3)).ok
-            await one.node("n3").sync.on_disk(one.node("n3").vnodes.ticket_last)
+            await one.node("n3").sync.on_disk(one.node("n3").store.ticket_last)
             await call(one, "n1", "DEL k")
             await forget(one)
             disk = one.crash("n3")
@@ -250,7 +250,7 @@ def test_a_restore_brings_lost_records_and_those_of_other_clusters(is_own):
             await forget(one)
             assert await restore(one, disks, made_ms, None if is_own else "f" * 32) == 0
             assert holders(one, b"k") == one.names
-            assert [life.node.vnodes.proven for life in one.lives.values()] == [0, 0, 0]
+            assert [life.node.store.proven for life in one.lives.values()] == [0, 0, 0]
 
     run(story())
 
@@ -312,7 +312,7 @@ def test_a_clock_that_goes_back_suspends_the_proof():
             one.lives["n2"].clock.offset_ms -= HOUR_MS
             await one.pass_s(3)
             now = one.lives["n2"].clock.wall_ms() << 16
-            assert max(life.node.vnodes.proven for life in one.lives.values()) < now
+            assert max(life.node.store.proven for life in one.lives.values()) < now
 
     run(story())
 
@@ -323,7 +323,7 @@ def test_no_proof_is_made_beside_a_node_of_an_earlier_version(monkeypatch):
     async def story():
         async with proving() as one:
             await one.pass_s(5)
-            assert one.node("n1").vnodes.proven == 0
+            assert one.node("n1").store.proven == 0
             assert "newer version" in one.node("n1").proof_leader.waits
 
     run(story())

@@ -8,38 +8,38 @@ from itertools import count
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
+from tests.node.store import EVERYTHING, HORIZON_MS, built_trees, collect_garbage, put, store_of
 
 from sadik.ids import stamp_at
 from sadik.kernels import deadlines, typed, versions
 from sadik.node.buckets.registry import BucketProperties
 from sadik.node.data.records import Record
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data.store import Store
 from sadik.node.forgetting.horizon import Horizon
 from sadik.node.garbage_collection import collector as collection
 from sadik.node.garbage_collection.collector import GRACE_MS, Collector, collect
 from tests.clocks import NOON, HandClock
-from tests.node.vnodes import EVERYTHING, HORIZON_MS, built_trees, collect_garbage, put, vnodes_of
 
 
-def keys(vnodes: Vnodes) -> int:
-    return len(vnodes.engine.scan(b"", b"\xff" * 16, 1000))
+def keys(store: Store) -> int:
+    return len(store.engine.scan(b"", b"\xff" * 16, 1000))
 
 
 def test_an_expired_value_goes_and_a_living_one_stays() -> None:
     """Disk space of a cache comes back, on a node that is alone with everything."""
     wall = HandClock()
-    vnodes = vnodes_of(wall, EVERYTHING)
+    store = store_of(wall, EVERYTHING)
     for number in range(300):
-        put(vnodes, b"short %d" % number, b"x", NOON + 1000)
-    put(vnodes, b"long", b"x", NOON + 10_000)
-    put(vnodes, b"for ever", b"x")
-    collector = Collector(vnodes, wall, HORIZON_MS)
+        put(store, b"short %d" % number, b"x", NOON + 1000)
+    put(store, b"long", b"x", NOON + 10_000)
+    put(store, b"for ever", b"x")
+    collector = Collector(store, wall, HORIZON_MS)
     collect_garbage(collector)
-    assert keys(vnodes) == 302
+    assert keys(store) == 302
     assert collector.expiring == {b"0": 301}
     wall.now_ms = NOON + 1000 + GRACE_MS
     collect_garbage(collector)
-    assert keys(vnodes) == 2
+    assert keys(store) == 2
     assert collector.collected == 300
     assert collector.expiring == {b"0": 1}
 
@@ -47,15 +47,15 @@ def test_an_expired_value_goes_and_a_living_one_stays() -> None:
 def test_what_others_may_hold_is_still_known_as_seen() -> None:
     """In a cluster a replica that missed the collection must not bring the value back."""
     wall = HandClock()
-    vnodes = vnodes_of(wall, horizon=0)
-    put(vnodes, b"a", b"for ever")
-    put(vnodes, b"a", b"x", NOON + 1000)
-    (record,) = vnodes.records([(vnodes.buckets.get(b"0"), b"a")]).values()
+    store = store_of(wall, horizon=0)
+    put(store, b"a", b"for ever")
+    put(store, b"a", b"x", NOON + 1000)
+    (record,) = store.records([(store.buckets.get(b"0"), b"a")]).values()
     elsewhere = record.stored
     wall.now_ms = NOON + 1000 + GRACE_MS
-    collector = Collector(vnodes, wall, HORIZON_MS)
+    collector = Collector(store, wall, HORIZON_MS)
     collect_garbage(collector)
-    (record,) = vnodes.records([(vnodes.buckets.get(b"0"), b"a")]).values()
+    (record,) = store.records([(store.buckets.get(b"0"), b"a")]).values()
     assert collector.reduced == 1
     ((_, _, flags, *_, payload),) = versions.decode(record.stored)[1]
     assert (flags, payload) == (versions.TOMBSTONE, b"")
@@ -67,49 +67,49 @@ def test_what_expires_leaves_nothing_and_is_found_by_its_time() -> None:
     none lives shorter than what it replaces.
     """
     wall = HandClock()
-    vnodes = vnodes_of(wall, horizon=0)
-    collector = Collector(vnodes, wall, HORIZON_MS)
+    store = store_of(wall, horizon=0)
+    collector = Collector(store, wall, HORIZON_MS)
     collect_garbage(collector)
     for number in range(1000):
-        put(vnodes, b"%d" % number, b"x", NOON + 1000)
+        put(store, b"%d" % number, b"x", NOON + 1000)
     for number in range(0, 1000, 2):
-        put(vnodes, b"%d" % number, b"y", NOON + 2000)
+        put(store, b"%d" % number, b"y", NOON + 2000)
     for number in range(0, 1000, 3):
-        put(vnodes, b"%d" % number, None)
-    assert len(vnodes.deadlines) == 1000
-    vnodes.trees = built_trees(vnodes.engine, vnodes)
-    put(vnodes, b"twice due", b"x", NOON + 1000)
-    put(vnodes, b"twice due", b"x")
-    put(vnodes, b"twice due", b"x", NOON + 1000)
+        put(store, b"%d" % number, None)
+    assert len(store.deadlines) == 1000
+    store.trees = built_trees(store.engine, store)
+    put(store, b"twice due", b"x", NOON + 1000)
+    put(store, b"twice due", b"x")
+    put(store, b"twice due", b"x", NOON + 1000)
     assert not collector.expire()
     wall.now_ms = NOON + 1000 + GRACE_MS
     while collector.expire():
         pass
-    assert keys(vnodes) == 501
+    assert keys(store) == 501
     assert collector.expired == 334
     wall.now_ms += 1000
     while collector.expire():
         pass
-    assert keys(vnodes) == 1
-    assert len(vnodes.deadlines) == 0
+    assert keys(store) == 1
+    assert len(store.deadlines) == 0
     partitions = array("I", [0])
-    assert vnodes.trees.roots(3, partitions) == built_trees(vnodes.engine, vnodes).roots(3, partitions)
+    assert store.trees.roots(3, partitions) == built_trees(store.engine, store).roots(3, partitions)
 
 
 def test_big_values_that_expire_together_are_not_read_together() -> None:
     """A page of them would be more than the memory has."""
     wall = HandClock()
-    vnodes = vnodes_of(wall, horizon=0)
-    collector = Collector(vnodes, wall, HORIZON_MS)
+    store = store_of(wall, horizon=0)
+    collector = Collector(store, wall, HORIZON_MS)
     collect_garbage(collector)
     for number in range(20):
-        put(vnodes, b"%d" % number, bytes(3 << 20), NOON + 1000)
+        put(store, b"%d" % number, bytes(3 << 20), NOON + 1000)
     wall.now_ms = NOON + 1000 + GRACE_MS
     # Each look at the clock is 10 ms later, so a step ends with its first page.
     wall.monotonic_ns = count(0, 10_000_000).__next__
-    found = [keys(vnodes)]
+    found = [keys(store)]
     while collector.expire():
-        found.append(keys(vnodes))
+        found.append(keys(store))
     assert found == [20, 14, 8, 2, 0]
 
 
@@ -117,34 +117,34 @@ def test_deadlines_of_what_was_flushed_do_not_pile_up(monkeypatch: pytest.Monkey
     """A cache that is flushed and filled every night, with a month to live."""
     monkeypatch.setattr(collection, "_OBSOLETE_MAX", 100)
     wall = HandClock()
-    vnodes = vnodes_of(wall, horizon=0)
-    collector = Collector(vnodes, wall, HORIZON_MS)
+    store = store_of(wall, horizon=0)
+    collector = Collector(store, wall, HORIZON_MS)
     for _ in range(5):
-        vnodes.buckets.truncate(b"0", vnodes.stamp_above(0))
+        store.buckets.truncate(b"0", store.stamp_above(0))
         for number in range(200):
-            put(vnodes, b"%d" % number, b"x", NOON + 1000)
+            put(store, b"%d" % number, b"x", NOON + 1000)
         collect_garbage(collector)
-        assert len(vnodes.deadlines) <= 500
+        assert len(store.deadlines) <= 500
     collect_garbage(collector)
     wall.now_ms = NOON + 1000 + GRACE_MS
     while collector.expire():
         pass
-    assert keys(vnodes) == 0
+    assert keys(store) == 0
 
 
 def test_what_was_there_at_the_start_expires_as_well() -> None:
     wall = HandClock()
-    vnodes = vnodes_of(wall, horizon=0)
+    store = store_of(wall, horizon=0)
     for number in range(700):
-        put(vnodes, b"%d" % number, b"x", NOON + 1000 * (1 + number % 2))
-    vnodes.deadlines = deadlines.Deadlines()
-    collector = Collector(vnodes, wall, HORIZON_MS)
+        put(store, b"%d" % number, b"x", NOON + 1000 * (1 + number % 2))
+    store.deadlines = deadlines.Deadlines()
+    collector = Collector(store, wall, HORIZON_MS)
     while collector.walk_first():
         pass
     wall.now_ms = NOON + 1000 + GRACE_MS
     while collector.expire():
         pass
-    assert keys(vnodes) == 350
+    assert keys(store) == 350
 
 
 EVENTS = st.sampled_from(
@@ -163,10 +163,10 @@ EVENTS = st.sampled_from(
 def test_what_was_replaced_never_comes_back(events) -> None:
     """Whatever replicas have forgotten, and whoever has missed it."""
     wall = HandClock()
-    nodes = [vnodes_of(wall, horizon=0) for _ in range(3)]
-    for number, vnodes in enumerate(nodes):
-        vnodes.actor = 1 + number
-    collectors = [Collector(vnodes, wall, HORIZON_MS) for vnodes in nodes]
+    nodes = [store_of(wall, horizon=0) for _ in range(3)]
+    for number, store in enumerate(nodes):
+        store.actor = 1 + number
+    collectors = [Collector(store, wall, HORIZON_MS) for store in nodes]
     replaced: set[tuple[int, int]] = set()
 
     def record_at(number: int) -> Record:
@@ -201,10 +201,10 @@ def test_what_was_replaced_never_comes_back(events) -> None:
 def test_an_older_value_that_its_writer_had_missed_stays_hidden() -> None:
     """A node that was away writes over a key for a second, and has not yet heard of the value before."""
     wall = HandClock()
-    away, other = (vnodes_of(wall, horizon=0) for _ in range(2))
+    away, other = (store_of(wall, horizon=0) for _ in range(2))
     away.actor, other.actor = 1, 2
 
-    def tell(one: Vnodes, another: Vnodes) -> None:
+    def tell(one: Store, another: Store) -> None:
         (record,) = one.records([(one.buckets.get(b"0"), b"k")]).values()
         another.merge_items([(record.digest, record.name, record.stored)])
 
@@ -228,53 +228,53 @@ def test_big_siblings_do_not_stop_collection() -> None:
     request may read. The job ended with the error, and the node's stop with it. Cure: nothing is read again.
     """
     wall = HandClock()
-    vnodes = vnodes_of(wall, EVERYTHING)
+    store = store_of(wall, EVERYTHING)
     big = b"x" * (1 << 19)
     for number in range(4):
-        put(vnodes, b"%d" % number, big)
-        (record,) = vnodes.records([(vnodes.buckets.get(b"0"), b"%d" % number)]).values()
+        put(store, b"%d" % number, big)
+        (record,) = store.records([(store.buckets.get(b"0"), b"%d" % number)]).values()
         record.put(b"short", NOON + 1000, covers=())
-        vnodes.commit([record])
+        store.commit([record])
     wall.now_ms = NOON + 1000 + GRACE_MS
     # The newest has expired, and what it hid comes into sight: it stays.
-    collector = Collector(vnodes, wall, HORIZON_MS)
+    collector = Collector(store, wall, HORIZON_MS)
     collect_garbage(collector)
     assert collector.reduced == 0
     for number in range(4):
-        (record,) = vnodes.records([(vnodes.buckets.get(b"0"), b"%d" % number)]).values()
+        (record,) = store.records([(store.buckets.get(b"0"), b"%d" % number)]).values()
         record.put(big, covers=())
-        vnodes.commit([record])
+        store.commit([record])
     collect_garbage(collector)
     assert collector.reduced == 4
     for number in range(4):
-        (record,) = vnodes.records([(vnodes.buckets.get(b"0"), b"%d" % number)]).values()
+        (record,) = store.records([(store.buckets.get(b"0"), b"%d" % number)]).values()
         assert [value.payload for value in record.siblings()] == [big, big]
 
 
 def test_a_tombstone_is_remembered_until_the_horizon() -> None:
     """Deletes are remembered as long as a node may be away."""
     wall = HandClock()
-    vnodes = vnodes_of(wall, EVERYTHING)
-    put(vnodes, b"a", b"x")
-    put(vnodes, b"a", None)
-    collector = Collector(vnodes, wall, HORIZON_MS)
+    store = store_of(wall, EVERYTHING)
+    put(store, b"a", b"x")
+    put(store, b"a", None)
+    collector = Collector(store, wall, HORIZON_MS)
     wall.now_ms = NOON + HORIZON_MS
     collect_garbage(collector)
-    assert keys(vnodes) == 1
+    assert keys(store) == 1
     wall.now_ms += 1 + GRACE_MS
     collect_garbage(collector)
-    assert keys(vnodes) == 0
+    assert keys(store) == 0
 
 
 def test_a_flushed_bucket_is_left_to_compaction_and_new_data_stays() -> None:
     """Records of a retired space are garbage by their space alone."""
     wall = HandClock()
-    vnodes = vnodes_of(wall, EVERYTHING)
-    put(vnodes, b"old", b"x")
-    vnodes.buckets.truncate(b"0", vnodes.stamp_above(0))
-    put(vnodes, b"new", b"y")
-    collect_garbage(Collector(vnodes, wall, HORIZON_MS))
-    (record,) = vnodes.records([(vnodes.buckets.get(b"0"), b"new")]).values()
+    store = store_of(wall, EVERYTHING)
+    put(store, b"old", b"x")
+    store.buckets.truncate(b"0", store.stamp_above(0))
+    put(store, b"new", b"y")
+    collect_garbage(Collector(store, wall, HORIZON_MS))
+    (record,) = store.records([(store.buckets.get(b"0"), b"new")]).values()
     assert record.payload == b"y"
 
 
@@ -327,17 +327,17 @@ def test_a_round_counts_the_keys_with_siblings() -> None:
     past or expired, are none, and neither is a tombstone.
     """
     wall = HandClock()
-    vnodes = vnodes_of(wall, EVERYTHING)
+    store = store_of(wall, EVERYTHING)
     for key, values in ((b"one", 1), (b"two", 2), (b"five", 5)):
         for number in range(values):
-            (record,) = vnodes.records([(vnodes.buckets.for_write(b"0"), key)]).values()
+            (record,) = store.records([(store.buckets.for_write(b"0"), key)]).values()
             record.put(b"%d" % number, NOON + 1000 if key == b"two" else -1, covers=())
-            vnodes.commit([record])
-    put(vnodes, b"gone", b"x")
-    (record,) = vnodes.records([(vnodes.buckets.for_write(b"0"), b"gone")]).values()
+            store.commit([record])
+    put(store, b"gone", b"x")
+    (record,) = store.records([(store.buckets.for_write(b"0"), b"gone")]).values()
     record.delete(covers=())
-    vnodes.commit([record])
-    collector = Collector(vnodes, wall, HORIZON_MS)
+    store.commit([record])
+    collector = Collector(store, wall, HORIZON_MS)
     assert (collector.sibling_keys, collector.siblings_max) == (0, 0)
     collector.step()
     assert (collector.sibling_keys, collector.siblings_max) == (0, 0), (
@@ -348,7 +348,7 @@ def test_a_round_counts_the_keys_with_siblings() -> None:
     wall.now_ms = NOON + 1000 + GRACE_MS
     collect_garbage(collector)
     assert (collector.sibling_keys, collector.siblings_max) == (1, 5)
-    vnodes.buckets.truncate(b"0", vnodes.stamp_above(0))
+    store.buckets.truncate(b"0", store.stamp_above(0))
     collect_garbage(collector)
     collect_garbage(collector)
     assert (collector.sibling_keys, collector.siblings_max) == (0, 0)
@@ -413,32 +413,32 @@ def test_elements_of_a_key_that_ended_long_ago_are_no_part_of_the_next_one(
 ) -> None:
     """A node that was off for weeks forgot what hid them before it had taken them all out."""
     wall = Passing()
-    vnodes = vnodes_of(wall, EVERYTHING)
-    vnodes.buckets.set_properties(b"0", BucketProperties(tags=tags), 1)
-    bucket = vnodes.buckets.get(b"0")
+    store = store_of(wall, EVERYTHING)
+    store.buckets.set_properties(b"0", BucketProperties(tags=tags), 1)
+    bucket = store.buckets.get(b"0")
     fields = [(bucket, b"{a}h", b"\2%d" % number) for number in range(600)]
 
     def opened() -> list[Record]:
-        key, *elements = vnodes.records([(bucket, b"{a}h"), *fields]).values()
+        key, *elements = store.records([(bucket, b"{a}h"), *fields]).values()
         key.open(typed.HASH)
         return [key, *elements]
 
     key, *elements = opened()
     for element in elements:
         element.put(b"old")
-    vnodes.commit([key, *elements])
+    store.commit([key, *elements])
     if ended == "deleted":
         key.delete()
     elif ended == "replaced":
         key.put(b"text", wall.now_ms + 1000)
     else:
         key.expire(wall.now_ms + 1000)
-    vnodes.commit([key])
+    store.commit([key])
     wall.now_ms += 20 * HORIZON_MS
-    collector = Collector(vnodes, wall, HORIZON_MS)
+    collector = Collector(store, wall, HORIZON_MS)
     while by_deadline and collector.expire():
         pass
     collect_garbage(collector)
     assert not any(element.exists for element in opened()[1:])
     collect_garbage(collector)
-    assert keys(vnodes) == 0
+    assert keys(store) == 0

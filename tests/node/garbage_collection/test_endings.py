@@ -142,7 +142,7 @@ def test_a_replica_with_an_outdated_expiry_coordinates_writes() -> None:
             await nodes.pass_s(0.8)
             roll_back()
             for kind in ADDS:
-                nodes.node("n1").vnodes.collection_cache.forget_empty(nodes.digest(kind.encode()))
+                nodes.node("n1").store.collection_cache.forget_empty(nodes.digest(kind.encode()))
             assert await done(caller, [["INCR", key] for key in counters]) == [8] * len(counters)
             await done(caller, [add(kind, "new") for kind, add in ADDS.items()])
             await nodes.pass_s(4)
@@ -355,7 +355,7 @@ def test_a_large_collection_goes_on_with_an_element_that_is_newer_than_its_delet
     async def story() -> None:
         async with serving(3, "plain") as nodes:
             for life in nodes.lives.values():
-                life.node.vnodes.on_ended = lambda digests: None
+                life.node.store.on_ended = lambda digests: None
             await nodes.node("n1").coordinator.set_properties(BUCKET, BucketProperties(r=1, w=1))
             await nodes.caller("n1")("SADD", "k", *range(2000))
             await nodes.pass_s(1)

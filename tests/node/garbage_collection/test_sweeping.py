@@ -9,6 +9,17 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from tests.node.store import (
+    BUCKET,
+    EVERYTHING,
+    HORIZON_MS,
+    add,
+    built_trees,
+    collect_garbage,
+    put,
+    record_of,
+    store_of,
+)
 
 from sadik.errors import StorageFull
 from sadik.ids import stamp_at
@@ -21,17 +32,6 @@ from sadik.node.garbage_collection.collector import GRACE_MS, Collector
 from sadik.storage.engine import Engine, Entry
 from sadik.storage.log_engine import LogEngine
 from tests.clocks import HandClock
-from tests.node.vnodes import (
-    BUCKET,
-    EVERYTHING,
-    HORIZON_MS,
-    add,
-    built_trees,
-    collect_garbage,
-    put,
-    record_of,
-    vnodes_of,
-)
 
 FIELDS = [b"%d" % number for number in range(600)]
 """More than a page."""
@@ -42,10 +42,10 @@ class Replica:
 
     def __init__(self, wall: HandClock | None = None, engine: Engine | None = None, actor: int = 11) -> None:
         self.wall = wall or HandClock()
-        self.vnodes = vnodes_of(self.wall, 0, engine=engine)
-        self.vnodes.actor = actor
-        self.vnodes.trees = built_trees(self.vnodes.engine, self.vnodes)
-        self.collector = Collector(self.vnodes, self.wall, HORIZON_MS)
+        self.store = store_of(self.wall, 0, engine=engine)
+        self.store.actor = actor
+        self.store.trees = built_trees(self.store.engine, self.store)
+        self.collector = Collector(self.store, self.wall, HORIZON_MS)
         self.settle()
 
     def settle(self) -> None:
@@ -55,62 +55,60 @@ class Replica:
 
     def prove(self) -> None:
         self.wall.now_ms += 1
-        self.vnodes.proven = stamp_at(self.wall.now_ms)
+        self.store.proven = stamp_at(self.wall.now_ms)
         self.settle()
 
     def stored(self) -> list[Entry]:
-        return self.vnodes.engine.scan(b"", LAST_DIGEST, 100_000)
+        return self.store.engine.scan(b"", LAST_DIGEST, 100_000)
 
     def take(self, entries: Sequence[Entry]) -> None:
         if entries:
-            self.vnodes.merge_items([(one.digest, one.name, one.value) for one in entries])
+            self.store.merge_items([(one.digest, one.name, one.value) for one in entries])
 
     def change(self, key: bytes, change: Any, *arguments: Any) -> None:
-        record = record_of(self.vnodes, key)
+        record = record_of(self.store, key)
         change(record, *arguments)
-        self.vnodes.commit([record])
+        self.store.commit([record])
 
     def hset(self, *fields: bytes) -> None:
-        add(self.vnodes, b"h", typed.HASH, dict.fromkeys(fields, b"x"))
+        add(self.store, b"h", typed.HASH, dict.fromkeys(fields, b"x"))
 
     def hdel(self, *fields: bytes) -> None:
-        records = [record_of(self.vnodes, b"h", bytes((typed.HASH,)) + field) for field in fields]
+        records = [record_of(self.store, b"h", bytes((typed.HASH,)) + field) for field in fields]
         for record in records:
             record.delete()
-        self.vnodes.commit(records)
+        self.store.commit(records)
 
     def search(self) -> list[bytes | None]:
-        return list(
-            self.vnodes.search_elements(self.vnodes.buckets.get(BUCKET), record_of(self.vnodes, b"h"))
-        )
+        return list(self.store.search_elements(self.store.buckets.get(BUCKET), record_of(self.store, b"h")))
 
     def fields(self) -> set[bytes]:
         return set(filter(None, self.search()))
 
     def load(self) -> int:
         """Read the hash into memory; returns the number of steps."""
-        named = HashedKey.of(self.vnodes.buckets.get(BUCKET), b"h")
-        return len(list(self.vnodes.collection_cache.read(named, typed.HASH, 0)))
+        named = HashedKey.of(self.store.buckets.get(BUCKET), b"h")
+        return len(list(self.store.collection_cache.read(named, typed.HASH, 0)))
 
 
 @pytest.fixture(params=["memory", "log"])
 def node(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Replica]:
     made = Replica(engine=LogEngine.open(tmp_path) if request.param == "log" else None)
     yield made
-    vnodes, partitions = made.vnodes, array("I", [0])
-    assert vnodes.trees.roots(3, partitions) == built_trees(vnodes.engine, vnodes).roots(3, partitions)
-    vnodes.engine.close()
+    store, partitions = made.store, array("I", [0])
+    assert store.trees.roots(3, partitions) == built_trees(store.engine, store).roots(3, partitions)
+    store.engine.close()
 
 
 def test_tombstones_go_below_the_proven_stamp_only(node: Replica) -> None:
     node.hset(b"live", b"late", *FIELDS)
     node.hdel(*FIELDS)
-    put(node.vnodes, b"early", None)
+    put(node.store, b"early", None)
     node.settle()
     assert len(node.stored()) == 604
-    node.vnodes.proven = stamp_at(node.wall.now_ms)
+    node.store.proven = stamp_at(node.wall.now_ms)
     node.hdel(b"late")
-    put(node.vnodes, b"late", None)
+    put(node.store, b"late", None)
     node.settle()
     assert (len(node.stored()), node.collector.collected) == (4, 601)
     node.prove()
@@ -118,11 +116,11 @@ def test_tombstones_go_below_the_proven_stamp_only(node: Replica) -> None:
 
 
 def test_a_restart_and_a_lost_proof_lose_no_work(node: Replica) -> None:
-    put(node.vnodes, b"gone", None)
-    node.vnodes.proven = stamp_at(node.wall.now_ms - 1)
+    put(node.store, b"gone", None)
+    node.store.proven = stamp_at(node.wall.now_ms - 1)
     node.settle()
-    node.vnodes.proven = 0
-    node.collector = Collector(node.vnodes, node.wall, HORIZON_MS)
+    node.store.proven = 0
+    node.collector = Collector(node.store, node.wall, HORIZON_MS)
     node.settle()
     assert node.stored()
     node.prove()
@@ -134,12 +132,12 @@ def test_a_limiter_leaves_nothing_once_its_expiry_is_proven(node: Replica) -> No
     node.change(b"window", Record.expire, node.wall.now_ms + 500)
     node.prove()
     collect_garbage(node.collector)
-    node.vnodes.proven += 1
+    node.store.proven += 1
     node.settle()
     assert node.stored(), "increments up to the expiry may be on their way"
     node.prove()
     assert not node.stored()
-    assert not len(node.vnodes.deadlines)
+    assert not len(node.store.deadlines)
 
 
 @pytest.mark.parametrize("is_remote", [False, True])
@@ -152,14 +150,14 @@ def test_hidden_elements_go_at_once(node: Replica, end: str, left: int, *, is_re
     if end == "expire":
         writer.change(b"h", Record.expire, node.wall.now_ms + 500)
     else:
-        put(writer.vnodes, b"h", b"text" if end == "overwrite" else None)
+        put(writer.store, b"h", b"text" if end == "overwrite" else None)
     if end == "renew":
         writer.hset(b"7")
     node.take(writer.stored())
     node.settle()
     assert len(node.stored()) == max(1, left)
     assert node.fields() == ({b"7"} if end == "renew" else set())
-    assert len(node.vnodes.collection_cache) == (end == "renew")
+    assert len(node.store.collection_cache) == (end == "renew")
     node.prove()
     assert len(node.stored()) == left
 
@@ -167,18 +165,18 @@ def test_hidden_elements_go_at_once(node: Replica, end: str, left: int, *, is_re
 @pytest.mark.parametrize("persists", [False, True])
 def test_a_backdated_write_counts_from_when_it_was_made(node: Replica, *, persists: bool) -> None:
     """EXPIRE and PERSIST write under an old stamp. A replica that has missed them has the value before."""
-    put(node.vnodes, b"k", b"x")
+    put(node.store, b"k", b"x")
     missed = node.stored()
     node.wall.now_ms += 600_000
     node.prove()
-    node.vnodes.actor += 1
+    node.store.actor += 1
     node.change(b"k", Record.expire, -1 if persists else node.wall.now_ms + 500)
     for _ in range(2):
-        node.vnodes.proven += 1
+        node.store.proven += 1
         node.settle()
         collect_garbage(node.collector)
     node.take(missed)
-    assert len(record_of(node.vnodes, b"k").siblings()) == persists
+    assert len(record_of(node.store, b"k").siblings()) == persists
     node.prove()
     assert len(node.stored()) == persists
 
@@ -189,10 +187,10 @@ def test_a_refused_removal_is_tried_again(monkeypatch: pytest.MonkeyPatch) -> No
 
     node = Replica()
     node.hset(*FIELDS)
-    put(node.vnodes, b"h", None)
+    put(node.store, b"h", None)
     for work, left in ((node.settle, 1), (node.prove, 0)):
         with monkeypatch.context() as patch:
-            patch.setattr(node.vnodes.engine, "remove_many", refuse)
+            patch.setattr(node.store.engine, "remove_many", refuse)
             with pytest.raises(StorageFull):
                 work()
         node.settle()
@@ -202,7 +200,7 @@ def test_a_refused_removal_is_tried_again(monkeypatch: pytest.MonkeyPatch) -> No
 def test_elements_that_arrive_after_their_delete_are_cleared_on_request(node: Replica) -> None:
     node.hset(*FIELDS)
     late = node.stored()
-    put(node.vnodes, b"h", None)
+    put(node.store, b"h", None)
     node.settle()
     node.take(late)
     since_ms = node.wall.now_ms
@@ -216,18 +214,18 @@ def test_a_total_that_arrives_after_its_delete_goes_at_once(node: Replica) -> No
     other = Replica(node.wall, actor=12)
     other.change(b"n", Record.add, amounts.UNIT)
     node.settle()
-    put(node.vnodes, b"n", None)
+    put(node.store, b"n", None)
     node.take(other.stored())
     node.settle()
-    assert not typed.is_typed(record_of(node.vnodes, b"n").stored)
+    assert not typed.is_typed(record_of(node.store, b"n").stored)
 
 
 def test_a_tombstone_stays_while_it_hides_a_sibling(node: Replica) -> None:
-    put(node.vnodes, b"k", b"older")
+    put(node.store, b"k", b"older")
     node.change(b"k", Record.delete, ())
     node.prove()
     collect_garbage(node.collector)
-    record = record_of(node.vnodes, b"k")
+    record = record_of(node.store, b"k")
     assert (record.value, [one.payload for one in record.siblings()]) == (None, [b"older"])
 
 
@@ -236,7 +234,7 @@ def test_an_emptied_collection_shows_what_another_node_adds(node: Replica, age_m
     """The other node has the head, so it sends only the element."""
     node.hset(b"first")
     node.wall.now_ms += age_ms
-    node.vnodes.horizon = stamp_at(node.wall.now_ms - HORIZON_MS)
+    node.store.horizon = stamp_at(node.wall.now_ms - HORIZON_MS)
     node.hdel(b"first")
     other = Replica(node.wall, actor=12)
     other.take(node.stored())
@@ -253,7 +251,7 @@ def test_an_emptied_collection_goes_at_the_horizon_or_on_a_node_alone(*, is_alon
     node.hset(b"first")
     node.hdel(b"first")
     node.prove()
-    node.vnodes.horizon = EVERYTHING if is_alone else stamp_at(node.wall.now_ms)
+    node.store.horizon = EVERYTHING if is_alone else stamp_at(node.wall.now_ms)
     node.wall.now_ms += 0 if is_alone else HORIZON_MS
     collect_garbage(node.collector)
     assert not node.stored()
@@ -267,7 +265,7 @@ def test_a_look_at_a_collection_reads_no_tombstones(tmp_path: Path) -> None:
     assert len(node.search()) <= 4
     assert node.fields() == {b"live"}
     assert node.load() == 1
-    node.vnodes.engine.close()
+    node.store.engine.close()
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -305,11 +303,11 @@ def test_replicas_that_collect_at_different_moments_show_the_same(seed: int) -> 
                         one.settle()
                 proven, before = stamp_at(since_ms), node.stored()
             case "collect":
-                node.vnodes.proven = proven
+                node.store.proven = proven
                 node.settle()
                 collect_garbage(node.collector)
                 before = node.stored()
         other.take([entry for entry in node.stored() if entry not in before])
         wall.now_ms += 10
         for one in nodes:
-            assert (one.fields(), record_of(one.vnodes, b"n").whole_sum) == (fields, total)
+            assert (one.fields(), record_of(one.store, b"n").whole_sum) == (fields, total)

@@ -40,7 +40,7 @@ class Takers:
         source.page = noted  # type: ignore[method-assign, assignment]
         self.copies[name] = PartitionFetcher(
             me=NodeId(name),
-            vnodes=node.vnodes,
+            store=node.store,
             holdings=node.exchange._holdings,
             sync=node.sync,
             peers=node.peers,

@@ -29,7 +29,7 @@ class Giver:
         self.layout = 0
         """Another layout than the one that the node acts by."""
         self.giving = PartitionCleanup(
-            vnodes=node.vnodes,
+            store=node.store,
             oversized=node.oversized,
             partition_bits=node.identity.partitions.bit_length() - 1,
             peers=node.peers,
@@ -54,7 +54,7 @@ class Giver:
             owner = str(self.owners[self.partition(key)][0])
             if one := self.cluster.holds(owner, key, TWO):
                 items = [(self.cluster.digest(key, TWO), digest.address_name(TWO, key), one)]
-                self.node.vnodes.merge_items(items)
+                self.node.store.merge_items(items)
 
     async def give(self) -> set[int]:
         return await self.giving.clean_up(2, sorted(self.owners), self.owners.__getitem__)
@@ -68,20 +68,20 @@ def test_what_the_owners_have_goes_and_nothing_else() -> None:
             giver = Giver(made, "n3")
             giver.keep_all()
             own = missing(made, "n3")
-            actor = giver.node.vnodes.actor
+            actor = giver.node.store.actor
             assert await giver.give() == set(giver.owners)
             assert missing(made, "n3") == own + len(giver.keys)
             assert made.values("n3", b"other") == [b"bucket"]
-            assert giver.node.vnodes.actor != actor
+            assert giver.node.store.actor != actor
             assert giver.giving.progress.keys == len(giver.keys) > KEYS // 5
             assert not giver.giving.progress.keys_sent
             # The trees have heard of it.
             for partition in giver.owners:
                 assert not any(giver.node.trees.sums(2, partition))
             # Nothing is left to do, and no actor is drawn for nothing.
-            actor = giver.node.vnodes.actor
+            actor = giver.node.store.actor
             assert await giver.give() == set(giver.owners)
-            assert giver.node.vnodes.actor == actor
+            assert giver.node.store.actor == actor
 
     run(story())
 

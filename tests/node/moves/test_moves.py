@@ -140,7 +140,7 @@ def test_a_move_is_over_only_when_no_late_request_can_come(monkeypatch: pytest.M
             old = one.preference(key)[3]
             stamp = one.lives[old].clock.wall_ms() << 16
             late = versions.event(b"", (), 7, stamp, payload=b"v")
-            one.node(old).vnodes.merge_items([(one.digest(key), digest.address_name(BUCKET, key), late)])
+            one.node(old).store.merge_items([(one.digest(key), digest.address_name(BUCKET, key), late)])
             await one.wait_until(one.node("n1").moves.is_over, within_s=3)
             await one.wait_until(lambda: not one.holds(old, key), within_s=1)
             assert one.values(one.preference(key)[0], key) == [b"v"]

@@ -232,9 +232,9 @@ def test_a_collection_whose_head_and_elements_are_on_different_replicas_is_kept(
             await nodes.pass_s(1)
             head = nodes.digest(b"set")
             for name in nodes.names:
-                vnodes = nodes.node(name).vnodes
-                entries = vnodes.engine.scan(b"", b"\xff" * 16, 100)
-                vnodes.remove([one for one in entries if (one.digest == head) == (name == "n3")])
+                store = nodes.node(name).store
+                entries = store.engine.scan(b"", b"\xff" * 16, 100)
+                store.remove([one for one in entries if (one.digest == head) == (name == "n3")])
             assert (await set_properties(caller, together=True))["together"]
             assert await caller("SMEMBERS", "set") == ["m"]
 

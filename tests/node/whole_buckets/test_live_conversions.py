@@ -84,7 +84,7 @@ def test_a_write_that_the_sender_has_missed_is_in_the_copy():
             stored = nodes.holds(other, b"string")
             converting = asyncio.ensure_future(set_properties(nodes.caller("n1"), together=True))
             await wait_for_phase(nodes, other, ConversionPhase.PAUSED)
-            nodes.node(other).vnodes.merge_items([(nodes.digest(b"late"), b"\x010\x00\x04late", stored)])
+            nodes.node(other).store.merge_items([(nodes.digest(b"late"), b"\x010\x00\x04late", stored)])
             assert (await converting)["together"]
             assert [nodes.values(name, b"late") for name in nodes.names] == [[b"text"]] * 3
 
@@ -135,7 +135,7 @@ def test_a_late_repair_or_hint_under_an_old_digest_is_dropped():
             (old,) = node.engine.entries(nodes.digest(b"string"))
             await caller("DEL", "string")
             await set_properties(caller, slots=False)
-            assert list(node.vnodes.merge_items([(old.digest, old.name, old.value)])) == [replica.INVALID]
+            assert list(node.store.merge_items([(old.digest, old.name, old.value)])) == [replica.INVALID]
             node.hints.add_sets("n3", [(old.digest, old.name, old.value)])
             await nodes.wait_until(nodes.no_hints)
             assert await caller("KEYS", "str?ng") == []
@@ -170,13 +170,13 @@ def test_keys_that_an_earlier_version_has_left_in_a_spare_bucket_come_back():
                 bucket = node.buckets.for_merge(spare)
                 for entry in node.engine.scan(b"", LAST_DIGEST, 10_000):
                     name = bucket.prefix + entry.name[2:]
-                    node.vnodes.merge_items([(digest_in(bucket, name), name, entry.value)])
+                    node.store.merge_items([(digest_in(bucket, name), name, entry.value)])
             await nodes.caller("n1")("FLUSHDB")
             driver, target = (
                 nodes.node("n1"),
                 msgspec.json.encode(BucketProperties(together=True, partition=3)),
             )
-            stamp = driver.vnodes.stamp_above(0)
+            stamp = driver.store.stamp_above(0)
             driver.buckets.convert(BUCKET, Conversion(stamp, ConversionPhase.FILLING, 0, "n1", True, target))
             await nodes.wait_until(lambda: driver.buckets.get(spare).is_removed)
             assert driver.coordinator.properties(BUCKET).together

@@ -11,6 +11,7 @@ const BUCKETS = [
   ["Keys", "number", (one) => count(one.keys)],
   ["Size", "number", (one) => bytes(one.bytes)],
   ["Limit", "number", limit],
+  ["Hits", "number", ({ hits, misses }) => (hits + misses ? `${share(hits / (hits + misses))} of ${count(hits + misses)}` : "no reads")],
   ["Evicted keys", "number", (one) => count(one.evicted)],
 ];
 const QUEUES = [
@@ -21,12 +22,10 @@ const QUEUES = [
   ["Consumer groups", "", (one) => (one.groups.length ? one.groups.map(group) : "none")],
 ];
 
-export function bucketsView({ overview: { refused, buckets, queues, lookups } }) {
+export function bucketsView({ overview: { refused, buckets, queues } }) {
   if (refused) return h("p", { class: "empty" }, `This page is for others: ${refused}.`);
-  const reads = lookups.hits + lookups.misses;
-  const hits = reads ? `In all buckets together, ${share(lookups.hits / reads)} of ${counted(reads, "read")} were hits. ` : "";
   return [
-    section("Largest buckets", BUCKETS, buckets, `${hits}Hits and evictions count since the nodes started.`),
+    section("Largest buckets", BUCKETS, buckets, "Hits and evictions count since the nodes started."),
     section("Longest lists and streams", QUEUES, queues, "A list or stream shows once a node has it in memory."),
   ];
 }

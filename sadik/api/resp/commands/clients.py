@@ -18,7 +18,7 @@ from sadik.commands.call import Call
 from sadik.commands.command import Command
 from sadik.commands.containers import container
 from sadik.commands.session import CommandError, Session
-from sadik.commands.values import NOTHING, OK, Failure, Reply, Verbatim, plain
+from sadik.commands.values import NOTHING, OK, Failure, Reply, Verbatim, unwrapped
 from sadik.errors import Unavailable
 from sadik.node.access.rights import Right
 from sadik.node.buckets.key_placement import DATABASES
@@ -79,7 +79,7 @@ async def list_(call: Call) -> Reply:
     lines = [_line(call, session) for session in sessions]
     for reply in (await server_of(call).ask(other_members(call), *call.arguments)).values():
         if not isinstance(reply, Failure):
-            lines += as_text(plain(reply)).splitlines(keepends=True)
+            lines += as_text(unwrapped(reply)).splitlines(keepends=True)
     return Verbatim("".join(sorted(lines, key=_id_of)))
 
 

@@ -17,7 +17,7 @@ from sadik.commands.glob import matcher
 from sadik.commands.publishing import check_channels, check_message
 from sadik.commands.replies import push
 from sadik.commands.session import Session
-from sadik.commands.values import Encoded, Failure, Reply, plain
+from sadik.commands.values import Encoded, Failure, Reply, unwrapped
 from sadik.ids import NodeId
 from sadik.node.access.rights import Right
 
@@ -132,7 +132,7 @@ def patterns(call: Call) -> Reply:
 
 def _values(replies: dict[NodeId, Reply]) -> list[Any]:
     """The Python values of the replies that are no errors."""
-    return [plain(reply) for reply in replies.values() if not isinstance(reply, Failure)]
+    return [unwrapped(reply) for reply in replies.values() if not isinstance(reply, Failure)]
 
 
 async def _ask_others(call: Call, *command: bytes) -> dict[NodeId, Reply]:

@@ -21,7 +21,7 @@ from sadik.commands.error_replies import raise_if_error
 from sadik.commands.glob import matcher
 from sadik.commands.keyspace.keys import SCAN_COUNT_DEFAULT, SCAN_COUNT_MAX, TYPE, parse_cursor
 from sadik.commands.session import CommandError, Session
-from sadik.commands.values import OK, Encoded, Reply, plain
+from sadik.commands.values import OK, Encoded, Reply, unwrapped
 from sadik.kernels import resp
 from sadik.node.access.rights import Right
 from sadik.node.buckets.key_placement import DATABASES
@@ -38,10 +38,10 @@ async def keys(call: Call) -> Reply:
     parts = [b""]
     count = cursor = 0
     only, coordinator, bucket = _own_partitions(call.session), call.server.coordinator, call.session.bucket
-    order = coordinator.vnodes.buckets.key_order(bucket)
+    order = coordinator.store.buckets.key_order(bucket)
     while True:
         page = await coordinator.scan(bucket, cursor, KEYS_PAGE, only)
-        if order != (order := coordinator.vnodes.buckets.key_order(bucket)) and cursor:
+        if order != (order := coordinator.store.buckets.key_order(bucket)) and cursor:
             # A conversion has given the keys another order.
             parts, count, cursor = [b""], 0, 0
             continue
@@ -87,7 +87,7 @@ async def scan(call: Call) -> Reply:
         types = await call.server.executor.run_jobs(
             call.session, [job_of(call.session, TYPE, [b"TYPE", key]) for key in found]
         )
-        names = [plain(raise_if_error(reply)) for reply in types]
+        names = [unwrapped(raise_if_error(reply)) for reply in types]
         found = [key for key, name in zip(found, names, strict=True) if name == kind.lower()]
     return [b"%d" % page.cursor, found]
 

@@ -1,4 +1,4 @@
-"""Vnodes on an engine in memory, without a node around them."""
+"""Store on an engine in memory, without a node around them."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.coordinator.flight import Flight
 from sadik.node.data.items import Item
 from sadik.node.data.records import Record
-from sadik.node.data.vnode import Vnodes
+from sadik.node.data.store import Store
 from sadik.node.garbage_collection.collector import Collector
 from sadik.node.repair.trees import Trees
 from sadik.sim.outside import SeededEntropy
@@ -25,9 +25,9 @@ GET, SET = columns.GET, columns.SET
 HORIZON_MS = 86_400_000
 
 
-def vnodes_of(wall: HandClock, horizon: int = EVERYTHING, **options: Any) -> Vnodes:
+def store_of(wall: HandClock, horizon: int = EVERYTHING, **options: Any) -> Store:
     engine = options.pop("engine", None) or MemoryEngine()
-    return Vnodes(
+    return Store(
         engine,
         BucketRegistry(engine),
         clock=wall,
@@ -37,55 +37,55 @@ def vnodes_of(wall: HandClock, horizon: int = EVERYTHING, **options: Any) -> Vno
     )
 
 
-def record_of(vnodes: Vnodes, key: bytes, *element: bytes) -> Record:
+def record_of(store: Store, key: bytes, *element: bytes) -> Record:
     """The record of a key that is about to be written, or of an element of it."""
-    bucket = vnodes.buckets.for_write(BUCKET)
+    bucket = store.buckets.for_write(BUCKET)
     wanted = [(bucket, key), (bucket, key, *element)] if element else [(bucket, key)]
-    return vnodes.records(wanted)[BUCKET, key, *element]
+    return store.records(wanted)[BUCKET, key, *element]
 
 
-def put(vnodes: Vnodes, key: bytes, payload: bytes | None, expires_at_ms: int = -1) -> None:
+def put(store: Store, key: bytes, payload: bytes | None, expires_at_ms: int = -1) -> None:
     """A write, or a delete where there is no payload."""
-    record = record_of(vnodes, key)
+    record = record_of(store, key)
     if payload is None:
         record.delete()
     else:
         record.put(payload, expires_at_ms)
-    vnodes.commit([record])
+    store.commit([record])
 
 
-def add(vnodes: Vnodes, key: bytes, kind: int, members: dict[bytes, bytes]) -> None:
+def add(store: Store, key: bytes, kind: int, members: dict[bytes, bytes]) -> None:
     """Write elements of a collection of this kind."""
-    bucket = vnodes.buckets.for_write(BUCKET)
+    bucket = store.buckets.for_write(BUCKET)
     elements = {bytes((kind,)) + name: payload for name, payload in members.items()}
-    found = vnodes.records([(bucket, key), *((bucket, key, element) for element in elements)])
+    found = store.records([(bucket, key), *((bucket, key, element) for element in elements)])
     found[BUCKET, key].open(kind)
     for element, payload in elements.items():
         found[BUCKET, key, element].put(payload)
-    vnodes.commit(found.values())
+    store.commit(found.values())
 
 
 def flight_of(*operations: tuple[int, bytes], stored: tuple[bytes, ...] = ()) -> Flight:
     """A batch that this node has done its part of; keys in ``stored`` had a value before."""
-    vnodes = vnodes_of(HandClock())
+    store = store_of(HandClock())
     for key in stored:
-        put(vnodes, key, b"before")
+        put(store, key, b"before")
     batch = columns.Batch()
     for number, (kind, key) in enumerate(operations):
         batch.append(kind, digest.address_name(BUCKET, key), b"%d" % number if kind == SET else b"")
     digest.digest_many(batch.count, batch.data, batch.name_starts, batch.name_lengths, batch.digests)
     batch.link()
     flight = Flight(batch, [batch.count], lambda batch, runs: None, 0, 0)
-    vnodes.lay_out(batch)
-    flight.stored = vnodes.read(batch)
-    vnodes.apply(batch, flight.stored)
+    store.lay_out(batch)
+    flight.stored = store.read(batch)
+    store.apply(batch, flight.stored)
     return flight
 
 
-def written_items(*vnodes: Vnodes, keys: int = 3) -> list[list[Item]]:
+def written_items(*store: Store, keys: int = 3) -> list[list[Item]]:
     """Write the same keys at each node, and return the records of each."""
     found = []
-    for one in vnodes:
+    for one in store:
         for number in range(keys):
             put(one, b"k%d" % number, b"%x" % one.actor)
         found.append(
@@ -94,9 +94,9 @@ def written_items(*vnodes: Vnodes, keys: int = 3) -> list[list[Item]]:
     return found
 
 
-def separate_vnodes(count: int) -> list[Vnodes]:
-    """The vnodes of several nodes, each with its own actor."""
-    made = [vnodes_of(HandClock()) for _ in range(count)]
+def separate_store(count: int) -> list[Store]:
+    """The store of several nodes, each with its own actor."""
+    made = [store_of(HandClock()) for _ in range(count)]
     for number, one in enumerate(made):
         one.actor += 2 * number
     return made
@@ -107,8 +107,8 @@ def collect_garbage(collector: Collector) -> None:
         pass
 
 
-def built_trees(engine: MemoryEngine, vnodes: Vnodes) -> Trees:
+def built_trees(engine: MemoryEngine, store: Store) -> Trees:
     trees = Trees(0)
-    while trees.build_step(engine, vnodes.buckets):
+    while trees.build_step(engine, store.buckets):
         pass
     return trees

@@ -220,7 +220,7 @@ words = st.lists(
     st.sampled_from([b"a", b"b", b"", b"1", b"-1", b"2.5", b"x" * 50, b"EX", b"px", b"nx"]), max_size=6
 )
 plain_commands = st.builds(
-    lambda name, rest: [name.encode(), *rest], st.sampled_from([*native.PLAIN, "other"]), words
+    lambda name, rest: [name.encode(), *rest], st.sampled_from([*native.FAST_PATH, "other"]), words
 )
 
 

@@ -23,10 +23,10 @@ cdef extern from *:
         unsigned char reply;
         short unit;               /* milliseconds in a unit of the time to live, or the sign of an increment */
         unsigned char element;    /* the kind of the collection, or 0; `step` is then between elements, and writes LOOK first */
-    } plain_row;
+    } fast_row;
     enum { SCORED = -1 };
     /* The row numbers of GET and SET equal the kinds of their operations. */
-    static const plain_row PLAIN_ROWS[] = {
+    static const fast_row FAST_ROWS[] = {
         {"get", 3, 2, 1, 0, GETS, AS_VALUE, 0, 0},
         {"set", 3, 3, 1, 1, SETS, AS_DONE, 0, 0},
         {"setex", 5, 4, 1, 2, SETS, AS_DONE, 1000, 0},
@@ -69,7 +69,7 @@ cdef extern from *:
         /* The last row is that of SET with NX. */
         {"set", 3, 4, 1, 1, CLAIMS, AS_CLAIMED, 0, 0},
     };
-    #define ROWS ((int)(sizeof PLAIN_ROWS / sizeof PLAIN_ROWS[0]))
+    #define ROWS ((int)(sizeof FAST_ROWS / sizeof FAST_ROWS[0]))
     #define TTL_MS_MAX ((int64_t)1 << 48)
     """
     const int AS_DONE, AS_VALUE, AS_VALUES, AS_COUNT, AS_DELETED, AS_LENGTH, AS_TYPE
@@ -77,12 +77,12 @@ cdef extern from *:
     const int ROWS
     const int SCORED
     const int64_t TTL_MS_MAX
-    ctypedef struct plain_row:
+    ctypedef struct fast_row:
         const char* name
         unsigned char name_length, arguments, step, kind, reply, element
         signed char value
         short unit
-    const plain_row PLAIN_ROWS[]
+    const fast_row FAST_ROWS[]
 
 cdef enum:
     NONE = -1
@@ -92,25 +92,25 @@ cdef enum:
 
 cdef inline int first_of(int row) noexcept nogil:
     """The index of the argument with a command's first key, or with its first element or score."""
-    return 2 if PLAIN_ROWS[row].element else 1
+    return 2 if FAST_ROWS[row].element else 1
 
 
 cdef inline int leading_of(int row) noexcept nogil:
     """The number of operations on a collection's key. They come before the operations on its elements."""
-    if not PLAIN_ROWS[row].element:
+    if not FAST_ROWS[row].element:
         return 0
-    return 2 if PLAIN_ROWS[row].kind in (SET_KIND, ADD_KIND, SCORE_KIND) else 1
+    return 2 if FAST_ROWS[row].kind in (SET_KIND, ADD_KIND, SCORE_KIND) else 1
 
 
 cdef inline int operations_of(int row) noexcept nogil:
     """The number of operations for each key or element of a command."""
-    cdef int kind = PLAIN_ROWS[row].kind
-    return 2 if kind == DELETE_KIND or kind == ADD_KIND or (kind == SET_KIND and PLAIN_ROWS[row].element) else 1
+    cdef int kind = FAST_ROWS[row].kind
+    return 2 if kind == DELETE_KIND or kind == ADD_KIND or (kind == SET_KIND and FAST_ROWS[row].element) else 1
 
 
 cdef inline int kind_of_operation(int row, Py_ssize_t number) noexcept nogil:
     """The kind of a command's operation `number`, counted from 0."""
-    cdef int kind = PLAIN_ROWS[row].kind
+    cdef int kind = FAST_ROWS[row].kind
     if number < leading_of(row):
         return MAKE_KIND if number else KEY_KIND
     number -= leading_of(row)
@@ -121,36 +121,36 @@ cdef inline int kind_of_operation(int row, Py_ssize_t number) noexcept nogil:
     return kind if number % 2 else LOOK_KIND
 
 
-cdef inline int plain_row_of(Py_ssize_t count, const Text* item, const Py_ssize_t* length) noexcept nogil:
+cdef inline int fast_row_of(Py_ssize_t count, const Text* item, const Py_ssize_t* length) noexcept nogil:
     """The row of a command by its name and number of arguments; `count` is at least one."""
     cdef int row
     for row in range(ROWS):
-        if length[0] == PLAIN_ROWS[row].name_length and is_word(item[0], length[0], PLAIN_ROWS[row].name, length[0]):
-            if PLAIN_ROWS[row].arguments == 0:
+        if length[0] == FAST_ROWS[row].name_length and is_word(item[0], length[0], FAST_ROWS[row].name, length[0]):
+            if FAST_ROWS[row].arguments == 0:
                 count -= first_of(row)
-                return row if count > 0 and count % PLAIN_ROWS[row].step == 0 else NONE
+                return row if count > 0 and count % FAST_ROWS[row].step == 0 else NONE
             if row == SET_ROW and (count == 4 or count == 6):
                 return ROWS - 1
-            if count == PLAIN_ROWS[row].arguments or (row == SET_ROW and count == 5):
+            if count == FAST_ROWS[row].arguments or (row == SET_ROW and count == 5):
                 return row
             return NONE
     return NONE
 
 
-cdef inline bint plain_numbers(int row, Py_ssize_t count, const Text* item, const Py_ssize_t* length, int64_t* numbers) noexcept nogil:
+cdef inline bint fast_numbers(int row, Py_ssize_t count, const Text* item, const Py_ssize_t* length, int64_t* numbers) noexcept nogil:
     """Parse a command's numbers: a time to live in milliseconds (-1 for none), a range, or an increment."""
-    cdef int64_t unit = PLAIN_ROWS[row].unit
+    cdef int64_t unit = FAST_ROWS[row].unit
     cdef int at = 2
     cdef bint claims = row == ROWS - 1
-    if PLAIN_ROWS[row].kind == ADD_KIND:
+    if FAST_ROWS[row].kind == ADD_KIND:
         numbers[0] = unit
-        if PLAIN_ROWS[row].value == 0:
+        if FAST_ROWS[row].value == 0:
             return True
         if not to_int64(item[count - 1], length[count - 1], numbers) or (unit < 0 and numbers[0] == INT64_MIN):
             return False
         numbers[0] *= unit
         return True
-    if PLAIN_ROWS[row].reply == AS_RANGE:
+    if FAST_ROWS[row].reply == AS_RANGE:
         return to_int64(item[2], length[2], &numbers[0]) and to_int64(item[3], length[3], &numbers[1])
     numbers[0] = -1
     if claims and not is_word(item[3], length[3], b"nx", 2):

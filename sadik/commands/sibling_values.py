@@ -62,7 +62,7 @@ _LOOK = Command(
 )
 
 
-class PlainValues:
+class SiblingValues:
     """Reads and writes values. Errors are raised with all of their fields."""
 
     def __init__(self, server: Services) -> None:

@@ -127,7 +127,7 @@ ROWS = {
     "set nx": Row(4, 1, 1, CLAIM, "claimed"),
 }
 FORMS = tuple(ROWS)
-PLAIN = tuple(form.split()[0] for form in FORMS)
+FAST_PATH = tuple(form.split()[0] for form in FORMS)
 
 
 class Plain(NamedTuple):
@@ -155,10 +155,10 @@ def is_decimal(text: bytes) -> bool:
     return bool(DECIMAL.fullmatch(text)) and len(text.strip(b"-").replace(b".", b"")) <= 15
 
 
-def plain(words: list[bytes]) -> Plain | None:
+def fast_command(words: list[bytes]) -> Plain | None:
     """Parse a fast-path command; None for any other command."""
     name = words[0].decode("latin-1").lower() if words else ""
-    if name not in PLAIN:
+    if name not in FAST_PATH:
         return None
     if name == "set" and len(words) in (4, 6):
         at = next((at for at in (3, len(words) - 1) if words[at].lower() == b"nx"), None)
@@ -209,7 +209,7 @@ def plain(words: list[bytes]) -> Plain | None:
     return Plain(name, words[1] if row.element else b"", [words[at] for at in places], values, ttl_ms, ends)
 
 
-def add_plain(batch: Batch, prefix: bytes, limit: int, command: Plain) -> bool | None:
+def add_fast(batch: Batch, prefix: bytes, limit: int, command: Plain) -> bool | None:
     """Add a fast-path command; False if the batch is too full, and None if even an empty one is too small."""
     row, number = ROWS[command.name], FORMS.index(command.name)
     names = [prefix + len(key).to_bytes(2, "big") + key for key in command.items]
@@ -257,8 +257,8 @@ def check_prefix(batch: Batch, prefix: bytes) -> None:
 
 def add_command(batch: Batch, prefix: bytes, arguments: list[bytes]) -> bool:
     check_prefix(batch, prefix)
-    command = plain(arguments)
-    return command is not None and bool(add_plain(batch, prefix, 2**31 - 1, command))
+    command = fast_command(arguments)
+    return command is not None and bool(add_fast(batch, prefix, 2**31 - 1, command))
 
 
 def command_stop(batch: Batch, i: int, stop: int) -> int:

@@ -13,7 +13,7 @@ cdef class BatchSpan:
     cdef readonly bint writes
 
 
-cdef class Store(RecordOwner):
+cdef class BatchStore(RecordOwner):
     cdef public object engine, backdating, bound, buckets, hybrid, trees, deadlines, memory, changes
     cdef public CollectionCache collection_cache
     cdef public object applied_at, ticket_last, refusal, _entropy, _losses_known, _value_bytes_max
@@ -31,7 +31,7 @@ cdef class Store(RecordOwner):
     @cython.locals(record=Record, batch=Batch, digests=list, names=list, sets=list, met=list, newest_only=bint)
     cpdef batch_of(self, records)
     @cython.locals(record=Record, stamp_last=uint64_t)
-    cpdef store(self, Batch batch, records)
+    cpdef commit_batch(self, Batch batch, records)
     cpdef apply(self, Batch batch, stored, bint asks=*, bint has_asked=*)
     cpdef merge(self, Batch batch)
     @cython.locals(done=Py_ssize_t, span=BatchSpan)
