@@ -125,3 +125,9 @@ def cap_examples(items: list[pytest.Function]) -> None:
         own = getattr(function, "_hypothesis_internal_use_settings", None)
         if own is not None and own.max_examples > EXAMPLES_QUICK:
             function._hypothesis_internal_use_settings = settings(own, max_examples=EXAMPLES_QUICK)
+
+
+@pytest.fixture
+def spread_owners(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The first primary owns each exact partition, as with several sites. So each node owns some."""
+    monkeypatch.setattr("sadik.node.exact.bucket.with_common_owners", lambda rows, nodes, bucket: rows)

@@ -4,7 +4,7 @@ from sadik.commands.command cimport Command
 from sadik.commands.job cimport Job, Pipeline
 
 
-cdef int _REPLICA, _COORDINATOR
+cdef int _STAGE_KEYS_MAX, _REPLICA, _COORDINATOR
 
 
 @cython.final
@@ -18,7 +18,7 @@ cdef class Router:
     cdef object _server, _coordinator, _name, _bucket, _replication, _route
     cdef bint _is_local, _is_paused, _is_undecided, _is_checked
 
-    @cython.locals(job=Job, at=Py_ssize_t, is_local=bint, taken=list, routes=KeyRoutes, stage=dict)
+    @cython.locals(key_count=Py_ssize_t, job=Job, at=Py_ssize_t, is_local=bint, taken=list, routes=KeyRoutes, stage=dict)
     cpdef dict next_stage(self, Pipeline pipeline)
     cdef _open(self, name)
     @cython.locals(may_cross=bint)

@@ -30,6 +30,8 @@ from sadik.node.quorums.options import DEFAULT
 from sadik.node.replication import interface
 from sadik.node.replication.interface import Replication
 
+_STAGE_KEYS_MAX: Final = 2048
+"""A transaction ends at about this size, so further commands would be routed and sent in vain."""
 # The compiled module holds these copies in C variables, which need no lookup.
 _REPLICA: Final = interface.REPLICA
 _COORDINATOR: Final = interface.COORDINATOR
@@ -69,7 +71,7 @@ class Router:
         """
         if pipeline.bucket != self._name:
             self._open(pipeline.bucket)
-        is_local = self._is_local
+        is_local, key_count = self._is_local, 0
         taken: list[Job] = []
         routes = None if is_local or len(pipeline.jobs) - pipeline.at == 1 else KeyRoutes()
         stages = publisher = None
@@ -114,6 +116,9 @@ class Router:
                     break
                 publisher = job
             taken.append(job)
+            key_count += len(job.keys)
+            if key_count > _STAGE_KEYS_MAX:
+                break
         if not taken:
             return {}
         if len(taken) < 2 or routes is None or not (routes.bound or routes.loose):
@@ -131,7 +136,7 @@ class Router:
         return stage
 
     def _open(self, name: bytes) -> None:
-        self._bucket: Bucket = self._coordinator.store.buckets.get(name)
+        self._bucket: Bucket = self._coordinator.store.bucket(name)
         self._replication: Replication = self._coordinator.replication_of(name)
         self._name, self._is_local = name, self._replication.is_local(self._bucket)
         self._route, self._is_paused = self._replication.route, self._bucket.is_paused
@@ -162,10 +167,12 @@ class Router:
         together = job.keys if is_transaction and replication.is_linearizable else job.written
         # An earlier version's choice holds. Otherwise the keys may have parted since the sender has chosen.
         is_chosen = pipeline.is_sent and not (job.need >= _COORDINATOR and self._is_checked)
-        if len(together) > 1 and (replication.is_linearizable or not is_chosen):
-            group = replication.step_group(bucket, key)
+        is_whole = len(together) < 2 or (command.cuts_keys and replication.is_one_part(bucket))
+        if not is_whole and (replication.is_linearizable or not is_chosen):
+            group_of = replication.part_group if command.cuts_keys else replication.step_group
+            group = group_of(bucket, key)
             for other in together:
-                if other != key and replication.step_group(bucket, other) != group:
+                if other != key and group_of(bucket, other) != group:
                     job.is_awaited = True
                     return None
         if job.writes:

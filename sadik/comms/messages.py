@@ -41,7 +41,7 @@ level (``Membership.check_level``).
     7   proofs that deletes may be forgotten; the property evict
     8   consumer groups; fields that expire; notices of changed keys; sharded channels; monitors
     9   views in heartbeats; numbers of published messages; reports of announced expiries;
-        generations of buckets
+        generations of buckets; one owner for the exact partitions of a replica set
 """
 
 DATA: Final = 0

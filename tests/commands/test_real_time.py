@@ -49,9 +49,9 @@ def nodes(request: pytest.FixtureRequest) -> Iterator[Cluster]:
             (reply,) = call(made, "n1", ["SADIK.BUCKET", "SET", '{"consistent": true}'])
             assert not isinstance(reply, Error)
             wait_until(
-                lambda: sorted(figures(made, "sadik_exact_partitions_owned")) == [21, 21, 22],
+                lambda: sorted(figures(made, "sadik_exact_partitions_owned")) == [0, 0, 64],
                 30,
-                "each node owns its third of the partitions",
+                "one node owns all partitions",
             )
         yield made
 

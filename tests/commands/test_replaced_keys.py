@@ -10,6 +10,8 @@ import pytest
 from tests.commands.nodes import BUCKETS, Caller, Error, Nodes, serving
 from tests.node.cluster import run
 
+pytestmark = pytest.mark.usefixtures("spread_owners")
+
 NAMES = ("n1", "n2", "n3")
 OLD, NEW = 1100, 3000
 FORMS = {

@@ -11,6 +11,8 @@ from tests.commands.messages import served
 from tests.commands.nodes import OK, serving
 from tests.node.cluster import cluster, replace_steps, run
 
+pytestmark = pytest.mark.usefixtures("spread_owners")
+
 
 def test_errors_inside_a_batch_do_not_stop_it(sadik: Harness) -> None:
     """EXEC answers each command on its own, as in Redis."""

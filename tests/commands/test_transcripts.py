@@ -24,6 +24,7 @@ async def differences(transcript: Transcript, bucket: str) -> list[str]:
     ],
 )
 @pytest.mark.quick
+@pytest.mark.usefixtures("spread_owners")
 def test_transcript(transcript: Transcript, bucket: str) -> None:
     assert transcript.steps
     found = run(differences(transcript, bucket))

@@ -92,6 +92,24 @@ def test_a_client_that_has_gone_takes_no_element():
     run(story())
 
 
+@pytest.mark.parametrize("line", ["blpop q 0", "brpop q 0", "blmpop 0 1 q left count 2"])
+def test_elements_go_back_if_the_client_is_lost_during_its_first_pop(line):
+    async def story():
+        async with cluster(3) as one:
+            other = (await served(one))["n2"]
+            await other.call(*words("rpush q a b c"))
+            one.delay = lambda: 0.05
+            for name in one.names:
+                lost = one.connect(name)
+                lost.send(command(*words(line)))
+                await one.pass_s(0.01)
+                lost.transport.abort()
+                await one.pass_s(2)
+                assert decode(await other.call(*words("lrange q 0 -1"))) == [b"a", b"b", b"c"]
+
+    run(story())
+
+
 def test_a_wait_is_in_no_slow_log():
     async def story():
         async with cluster(1) as one:

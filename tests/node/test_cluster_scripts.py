@@ -10,6 +10,8 @@ from tests.api.resp_node import OK, bulk, command
 from tests.node.cluster import cluster, run
 from tests.node.exact.stories import exact_cluster, replicas_of
 
+pytestmark = pytest.mark.usefixtures("spread_owners")
+
 pytest.importorskip("lupa.lua51")
 
 KEY = b"k"

@@ -84,7 +84,7 @@ class ClusterPort:
         self._linked_ms: dict[NodeId, int] = {}
         self._withdrawn: set[NodeId] = set()
         self._asking: StandingRequest[_PortRequest, bytes] | None = None
-        self._maps: dict[tuple[Targets, str, int | None], SlotMap] = {}
+        self._maps: dict[tuple[Targets, str, int | None, bytes], SlotMap] = {}
         self._view: View | None = None
         self._degraded: frozenset[NodeId] = frozenset()
         self._changed_ns = 0
@@ -113,15 +113,18 @@ class ClusterPort:
         properties = self._coordinator.properties(bucket)
         targets = view.targets(properties.n, bucket)
         partition = (properties.partition or 0) if properties.together else None
-        found = self._maps.get((targets, host, partition))
+        exact = self._coordinator.exact.buckets.get(bucket)
+        order = None if exact is None else exact.owner_order
+        place = targets, host, partition, b"" if exact is None else exact.order_id
+        found = self._maps.get(place)
         if found is None:
             masters = {
                 node: Master(node, self.id_of(node), one) for node, one in self._addresses_for(host).items()
             }
             if len(self._maps) >= _MAPS_MAX:
                 self._maps.clear()
-            found = SlotMap(view, targets, me, masters, self._degraded, partition)
-            self._maps[targets, host, partition] = found
+            found = SlotMap(view, targets, me, masters, self._degraded, partition, order)
+            self._maps[place] = found
         return found
 
     def _addresses_for(self, host: str) -> dict[NodeId, Address]:

@@ -52,6 +52,7 @@ class SlotMap:
         masters: The nodes that have a port for clients of Redis Cluster, with this node among them.
         degraded: Nodes that should not coordinate.
         partition: The partition of a ``together`` bucket. Its master gets all slots.
+        owner_order: The replicas of an exact bucket, in the order in which they should own its partitions.
     Attributes:
         masters: The nodes that are up, sorted by name.
         me: The number of this node in ``masters``.
@@ -67,7 +68,9 @@ class SlotMap:
         masters: Mapping[NodeId, Master],
         degraded: Collection[NodeId] = (),
         partition: int | None = None,
+        owner_order: npt.NDArray[np.uint16] | None = None,
     ) -> None:
+        primaries = targets.primaries if owner_order is None else owner_order
         up = {node for node, is_up in zip(view.nodes, view.up, strict=True) if is_up and node in masters}
         self.masters = [masters[node] for node in sorted({*up, me})]
         numbers = {master.node: number for number, master in enumerate(self.masters)}
@@ -80,8 +83,8 @@ class SlotMap:
         owners = np.full(1 << view.partition_bits, -1, dtype=np.int64)
         # Any node takes any request. So a fallback, or at last this node, serves where no primary can.
         for candidates, number in (
-            (targets.primaries, fit_number_of),
-            (targets.primaries, number_of),
+            (primaries, fit_number_of),
+            (primaries, number_of),
             (view.order, number_of),
         ):
             rows = np.flatnonzero(owners < 0)

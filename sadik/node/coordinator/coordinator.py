@@ -83,6 +83,7 @@ class Coordinator(CommandForwarder):
         about: Documents on this node and its cluster.
         present_members, linked_members: ``Membership.present`` and ``Membership.linked``.
         has_others: Batches go to other nodes, too.
+        has_sites: The cluster spans several sites.
         batches: All batches under way.
         health: Knows which nodes should not coordinate.
         takeover: Changes the coordinators of keys.
@@ -127,7 +128,7 @@ class Coordinator(CommandForwarder):
         self.node_id = node
         self.present_members: Callable[[], set[NodeId]] = set
         self.linked_members: Callable[[], list[NodeId]] = list
-        self.has_others = not view.alone
+        self.has_others, self.has_sites = not view.alone, len(view.site_names) > 1
         self._check_level: Callable[[int, str], None] = lambda level, what: None
         self._check_told_level = self._check_level
         self._made_ns = store.clock.monotonic_ns()
@@ -244,11 +245,6 @@ class Coordinator(CommandForwarder):
         """The view by which requests are routed now."""
         return self.batches.view
 
-    @property
-    def has_sites(self) -> bool:
-        """The cluster spans several sites."""
-        return len(self.view.site_names) > 1
-
     # Start and stop.
 
     def join(self, members: Membership) -> None:
@@ -330,7 +326,7 @@ class Coordinator(CommandForwarder):
         self._note_versions()
         self.takeover.on_view(view)
         self.exact.on_view(view)
-        self.has_others = not view.alone
+        self.has_others, self.has_sites = not view.alone, len(view.site_names) > 1
         self._peers.compress_for({node for node, site in zip(view.nodes, view.sites, strict=True) if site})
         self.was_ready()
 
@@ -350,6 +346,7 @@ class Coordinator(CommandForwarder):
         self._takes_field_expiries = self._have_all_level(FIELDS_LEVEL)
         self.keeps_message_order = self._have_all_level(_ORDER_LEVEL, told_only=True)
         self.takeover.on_tick(self.batches.now_ns())
+        self.exact.on_level(unites_owners=self.keeps_message_order)
         self.exact.on_tick(self.batches.now_ns())
         self.batches.on_tick(self.batches.now_ns())
         self._forwards.on_tick()

@@ -16,6 +16,9 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
+import numpy as np
+import numpy.typing as npt
+
 from sadik.env.clock import Clock
 from sadik.env.entropy import Entropy, random_uint64
 from sadik.errors import ProtocolError, SadikError, StorageError, Unavailable
@@ -30,6 +33,7 @@ from sadik.node.exact.following import Following
 from sadik.node.exact.hard_state import HardState
 from sadik.node.exact.messages import Ask, Compare, Copies, Differences, Join, Message, NoOwner
 from sadik.node.exact.openings import OpenedPartitions
+from sadik.node.exact.owners import with_common_owners
 from sadik.node.exact.places import PartitionRoute, Places
 from sadik.node.exact.sessions import ReplicaSession, ReplicaSessions
 from sadik.node.exact.term import Term
@@ -60,7 +64,8 @@ class ExactBucket:
 
     Attributes:
         run: A random number of this run, which makes its ballots new.
-        wanted: By partition, the replicas by the newest layout.
+        wanted: By partition, the replicas by the newest layout. The first one should be the owner.
+        owner_order: The same, by the view's numbers of the nodes. order_id: Its bytes, as a key of tables.
         roles: By partition, this node's role.
         terms: The terms that are not closed.
         elections: The elections under way.
@@ -95,6 +100,8 @@ class ExactBucket:
         self.run = random_uint64(entropy)
         self.soon: Callable[[Callable[[], None]], object] = asyncio.get_running_loop().call_soon
         self.wanted: list[tuple[NodeId, ...]] = [()] * count
+        self.owner_order: npt.NDArray[np.uint16] = np.zeros((count, 0), np.uint16)
+        self.order_id = b""
         self.roles: list[Term | Following | Election | None] = [None] * count
         self.terms: list[Term] = []
         self.elections: list[Election] = []
@@ -107,7 +114,7 @@ class ExactBucket:
         self._followings: list[Following] = []
         self._is_settled = False
         self._places = Places(self)
-        self._replicas: tuple[Sequence[NodeId], bytes] | None = None
+        self._replicas: tuple[Sequence[NodeId], bytes, bool] | None = None
         self._election_ns = self._chores_ns = 0
         self._is_queued = self.has_resigned = self._is_asked = False
         self._tasks: set[asyncio.Task[None]] = set()
@@ -156,6 +163,11 @@ class ExactBucket:
         self._is_asked = True
         return self._places.current(is_passed)
 
+    def has_one_place(self) -> bool:
+        """Whether the requests of all partitions run in one term, or go to one node."""
+        self._places.current(False)
+        return self._places.is_single
+
     def pass_by(self, partition: int, node: NodeId | None) -> None:
         """Send the requests of a partition to a replica that knows the owner, or to none."""
         if self._places.pass_by([partition], node):
@@ -186,14 +198,20 @@ class ExactBucket:
         self._openings.forget(node)
         self.on_news()
 
-    def on_view(self, view: View) -> None:
+    def on_view(self, view: View, *, unites_owners: bool) -> None:
         targets = view.targets(self.hard_state.bucket.properties.n, self.name)
         if view.layout.step == COPYING:
             targets = targets.also or targets
-        replicas = view.nodes, targets.primaries.tobytes()
+        # Several sites keep the layout's order, so that each owns a part of the bucket.
+        unites_owners &= len(view.site_names) == 1 and not self.hard_state.bucket.properties.together
+        replicas = view.nodes, targets.primaries.tobytes(), unites_owners
         if replicas != self._replicas:
             self._replicas = replicas
-            self._on_replicas(view.nodes, list(map(tuple, targets.primaries.tolist())))
+            rows = list(map(tuple, targets.primaries.tolist()))
+            rows = with_common_owners(rows, view.nodes, self.name) if unites_owners else rows
+            self.owner_order = np.array(rows, np.uint16).reshape(targets.primaries.shape)
+            self.order_id = self.owner_order.tobytes()
+            self._on_replicas(view.nodes, rows)
         self._is_settled = view.layout.is_settled
         self._places.down = {node for node, is_up in zip(view.nodes, view.up, strict=True) if not is_up}
         # The links of the replicas that come first may have come just now.

@@ -38,10 +38,12 @@ class Places:
 
     Attributes:
         down: The nodes that serve no requests. A node with an empty disk has links before it does.
+        is_single: All partitions have the same known route, as of the last ``current``.
     """
 
     def __init__(self, bucket: PlacesHost) -> None:
         self.down: Collection[NodeId] = ()
+        self.is_single = False
         self._bucket = bucket
         self._known: list[PartitionRoute] = [None] * len(bucket.roles)
         self._guessed = self._known
@@ -126,6 +128,7 @@ class Places:
         self._stale.clear()
         self._known = self._known if known == self._known else known
         self._guessed = self._guessed if guessed == self._guessed else guessed
+        self.is_single = known[0] is not None and known.count(known[0]) == len(known)
 
     def _guess(self, partition: int, guesses: dict[object, NodeId | None]) -> NodeId | None:
         """The best replica to ask. ``guesses`` has the earlier results, as many partitions are alike."""

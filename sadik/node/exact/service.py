@@ -73,6 +73,7 @@ class ExactService:
         self._always_syncs = always_syncs
         self._view = view
         self._entropy = entropy
+        self._unites_owners = True
         self._timeout_ms = timeout_ms
         self._sessions = ReplicaSessions(peers, self._on_new)
         peers.watch(lambda identity: self._on_link(identity.node), lambda node, reason: self._on_link(node))
@@ -115,7 +116,7 @@ class ExactService:
             )
             self.buckets[name].degraded = self._degraded
             self._store.collection_cache.clear()
-        self.buckets[name].on_view(self._view)
+        self.buckets[name].on_view(self._view, unites_owners=self._unites_owners)
         if self._is_running and found.conversion is not None:
             # Clients may be waiting for the first election.
             asyncio.get_running_loop().call_soon(self._tick_early)
@@ -142,7 +143,13 @@ class ExactService:
     def on_view(self, view: View) -> None:
         self._view = view
         for bucket in self.buckets.values():
-            bucket.on_view(view)
+            bucket.on_view(view, unites_owners=self._unites_owners)
+
+    def on_level(self, *, unites_owners: bool) -> None:
+        """Note whether all members choose owners by ``owners.py``. Earlier versions follow the layout."""
+        if unites_owners != self._unites_owners:
+            self._unites_owners = unites_owners
+            self.on_view(self._view)
 
     def on_health(self, degraded: Collection[NodeId], suspected: Collection[NodeId]) -> None:
         """Note the nodes that should own no partition. Those just ``suspected`` lose theirs at once."""

@@ -109,10 +109,13 @@ class ExactReplication:
     def commit_group(self, bucket: Bucket, key: bytes) -> Hashable:
         return self._partition_of(bucket, key)
 
-    def order_group(self, bucket: Bucket, key: bytes) -> Hashable:
+    def part_group(self, bucket: Bucket, key: bytes) -> Hashable:
         partition = self._partition_of(bucket, key)
         place = self._buckets[bucket.name].places()[partition]
-        return place if isinstance(place, Term) else partition
+        return partition if place is None else (place,)
+
+    def is_one_part(self, bucket: Bucket) -> bool:
+        return self._buckets[bucket.name].has_one_place()
 
     def options_of_write(
         self, bucket: Bucket, key: bytes, others: Sequence[bytes] | None, options: RequestOptions

@@ -87,8 +87,11 @@ class Replication(Protocol):
     def commit_group(self, bucket: Bucket, key: bytes) -> Hashable:
         """A value that is equal for keys that can change in one commit."""
 
-    def order_group(self, bucket: Bucket, key: bytes) -> Hashable:
-        """A value that is equal for keys whose commands keep their order if this node runs them together."""
+    def part_group(self, bucket: Bucket, key: bytes) -> Hashable:
+        """A value that is equal for keys that one node, or one term of this node, writes in one order."""
+
+    def is_one_part(self, bucket: Bucket) -> bool:
+        """True only if all keys of a bucket have the same ``part_group``."""
 
     def options_of_write(
         self, bucket: Bucket, key: bytes, others: Sequence[bytes] | None, options: RequestOptions

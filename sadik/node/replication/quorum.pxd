@@ -29,7 +29,7 @@ cdef class PendingReads:
 
 
 cdef class QuorumReplication:
-    cdef readonly object route, step_group
+    cdef readonly object route, step_group, part_group
     cdef Batches _batches
     cdef Updates _updates
     cdef BucketQuorums _last_facts

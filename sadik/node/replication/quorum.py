@@ -95,7 +95,8 @@ class QuorumReplication:
         self._hold, self._flush = peers.hold, peers.flush
         self._last_facts: BucketQuorums | None = None
         routes = RouteCache(batches, routing)
-        self.route, self.step_group = routes.route, routes.coordinator
+        self.route = routes.route
+        self.step_group = self.part_group = routes.coordinator
 
     # Routes.
 
@@ -112,6 +113,9 @@ class QuorumReplication:
             else self._batches.view.partition_of(digest_in_bucket(bucket, key))
         )
 
+    def is_one_part(self, bucket: Bucket) -> bool:
+        return self.is_local(bucket)
+
     def is_one_group(self, bucket: Bucket) -> bool:
         return self._facts(bucket).is_one_group
 
@@ -125,9 +129,6 @@ class QuorumReplication:
         ):
             facts = self._last_facts = BucketQuorums(bucket, routes, self._collections)
         return facts
-
-    def order_group(self, bucket: Bucket, key: bytes) -> Hashable:
-        return key
 
     def options_of_write(
         self, bucket: Bucket, key: bytes, others: Sequence[bytes] | None, options: RequestOptions

@@ -220,7 +220,12 @@ class BucketRequests:
         roles = dict.fromkeys(view.preference(partition, targets.n, copies), "primary")
         for node in view.owners(partition, copies, bucket):
             roles.setdefault(node, "next")
-        if not found.is_exact:
+        if (exact := self._exact.get(bucket)) is not None:
+            # The usual owner comes first.
+            roles = {
+                node: "primary" for node in exact.wanted[partition] if roles.get(node) == "primary"
+            } | roles
+        else:
             # The next two fallbacks are asked, too, and all fallbacks in use.
             asked = [one.reachable[partition].tolist() for one in (targets, targets.also) if one]
             fallbacks = [view.nodes[number] for number in chain(*asked) if number != NOBODY]

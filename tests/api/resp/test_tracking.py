@@ -18,6 +18,8 @@ from tests.commands.nodes import BUCKETS, OK, WAYS, Caller, Error, Nodes, servin
 from tests.commands.walk import forms_in
 from tests.node.cluster import run
 
+pytestmark = pytest.mark.usefixtures("spread_owners")
+
 ALL = ["invalidate", None]
 DIALOGUE = """
     GETREDIR | CACHING YES | TRACKING | TRACKING MAYBE | TRACKING ON FAST | TRACKING ON PREFIX

@@ -220,7 +220,7 @@ def test_a_single_node_forgets_deletes_at_once_and_may_stand_still() -> None:
             await arrange(one, n1=2)
             assert await one.connect("n1").call(b"DEL", *KEYS) == b":%d\r\n" % len(KEYS)
             await one.wait_until(lambda: not any(held(one, "n1").values()), within_s=200)
-            assert [one.node(name).vnodes.trees for name in one.lives] == [None, None]
+            assert [one.node(name).store.trees for name in one.lives] == [None, None]
             stored = stored_cluster_state(one.node("n1").engine) | {ALIVE: encode_alive(0)}
             assert away_ms(stored, NodeId("n1"), 1 << 40) == 0
 

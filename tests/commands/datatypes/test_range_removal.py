@@ -12,6 +12,8 @@ from sadik.kernels import typed
 from tests.commands.nodes import OK, Nodes, serving
 from tests.node.cluster import run
 
+pytestmark = pytest.mark.usefixtures("spread_owners")
+
 VALUES = [str(number) for number in range(40)]
 AGED_S = 6
 

@@ -7,7 +7,6 @@ import random
 import struct
 
 import pytest
-from tests.node.store import add, record_of, store_of
 
 from sadik.commands.datatypes.scores import increase, increased, parse_bound, parse_score, unpack
 from sadik.commands.replies import encode
@@ -16,6 +15,7 @@ from sadik.kernels import typed
 from tests.clocks import HandClock
 from tests.commands.nodes import OK, serving
 from tests.node.cluster import run
+from tests.node.store import add, record_of, store_of
 
 MEMBER = bytes((typed.SORTED,)) + b"ann"
 

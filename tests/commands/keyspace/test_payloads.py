@@ -13,6 +13,8 @@ from tests.commands.nodes import BUCKETS, OK, WAYS, serving
 from tests.node.cluster import run
 from tests.rdb.samples import LATER_MS, signed
 
+pytestmark = pytest.mark.usefixtures("spread_owners")
+
 TEXT = encode_payload(b"text")
 GROUP = rdb.RdbGroup(b"g", (3, 0), 2, [rdb.RdbConsumer(b"c", 5, 4)], [rdb.RdbPending((2, 0), b"c", 4, 2)])
 VALUES = [

@@ -6,7 +6,6 @@ from array import array
 from itertools import combinations
 
 import pytest
-from tests.node.store import SET, flight_of
 
 from sadik.errors import LimitReached, StorageError, StorageFull
 from sadik.ids import NodeId
@@ -20,6 +19,7 @@ from sadik.storage.memory_engine import MemoryEngine
 from tests.api.resp_node import bulk, command
 from tests.clocks import HandClock
 from tests.node.cluster import BUCKET, GET, Cluster, cluster, payloads, run
+from tests.node.store import SET, flight_of
 
 KEYS = [b"key-%d" % number for number in range(500)]
 

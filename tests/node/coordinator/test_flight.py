@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from tests.node.store import GET, SET, flight_of
-
 from sadik.kernels import versions
+from tests.node.store import GET, SET, flight_of
 
 
 def payloads(one: bytes) -> list[bytes]:

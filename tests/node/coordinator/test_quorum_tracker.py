@@ -5,7 +5,6 @@ from __future__ import annotations
 from array import array
 
 import pytest
-from tests.node.store import GET, SET, flight_of
 
 from sadik.comms.hedge import FIRST_NS, LEAST_NS
 from sadik.ids import NodeId
@@ -14,6 +13,7 @@ from sadik.node.buckets.registry import BucketProperties
 from sadik.node.coordinator.quorum_tracker import encode_share
 from sadik.node.data.items import HINT, WRITE
 from tests.node.cluster import BUCKET, cluster, run
+from tests.node.store import GET, SET, flight_of
 
 INDEX = array("i", [1, 2]).tobytes()
 """Two operations of three."""

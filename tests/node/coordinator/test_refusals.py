@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import pytest
-from tests.node.store import flight_of
 
 from sadik.errors import Misrouted, StorageFull
 from sadik.kernels import batch as columns
 from sadik.node.coordinator.refusals import set_refusal_errors
 from tests.node.cluster import GET, SET, Cluster, cluster, run
+from tests.node.store import flight_of
 
 
 async def prepare(one: Cluster) -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from itertools import permutations, product
 
 import pytest
-from tests.node.store import put, record_of, separate_store, store_of, written_items
 
 from sadik.errors import StorageError
 from sadik.kernels import batch as columns
@@ -15,6 +14,7 @@ from sadik.node.data.batch_store import NOT_STORED
 from sadik.node.repair.trees import Trees
 from tests.clocks import HandClock
 from tests.node.cluster import FaultyMemory
+from tests.node.store import put, record_of, separate_store, store_of, written_items
 
 
 def test_replicas_that_merge_the_same_hold_the_same() -> None:

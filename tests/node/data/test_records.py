@@ -5,7 +5,6 @@ from __future__ import annotations
 import struct
 
 import pytest
-from tests.node.store import BUCKET, add, put, record_of, store_of
 
 from sadik.errors import CorruptRecord, LimitReached, SadikError, WrongType
 from sadik.kernels import typed, versions
@@ -14,6 +13,7 @@ from sadik.node.data.amounts import UNIT
 from sadik.node.data.records import Record, draw_actor, require_values
 from sadik.sim.outside import SeededEntropy
 from tests.clocks import NOON, HandClock
+from tests.node.store import BUCKET, add, put, record_of, store_of
 
 
 @pytest.fixture

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import pytest
-from tests.node.store import BUCKET, put, record_of, separate_store, store_of, written_items
 
 from sadik.errors import LimitReached, StorageError
 from sadik.node.buckets.registry import BucketProperties
 from tests.clocks import HandClock
+from tests.node.store import BUCKET, put, record_of, separate_store, store_of, written_items
 
 
 def test_refused_commit_leaves_the_records_to_be_tried_again(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -7,8 +7,6 @@ import random
 import weakref
 from typing import Any
 
-from tests.node.store import BUCKET, add, put, record_of, store_of
-
 from sadik.kernels import typed
 from sadik.node.data.items import HashedKey
 from sadik.node.data.store import Store
@@ -17,6 +15,7 @@ from sadik.node.repair.trees import Trees
 from sadik.storage.engine import Entry
 from sadik.storage.memory_engine import MemoryEngine
 from tests.clocks import HandClock
+from tests.node.store import BUCKET, add, put, record_of, store_of
 
 
 def named(store: Store, key: bytes) -> HashedKey:

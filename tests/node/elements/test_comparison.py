@@ -8,7 +8,6 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from tests.node.store import BUCKET, add, record_of, store_of
 
 from sadik.comms.messages import REPLY, Kind
 from sadik.comms.transport import Frame
@@ -20,6 +19,7 @@ from sadik.node.elements.collection_cache import CacheEntry
 from sadik.node.elements.comparison import CollectionComparer, CollectionComparison, is_element
 from sadik.sim.loop import run
 from tests.clocks import HandClock
+from tests.node.store import BUCKET, add, record_of, store_of
 
 
 class Wire:

@@ -11,6 +11,8 @@ from tests.api.resp_node import OK, bulk, command
 from tests.node.cluster import run
 from tests.node.exact.stories import bucket_at, call, exact_cluster, partition_of, replicas_of, term_of
 
+pytestmark = pytest.mark.usefixtures("spread_owners")
+
 WRITES = (
     "SET D new",
     "HSET D f new",

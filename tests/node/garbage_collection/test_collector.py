@@ -8,7 +8,6 @@ from itertools import count
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
-from tests.node.store import EVERYTHING, HORIZON_MS, built_trees, collect_garbage, put, store_of
 
 from sadik.ids import stamp_at
 from sadik.kernels import deadlines, typed, versions
@@ -19,6 +18,7 @@ from sadik.node.forgetting.horizon import Horizon
 from sadik.node.garbage_collection import collector as collection
 from sadik.node.garbage_collection.collector import GRACE_MS, Collector, collect
 from tests.clocks import NOON, HandClock
+from tests.node.store import EVERYTHING, HORIZON_MS, built_trees, collect_garbage, put, store_of
 
 
 def keys(store: Store) -> int:

@@ -9,17 +9,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.node.store import (
-    BUCKET,
-    EVERYTHING,
-    HORIZON_MS,
-    add,
-    built_trees,
-    collect_garbage,
-    put,
-    record_of,
-    store_of,
-)
 
 from sadik.errors import StorageFull
 from sadik.ids import stamp_at
@@ -32,6 +21,17 @@ from sadik.node.garbage_collection.collector import GRACE_MS, Collector
 from sadik.storage.engine import Engine, Entry
 from sadik.storage.log_engine import LogEngine
 from tests.clocks import HandClock
+from tests.node.store import (
+    BUCKET,
+    EVERYTHING,
+    HORIZON_MS,
+    add,
+    built_trees,
+    collect_garbage,
+    put,
+    record_of,
+    store_of,
+)
 
 FIELDS = [b"%d" % number for number in range(600)]
 """More than a page."""

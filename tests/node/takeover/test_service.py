@@ -13,6 +13,8 @@ from tests.commands.nodes import Error, Nodes, serving
 from tests.node.cluster import run
 from tests.node.drawing import STEPS, check_each_once
 
+pytestmark = pytest.mark.usefixtures("spread_owners")
+
 UPDATES = [kind for kind in STEPS if not kind.endswith("pop")]
 
 
