@@ -76,7 +76,8 @@ MARKS = [Path("build/debug", path.with_suffix(".c")) for path in CHOSEN]
 def extension_of(path):
     if path.suffix == ".py":
         # -O2 keeps the code for errors apart, so a turn loads less code. -O3 only takes longer to compile.
-        level = [] if DEBUG else ["-O2"]
+        # A fused multiplication would round differently from Python's.
+        level = [] if DEBUG else ["-O2", "-ffp-contract=off"]
         name = ".".join(path.with_suffix("").parts)
         return Extension(name, [str(path)], extra_compile_args=COMPILE + level)
     return Extension(

@@ -78,7 +78,7 @@ BY_FLAGS: Final = cast("Right", None)
 """The default of ``Command.right``. The right then follows from the command's flags."""
 
 PUBLISHES: Final = frozenset({"publish", "spublish"})
-_STATELESS: Final = frozenset({"client|caching", "discard", "echo", "multi", "ping"})
+_STATELESS: Final = frozenset({"client|caching", "discard", "echo", "multi", "ping", "unwatch"})
 _INDEPENDENT_KEYS: Final = frozenset({"del", "exists", "mget", "mset", "touch", "unlink"})
 _MOVES: Final = frozenset({"blmove", "brpoplpush", "lmove", "msetnx", "rpoplpush", "smove"})
 _NOT_QUEUED: Final = frozenset({"multi", "exec", "discard", "quit", "reset", "watch"})
@@ -119,6 +119,7 @@ class Command:
         right: The right that the user needs on the connection's bucket. By default it follows from the flag
             ``readonly``, ``write`` or ``admin``. A row must have a right or one of these flags.
         word: The name as bytes.
+        by_word: The subcommands, by the second word of their names.
         uses_data: The handler runs on a transaction.
         runs_alone: The command waits, or may change the session. So it shares its pipeline with no other.
         is_stateless: The reply depends on no earlier command, so the handler may run before these.
@@ -173,6 +174,8 @@ class Command:
         self.need = need if need >= 0 else COORDINATOR if self.writes else ANY_NODE
         self.is_script, self.is_for_scripts = group == "scripting" and count_at > 0, "noscript" not in flags
         self.is_queued, self.is_stateless = name not in _NOT_QUEUED, name in _STATELESS
+        self.is_on_watches = name in ("watch", "unwatch")
+        self.by_word: dict[bytes, Command] = {one.word.partition(b"|")[2]: one for one in subcommands}
         self.has_one_key = 0 < first_key == last_key
         self.uses_data = handler is not None and bool(first_key or count_at or positions or name == "exec")
         may_join = self.uses_data or self.is_stateless or name in PUBLISHES

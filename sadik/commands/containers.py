@@ -44,8 +44,7 @@ def find(commands: Mapping[bytes, Command], arguments: Sequence[bytes]) -> Comma
     command = commands.get(arguments[0].lower())
     if command is None or not command.subcommands or len(arguments) == 1:
         return command
-    name = f"{command.name}|{arguments[1].lower().decode('latin-1')}"
-    return next((subcommand for subcommand in command.subcommands if subcommand.name == name), None)
+    return command.by_word.get(arguments[1].lower())
 
 
 def _help(name: str, subcommands: tuple[Command, ...], call: Call) -> Reply:

@@ -1,4 +1,7 @@
-"""Transactions on keys of several partitions: the switch to one coordinator, and the CROSSSLOT error."""
+"""Transactions on keys of several partitions: the switch to one coordinator, and the CROSSSLOT error.
+
+This module is compiled (``cross_partition.pxd``).
+"""
 
 from __future__ import annotations
 

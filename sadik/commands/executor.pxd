@@ -32,6 +32,7 @@ cdef class Executor:
     cdef _order_events(self, Job job)
     cdef _run_keyless(self, Pipeline pipeline, Session session, Job job)
     cpdef submit(self, Pipeline pipeline)
+    cpdef enqueue(self, Pipeline pipeline)
     cpdef resume(self, Pipeline pipeline)
     @cython.locals(pipeline=Pipeline, loops=dict, elsewhere=dict, loop=TransactionLoop, router=Router)
     cpdef flush(self)

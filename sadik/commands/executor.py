@@ -17,12 +17,13 @@ from collections.abc import Callable, Coroutine, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
-from sadik.commands import transactions
+from sadik.commands import transactions, watching
 from sadik.commands.admission import Admission
 from sadik.commands.call import Call
 from sadik.commands.command import Command
 from sadik.commands.error_replies import refusal, reply_of
 from sadik.commands.events import run_composed
+from sadik.commands.first_try import try_first
 from sadik.commands.forwarding import Forwarding
 from sadik.commands.job import JOBS_MAX, Job, Pipeline, ReplyBudget, Run
 from sadik.commands.loop import TransactionLoop
@@ -33,7 +34,7 @@ from sadik.commands.router import Router
 from sadik.commands.services import Services
 from sadik.commands.session import Session
 from sadik.commands.transactions import run_as_one_step
-from sadik.commands.values import NOT_RUN, Failure, NoArray, Reply, size_of
+from sadik.commands.values import NOT_RUN, Failure, Reply, size_of
 from sadik.config import NodeConfig
 from sadik.env.clock import Clock
 from sadik.env.entropy import random_uint64
@@ -104,7 +105,7 @@ class Executor:
             runs_now = not (command.uses_data or command.is_stateless)
             if _runs_alone(command, arguments) and not _joins_subscriptions(command, pipeline):
                 return False
-            if runs_now and pipeline.is_pending:
+            if pipeline.is_pending and (runs_now or command.is_on_watches != pipeline.has_watches):
                 return False
         job = self.admission.admit(session, command, arguments, is_new, loading)
         pipeline.jobs.append(job)
@@ -133,7 +134,9 @@ class Executor:
         elif command.blocks:
             job.is_awaited = pipeline.may_wait and runs_alone
             if job.is_awaited and command.tries_first and self._coordinator.takes_transactions:
-                job.is_awaited, job.then = False, _wait_if_null
+                try_first(self._server.waiting, pipeline.session, job)
+        elif command.is_on_watches:
+            watching.prepare(self._server, pipeline, job)
         elif not command.is_for_scripts and command.handler is run_as_one_step:
             transactions.prepare(self._server, pipeline, job)
         elif len(job.arguments) > JOBS_MAX:
@@ -186,13 +189,17 @@ class Executor:
 
     def submit(self, pipeline: Pipeline) -> None:
         """Queue a pipeline's unanswered commands for the next ``flush``. ``done`` may be called at once."""
-        if pipeline.next_job() is None:
-            self._finish(pipeline)
-            return
-        self._queue.append(pipeline)
-        if not self._is_due:
+        self.enqueue(pipeline)
+        if self._queue and not self._is_due:
             self._is_due = True
             self._loop.call_soon(self._flush_due)
+
+    def enqueue(self, pipeline: Pipeline) -> None:
+        """Like ``submit``, for a caller that calls ``flush`` itself. This saves a turn of the event loop."""
+        if pipeline.next_job() is None:
+            self._finish(pipeline)
+        else:
+            self._queue.append(pipeline)
 
     def resume(self, pipeline: Pipeline) -> None:
         """Note that a node has ended its part of a stage."""
@@ -396,12 +403,6 @@ def _joins_subscriptions(command: Command, pipeline: Pipeline) -> bool:
     """Whether a command and the pipeline both change subscriptions, so that they may run together."""
     first = pipeline.jobs[0].command
     return command.confirms and first is not None and first.confirms
-
-
-def _wait_if_null(job: Job, reply: Reply) -> Reply:
-    """The reply of a pop, unless the pop has found nothing. Its task then waits for an element."""
-    job.has_tried = reply is None or isinstance(reply, NoArray)
-    return NOT_RUN if job.has_tried else reply
 
 
 def _ignore(pipeline: Pipeline) -> None:

@@ -225,7 +225,7 @@ class Forwarding:
                     for key in job.keys:
                         keys[key] = None
         for name, keys in by_bucket.items():
-            bucket, job = coordinator.store.buckets.get(name), runs[0][1][0]
+            bucket, job = coordinator.store.bucket(name), runs[0][1][0]
             fingerprints += coordinator.replication_of(name).fingerprints_of(
                 bucket, list(keys), job.options, node
             )
@@ -262,7 +262,7 @@ class Forwarding:
             )
         if job.handler is not None:
             raise Unavailable("the key has got another coordinator in the middle of the command")
-        words = job.arguments
+        words = [b"SADIK.MARK", job.keys[0]] if job.command is watching.WATCH else job.arguments
         if not (job.command.is_script and job.command.name.startswith("evalsha")) or words[1] in scripts:
             return words
         scripts.add(words[1])

@@ -9,7 +9,7 @@ from sadik.commands.session cimport Session
 cdef class Job:
     cdef public Command command
     cdef public object options, context, reply, node, wait, handler, done, then, begun_ms, seed, result
-    cdef public object arguments, first_arguments, calls, events
+    cdef public object arguments, first_arguments, calls, events, unwanted
     cdef public list keys, written, earlier, inner, later
     cdef public dict watched, answers, loaded
     cdef public int need
@@ -33,7 +33,7 @@ cdef class Pipeline:
     cdef public ReplyBudget budget
     cdef public list jobs
     cdef public Py_ssize_t at, shown, open
-    cdef public bint may_wait, is_sent, is_part, is_ordered, is_held, is_closed, is_pending
+    cdef public bint may_wait, is_sent, is_part, is_ordered, is_held, is_closed, is_pending, has_watches
 
     @cython.locals(job=Job)
     cpdef Job next_job(self)

@@ -36,6 +36,7 @@ class Job:
         node: The node that the router has chosen; None for this node.
         is_awaited: The command runs in a task (``Command.awaited``).
         has_tried: The handler of a pop has found no element.
+        unwanted: The reply of a pop whose client has gone. Its task puts the elements back.
         wait: Work that must end before the command runs again.
         handler: The handler of the next part of a long command.
         earlier, done: The replies of the parts that are done, and a text on their writes.
@@ -80,6 +81,7 @@ class Job:
         self.log_first = self.log_stop = self.used_first = self.used_stop = 0
         self.later: list[list[bytes]] | None = None
         self.events: Any = None
+        self.unwanted: Any = None
 
     def go_on(self, part: Partial, has_written: bool) -> None:
         """Record the reply of a part, and turn this job into the rest of the command."""
@@ -105,7 +107,7 @@ class Job:
         if self.then is not None:
             then, self.then = self.then, None
             reply = then(self, reply)
-            self.is_awaited = reply is NOT_RUN
+            self.is_awaited, self.earlier = reply is NOT_RUN, None
         self.reply = reply
         self.handler = self.loaded = self.result = None
 
@@ -144,6 +146,7 @@ class Pipeline:
         is_ordered: Commands on different keys keep their order, too, even on different nodes.
         is_held: The budget was spent once, so only neighbours run together.
         is_closed: No further command may be added.
+        has_watches: The commands are WATCH and UNWATCH. Others must not run before the marks are known.
         is_pending: Some command has got no reply at its admission.
     """
 
@@ -162,7 +165,7 @@ class Pipeline:
         self.ended_ns = self.deadline_ns = self.at = self.shown = self.open = 0
         self.send: Callable[[bytes], Awaitable[None]] | None = None
         self.may_wait = self.is_sent = self.is_part = self.is_ordered = False
-        self.is_held = self.is_closed = self.is_pending = False
+        self.has_watches = self.is_held = self.is_closed = self.is_pending = False
 
     def next_job(self) -> Job | None:
         """The first command without a reply."""

@@ -20,6 +20,7 @@ from weakref import WeakValueDictionary
 
 from sadik.commands.session import CommandError, Session
 from sadik.env.clock import Clock
+from sadik.kernels import typed
 from sadik.node.coordinator.coordinator import Coordinator
 from sadik.node.elements.watches import Watched
 
@@ -120,6 +121,10 @@ class BlockedClients:
         self._by_client[client].end()
         return True
 
+    def is_list_awaited(self, bucket: bytes, keys: Sequence[bytes]) -> bool:
+        """Whether clients wait for one of some lists. It has no element then, or the element is theirs."""
+        return bool(self._queues) and any(self._is_watched(Watched(bucket, key, typed.LIST)) for key in keys)
+
     async def first(
         self,
         session: Session,
@@ -144,7 +149,7 @@ class BlockedClients:
         found = await (first_of(keys, attempt) if pops is None or len(keys) < 2 else pops.of_any(keys))
         if found is not None:
             # A client that has only closed its side still reads this reply.
-            _look_at_client(session)
+            look_at_client(session)
             return None if session.is_lost and pops is not None and await pops.put_back(*found) else found
         left_s = timeout_s - (self._clock.monotonic_ns() - begun_ns) / 1e9
         if session.has_ended or (timeout_s and left_s <= 0):
@@ -188,7 +193,7 @@ class BlockedClients:
                 # Only pops prefer earlier keys.
                 tried = queues if pops is not None else [one for one in queues if one in waiter.turns]
                 if (found := await _use_turns(session, waiter, tried, attempt, length)) is not None:
-                    _look_at_client(session)
+                    look_at_client(session)
                     is_put_back = session.has_ended and pops is not None and await pops.put_back(*found)
                     return None if is_put_back else found
                 waiter.end_turns()
@@ -226,7 +231,7 @@ class BlockedClients:
             waiter.call.set()
 
 
-def _look_at_client(session: Session) -> None:
+def look_at_client(session: Session) -> None:
     """End the session of an HTTP client that has gone. A connection of a Redis client does that by itself."""
     if session.is_gone is not None and session.is_gone():
         session.end(is_lost=True)
@@ -262,7 +267,7 @@ async def _use_turns(
                 continue
             if queue not in waiter.turns:
                 return None
-        _look_at_client(session)
+        look_at_client(session)
         if session.has_ended:
             return None
         if found := await attempt(queue.place.key):

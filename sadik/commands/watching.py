@@ -14,6 +14,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from typing import Final
 
 from sadik.commands.admission import job_of
@@ -21,6 +22,8 @@ from sadik.commands.arguments import SYNTAX_ERROR, option_word
 from sadik.commands.call import Call
 from sadik.commands.command import Command, Interruption
 from sadik.commands.error_replies import raise_if_error
+from sadik.commands.job import Job, Pipeline
+from sadik.commands.services import Services
 from sadik.commands.session import CommandError, Session
 from sadik.commands.values import OK, Failure, Reply, unwrapped
 from sadik.errors import LimitReached, SadikError
@@ -107,6 +110,30 @@ def _has_mark(call: Call, record: Record, known: str) -> bool:
     return call.fetched((record.digest, known), marks) == (own, known)
 
 
+def prepare(server: Services, pipeline: Pipeline, job: Job) -> None:
+    """Let the WATCH of one key run as SADIK.MARK. Any other WATCH gets a task."""
+    session, coordinator = pipeline.session, server.coordinator
+    pipeline.has_watches = True
+    if (
+        len(job.keys) > 1
+        or session.queue is not None
+        or len(session.watched) + len(pipeline.jobs) > KEYS_MAX
+        or not coordinator.takes_transactions
+        or coordinator.is_exact(session.bucket)
+    ):
+        job.is_awaited = pipeline.is_closed = True
+    else:
+        # A later UNWATCH gives the session another table, so this mark is then dropped.
+        job.then = partial(_keep_mark, session.watched, session.bucket)
+
+
+def _keep_mark(watched: dict[Address, str], bucket: bytes, job: Job, reply: Reply) -> Reply:
+    if isinstance(reply, Failure):
+        return reply
+    watched.setdefault((bucket, job.keys[0]), str(reply))
+    return OK
+
+
 async def watch(call: Call) -> Reply:
     """WATCH key [key ...]."""
     session = call.session
@@ -119,9 +146,7 @@ async def watch(call: Call) -> Reply:
     ]
     if len(session.watched) + len(new) > KEYS_MAX:
         raise LimitReached(f"a connection may watch {KEYS_MAX} keys")
-    marks = [_fetch_mark(call, address) for address in sorted(new)]
-    # ``gather`` makes a task of each, which costs more than the mark of one key.
-    states = [await marks[0]] if len(marks) == 1 else await asyncio.gather(*marks)
+    states = await asyncio.gather(*[_fetch_mark(call, address) for address in sorted(new)])
     session.watched |= zip(sorted(new), states, strict=True)
     return OK
 
@@ -182,13 +207,16 @@ def guard(call: Call) -> Reply:
 
 _FLAGS: Final = ("noscript", "loading", "stale", "fast")
 
+WATCH: Final = Command(
+    *("watch", -2, ("noscript", "stale", "fast"), 1, -1, 1, "transactions", "2.2.0"),
+    "Lets EXEC fail if a key changes.",
+    mark,
+    awaited=watch,
+    need=COORDINATOR,
+    right=Right.READ,
+)
 ROWS: Final = (
-    Command(
-        *("watch", -2, ("noscript", "stale", "fast"), 1, -1, 1, "transactions", "2.2.0"),
-        "Lets EXEC fail if a key changes.",
-        awaited=watch,
-        right=Right.READ,
-    ),
+    WATCH,
     Command(
         *("unwatch", 1, _FLAGS, 0, 0, 0, "transactions", "2.2.0", "Forgets the watched keys.", unwatch),
         right=Right.ANYONE,

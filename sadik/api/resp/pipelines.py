@@ -136,7 +136,7 @@ class Pipelines:
             if session.tracker is not None:
                 session.tracker.begin(pipeline.bucket, pipeline.jobs)
             pipelines.append(pipeline)
-            self._executor.submit(pipeline)
+            self._executor.enqueue(pipeline)
             count += len(pipeline.jobs)
             if count >= together:
                 self._executor.flush()

@@ -4,8 +4,10 @@ A client gets an element only after an ordinary pop has removed it, so no elemen
 client has gone by then, the element is put back. In MULTI and in scripts no command waits.
 
 Each command has a handler that pops without waiting, and a coroutine that tries key after key by other
-commands (``commands/waiting.py``). The coroutine runs if the command may wait for a list, has to wait, or has
-keys of several coordinators.
+commands (``commands/waiting.py``). The coroutine runs if the command has to wait, or has keys of several
+coordinators.
+
+This module is compiled (``blocking.pxd``).
 """
 
 from __future__ import annotations
@@ -24,11 +26,11 @@ from sadik.commands.datatypes.ordered import OrderedCollection
 from sadik.commands.datatypes.scores import parse_score
 from sadik.commands.datatypes.sorted_set_ranges import pop_members as pop_part_of_members
 from sadik.commands.error_replies import UNKNOWN, raise_if_error
+from sadik.commands.first_try import is_worth_repeating
 from sadik.commands.keyspace.copying import run
 from sadik.commands.session import CommandError, Session
 from sadik.commands.values import NO_ARRAY, Failure, Reply
 from sadik.commands.waiting import Pops, first_of
-from sadik.errors import Unavailable
 from sadik.kernels import typed
 from sadik.node.elements.watches import Watched
 from sadik.node.replication.interface import ONE_NODE
@@ -98,7 +100,7 @@ async def _run_with_retries(call: Call, *arguments: bytes) -> Any:
         try:
             return await run(call, *arguments)
         except CommandError as failure:
-            if not str(failure).startswith(Unavailable.code) or UNKNOWN in str(failure):
+            if not is_worth_repeating(str(failure)):
                 raise
         await asyncio.sleep(pause_s)
     return await run(call, *arguments)
@@ -197,6 +199,9 @@ async def _pop_list(
     async def put_back(key: bytes, values: Sequence[bytes]) -> bool:
         return await _put_back(call, [end[:1] + b"PUSH", key, *reversed(values)])
 
+    if (reply := call.job.unwanted) is not None:
+        values = [reply[1]] if isinstance(reply[1], bytes) else reply[1]
+        return NO_ARRAY if await put_back(reply[0], values) else reply
     pops = Pops(pop_any, partial(step, b"LLEN"), put_back)
     found = await _first_with_elements(call, keys, typed.LIST, timeout_s, attempt, pops)
     return NO_ARRAY if found is None else [found[0], shape(found[1])]
@@ -273,7 +278,8 @@ def _waiting_row(name: str, since: str, summary: str, end: bytes) -> Command:
     return Command(
         *(name, -3, flags, 1, -2, 1, _group(name), since, summary, partial(pop_one_now, end)),
         awaited=partial(pop_member if "z" in name else pop_one, end=end),
-        tries_first="z" in name,
+        tries_first=True,
+        kind=0 if "z" in name else typed.LIST,
         need=ONE_NODE if "z" in name else -1,
     )
 
@@ -303,7 +309,8 @@ def _counted_row(name: str, summary: str) -> Command:
             partial(pop_several_now, ends, waits),
         ),
         awaited=partial(pop_members if "z" in name else pop_several, waits=waits),
-        tries_first=waits and "z" in name,
+        tries_first=waits,
+        kind=0 if "z" in name else typed.LIST,
         combine=_all_of_one_key,
         count_at=1 + waits,
         need=ONE_NODE if "z" in name else -1,

@@ -1,4 +1,7 @@
-"""The arguments of the commands for fields that expire. Options may stand before or behind the fields."""
+"""The arguments of the commands for fields that expire. Options may stand before or behind the fields.
+
+This module is compiled (``field_arguments.pxd``).
+"""
 
 from __future__ import annotations
 

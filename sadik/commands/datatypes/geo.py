@@ -1,4 +1,7 @@
-"""GEOADD, and the reads of named places. A place is a member of a sorted set (``geohash.py``)."""
+"""GEOADD, and the reads of named places. A place is a member of a sorted set (``geohash.py``).
+
+This module is compiled (``geo.pxd``).
+"""
 
 from __future__ import annotations
 

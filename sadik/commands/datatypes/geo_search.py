@@ -2,6 +2,8 @@
 
 A search looks only at the ranges of scores that cover its area (``geohash.cover``). A large search runs in
 parts. A place that does not change meanwhile comes exactly once, and no place comes twice.
+
+This module is compiled (``geo_search.pxd``).
 """
 
 from __future__ import annotations

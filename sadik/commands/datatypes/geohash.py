@@ -4,6 +4,8 @@ Longitude and latitude are each cut into 2^26 steps. A score has the bits of bot
 scores with the same first bits lie in one rectangle, a *cell*, and each cell is one range of scores.
 
 The numbers and the order of the operations are those that give Redis' results to the last bit.
+
+This module is compiled (``geohash.pxd``).
 """
 
 from __future__ import annotations
@@ -24,15 +26,19 @@ _CELLS_MAX: Final = 16
 _MARGIN: Final = 1e-5
 """Degrees around an area that make up for rounding: about a metre."""
 _ALPHABET: Final = b"0123456789bcdefghjkmnpqrstuvwxyz"
-_EVEN_BITS: Final = 0x5555555555555555
+_UINT64_MAX: Final = (1 << 64) - 1
+_MASKS: Final = [_UINT64_MAX // ((1 << (1 << at)) + 1) for at in range(6)]
+"""Every second bit, every second pair of bits, and so on."""
 
 Point = tuple[float, float]
 """Longitude and latitude in degrees."""
 
 
 def _spread(number: int) -> int:
-    """Move bit i of 32 bits to bit 2i. Binary digits that are read in base 4 do that."""
-    return int(f"{number:b}", 4)
+    """Move bit i of 32 bits to bit 2i."""
+    for at in range(4, -1, -1):
+        number = (number | number << (1 << at)) & _MASKS[at]
+    return number
 
 
 def _step(angle: float, limit: float) -> int:
@@ -50,15 +56,16 @@ def score_at(point: Point) -> float:
 
 def point_of(score: float) -> Point:
     """The middle of a score's smallest cell. Any score gives a point, because ZADD may have written it."""
-    bits = int(score) if isfinite(score) else 0
-    # The two halves of 128 bits gather the even and the odd bits at once.
-    bits = bits & _EVEN_BITS | (bits >> 1 & _EVEN_BITS) << 64
-    bits = (bits | bits >> 1) & 0x33333333333333333333333333333333
-    bits = (bits | bits >> 2) & 0x0F0F0F0F0F0F0F0F0F0F0F0F0F0F0F0F
-    bits = (bits | bits >> 4) & 0x00FF00FF00FF00FF00FF00FF00FF00FF
-    bits = (bits | bits >> 8) & 0x0000FFFF0000FFFF0000FFFF0000FFFF
-    bits |= bits >> 16
-    return _middle(bits >> 64 & 0xFFFFFFFF, LONGITUDE_MAX), _middle(bits & 0xFFFFFFFF, LATITUDE_MAX)
+    bits = int(score) & _UINT64_MAX if isfinite(score) else 0
+    return _middle(_gathered(bits >> 1), LONGITUDE_MAX), _middle(_gathered(bits), LATITUDE_MAX)
+
+
+def _gathered(bits: int) -> int:
+    """Move bit 2i of 64 bits to bit i."""
+    bits &= _MASKS[0]
+    for at in range(5):
+        bits = (bits | bits >> (1 << at)) & _MASKS[at + 1]
+    return bits
 
 
 def _middle(step: int, limit: float) -> float:

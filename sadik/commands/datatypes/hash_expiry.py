@@ -2,6 +2,8 @@
 
 Other commands write such a field with ``put_field``. They read its expiry from ``Record.expires_at_ms``, or
 from ``Collection.expiry``.
+
+This module is compiled (``hash_expiry.pxd``).
 """
 
 from __future__ import annotations

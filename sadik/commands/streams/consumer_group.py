@@ -1,10 +1,14 @@
-"""A consumer group as a handler sees it: its progress, its consumers and its pending entries."""
+"""A consumer group as a handler sees it: its progress, its consumers and its pending entries.
+
+This module is compiled (``consumer_group.pxd``).
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from functools import cached_property
 from typing import Final
+
+import msgspec
 
 from sadik.commands.arguments import as_text
 from sadik.commands.call import Call
@@ -36,6 +40,9 @@ class ConsumerGroup:
     def __init__(self, call: Call, owner: Record, name: bytes) -> None:
         self.call, self.owner, self.name = call, owner, name
         self.prefix = records.group_prefix(name)
+        self._series: dict[int, EntrySeries] | None = None
+        self._progress: GroupProgress | None = None
+        self._gaps: list[EntryGap] | None = None
 
     @property
     def members(self) -> kernel.CollectionIndex:
@@ -49,25 +56,39 @@ class ConsumerGroup:
 
     # Progress.
 
-    @cached_property
+    @property
     def series(self) -> dict[int, EntrySeries]:
-        return records.series_in(self.members)
+        if self._series is None:
+            self._series = records.series_in(self.members)
+        return self._series
 
-    @cached_property
+    @property
     def progress(self) -> GroupProgress:
         """The group's progress, merged from the versions that nodes have written concurrently."""
+        if self._progress is None:
+            self._progress = self._read_progress()
+        return self._progress
+
+    @progress.setter
+    def progress(self, progress: GroupProgress) -> None:
+        self._progress = progress
+
+    def _read_progress(self) -> GroupProgress:
         name = records.GROUPS + self.name
         values = {self.members.get(name) or b""}
         if self.call.transaction.asks and (stored := self.record(name).stored):
-            values.update(one.payload for one in versions.siblings(stored, self.owner.bottom, 0))
+            values.update([one.payload for one in versions.siblings(stored, self.owner.bottom, 0)])
+        if len(values) == 1:
+            return GroupProgress(*records.numbers_in(values.pop()))
         progress = records.merged_progress(sorted(values))
-        if len(values) > 1:
-            self.recount(progress)
+        self.recount(progress)
         return progress
 
-    @cached_property
+    @property
     def gaps(self) -> list[EntryGap]:
-        return records.all_gaps(self.members, self.prefix, self.progress)
+        if self._gaps is None:
+            self._gaps = records.all_gaps(self.members, self.prefix, self.progress)
+        return self._gaps
 
     def recount(self, progress: GroupProgress) -> None:
         """Recompute ``entries_read`` from the cursor, because the counters of two nodes do not add up."""
@@ -126,7 +147,11 @@ class ConsumerGroup:
 
     def pending_with(self, number: int) -> list[PendingEntry]:
         """The pending entries with an id. After a split there may be several."""
-        return list(self.pending_at(*self.pending_ranks(number, number)))
+        first, stop = self.pending_ranks(number, number)
+        return [
+            records.pending_in(name[len(self.prefix) :], value)
+            for name, value in self.members.entries(first, stop)
+        ]
 
     def put_pending(self, one: PendingEntry) -> None:
         value = one.encode()
@@ -162,7 +187,7 @@ class ConsumerGroup:
             return True
         collection = self.members
         names = map(collection.name_at, range(*records.ranks_of_ids(collection, number, number)))
-        tags = [*map(records.tag_in, names)]
+        tags = [records.tag_in(name) for name in names]
         return any(gap.low < number <= gap.high and gap.tag in tags for gap in self.gaps)
 
     def acknowledge(self, number: int) -> bool:
@@ -178,7 +203,7 @@ class ConsumerGroup:
             # XACK does not name its consumer, so all entries stay until the last XACK.
             for one in waiting:
                 if one.entry == waiting[0].entry:
-                    self.put_pending(one._replace(is_acknowledged=1))
+                    self.put_pending(msgspec.structs.replace(one, is_acknowledged=1))
             return True
         for one in found:
             self.release(one)

@@ -14,7 +14,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final
+
+import msgspec
 
 from sadik.commands.arguments import (
     SYNTAX_ERROR,
@@ -405,7 +407,7 @@ def entry_reply(name: bytes, value: bytes) -> Reply:
     return Encoded(b"*2\r\n" + resp.bulk(_text_in(name)) + value) if value else [_text_in(name), NO_ARRAY]
 
 
-class StreamRead(NamedTuple):
+class StreamRead(msgspec.Struct, frozen=True, gc=False):
     """The arguments of XREAD and XREADGROUP. Each key has the id behind which its entries begin."""
 
     after: list[tuple[bytes, bytes]]

@@ -2,6 +2,8 @@
 
 Usually these are the entries above the group's cursor. A *late* entry has reached this node after the cursor
 has passed its id. It lies in a gap (``node/elements/stream_records.py``), and is delivered first.
+
+This module is compiled (``group_cursor.pxd``).
 """
 
 from __future__ import annotations
@@ -28,12 +30,14 @@ _SEARCHED_MAX: Final = 64
 class StreamCounts:
     """The facts from which Redis computes the counter and the lag of a group."""
 
-    def __init__(self, collection: kernel.CollectionIndex) -> None:
+    def __init__(
+        self, collection: kernel.CollectionIndex, series: dict[int, records.EntrySeries] | None = None
+    ) -> None:
         first, stop = ranks_of_ids(collection)
         self.length = stop - first
         self.first_id = id_in(collection.name_at(first)) if self.length else 0
         self.last_id = last_id_of(collection)
-        self.added = records.entries_added(collection)
+        self.added = records.entries_added(collection, series)
         self.max_deleted = records.number_under(collection, records.MAX_DELETED)
 
     def has_deletes_from(self, number: int) -> bool:
@@ -134,7 +138,7 @@ def _take_new(group: ConsumerGroup, portion: EntryPortion) -> None:
     for rank in range(first + len(taken), ranks_of_ids(collection, 1, id_in(taken[-1][0]))[1]):
         if tag_in(collection.name_at(rank)) not in group.series:
             portion.entries += collection.entries(rank, rank + 1)
-    counts, previous = StreamCounts(collection), progress.cursor
+    counts, previous = StreamCounts(collection, group.series), progress.cursor
     for name, _ in taken:
         number, tag = id_in(name), tag_in(name)
         if (series := group.series.get(tag)) is not None:
@@ -142,7 +146,10 @@ def _take_new(group: ConsumerGroup, portion: EntryPortion) -> None:
             if low < high:
                 gap = EntryGap(tag, low, high, group.call.now_ms)
                 # A short search may have left entries behind the cursor.
-                (group.store_gap if low < progress.cursor else group.note_missing)(gap)
+                if low < progress.cursor:
+                    group.store_gap(gap)
+                else:
+                    group.note_missing(gap)
             progress.reached[tag] = number
         if (
             progress.entries_read >= 0

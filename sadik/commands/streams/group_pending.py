@@ -1,4 +1,7 @@
-"""Commands on the pending entries of consumer groups: to list, acknowledge, claim and delete them."""
+"""Commands on the pending entries of consumer groups: to list, acknowledge, claim and delete them.
+
+This module is compiled (``group_pending.pxd``).
+"""
 
 from __future__ import annotations
 
@@ -42,7 +45,7 @@ def acknowledge(call: Call) -> Reply:
 
 def _acknowledge_part(numbers: list[int], first: int, call: Call) -> Reply:
     group, stop = find_group(call, call.record, call.arguments[2]), first + PART_ELEMENTS
-    count = 0 if group is None else sum(map(group.acknowledge, numbers[first:stop]))
+    count = 0 if group is None else sum([group.acknowledge(one) for one in numbers[first:stop]])
     return Partial(count, partial(_acknowledge_part, numbers, stop)) if stop < len(numbers) else count
 
 
@@ -73,9 +76,10 @@ def _summary(group: ConsumerGroup) -> Reply:
     first, stop = group.pending_ranks()
     if first == stop:
         return [0, None, None, NO_ARRAY]
-    ends = [id_text(id_in(next(group.pending_at(rank, rank + 1)).entry)) for rank in (first, stop - 1)]
-    owners = records.consumers_in(group.members, group.prefix)
-    return [stop - first, *ends, [[one.name, b"%d" % one.pending] for one in owners if one.pending]]
+    collection, at = group.members, len(group.prefix + records.BY_ID)
+    ends = [id_text(id_in(collection.name_at(rank)[at:])) for rank in (first, stop - 1)]
+    owners = sorted(records.pending_by_owner(collection, group.prefix).items())
+    return [stop - first, *ends, [[name, b"%d" % records.count_of(ranks)] for name, ranks in owners]]
 
 
 # Claims.
@@ -189,7 +193,8 @@ def auto_claim(call: Call) -> Reply:
     """
     low, count, terms = _parse_auto_claim(call)
     group = require_group(call, call.record, call.arguments[2])
-    collection, due, size, following = group.members, dict[int, None](), 0, 0
+    collection, size, following = group.members, 0, 0
+    due: dict[int, None] = {}
     for looked, one in enumerate(group.pending_at(*group.pending_ranks(low))):
         number = id_in(one.entry)
         if number not in due and (

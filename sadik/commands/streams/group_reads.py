@@ -1,10 +1,13 @@
-"""XREADGROUP: new entries for a consumer, or the entries that it has not acknowledged."""
+"""XREADGROUP: new entries for a consumer, or the entries that it has not acknowledged.
+
+This module is compiled (``group_reads.pxd``).
+"""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from sadik.commands.arguments import INT64_MAX
 from sadik.commands.call import Call
@@ -37,12 +40,8 @@ _NOGROUP_SUFFIX: Final = " in XREADGROUP with GROUP option"
 _NEW: Final = -1
 
 
-class _UnreadStream(NamedTuple):
-    """A stream that is left to read: ``left`` entries above the id ``after``, or new ones."""
-
-    key: bytes
-    after: int
-    left: int
+_UnreadStream = tuple[bytes, int, int]
+"""A stream that is left to read: its key, the id above which it goes on or ``_NEW``, and the most entries."""
 
 
 def _parse_after(text: bytes) -> int:
@@ -61,7 +60,7 @@ def read(call: Call) -> Reply:
     check_may_block(call, wanted)
     for key, text in wanted.after:
         require_group(call, call.transaction.key(key), wanted.group, _NOGROUP_SUFFIX)
-        sources.append(_UnreadStream(key, _parse_after(text), wanted.count_max or INT64_MAX))
+        sources.append((key, _parse_after(text), wanted.count_max or INT64_MAX))
     return _read_part(wanted, sources, min(_REPLY_BYTES, call.server.limits.output_bytes_max // 4), call)
 
 
@@ -84,7 +83,7 @@ def _read_part(wanted: StreamRead, sources: list[_UnreadStream], room: int, call
         room, taken = room - portion.size - 40 * count, taken + count
         if room <= 0:
             break
-        rest = [_UnreadStream(key, after, left - count)] if count < left and not portion.left else []
+        rest = [(key, after, left - count)] if count < left and not portion.left else []
         if rest or (taken >= PART_ELEMENTS and at + 1 < len(sources)):
             return Partial(by_key(call, found), partial(_read_part, wanted, rest + sources[at + 1 :], room))
     return by_key(call, found)
@@ -96,9 +95,12 @@ def _deliver(group: ConsumerGroup, wanted: StreamRead, portion: EntryPortion) ->
     group.touch(wanted.consumer, bool(names))
     if names:
         may_be_pending = count_of(group.pending_ranks(id_in(names[0]), id_in(names[-1])))
-        put = group.assign if may_be_pending else group.put_pending
         for name in names:
-            put(PendingEntry(name, wanted.consumer, group.call.now_ms, 1))
+            one = PendingEntry(name, wanted.consumer, group.call.now_ms, 1)
+            if may_be_pending:
+                group.assign(one)
+            else:
+                group.put_pending(one)
 
 
 def _deliver_again(group: ConsumerGroup, consumer: bytes, after: int, portion: EntryPortion) -> int:

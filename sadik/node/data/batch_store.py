@@ -369,7 +369,8 @@ class BatchStore(RecordOwner):
 
     def _store_merged(self, batch: columns.Batch, stamp_last: int, stamp_limit: int, now_ms: int) -> int:
         self._store(batch, stamp_last, stamp_limit)
-        if _AT_ONCE in batch.due or _TIME.pack(now_ms) in batch.due:
+        # ``in`` would first try the bytes as a number, and make an exception.
+        if batch.due.find(_AT_ONCE) >= 0 or batch.due.find(_TIME.pack(now_ms)) >= 0:
             self.note_due(batch, now_ms)
         return self.ticket_last
 

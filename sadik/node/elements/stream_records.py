@@ -6,12 +6,16 @@ numbers. ``docs/inside/segment-format.md`` lists the names.
 
 A *series* is the entries that one node adds in a row. Each entry names its series and its predecessor there.
 A *gap* is a range of ids behind a group's cursor in which a series may have undelivered entries.
+
+This module is compiled (``stream_records.pxd``).
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
+
+import msgspec
 
 from sadik.kernels import collection_index as kernel
 from sadik.kernels import resp, typed
@@ -39,19 +43,23 @@ BY_OWNER: Final = b"o"
 BY_ID: Final = b"p"
 
 _PAGE: Final = 16
+_BYTES: Final = [bytes((number,)) for number in range(256)]
+_number_of: Final = int.from_bytes
 _PROGRESS_NUMBERS: Final = 6
 _INT64: Final = range(-(1 << 63), 1 << 63)
+_INT64_MAX: Final = _INT64[-1]
+_ABOVE_IDS: Final = b"\xff" * 64
 
 Element = tuple[bytes, bytes]
 """The name and the value of a record."""
 
 
 def encode_numbers(numbers: Iterable[int]) -> bytes:
-    return resp.bulk_array([b"%d" % number for number in numbers])
+    return resp.bulk_array([resp.decimal(one) if -1 <= one <= _INT64_MAX else b"%d" % one for one in numbers])
 
 
 def numbers_in(value: bytes) -> list[int]:
-    return list(map(int, value.split()[2::2]))
+    return [int(digits) for digits in value.split()[2::2]]
 
 
 def number_under(collection: kernel.CollectionIndex, name: bytes) -> int:
@@ -65,7 +73,7 @@ def _sized(text: bytes) -> bytes:
 
 
 def _split_sized(text: bytes) -> tuple[bytes, bytes]:
-    stop = 4 + int.from_bytes(text[:4])
+    stop = 4 + _number_of(text[:4])
     return text[4:stop], text[stop:]
 
 
@@ -74,8 +82,8 @@ def _split_sized(text: bytes) -> tuple[bytes, bytes]:
 
 def ranks_under(collection: kernel.CollectionIndex, prefix: bytes) -> tuple[int, int]:
     """The ranks of the names that begin with a prefix of state records."""
-    stem = prefix.rstrip(b"\xff")
-    return collection.by_name(prefix, stem[:-1] + bytes((stem[-1] + 1,)), False, True)
+    stem = prefix.rstrip(b"\xff") if prefix[-1] == 255 else prefix
+    return collection.by_name(prefix, stem[:-1] + _BYTES[stem[-1] + 1], False, True)
 
 
 def ranks_of_ids(
@@ -84,41 +92,46 @@ def ranks_of_ids(
     """The ranks of the names that have an id from ``low`` to ``high`` behind a prefix."""
     if low > high:
         return 0, 0
-    top = (high + 1).to_bytes(ID_BYTES) if high < ID_MAX else b"\xff" * 64
-    return collection.by_name(prefix + (low or 1).to_bytes(ID_BYTES), prefix + top, False, True)
+    top = (high + 1).to_bytes(ID_BYTES) if high < ID_MAX else _ABOVE_IDS
+    return collection.by_name(
+        prefix + (low.to_bytes(ID_BYTES) if low > 1 else FIRST_ENTRY), prefix + top, False, True
+    )
 
 
 def count_of(ranks: tuple[int, int]) -> int:
     return ranks[1] - ranks[0]
 
 
-def elements_at(collection: kernel.CollectionIndex, first: int, stop: int) -> Iterator[Element]:
+def elements_at(collection: kernel.CollectionIndex, first: int, stop: int) -> Iterable[Element]:
     """The records of some ranks, for a caller that may stop early."""
+    return collection.entries(first, stop) if stop - first <= _PAGE else _in_pages(collection, first, stop)
+
+
+def _in_pages(collection: kernel.CollectionIndex, first: int, stop: int) -> Iterator[Element]:
     for at in range(first, stop, _PAGE):
         yield from collection.entries(at, min(stop, at + _PAGE))
 
 
 def elements_under(collection: kernel.CollectionIndex, prefix: bytes) -> list[Element]:
     """The records with a prefix, each with the rest of its name."""
-    return [
-        (name[len(prefix) :], value) for name, value in collection.entries(*ranks_under(collection, prefix))
-    ]
+    first, stop = ranks_under(collection, prefix)
+    return [(name[len(prefix) :], value) for name, value in collection.entries(first, stop)]
 
 
 # Entries and series.
 
 
 def id_in(entry: bytes) -> int:
-    return int.from_bytes(entry[:ID_BYTES])
+    return _number_of(entry[:ID_BYTES])
 
 
 def tag_in(entry: bytes) -> int:
     """The tag of an entry's series; -1 if it has none."""
-    return int.from_bytes(entry[ID_BYTES:NAME_BYTES]) if len(entry) > NAME_BYTES else -1
+    return _number_of(entry[ID_BYTES:NAME_BYTES]) if len(entry) > NAME_BYTES else -1
 
 
 def predecessor_in(entry: bytes) -> int:
-    return id_in(entry) - int.from_bytes(entry[NAME_BYTES:])
+    return id_in(entry) - _number_of(entry[NAME_BYTES:])
 
 
 def linked_name(number: int, tag: bytes, predecessor: int) -> bytes:
@@ -127,7 +140,7 @@ def linked_name(number: int, tag: bytes, predecessor: int) -> bytes:
     return number.to_bytes(ID_BYTES) + tag + distance.to_bytes((distance.bit_length() + 7) // 8)
 
 
-class EntrySeries(NamedTuple):
+class EntrySeries(msgspec.Struct, frozen=True, gc=False):
     """A series, whose ids are above ``base`` and end with ``last``. Only its actor continues it."""
 
     actor: int
@@ -140,15 +153,18 @@ class EntrySeries(NamedTuple):
 def series_in(collection: kernel.CollectionIndex) -> dict[int, EntrySeries]:
     """The series of a stream by their tags."""
     return {
-        int.from_bytes(name[8:]): EntrySeries(int.from_bytes(name[:8]), *numbers_in(value))
+        _number_of(name[8:]): EntrySeries(_number_of(name[:8]), *numbers_in(value))
         for name, value in elements_under(collection, SERIES)
     }
 
 
-def entries_added(collection: kernel.CollectionIndex) -> int:
+def entries_added(collection: kernel.CollectionIndex, series: dict[int, EntrySeries] | None = None) -> int:
     """The number of entries that were ever added. Earlier versions have not counted them."""
-    counted = number_under(collection, ADDED) + sum(one.added for one in series_in(collection).values())
-    return min(max(counted, count_of(ranks_of_ids(collection))), _INT64[-1])
+    counted = number_under(collection, ADDED)
+    series = series_in(collection) if series is None else series
+    for one in series.values():
+        counted += one.added
+    return min(max(counted, count_of(ranks_of_ids(collection))), _INT64_MAX)
 
 
 # Groups.
@@ -183,7 +199,7 @@ class EntryGap(NamedTuple):
 
 def gap_in(name: bytes, written_ms: int) -> EntryGap:
     rest = name[-ID_BYTES - NAME_BYTES :]
-    return EntryGap(int.from_bytes(rest[-TAG_BYTES:]), id_in(rest), id_in(rest[ID_BYTES:]), written_ms)
+    return EntryGap(_number_of(rest[-TAG_BYTES:]), id_in(rest), id_in(rest[ID_BYTES:]), written_ms)
 
 
 class GroupProgress:
@@ -210,7 +226,7 @@ class GroupProgress:
     ) -> None:
         self.cursor, self.entries_read, self.start = cursor, entries_read, start
         self.created_ms, self.epoch, self.stale_ms = created_ms, epoch, stale_ms
-        self.reached = dict(zip(reached[::2], reached[1::2], strict=True))
+        self.reached = dict(zip(reached[::2], reached[1::2], strict=True)) if reached else {}
 
     def encode(self) -> bytes:
         numbers = [self.cursor, self.entries_read, self.start, self.created_ms, self.epoch, self.stale_ms]
@@ -223,11 +239,12 @@ class GroupProgress:
 
     def open_gaps(self, series: dict[int, EntrySeries]) -> list[EntryGap]:
         """The ends of series that the cursor has passed. Such gaps need no record."""
-        return [
-            EntryGap(tag, low, high, one.written_ms)
-            for tag, one in series.items()
-            if (low := self.reached_in(tag, one)) < (high := min(one.last, self.cursor))
-        ]
+        gaps = []
+        for tag, one in series.items():
+            low, high = self.reached_in(tag, one), min(one.last, self.cursor)
+            if low < high:
+                gaps.append(EntryGap(tag, low, high, one.written_ms))
+        return gaps
 
 
 def merged_progress(values: Iterable[bytes]) -> GroupProgress:
@@ -257,7 +274,7 @@ def backlog_of(collection: kernel.CollectionIndex, name: bytes) -> tuple[int, bo
     return count_of(ranks_of_ids(collection, progress.cursor + 1)), has_gaps
 
 
-class PendingEntry(NamedTuple):
+class PendingEntry(msgspec.Struct, frozen=True, gc=False):
     """An entry that a consumer has not acknowledged. It is stored twice: by its id, and by its consumer.
 
     Attributes:
@@ -276,7 +293,7 @@ class PendingEntry(NamedTuple):
         return by_id, owner_prefix(prefix, self.consumer) + self.entry
 
     def encode(self) -> bytes:
-        return encode_numbers(self[2:])
+        return encode_numbers((self.delivered_ms, self.deliveries, self.is_acknowledged))
 
 
 def pending_in(rest: bytes, value: bytes) -> PendingEntry:
@@ -289,7 +306,7 @@ def pending_in(rest: bytes, value: bytes) -> PendingEntry:
     return PendingEntry(entry, consumer, *numbers_in(value))
 
 
-class GroupConsumer(NamedTuple):
+class GroupConsumer(msgspec.Struct, frozen=True, gc=False):
     """A consumer of a group. ``active_ms`` is -1 if it has never got an entry."""
 
     name: bytes
@@ -301,14 +318,23 @@ class GroupConsumer(NamedTuple):
 def consumers_in(collection: kernel.CollectionIndex, prefix: bytes) -> list[GroupConsumer]:
     """The consumers of a group by name. A pending entry may arrive before the record of its consumer."""
     times = {name: numbers_in(value) for name, value in elements_under(collection, prefix + CONSUMERS)}
-    counts, (rank, stop) = {}, ranks_under(collection, prefix + BY_OWNER)
-    while rank < stop:
-        ((name, value),) = collection.entries(rank, rank + 1)
-        one = pending_in(name[len(prefix) :], value)
-        times.setdefault(one.consumer, [one.delivered_ms] * 2)
-        counts[one.consumer] = count_of(ranks_under(collection, owner_prefix(prefix, one.consumer)))
-        rank += counts[one.consumer]
+    counts = {}
+    for consumer, (first, stop) in pending_by_owner(collection, prefix).items():
+        counts[consumer] = stop - first
+        if consumer not in times:
+            times[consumer] = numbers_in(collection.entries(first, first + 1)[0][1])[:1] * 2
     return [GroupConsumer(name, counts.get(name, 0), *times[name]) for name in sorted(times)]
+
+
+def pending_by_owner(collection: kernel.CollectionIndex, prefix: bytes) -> dict[bytes, tuple[int, int]]:
+    """The ranks of the pending entries of each consumer that has any."""
+    found = {}
+    first, stop = ranks_under(collection, prefix + BY_OWNER)
+    while first < stop:
+        consumer = _split_sized(collection.name_at(first)[len(prefix + BY_OWNER) :])[0]
+        ranks = found[consumer] = ranks_under(collection, owner_prefix(prefix, consumer))
+        first = ranks[1]
+    return found
 
 
 def all_gaps(collection: kernel.CollectionIndex, prefix: bytes, progress: GroupProgress) -> list[EntryGap]:

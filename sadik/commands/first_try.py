@@ -1,0 +1,45 @@
+"""Runs the handler of a blocking command first, so that the command needs a task only if it must wait."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from sadik.commands.error_replies import UNKNOWN
+from sadik.commands.job import Job
+from sadik.commands.session import Session
+from sadik.commands.values import NOT_RUN, Failure, NoArray, Reply
+from sadik.commands.waiting import BlockedClients, look_at_client
+from sadik.errors import Unavailable
+from sadik.kernels import typed
+
+
+def try_first(waiting: BlockedClients, session: Session, job: Job) -> None:
+    """Give a job to its handler, unless it is sure to wait."""
+    if job.command.kind != typed.LIST:
+        job.is_awaited, job.then = False, _wait_if_null
+    elif not waiting.is_list_awaited(session.bucket, job.keys):
+        job.is_awaited, job.then = False, partial(_after_list_pop, session)
+
+
+def _wait_if_null(job: Job, reply: Reply) -> Reply:
+    """The reply of a pop, unless the pop has found nothing. Its task then waits for an element."""
+    job.has_tried = reply is None or isinstance(reply, NoArray)
+    return NOT_RUN if job.has_tried else reply
+
+
+def _after_list_pop(session: Session, job: Job, reply: Reply) -> Reply:
+    """The task also repeats a pop that was refused, and puts back the elements of a client that has gone."""
+    if isinstance(reply, list):
+        look_at_client(session)
+        if not session.is_lost:
+            return reply
+        job.unwanted = reply
+        return NOT_RUN
+    if isinstance(reply, Failure) and is_worth_repeating(reply.value):
+        return NOT_RUN
+    return _wait_if_null(job, reply)
+
+
+def is_worth_repeating(error: str) -> bool:
+    """Whether a command has done nothing, because a node is unavailable."""
+    return error.startswith(Unavailable.code) and UNKNOWN not in error
