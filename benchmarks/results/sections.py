@@ -13,7 +13,7 @@ from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from benchmarks.compare import commands, exact, import_export
+from benchmarks.compare import commands, exact, import_export, lone_requests
 from benchmarks.compare.command_examples import COMMON, COUNT_SCRIPT, WINDOW_SCRIPT, Example
 from benchmarks.compare.servers import KEYS, REDIS_PORT, SADIK_PORT, Loads, fill, redis, resident_bytes, sadik
 from benchmarks.results import machine, plot
@@ -126,6 +126,26 @@ def title_of(example: Example) -> str:
     return next((title for part, title in VARIANTS.items() if part in example.line), f"`{example.name}`")
 
 
+def one_by_one(effort: Effort) -> Section:
+    tables = []
+    for title, nodes in CLUSTERS.items():
+        rows = [
+            [
+                title_of(example),
+                f"{ours.time_us:,.0f} us",
+                f"{ours.time_us / theirs.time_us:.1f}",
+                f"{ours.processor_us:,.0f} us",
+                f"{ours.processor_us / theirs.processor_us:.1f}",
+            ]
+            for example, ours, theirs in lone_requests.measure(
+                nodes, int(1000 * effort.seconds), effort.rounds
+            )
+        ]
+        ratio = f"ratio to {next(iter(machine.other_servers()))}"
+        tables.append(table([title, "time", ratio, "processor time", ratio], rows))
+    return Section("\n\n".join(tables))
+
+
 def common_commands(effort: Effort) -> Section:
     rows = [[title_of(example)] for example in COMMON]
     head, means = ["request"], ["geometric mean"]
@@ -229,6 +249,7 @@ def import_and_export(effort: Effort) -> Section:
 SECTIONS = {
     "get-and-set": get_and_set,
     "commands": common_commands,
+    "one-by-one": one_by_one,
     "exact-buckets": exact_buckets,
     "tls": tls,
     "the-four-hot-paths": hot_paths,
