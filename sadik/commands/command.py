@@ -1,8 +1,9 @@
 """A row of the command table, and the contract of its handler.
 
-A handler is a plain function that takes a ``Call``, and returns its reply as a value (``values.py``). It sees
-only the call's transaction, and raises ``CommandError`` or another ``SadikError``. A handler that raises has
-changed nothing. A handler may run several times for one command, so it must leave no other trace.
+A handler is a synchronous function that takes a ``Call``, and returns its reply as a value (``values.py``).
+It reaches data through the call's transaction, and raises ``CommandError`` or another ``SadikError``. A
+handler that raises has changed nothing. It may run several times for one command, so it must leave no other
+trace.
 
 This module is compiled (``command.pxd``).
 """
