@@ -14,6 +14,7 @@ from contextlib import asynccontextmanager, contextmanager, nullcontext
 from itertools import permutations, product
 from typing import Any, Final
 
+from sadik.errors import CorruptRecord
 from sadik.sim.laws.machines import Backup, Machines
 from sadik.sim.laws.operator import Operator
 from sadik.sim.laws.plan import PLACEMENTS, REPLICAS, Act, Episode
@@ -137,7 +138,9 @@ class Nemesis:
                     continue
                 failure = self._machines.failure(name)
                 self._trial.note(f"{name} has ended by itself: {failure}")
-                if name == self._loser:
+                # Rot of an earlier episode may show only at the next start.
+                is_rotten = name in self._hurt and failure.startswith(CorruptRecord.__name__)
+                if name == self._loser or (is_rotten and self._may_lose(name)):
                     self._wipe(name)
                 elif name not in self._hurt:
                     self._trial.report(Law.NO_BUG, f"{name} has ended by itself: {failure}")
