@@ -93,6 +93,8 @@ class Nemesis:
         self._released_ms = -math.inf
         """The last time at which an act has let a node or a link go."""
         self._hurt: set[str] = set()
+        # The new machines whose join is not committed yet. Only a node of the layout can be replaced.
+        self._joining: set[str] = set()
         """The nodes whose disks may give them a reason to end."""
         self._loser = ""
         """The node that may have lost data since the last repair."""
@@ -465,7 +467,10 @@ class Nemesis:
         """Add a node."""
         if not self._spares:
             return False
-        return await self._change_layout({"action": "join", "node": await self._start_spare()}, rng)
+        self._joining.add(name := self._spares[0])
+        is_committed = await self._change_layout({"action": "join", "node": await self._start_spare()}, rng)
+        self._joining.remove(name)
+        return is_committed
 
     async def leave(self, rng: random.Random) -> bool:
         """Take a node out of the layout. It stops when the cluster recovers."""
@@ -477,7 +482,7 @@ class Nemesis:
 
     async def replace(self, rng: random.Random) -> bool:
         """Replace a node that is up, or one that has died."""
-        if not self._spares or not (name := self._victim(rng)) or name in self._leaving:
+        if not self._spares or not (name := self._victim(rng)) or name in self._leaving | self._joining:
             return False
         self._leaving.add(name)
         is_dead = rng.random() < 0.5 and self._may_lose(name)
