@@ -41,5 +41,5 @@ def _after_list_pop(session: Session, job: Job, reply: Reply) -> Reply:
 
 
 def is_worth_repeating(error: str) -> bool:
-    """Whether a command has done nothing, because a node is unavailable."""
+    """Return True if an error says that a node is unavailable, and that nothing was done."""
     return error.startswith(Unavailable.code) and UNKNOWN not in error

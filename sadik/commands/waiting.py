@@ -122,7 +122,7 @@ class BlockedClients:
         return True
 
     def is_list_awaited(self, bucket: bytes, keys: Sequence[bytes]) -> bool:
-        """Whether clients wait for one of some lists. It has no element then, or the element is theirs."""
+        """Return True if clients of this node wait for one of these lists. A new client comes after them."""
         return bool(self._queues) and any(self._is_watched(Watched(bucket, key, typed.LIST)) for key in keys)
 
     async def first(

@@ -146,7 +146,9 @@ async def watch(call: Call) -> Reply:
     ]
     if len(session.watched) + len(new) > KEYS_MAX:
         raise LimitReached(f"a connection may watch {KEYS_MAX} keys")
-    states = await asyncio.gather(*[_fetch_mark(call, address) for address in sorted(new)])
+    marks = [_fetch_mark(call, address) for address in sorted(new)]
+    # ``gather`` makes a task of each, which costs more than the mark of one key.
+    states = [await marks[0]] if len(marks) == 1 else await asyncio.gather(*marks)
     session.watched |= zip(sorted(new), states, strict=True)
     return OK
 

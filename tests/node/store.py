@@ -95,7 +95,7 @@ def written_items(*store: Store, keys: int = 3) -> list[list[Item]]:
 
 
 def separate_store(count: int) -> list[Store]:
-    """The store of several nodes, each with its own actor."""
+    """The stores of several nodes, each with its own actor."""
     made = [store_of(HandClock()) for _ in range(count)]
     for number, one in enumerate(made):
         one.actor += 2 * number

@@ -24,7 +24,7 @@ pytestmark = pytest.mark.deep
 RESIDENT_BYTES_MAX = 80 << 20
 """The most memory that an idle node may take."""
 PRIVATE_BYTES_MAX = 56 << 20
-"""The most of it that no other process shares."""
+"""The most private memory that an idle node may take."""
 
 
 @pytest.fixture(scope="module", params=[3, 5], ids=["three", "five"])

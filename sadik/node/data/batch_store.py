@@ -234,7 +234,7 @@ class BatchStore(RecordOwner):
         return self.hybrid.mint(stamp)
 
     def batch_of(self, records: Sequence[Record]) -> columns.Batch:
-        """Changed records as a batch of writes with finished sets, for ``store``. Raises like ``lay_out``."""
+        """Changed records as a batch of finished sets, for ``commit_batch``. Raises like ``lay_out``."""
         digests, names, sets, met = [], [], [], []
         name, newest_only = b"", False
         for record in records:

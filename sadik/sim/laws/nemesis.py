@@ -93,9 +93,9 @@ class Nemesis:
         self._released_ms = -math.inf
         """The last time at which an act has let a node or a link go."""
         self._hurt: set[str] = set()
+        """The nodes whose disks may give them a reason to end."""
         # The new machines whose join is not committed yet. Only a node of the layout can be replaced.
         self._joining: set[str] = set()
-        """The nodes whose disks may give them a reason to end."""
         self._loser = ""
         """The node that may have lost data since the last repair."""
         self._is_lone_wipe = False

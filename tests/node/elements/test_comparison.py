@@ -1,4 +1,4 @@
-"""Two nodes that ask each other whether they show the same of a collection: two store, and a wire."""
+"""Two nodes that ask each other whether they show the same of a collection: two stores, and a wire."""
 
 from __future__ import annotations
 
