@@ -52,9 +52,14 @@ MODULE_DIRECTIVES = {
     "nonecheck": True,
     "overflowcheck": True,
 }
-# Without the linker's table of stubs each call of the interpreter's library saves a jump.
-COMPILE = ["-O0", "-g", "-UNDEBUG"] if DEBUG else ["-O3", "-g0", "-DNDEBUG", "-fno-plt"]
-# As fast at -O1, which compiles in half the time: memory, checksums, objects or the system hold them up.
+# Programs import these kernels, whose functions behave like those of Python.
+PUBLIC_KERNELS = ["digest", "merkle", "ring", "vclock", "versions"]
+BUILT_IN_FUNCTIONS = {"binding": False, "embedsignature": True, "embedsignature.format": "clinic"}
+# Without the linker's table of stubs each call of the interpreter's library saves a jump. By default GCC
+# expects a tenth of Cython's error checks to fail, and so takes the end of a long function for rare code.
+OPTIMISE = ["-O3", "-g0", "-DNDEBUG", "-fno-plt", "--param=builtin-expect-probability=100"]
+COMPILE = ["-O0", "-g", "-UNDEBUG"] if DEBUG else OPTIMISE
+# As fast at -O2, which compiles sooner: memory, checksums, objects or the system hold them up.
 FAST_ENOUGH = [] if DEBUG else ["frames", "mapping", "merkle", "segment"]
 
 KERNELS = sorted(SOURCES.glob("*/*.pyx"))
@@ -73,6 +78,12 @@ CHOSEN = (
 MARKS = [Path("build/debug", path.with_suffix(".c")) for path in CHOSEN]
 
 
+def directives_of(path):
+    if path in MODULES:
+        return MODULE_DIRECTIVES
+    return DIRECTIVES if path.stem in PUBLIC_KERNELS else {**DIRECTIVES, **BUILT_IN_FUNCTIONS}
+
+
 def extension_of(path):
     if path.suffix == ".py":
         # -O2 keeps the code for errors apart, so a turn loads less code. -O3 only takes longer to compile.
@@ -84,7 +95,7 @@ def extension_of(path):
         f"sadik.kernels.native.{path.stem}",
         [str(path)],
         include_dirs=FOLDERS,
-        extra_compile_args=[*COMPILE, "-O1"] if path.stem in FAST_ENOUGH else COMPILE,
+        extra_compile_args=[*COMPILE, "-O2"] if path.stem in FAST_ENOUGH else COMPILE,
     )
 
 
@@ -178,7 +189,7 @@ class BuildKernels(build_ext):
                 futures[extension.name] = pool.submit(
                     cythonize,
                     [extension],
-                    compiler_directives=DIRECTIVES if path in KERNELS else MODULE_DIRECTIVES,
+                    compiler_directives=directives_of(path),
                     build_dir=str(BUILD),
                     include_path=[*FOLDERS, "."],
                     # Only kernels have other directives in a debug build.

@@ -853,3 +853,16 @@ def test_coroutines_are_run_without_a_plugin():
             and dotted(item) in ("pytest.mark.asyncio", "pytest_asyncio.fixture")
         ]
     )
+
+
+def test_no_compiled_module_keeps_a_generator_expression_in_a_variable():
+    """Cython may put the variable into the generator's closure. That cycle keeps their data in memory."""
+    findings = [
+        f"{path.relative_to(PACKAGE)}:{node.lineno}"
+        for path in sorted(PACKAGE.rglob("*.py"))
+        if path.with_suffix(".pxd").exists()
+        for node in ast.walk(tree_of(path))
+        if isinstance(node, ast.Assign | ast.AnnAssign) and isinstance(node.value, ast.GeneratorExp)
+        if not (isinstance(node, ast.Assign) and isinstance(node.targets[0], ast.Tuple))
+    ]
+    report(findings)

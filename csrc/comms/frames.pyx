@@ -7,13 +7,13 @@
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_CheckExact, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from cpython.buffer cimport Py_buffer, PyBuffer_Release
 from cpython.object cimport PyObject
-from cpython.ref cimport Py_INCREF, Py_XDECREF
+from cpython.ref cimport Py_XDECREF
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy, memset
 
-from buffers cimport acquire
+cimport cython
 
-from collections import namedtuple
+from buffers cimport acquire, require
 
 from sadik.errors import ProtocolError
 
@@ -21,10 +21,11 @@ cdef extern from "crc32c.h" nogil:
     uint32_t crc32c_extend(uint32_t state, const uint8_t* data, size_t length)
     void crc32c_prepare()
 
+cdef extern from "<sys/socket.h>" nogil:
+    enum: MSG_DONTWAIT
+    ssize_t send(int descriptor, const void* data, size_t length, int flags)
+
 cdef extern from "Python.h":
-    ctypedef struct PyTypeObject:
-        PyObject* (*tp_alloc)(PyTypeObject* kind, Py_ssize_t items) except NULL
-    void PyTuple_SET_ITEM(PyObject* item, Py_ssize_t position, PyObject* value)
     int _PyBytes_Resize(PyObject** item, Py_ssize_t size) except -1
     PyObject* PyBytes_FromStringAndSize_new "PyBytes_FromStringAndSize"(const char* data, Py_ssize_t size) except NULL
     Py_ssize_t Py_SIZE_of "Py_SIZE"(PyObject* item)
@@ -39,7 +40,7 @@ cdef enum:
     JOINED_MAX = 65536
     CONTROL_MAX = 15      # kinds up to this one are control messages of the link
     GROWTH_MIN = 4096
-    ROOM_MIN = 512
+    REPLY = 128           # the bit of a reply in a kind
 
 cdef str NOT_WHOLE = "a frame that does not consist of whole messages"
 cdef uint64_t LENGTH_MAX = 0xFFFFFFFF - HEAD
@@ -53,23 +54,22 @@ CONTROL_KINDS_MAX = CONTROL_MAX
 VERSION = OUR_VERSION
 PAYLOAD_BYTES_LIMIT = LENGTH_MAX
 
-Frame = namedtuple("Frame", "kind request payload", module=__name__)
-cdef PyTypeObject* frame_type = <PyTypeObject*>Frame
 
+@cython.final
+@cython.no_gc
+@cython.freelist(8)
+cdef class Frame:
+    def __init__(self, kind, request, payload):
+        self.kind, self.request, self.payload = kind, request, payload
 
-cdef object new_frame(object kind, object request, object payload):
-    """Build a `Frame` without calling its constructor."""
-    cdef PyObject* made = frame_type.tp_alloc(frame_type, 3)
-    # The tuple steals these references.
-    Py_INCREF(kind)
-    Py_INCREF(request)
-    Py_INCREF(payload)
-    PyTuple_SET_ITEM(made, 0, <PyObject*>kind)
-    PyTuple_SET_ITEM(made, 1, <PyObject*>request)
-    PyTuple_SET_ITEM(made, 2, <PyObject*>payload)
-    frame = <object>made
-    Py_XDECREF(made)
-    return frame
+    def __iter__(self):
+        return iter((self.kind, self.request, self.payload))
+
+    def __eq__(self, other):
+        return isinstance(other, (Frame, tuple)) and tuple(self) == tuple(other)
+
+    def __repr__(self):
+        return f"Frame(kind={self.kind}, request={self.request}, payload={self.payload!r})"
 
 
 cdef class Traffic:
@@ -113,6 +113,7 @@ cdef int copy_parts(parts, uint8_t* out, Py_ssize_t total) except -1:
     raise ValueError("a part changed its length")
 
 
+@cython.final
 cdef class Writer:
     """A buffer of frames. The open frame begins at `start`, and has no length and no checksum yet."""
 
@@ -127,10 +128,6 @@ cdef class Writer:
     def __dealloc__(self):
         Py_XDECREF(self.data)
 
-    @property
-    def held_bytes(self):
-        return self.filled
-
     cpdef bint add(self, int kind, uint64_t request, parts, Py_ssize_t room) except -1:
         cdef Py_ssize_t length, body
         cdef uint32_t size
@@ -140,17 +137,17 @@ cdef class Writer:
         if type(parts) is not tuple and type(parts) is not list:
             parts = tuple(parts)
         length = length_of(parts)
-        if <uint64_t>length > self.limit or self.filled + length > room:
+        if <uint64_t>length > self.limit or self.held_bytes + length > room:
             return False
-        body = self.filled - self.start - HEADER
+        body = self.held_bytes - self.start - HEADER
         if body > 0 and body + HEAD + length > self.joined_max:
             self.close_frame()
-        if self.start == self.filled:
+        if self.start == self.held_bytes:
             self.grow(LEAD + length)
-            self.filled += HEADER
+            self.held_bytes += HEADER
         else:
             self.grow(HEAD + length)
-        out = <uint8_t*>PyBytes_data(self.data) + self.filled
+        out = <uint8_t*>PyBytes_data(self.data) + self.held_bytes
         size = <uint32_t>length
         out[0] = <uint8_t>kind
         memcpy(out + 1, &request, 8)
@@ -158,32 +155,33 @@ cdef class Writer:
         try:
             copy_parts(parts, out + HEAD, length)
         except BaseException:
-            if self.filled == self.start + HEADER:
-                self.filled = self.start
+            if self.held_bytes == self.start + HEADER:
+                self.held_bytes = self.start
             raise
-        self.filled += HEAD + length
+        self.held_bytes += HEAD + length
         self.messages += 1
         return True
 
     cpdef bytes take(self):
         cdef PyObject* data
-        if not self.filled:
+        if not self.held_bytes:
             return b""
-        if self.start < self.filled:
+        if self.start < self.held_bytes:
             self.close_frame()
         self.traffic.frames_out += self.frames
-        self.traffic.bytes_out += self.filled
-        _PyBytes_Resize(&self.data, self.filled)
+        self.traffic.bytes_out += self.held_bytes
+        if self.held_bytes < Py_SIZE_of(self.data):
+            _PyBytes_Resize(&self.data, self.held_bytes)
         data = self.data
         self.data = NULL
-        self.start = self.filled = self.frames = 0
+        self.start = self.held_bytes = self.frames = 0
         taken = <bytes>data
         Py_XDECREF(data)
         return taken
 
     cdef void close_frame(self) noexcept:
         cdef uint8_t* frame = <uint8_t*>PyBytes_data(self.data) + self.start
-        cdef uint32_t length = <uint32_t>(self.filled - self.start - HEADER)
+        cdef uint32_t length = <uint32_t>(self.held_bytes - self.start - HEADER)
         cdef uint32_t crc
         memset(frame, 0, HEADER)
         memcpy(frame, &length, 4)
@@ -191,20 +189,20 @@ cdef class Writer:
         crc = crc32c_extend(0xFFFFFFFF, frame, COVERED)
         crc = ~crc32c_extend(crc, frame + HEADER, length)
         memcpy(frame + COVERED, &crc, 4)
-        self.start = self.filled
+        self.start = self.held_bytes
         self.frames += 1
 
     cdef int grow(self, Py_ssize_t more) except -1:
         """Make room for `more` bytes. The buffer at least doubles."""
-        cdef Py_ssize_t need = self.filled + more
+        cdef Py_ssize_t need = self.held_bytes + more
         if self.data == NULL:
-            self.data = PyBytes_FromStringAndSize_new(NULL, max(need, <Py_ssize_t>ROOM_MIN))
+            self.data = PyBytes_FromStringAndSize_new(NULL, need)
         elif need > Py_SIZE_of(self.data):
             try:
                 _PyBytes_Resize(&self.data, max(need, 2 * Py_SIZE_of(self.data)))
             except MemoryError:
                 # The failed resize has freed the old bytes.
-                self.start = self.filled = self.frames = 0
+                self.start = self.held_bytes = self.frames = 0
                 raise
         return 0
 
@@ -214,6 +212,13 @@ def encode(int kind, uint64_t request, parts not None):
     if not writer.add(kind, request, parts, LENGTH_MAX):
         raise ValueError(f"a payload has at most {LENGTH_MAX} bytes")
     return writer.take()
+
+
+cpdef Py_ssize_t try_send(int descriptor, bytes data) except -1:
+    cdef Py_ssize_t length = len(data)
+    # The GIL stays held, because the call does not block.
+    cdef Py_ssize_t sent = send(descriptor, PyBytes_AS_STRING(data), length, MSG_DONTWAIT)
+    return max(sent, 0)
 
 
 cdef class Reader:
@@ -244,7 +249,7 @@ cdef class Reader:
     def held_bytes(self):
         return self.lead_filled + (0 if self.rest == NULL else Py_SIZE_of(self.rest))
 
-    def feed(self, data not None):
+    cpdef list feed(self, data):
         cdef Py_buffer view
         cdef list messages = []
         if self.error is not None:
@@ -369,7 +374,9 @@ cdef object message(const uint8_t* head, bytes payload):
     memcpy(&request, head + 1, 8)
     if head[0] == 0:
         raise ProtocolError("a message of kind 0")
-    return new_frame(head[0], request, payload)
+    cdef Frame made = Frame.__new__(Frame)
+    made.kind, made.request, made.payload = head[0], request, payload
+    return made
 
 
 cdef int cut(const uint8_t* data, Py_ssize_t size, list messages) except -1:
@@ -387,48 +394,55 @@ cdef int cut(const uint8_t* data, Py_ssize_t size, list messages) except -1:
     return 0
 
 
+@cython.final
 cdef class Inbox:
     def __init__(self, wake):
         self.wake = wake
-        self.batches = [None] * 256
-        self.kinds = []
+        self.batches = []
         self.others = []
 
     def gather(self, int kind):
         if not 0 < kind < 256:
             raise ValueError(f"kind must be 1 to 255, not {kind}")
-        if self.batches[kind] is not None:
+        if self.is_gathered[kind]:
             raise ValueError(f"kind {kind} is gathered already")
-        self.batches[kind] = []
+        self.is_gathered[kind] = True
 
     cpdef put(self, node, int lane, list messages):
-        cdef list batch
+        cdef bint has_request = False
+        cdef Frame item
         for item in messages:
-            kind = (<tuple>item)[0]
-            batch = self.batches[<Py_ssize_t>kind]
-            if batch is None:
+            require(item, "a message")
+            has_request |= item.kind < REPLY
+            if self.is_gathered[item.kind]:
+                self.add_to_batch(item.kind, (node, item))
+            else:
                 self.others.append((node, lane, item))
-                continue
-            if not batch:
-                self.kinds.append(kind)
-            batch.append((node, item))
+        self.request_reads += has_request
         if not self.awake:
             self.awake = True
             self.wake()
 
+    cdef int add_to_batch(self, int kind, tuple message) except -1:
+        cdef tuple known
+        for known in self.batches:
+            if <int>known[0] == kind:
+                (<list>known[1]).append(message)
+                return 0
+        self.batches.append((kind, [message]))
+        return 0
+
     cpdef tuple take(self):
-        cdef list others = self.others
-        cdef list taken = []
+        cdef tuple taken = (self.batches, self.others)
+        if len(self.batches) > 1:
+            self.batches.sort()
+        self.batches, self.others = [], []
         self.awake = False
-        self.others = []
-        self.kinds.sort()
-        for kind in self.kinds:
-            taken.append((kind, self.batches[<Py_ssize_t>kind]))
-            self.batches[<Py_ssize_t>kind] = []
-        self.kinds.clear()
-        return taken, others
+        self.request_reads = 0
+        return taken
 
 
+@cython.final
 cdef class Stream(Reader):
     cdef object on_messages, on_error, node
     cdef Inbox inbox
@@ -462,7 +476,7 @@ cdef class Stream(Reader):
             return
         if self.inbox is not None:
             for item in messages:
-                if <int>(<tuple>item)[0] <= CONTROL_MAX:
+                if (<Frame>item).kind <= CONTROL_MAX:
                     break
             else:
                 self.deliver(messages)

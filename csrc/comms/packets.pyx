@@ -8,7 +8,9 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy, memset
 
-from buffers cimport PyBuffer_Release, acquire
+cimport cython
+
+from buffers cimport PyBuffer_Release, acquire, require
 from sadik.kernels.native.batch cimport (
     APPEND_KIND, DELETE_KIND, FAILED_STATUS, GET_KIND, KEY_KIND, LOOK_KIND, MERGE_KIND, NOTHING_STATUS, OK_STATUS, SCORE_KIND,
     SET_KIND, WRITE_BITS, Batch, has_text, make_batch, payload_of, takes_ttl,
@@ -38,6 +40,9 @@ COUNT_MAX = COUNT_LIMIT
 
 # ---- encoding ----
 
+@cython.final
+@cython.no_gc
+@cython.freelist(2)
 cdef class Chosen:
     """A selection of a batch's operations, with checked indexes."""
     cdef Batch batch
@@ -97,7 +102,8 @@ cdef class Chosen:
         return out + 16 * self.count
 
 
-def encode_sets(Batch batch not None, index, int reason, bytes owner=b""):
+cpdef bytes encode_sets(Batch batch, index, int reason, bytes owner=b""):
+    require(batch, "batch")
     cdef Chosen chosen = Chosen(batch, index)
     cdef const int64_t* offsets = <const int64_t*>PyByteArray_AS_STRING(batch.set_offsets)
     cdef const uint8_t* sets = <const uint8_t*>PyByteArray_AS_STRING(batch.sets)
@@ -171,7 +177,8 @@ def join_sets(scans not None, int reason):
     return b"".join([header[:SETS_HEADER], *[scan[column] for column in range(1, 6) for scan in scans]])
 
 
-def encode_operations(Batch batch not None, index, uint32_t timeout_ms, uint64_t layout):
+cpdef bytes encode_operations(Batch batch, index, uint32_t timeout_ms, uint64_t layout):
+    require(batch, "batch")
     cdef Chosen chosen = Chosen(batch, index)
     cdef Py_ssize_t j, count = chosen.count
     cdef Py_ssize_t size = chosen.measure(batch.name_starts, batch.name_lengths)
@@ -196,7 +203,8 @@ def encode_operations(Batch batch not None, index, uint32_t timeout_ms, uint64_t
     return packet
 
 
-def encode_reads(Batch batch not None, index):
+cpdef bytes encode_reads(Batch batch, index):
+    require(batch, "batch")
     cdef Chosen chosen = Chosen(batch, index)
     cdef const int32_t* previous = <const int32_t*>PyByteArray_AS_STRING(batch.previous)
     cdef const uint64_t* before = <const uint64_t*>PyByteArray_AS_STRING(batch.before)
@@ -221,7 +229,8 @@ def encode_reads(Batch batch not None, index):
     return packet
 
 
-def encode_answers(Batch batch not None, Py_ssize_t first, Py_ssize_t stop, bytes failures=b""):
+cpdef bytes encode_answers(Batch batch, Py_ssize_t first, Py_ssize_t stop, bytes failures=b""):
+    require(batch, "batch")
     batch.check()
     cdef const int64_t* starts = <const int64_t*>PyByteArray_AS_STRING(batch.value_starts)
     cdef const int64_t* lengths = <const int64_t*>PyByteArray_AS_STRING(batch.value_lengths)
@@ -257,7 +266,7 @@ def encode_answers(Batch batch not None, Py_ssize_t first, Py_ssize_t stop, byte
     return packet
 
 
-def encode_differences(compared, Py_ssize_t first, Py_ssize_t stop):
+cpdef bytes encode_differences(compared, Py_ssize_t first, Py_ssize_t stop):
     cdef bytearray status, sets, set_offsets
     status, sets, set_offsets = fields_of(compared)
     cdef const int64_t* offsets = <const int64_t*>PyByteArray_AS_STRING(set_offsets)
@@ -346,7 +355,8 @@ cdef int place_slices(
     return 0
 
 
-def decode_sets(list packets not None):
+cpdef tuple decode_sets(list packets):
+    require(packets, "packets")
     cdef Py_ssize_t count = open_packets(packets, SETS_HEADER, 24), part, base = 0, position = 0, i
     cdef Batch batch = make_batch(count, packets[0] if len(packets) == 1 else b"".join(packets))
     cdef bytes packet
@@ -380,7 +390,8 @@ def decode_sets(list packets not None):
     return batch, stops, reasons, owners
 
 
-def decode_operations(list packets not None):
+cpdef tuple decode_operations(list packets):
+    require(packets, "packets")
     cdef Py_ssize_t count = open_packets(packets, OPERATIONS_HEADER, 33), part, base = 0, position = 0, i
     cdef Batch batch = make_batch(count, packets[0] if len(packets) == 1 else b"".join(packets))
     cdef const uint8_t* kinds
@@ -424,7 +435,8 @@ def decode_operations(list packets not None):
     return batch, stops, timeouts, layouts
 
 
-def decode_reads(list packets not None):
+cpdef tuple decode_reads(list packets):
+    require(packets, "packets")
     cdef Py_ssize_t count = open_packets(packets, READS_HEADER, 24), part, base = 0
     cdef bytearray digests = PyByteArray_FromStringAndSize(NULL, 16 * count)
     cdef bytearray prints = PyByteArray_FromStringAndSize(NULL, 8 * count)
@@ -443,7 +455,9 @@ def decode_reads(list packets not None):
     return count, digests, prints, stops
 
 
-def take_answers(Batch batch not None, index, bytes packet not None, wanted=None):
+cpdef take_answers(Batch batch, index, bytes packet, wanted=None):
+    require(batch, "batch")
+    require(packet, "packet")
     cdef Chosen chosen = Chosen(batch, index)
     cdef Py_buffer marks
     cdef const uint8_t* want = NULL

@@ -19,7 +19,7 @@ from libc.string cimport memcmp, memcpy
 
 cimport cython
 
-from buffers cimport PyBuffer_Release, acquire
+from buffers cimport PyBuffer_Release, acquire, require
 from element_view cimport Shown, checksum_of, look_at, print_of, step
 from element_replies cimport ranking_reply, reply_of, text_of_score
 from ranking cimport (
@@ -47,6 +47,7 @@ cdef extern from *:
     #define swap_bytes64(word) __builtin_bswap64(word)
     """
     uint64_t swap_bytes64(uint64_t word) nogil
+    void prefetch_line "__builtin_prefetch"(const void* address) nogil
 
 cdef enum:
     BITS_MIN = 2
@@ -60,6 +61,8 @@ cdef enum:
     WALKED_MAX = 128        # up to this many unordered names are searched linearly, as in Redis
     EXPIRY_BITS = 48        # a stamp has no later time, and a score holds these exactly
     WALK_MAX = 4096         # a collection that needs a longer walk to find an element is outdated
+    WINDOW = 32             # collections that are prefetched together
+    PREFETCHED_MAX = 16     # the elements of a larger collection are not prefetched
     PASSES_MAX = 8          # passes of `clearance` over elements that a floor must not split
 
 b3_path = b3_path_best()
@@ -775,7 +778,7 @@ cdef class CollectionIndex:
     def __contains__(self, name):
         return self.find_name(name) != NULL
 
-    def get(self, name):
+    cpdef bytes get(self, name):
         cdef const Element* one = self.find_name(name)
         return None if one == NULL else self.value(one)
 
@@ -821,7 +824,7 @@ cdef class CollectionIndex:
         cdef Py_ssize_t i, chosen, first, size = 0
         cdef uint64_t state = seed
         cdef list found = []
-        cdef set taken = set()
+        cdef set taken = set() if count > 1 else None
         if count < 0:
             raise ValueError("count must not be negative")
         if self.count == 0 or (count >= self.count and not repeats):
@@ -834,9 +837,9 @@ cdef class CollectionIndex:
             else:
                 # Floyd's sampling algorithm: each set of `count` slots is equally likely.
                 chosen = <Py_ssize_t>(mix(state) % <uint64_t>(i + 1))
-                if chosen in taken:
-                    chosen = i
-                taken.add(chosen)
+                if count > 1:
+                    chosen = i if chosen in taken else chosen
+                    taken.add(chosen)
             if self.all[chosen].flags & NAME_ON_DISK:
                 size += self.all[chosen].name_length
                 self.check_size(size)
@@ -947,7 +950,7 @@ cdef class CollectionIndex:
         free(found)
         return (count - stop, count - first) if reverse else (first, stop)
 
-    def by_name(self, low, high, bint low_open=False, bint high_open=False, bint reverse=False):
+    cpdef tuple by_name(self, low, high, bint low_open=False, bint high_open=False, bint reverse=False):
         cdef Py_ssize_t first, stop
         cdef Limit least, most
         cdef bytes low_name, high_name
@@ -1050,6 +1053,33 @@ cdef class CollectionIndex:
 
 # ---- The collections of a node -------------------------------------------------------------------------------------
 
+cdef inline void prefetch_bytes(const void* start, size_t length) noexcept:
+    cdef size_t line = <size_t>start & ~<size_t>63
+    while line < <size_t>start + length:
+        prefetch_line(<const void*>line)
+        line += 64
+
+
+cdef inline void prefetch_tables(CollectionIndex members) noexcept:
+    prefetch_bytes(<PyObject*>members.holder, 80)
+    prefetch_bytes(<PyObject*>members.key, 64)
+    prefetch_bytes(members.buckets, 64)
+    if members.count <= PREFETCHED_MAX:
+        prefetch_bytes(members.all, members.count * sizeof(Element*))
+    if members.order.count:
+        prefetch_line(members.order.blocks)
+        prefetch_line(members.order.counts)
+        prefetch_line(members.order.tops)
+
+
+cdef inline void prefetch_elements(CollectionIndex members) noexcept:
+    cdef Py_ssize_t i
+    if members.order.count == 1:
+        prefetch_bytes(members.order.blocks[0], min(members.count, 3 * PREFETCHED_MAX) * sizeof(Item))
+    for i in range(members.count if members.count <= PREFETCHED_MAX else 0):
+        prefetch_bytes(members.all[i], sizeof(Element) + 32)
+
+
 cdef void release(PyObject* members) noexcept:
     """Give up the reference of a slot. The collector does not see the cycle of a collection and its holder."""
     if members != NULL:
@@ -1112,6 +1142,28 @@ cdef class Index:
         cdef PyObject* found = self.find(self.number(digest)).members
         return None if found == NULL else <CollectionIndex>found
 
+    cpdef prefetch(self, bytes digests):
+        cdef Py_ssize_t first = 0, count = len(digests) // 16
+        while first < count and self.count:
+            self.prefetch_window(<const uint8_t*>PyBytes_AS_STRING(digests) + 16 * first, min(count - first, WINDOW))
+            first += WINDOW
+
+    cdef void prefetch_window(self, const uint8_t* digests, Py_ssize_t count) noexcept:
+        """Each pass follows one more pointer of all collections, so that their cache misses overlap."""
+        cdef PyObject* found[WINDOW]
+        cdef Py_ssize_t i, taken = 0
+        for i in range(count):
+            prefetch_line(self.slots + slot_of(load64(digests + 16 * i), self.factor, 64 - self.bits))
+        for i in range(count):
+            found[taken] = self.find(load64(digests + 16 * i)).members
+            if found[taken] != NULL:
+                prefetch_bytes(found[taken], sizeof(CollectionIndex))
+                taken += 1
+        for i in range(taken):
+            prefetch_tables(<CollectionIndex>found[i])
+        for i in range(taken):
+            prefetch_elements(<CollectionIndex>found[i])
+
     def discard(self, digest):
         self.forget(self.number(digest))
 
@@ -1133,7 +1185,8 @@ cdef class Index:
         Py_XDECREF(gone)
         return 0
 
-    def update(self, Batch batch not None):
+    cpdef update(self, Batch batch):
+        require(batch, "batch")
         cdef const uint8_t* digest = <const uint8_t*><char*>batch.digests
         cdef const int64_t* offsets = <const int64_t*><char*>batch.set_offsets
         cdef const int64_t* starts = <const int64_t*><char*>batch.name_starts
@@ -1148,6 +1201,8 @@ cdef class Index:
             return
         text = batch.text()
         for i in range(batch.count):
+            if i + 8 < batch.count:
+                prefetch_line(self.slots + slot_of(load64(digest + 16 * 8), self.factor, 64 - self.bits))
             if offsets[i + 1] > offsets[i]:
                 found = self.find(load64(digest)).members
                 if found != NULL:

@@ -4,7 +4,7 @@
 # Above 600 lines because it is one class: each change of a slot must update the sums of its segment and its space.
 
 from cython cimport final
-from cpython.bytearray cimport PyByteArray_AS_STRING, PyByteArray_FromStringAndSize
+from cpython.bytearray cimport PyByteArray_AS_STRING, PyByteArray_FromStringAndSize, PyByteArray_Resize
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_CheckExact, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from cpython.buffer cimport PyBuffer_Release
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
@@ -19,7 +19,7 @@ from keydir_read cimport (
 )
 from keydir_table cimport (
     SLOT_DEAD, SLOT_REMOVED, SLOT_UNREADABLE, Crowd, Slot, Table, bit_length, byteswap64, close_gap, home, holds, insert,
-    length_class, prefetch, prefetch_home, rebuild, seek, shrink_table, slot_bytes,
+    length_class, prefetch, prefetch_home, prefetch_run, rebuild, seek, shrink_table, slot_bytes,
 )
 from record cimport (
     FLAG_DEAD_, FLAG_REMOVED_, FLAG_STEP_, FLAG_SYSTEM_, FLAG_UNREADABLE_, RECORD_HEADER, RECORD_SEQ_MAX, crc32c_prepare,
@@ -40,6 +40,7 @@ cdef enum:
     SEGMENTS_MAX = 65535
     SPACES_MAX = 65535
     WINDOW = 32
+    PREFETCHED_BYTES_MAX = 384
     SKIPS_PER_LOOK = 128
     # A block of 128 KiB is read ahead if so many records of one call are in it.
     BLOCK_BITS = 17
@@ -913,8 +914,10 @@ cdef class Keydir:
             if plan.table.used:
                 place = home(plan.table, plan.high, plan.low)
                 prefetch(&plan.table.slots[place])
-                prefetch(&plan.table.slots[place + 2])
-                prefetch(&plan.table.slots[place + 4])
+        for i in range(first, stop):
+            plan = &self.plans[i]
+            if plan.table.used:
+                prefetch_run(plan.table, plan.high, plan.low)
         for i in range(first, stop):
             plan = &self.plans[i]
             plan.status = ERROR if self.doubt_below else ABSENT
@@ -932,6 +935,7 @@ cdef class Keydir:
     cdef inline void aim_plan(self, Plan* plan) noexcept nogil:
         """Point a plan at its slot's record, and prefetch the record."""
         cdef Segment* segment = &self.segments[plan.slot.segment]
+        cdef int64_t length
         plan.status = ERROR
         if plan.slot.meta & SLOT_UNREADABLE or plan.slot.meta >> 16 < self.doubt_below \
                 or plan.slot.offset > segment.size or segment.size - plan.slot.offset < RECORD_HEADER:
@@ -941,9 +945,11 @@ cdef class Keydir:
         plan.room = segment.size - plan.slot.offset
         plan.salt = &segment.salt
         plan.offset = plan.slot.offset
+        length = min(slot_bytes(plan.slot), <int64_t>PREFETCHED_BYTES_MAX)
+        while length > 0:
+            prefetch(plan.record + length - 1)
+            length -= 64
         prefetch(plan.record)
-        prefetch(plan.record + 64)
-        prefetch(plan.record + 128)
 
     cdef tuple read_planned(self, Py_ssize_t count, const uint8_t* digests, int64_t bytes_max):
         cdef BatchWork work
@@ -1130,7 +1136,7 @@ cdef class Keydir:
 
     cdef tuple pack(self, Range* walk, bytes last, Py_ssize_t count, int64_t bytes_max, int unwanted):
         """A page of `scan_packed`. It skips readable slots whose dead flag is `unwanted`; -1 skips none."""
-        cdef bytearray digests = bytearray(16 * count)
+        cdef bytearray digests = PyByteArray_FromStringAndSize(NULL, 16 * count)
         cdef BatchWork heads
         cdef PageWork work
         cdef Plan* plan
@@ -1178,7 +1184,8 @@ cdef class Keydir:
                         break
         if more:
             last = (<uint8_t*>reached)[:16]
-        cdef bytearray name_lengths = bytearray(4 * planned), value_lengths = bytearray(4 * planned)
+        cdef bytearray name_lengths = PyByteArray_FromStringAndSize(NULL, 4 * planned)
+        cdef bytearray value_lengths = PyByteArray_FromStringAndSize(NULL, 4 * planned)
         cdef bytes all_names = PyBytes_FromStringAndSize(NULL, names), all_values = PyBytes_FromStringAndSize(NULL, values)
         memset(&work, 0, sizeof(PageWork))
         work.plans = self.plans
@@ -1190,11 +1197,11 @@ cdef class Keydir:
         work.values = <uint8_t*>PyBytes_AS_STRING(all_values)
         while guard_run(read_page, &work) != 0:
             work.first += 1
-        del digests[16 * work.taken:], name_lengths[4 * work.taken:], value_lengths[4 * work.taken:]
-        return (
-            work.taken, digests, name_lengths, value_lengths, all_names[:work.names_used], all_values[:work.values_used],
-            last, planned - work.taken,
-        )
+        PyByteArray_Resize(digests, 16 * work.taken)
+        if work.taken < planned:
+            del name_lengths[4 * work.taken:], value_lengths[4 * work.taken:]
+            all_names, all_values = all_names[:work.names_used], all_values[:work.values_used]
+        return work.taken, digests, name_lengths, value_lengths, all_names, all_values, last, planned - work.taken
 
     cdef tuple entry(self, const Slot* slot):
         cdef Probe probe

@@ -36,6 +36,7 @@ cdef enum:
     SLOT_UNREADABLE = 2
     SLOT_REMOVED = 4
     GALLOP_AFTER = 24
+    PREFETCHED_MAX = 48 # slots of one run
     CAPACITY_MIN = 8
     CROWD_MIN = 64
     DISTANCE_MAX = 256  # the greatest mean distance of keys from their homes in a shrunk table
@@ -132,6 +133,18 @@ cdef inline void prefetch_home(const Table* table, uint64_t high, const uint8_t*
     cdef uint64_t low
     memcpy(&low, half, 8)
     prefetch(&table.slots[home(table, high, byteswap64(low))])
+
+
+cdef inline void prefetch_run(const Table* table, uint64_t high, uint64_t low) noexcept nogil:
+    """Prefetch the slots that a search will pass. A key lies about as far from its home as the key in that home."""
+    cdef uint64_t place = home(table, high, low), stop
+    cdef const Slot* first = &table.slots[place]
+    if first.meta == 0 or first.high > high:
+        return
+    stop = place + min(place - home(table, first.high, first.low) + 12, <uint64_t>PREFETCHED_MAX)
+    while place < stop:
+        place += 2
+        prefetch(&table.slots[place])
 
 
 cdef inline uint64_t seek(const Table* table, uint64_t high, uint64_t low) noexcept nogil:

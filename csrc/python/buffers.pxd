@@ -3,12 +3,7 @@
 # A typed memoryview argument costs about 400 ns to acquire; the plain protocol costs about 50.
 # Use: `cdef Py_buffer view; acquire(obj, &view, need, "name"); try: ... finally: PyBuffer_Release(&view)`.
 
-from cpython.buffer cimport (
-    PyBUF_SIMPLE,
-    PyBUF_WRITABLE,
-    PyBuffer_Release,
-    PyObject_GetBuffer,
-)
+from cpython.buffer cimport PyBUF_SIMPLE, PyBUF_WRITABLE, PyObject_GetBuffer
 
 
 cdef extern from *:
@@ -22,8 +17,13 @@ cdef extern from *:
         view->len = PyBytes_GET_SIZE(source);
         return 0;
     }
+    static inline void release_buffer(Py_buffer* view) {
+        if (view->obj != NULL && PyBytes_CheckExact(view->obj)) Py_CLEAR(view->obj);
+        else PyBuffer_Release(view);
+    }
     """
     int take_buffer(object source, Py_buffer* view) except -1
+    void PyBuffer_Release "release_buffer"(Py_buffer* view)
 
 
 cdef inline int acquire(object source, Py_buffer* view, Py_ssize_t need, str name) except -1:
@@ -41,4 +41,11 @@ cdef inline int acquire_writable(object source, Py_buffer* view, Py_ssize_t need
     if view.len < need:
         PyBuffer_Release(view)
         raise ValueError(f"{name} has {view.len} bytes, {need} are needed")
+    return 0
+
+
+cdef inline int require(object argument, str name) except -1:
+    """Refuse None as an argument of a cpdef function, which cannot declare `not None`."""
+    if argument is None:
+        raise TypeError(f"{name} must not be None")
     return 0

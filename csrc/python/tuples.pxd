@@ -1,8 +1,21 @@
-# Named tuples as arguments of kernels.
+# Named tuples as arguments and results of kernels.
 
-from cpython.tuple cimport PyTuple_Check, PyTuple_GET_SIZE, PyTuple_GetSlice
+from cpython.ref cimport Py_INCREF
+from cpython.tuple cimport PyTuple_Check, PyTuple_SET_ITEM
+from cpython.type cimport PyType_GenericAlloc
 
 
 cdef inline tuple fields_of(object source):
-    """Copy a named tuple to a plain one. Indexing a named tuple looks up `__getitem__`, which is ten times slower."""
-    return PyTuple_GetSlice(source, 0, PyTuple_GET_SIZE(source)) if PyTuple_Check(source) else tuple(source)
+    """A named tuple as a plain one. Indexing a named tuple looks up `__getitem__`, which is ten times slower."""
+    return <tuple>source if PyTuple_Check(source) else tuple(source)
+
+
+cdef inline object named_tuple(object kind, tuple fields):
+    """Make a named tuple without its constructor, which is Python code."""
+    cdef Py_ssize_t i
+    made = PyType_GenericAlloc(kind, len(fields))
+    for i in range(len(fields)):
+        # The tuple steals this reference.
+        Py_INCREF(fields[i])
+        PyTuple_SET_ITEM(made, i, fields[i])
+    return made

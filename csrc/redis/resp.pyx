@@ -18,7 +18,7 @@ from libc.errno cimport EINTR, errno
 from libc.stdint cimport INT32_MAX, INT64_MAX, int32_t, int64_t, uint8_t, uint64_t
 from libc.string cimport memchr, memcpy, memmove, memset
 
-from buffers cimport acquire
+from buffers cimport acquire, require
 from resp_fast_path cimport (
     AS_CLAIMED, AS_RANGE, FAST_ROWS, ROWS, SCORED, first_of, leading_of, operations_of, fast_numbers, fast_row_of,
 )
@@ -49,9 +49,20 @@ cdef extern from *:
     #ifndef MSG_NOSIGNAL
     #define MSG_NOSIGNAL 0
     #endif
+    #ifndef MSG_MORE
+    #define MSG_MORE 0
+    #endif
+    #include <netinet/in.h>
+    #include <netinet/tcp.h>
+    /* Setting this option, which is on already, sends what MSG_MORE has held back. */
+    static void send_held(int descriptor) {
+        int on = 1;
+        setsockopt(descriptor, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on);
+    }
     """
     ssize_t send(int descriptor, const void* data, size_t length, int flags) nogil
-    const int MSG_DONTWAIT, MSG_NOSIGNAL
+    const int MSG_DONTWAIT, MSG_NOSIGNAL, MSG_MORE
+    void send_held(int descriptor)
 
 NEED_INPUT = 0
 COMMAND = 1
@@ -873,18 +884,18 @@ cdef class ReadyQueue:
     def __len__(self):
         return len(self.lanes)
 
-    def expect(self, list lanes not None):
+    cpdef expect(self, list lanes):
         cdef ClientBuffer lane
         for lane in lanes:
             if not lane.listed and lane.expected_in != self.turn:
                 lane.expected_in = self.turn
                 self.missing += 1
 
-    def forget(self):
+    cpdef forget(self):
         self.missing = 0
         self.turn += 1
 
-    def take(self):
+    cpdef list take(self):
         cdef list taken = self.lanes
         cdef ClientBuffer lane
         self.lanes = []
@@ -893,7 +904,7 @@ cdef class ReadyQueue:
             lane.listed = False
         return taken
 
-    cdef int enter(self, ClientBuffer lane) except -1:
+    cdef int enter(self, ClientBuffer lane, bint is_received) except -1:
         cdef bint expected = lane.expected_in == self.turn
         lane.listed = True
         self.lanes.append(lane)
@@ -901,6 +912,7 @@ cdef class ReadyQueue:
             lane.expected_in = 0
             self.missing -= 1
         if len(self.lanes) == 1:
+            self.is_received = is_received
             self.first()
         elif expected and self.missing == 0:
             self.complete()
@@ -922,21 +934,28 @@ cdef class ClientBuffer(Parser):
             return
         self.take_in(data)
         self.received += len(data)
-        self.enlist()
+        if not self.listed and self.line is not None:
+            self.line.enter(self, True)
 
     cpdef enlist(self):
         if not self.listed and self.line is not None:
-            self.line.enter(self)
+            self.line.enter(self, False)
 
     cpdef wait(self):
         self.waiting = True
         self.needs_attention = not self.is_fast
         self.is_fast = False
 
-    cpdef Py_ssize_t send(self, bytes data) except -1:
-        return self.push(<Text>PyBytes_AS_STRING(data), len(data))
+    cpdef Py_ssize_t send(self, bytes data, bint has_more=False) except -1:
+        return self.push(<Text>PyBytes_AS_STRING(data), len(data), has_more)
 
-    cdef Py_ssize_t push(self, Text data, Py_ssize_t length) except -1:
+    cpdef uncork(self):
+        if self.is_corked:
+            self.is_corked = False
+            if self.descriptor >= 0 and not self.transport.is_closing():
+                send_held(self.descriptor)
+
+    cdef Py_ssize_t push(self, Text data, Py_ssize_t length, bint has_more) except -1:
         """Write directly to the socket, unless earlier bytes are queued; returns the number of bytes sent."""
         cdef ssize_t sent
         cdef bytes sealed = None
@@ -953,10 +972,12 @@ cdef class ClientBuffer(Parser):
             data, size = <Text>PyBytes_AS_STRING(sealed), PyBytes_GET_SIZE(sealed)
         # The GIL stays held: the send does not block, and releasing the GIL would double the cost.
         while True:
-            sent = send(self.descriptor, data, size, MSG_DONTWAIT | MSG_NOSIGNAL)
+            sent = send(self.descriptor, data, size, MSG_DONTWAIT | MSG_NOSIGNAL | (MSG_MORE if has_more else 0))
             if sent >= 0 or errno != EINTR:
                 break
         sent = max(sent, 0)
+        if sent:
+            self.is_corked = has_more and MSG_MORE != 0
         if sealed is None:
             return sent
         if sent < size:
@@ -967,24 +988,21 @@ cdef class ClientBuffer(Parser):
 
 
 cdef class Runs:
-    cdef readonly list lanes
-    cdef readonly list stops
-    cdef Counts counts
-
     def __cinit__(self, *rest):
         self.lanes = []
         self.stops = []
 
-    def add(self, ClientBuffer lane not None, Py_ssize_t stop):
+    cpdef add(self, ClientBuffer lane, Py_ssize_t stop):
+        require(lane, "lane")
         self.lanes.append(lane)
         self.stops.append(stop)
 
-    def wait(self):
+    cpdef wait(self):
         cdef ClientBuffer lane
         for lane in self.lanes:
             lane.wait()
 
-    def take_counts(self):
+    cpdef tuple take_counts(self):
         cdef int row
         cdef list found = []
         for row in range(ROWS):
@@ -994,7 +1012,8 @@ cdef class Runs:
         memset(&self.counts, 0, sizeof(Counts))
         return result
 
-    def answer(self, numbers, Batch batch not None, int64_t now_ms=0):
+    cpdef tuple answer(self, numbers, Batch batch, int64_t now_ms=0):
+        require(batch, "batch")
         cdef unsigned char on_stack[REPLIES_ON_STACK_MAX]
         cdef unsigned char* out
         cdef Py_ssize_t number, first, stop, length, taken, commands = 0, sent = 0
@@ -1022,7 +1041,7 @@ cdef class Runs:
                 replies = PyBytes_FromStringAndSize(NULL, length)
                 out = <unsigned char*>PyBytes_AS_STRING(replies)
             commands += write_run(&answers, first, stop, out, &self.counts)
-            taken = lane.push(out, length)
+            taken = lane.push(out, length, False)
             if taken < length:
                 rest.append((lane.owner, PyBytes_FromStringAndSize(<char*>(out + taken), length - taken)))
             sent += taken
@@ -1035,7 +1054,10 @@ cdef class Runs:
         return commands, sent, rest, needing, uneven
 
 
-def take_fast(list lanes not None, Batch batch not None, Py_ssize_t room, Runs runs not None):
+cpdef tuple take_fast(list lanes, Batch batch, Py_ssize_t room, Runs runs):
+    require(lanes, "lanes")
+    require(batch, "batch")
+    require(runs, "runs")
     cdef list others = []
     cdef ClientBuffer lane
     cdef Py_ssize_t before

@@ -26,8 +26,8 @@ OK, NOTHING, AGAIN, LIMIT, CLOCK, FAILED = range(6)
 HERE, OTHER, END, STAND_IN, HERE_BLIND, ASKING = range(6)
 
 cdef enum:
-    ROOM_MIN = 16
-    BYTES_MIN = 1024
+    ROOM_MIN = 4
+    BYTES_MIN = 256             # Python's own allocator serves up to 512 bytes
     SLOTS_ON_STACK = 4096       # 16 KiB
     BYTES_HINT_MAX = 0x100000   # a huge value is no reason to expect more of them
 
@@ -220,7 +220,7 @@ cdef class Batch:
         if self.previous is not None:
             raise ValueError("the batch is linked already")
         self.check_filled()
-        room_hint = max(self.count, <Py_ssize_t>ROOM_MIN, room_hint - room_hint // 8)
+        room_hint = max(self.count, <Py_ssize_t>ROOM_MIN, room_hint * 7 // 8)
         bytes_hint = min(max(self.used, <Py_ssize_t>BYTES_MIN, bytes_hint - bytes_hint // 8), <Py_ssize_t>BYTES_HINT_MAX)
         self.previous = column(4 * count)
         self.latest = column(4 * count)
@@ -324,6 +324,22 @@ cdef class Batch:
             for i in range(first, stop):
                 if takes_ttl(kinds[i]) and times[i] < 0 and not spaces[i] >> 31:
                     times[i] = ttl_ms
+
+    cpdef bint has_place(self, unsigned char place) except -1:
+        cdef Py_ssize_t i
+        self.check()
+        for i in range(self.count):
+            if <unsigned char>PyByteArray_AS_STRING(self.places)[i] == place:
+                return True
+        return False
+
+    cpdef bint has_due(self, int64_t first_ms, int64_t last_ms) except -1:
+        cdef Py_ssize_t i
+        self.check()
+        for i in range(self.count):
+            if first_ms <= (<const int64_t*>PyByteArray_AS_STRING(self.due))[i] <= last_ms:
+                return True
+        return False
 
     def pick(self, index, bint reading=False):
         cdef Py_buffer view

@@ -12,7 +12,7 @@ from cpython.mem cimport PyMem_Calloc, PyMem_Free, PyMem_Malloc, PyMem_Realloc
 from libc.stdint cimport int8_t, int32_t, int64_t, uint8_t, uint16_t, uint64_t
 from libc.string cimport memcpy, memset
 
-from buffers cimport PyBuffer_Release, acquire
+from buffers cimport PyBuffer_Release, acquire, require
 from replica_sets cimport (
     IN_ALL, IN_NEXT, IN_NEXT_PRIMARIES, IN_PRIMARIES, MOST_SITES, NOBODY, OF_EACH_SITE, BASE_SETS, Replies, Sites,
     farthest_asked, has, has_pair, is_short, live_primaries, need_primaries, own_copy, set_needs,
@@ -60,18 +60,6 @@ cdef enum:
 
 
 cdef class Table:
-    cdef readonly int n, next_n, me, nodes
-    cdef int shift
-    cdef Py_ssize_t partitions
-    cdef uint16_t* primaries    # (partitions, n)
-    cdef uint16_t* reachable
-    cdef uint16_t* coordinators
-    cdef uint16_t* next_primaries   # (partitions, next_n); NULL where writes reach no second replica set
-    cdef uint16_t* next_reachable
-    cdef uint16_t* updaters         # (partitions,); NULL where any coordinator may update a key
-    cdef bint forwards_updates, checks_updaters
-    cdef Sites sites
-
     def __cinit__(
         self, int n, int me, int nodes, int partition_bits, primaries, reachable, coordinators,
         int next_n=0, next_primaries=None, next_reachable=None, sites=None, updaters=None, bint forwards_updates=True,
@@ -152,37 +140,7 @@ cdef class Table:
         return (<Py_ssize_t>digest[0] << 8 | digest[1]) >> self.shift
 
 
-cdef struct Share:
-    int what
-    int node
-    int owner
-    uint64_t sets
-    int other       # the next share of the same kind and node, or -1
-    Py_ssize_t count
-    Py_ssize_t filled
-    int32_t* index
-
-
 cdef class Tally:
-    cdef readonly Batch batch
-    cdef readonly Py_ssize_t missed, reads, writes, waiting
-    cdef Py_ssize_t count, runs
-    cdef Replies* replies       # by operation and replica set
-    cdef Py_ssize_t sets        # replica sets that are counted
-    cdef uint8_t* state         # of each operation: UNCOUNTED, WAITS or DECIDED
-    cdef int32_t* stops
-    cdef int32_t* left          # operations of each run that are not decided
-    cdef void* memory
-    cdef list tables            # (first, stop, Table) of each stretch that was routed
-    cdef list ready
-    cdef bint asked
-    cdef bint knows_enough      # the other replicas were asked for all keys before
-    cdef bint is_forwarded      # another node has chosen this one as the coordinator
-    cdef Updated updated, asking
-    cdef Updated held           # keys with an update that no node can take in this batch
-    cdef Share* shares
-    cdef Py_ssize_t share_count, share_room
-
     def __cinit__(self, Batch batch not None, list stops not None):
         cdef Py_ssize_t i, before = 0, stop, count = batch.count
         batch.check()
@@ -256,10 +214,11 @@ cdef class Tally:
                     mark(&self.held, digests + 16 * i)
         return 0
 
-    def route(
-        self, Py_ssize_t first, Py_ssize_t stop, Table table not None, int r, int w, int pr, int pw, int source,
+    cpdef int route(
+        self, Py_ssize_t first, Py_ssize_t stop, Table table, int r, int w, int pr, int pw, int source,
         bint are_updates, int next_w=0, int next_pw=0,
-    ):
+    ) except -1:
+        require(table, "table")
         cdef const uint8_t* digests = <const uint8_t*>PyByteArray_AS_STRING(self.batch.digests)
         cdef const uint8_t* kinds = <const uint8_t*>PyByteArray_AS_STRING(self.batch.kinds)
         cdef uint8_t* places = <uint8_t*>PyByteArray_AS_STRING(self.batch.places)
@@ -353,7 +312,7 @@ cdef class Tally:
 
     # ---- requests ----
 
-    def ask(self, bint pending=False):
+    cpdef list ask(self, bint pending=False):
         cdef const uint8_t* digests = <const uint8_t*>PyByteArray_AS_STRING(self.batch.digests)
         cdef const uint8_t* kinds = <const uint8_t*>PyByteArray_AS_STRING(self.batch.kinds)
         cdef const uint8_t* places = <const uint8_t*>PyByteArray_AS_STRING(self.batch.places)
@@ -526,7 +485,7 @@ cdef class Tally:
 
     # ---- replies ----
 
-    def settle(self, index, uint64_t sets, good=None):
+    cpdef list settle(self, index, uint64_t sets, good=None):
         cdef Py_buffer view, marks
         cdef const uint8_t* good_ones = NULL
         cdef const int32_t* chosen
@@ -604,7 +563,7 @@ cdef class Tally:
         self.ready = []
         return ready
 
-    def finish(self, index):
+    cpdef list finish(self, index):
         cdef Py_buffer view
         cdef Py_ssize_t i, j, run = 0
         acquire(index, &view, 0, "index")
@@ -631,7 +590,7 @@ cdef class Tally:
                 return 1 << k, replies[k].got, replies[k].need
         return 0, 0, 0
 
-    def undecided(self, index):
+    cpdef undecided(self, index):
         cdef Py_buffer view
         cdef Py_ssize_t i, j, count
         cdef bytes marks

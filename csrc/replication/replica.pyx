@@ -9,8 +9,10 @@ from cpython.number cimport PyNumber_Index
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcmp, memcpy, memmove, memset
 
-from buffers cimport PyBuffer_Release, acquire
-from tuples cimport fields_of
+cimport cython
+
+from buffers cimport PyBuffer_Release, acquire, require
+from tuples cimport fields_of, named_tuple
 from record cimport FLAG_DEAD_
 from sadik.kernels.native.batch cimport AT_HERE, AT_HERE_BLIND, Batch
 from type_view cimport View, is_total, since_of, view_set
@@ -56,9 +58,6 @@ cdef extern from *:
     """
     const uint64_t AHEAD_STEP
 
-# A named tuple's own constructor is Python code; the plain tuple's is several times faster.
-cdef object new_tuple = tuple.__new__
-
 Compared = namedtuple("Compared", "status sets set_offsets", module=__name__)
 
 
@@ -92,6 +91,8 @@ cdef inline bint open_stored(
     return status[i] == IS_ABSENT
 
 
+@cython.final
+@cython.freelist(2)
 cdef class Stored:
     """The sets that an engine has read for a batch (`ReadBatch`), held while a kernel works on it."""
     cdef Py_buffer views[3]
@@ -151,10 +152,11 @@ cdef uint64_t as_stamp(number, str name) except? 0:
         raise ValueError(f"{name} must be 0 to 2**64 - 1") from None
 
 
-def apply(
-    Batch batch not None, stored, actor, stamp_first, stamp_limit, int64_t now_ms, uint32_t value_bytes_max=0xFFFFFFFF,
+cpdef apply(
+    Batch batch, stored, actor, stamp_first, stamp_limit, int64_t now_ms, uint32_t value_bytes_max=0xFFFFFFFF,
     bint asks=False, stamp_earliest=0,
 ):
+    require(batch, "batch")
     cdef Stored source = Stored()
     cdef Work work
     cdef Py_ssize_t i, sets_max = 0, values_max = 0
@@ -191,7 +193,8 @@ def apply(
         PyMem_Free(work.slots)
 
 
-def look(Batch batch not None, stored):
+cpdef look(Batch batch, stored):
+    require(batch, "batch")
     cdef Stored source = Stored()
     cdef Work work
     cdef Py_ssize_t i
@@ -209,7 +212,7 @@ def look(Batch batch not None, stored):
             places[i] = AT_HERE_BLIND
 
 
-def compare_batch(Py_ssize_t count, digests, fingerprints, stored_status, stored, stored_offsets):
+cpdef compare_batch(Py_ssize_t count, digests, fingerprints, stored_status, stored, stored_offsets):
     cdef Py_buffer views[5]
     cdef int held = 0
     cdef Py_ssize_t i, total = 0
@@ -260,7 +263,7 @@ def compare_batch(Py_ssize_t count, digests, fingerprints, stored_status, stored
         if total:
             for i in range(count):
                 memcpy(out + out_offsets[i], data + offsets[i], out_offsets[i + 1] - out_offsets[i])
-        return new_tuple(Compared, (statuses, sets, places))
+        return named_tuple(Compared, (statuses, sets, places))
     finally:
         while held:
             held -= 1
@@ -358,7 +361,8 @@ cdef inline int64_t due_of(const Set* made, const Set* base, uint32_t space, int
     return due_after(first_expiry(made, -1), base, now_ms)
 
 
-def merge(Batch batch not None, stored, stamp_limit, int64_t now_ms=0):
+cpdef tuple merge(Batch batch, stored, stamp_limit, int64_t now_ms=0):
+    require(batch, "batch")
     cdef Stored source = Stored()
     cdef Work work
     cdef Py_ssize_t i, origin, length, data_length = len(batch.data), unreadable = 0
@@ -378,7 +382,7 @@ def merge(Batch batch not None, stored, stamp_limit, int64_t now_ms=0):
     made = work.set_offsets
     try:
         arena.used = 0
-        arena.room = 256
+        arena.room = 128
         for i in range(work.count):
             length = work.payload_lengths[i]
             if length < 0 or work.payload_starts[i] < 0 or length > data_length or work.payload_starts[i] > data_length - length:
@@ -456,7 +460,9 @@ def merge(Batch batch not None, stored, stamp_limit, int64_t now_ms=0):
         PyMem_Free(origins)
 
 
-def describe(Batch batch not None, list met not None, int64_t now_ms):
+cpdef describe(Batch batch, list met, int64_t now_ms):
+    require(batch, "batch")
+    require(met, "met")
     cdef Py_ssize_t i
     cdef bytes one
     cdef Set base, made

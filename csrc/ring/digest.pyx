@@ -1,4 +1,6 @@
 # The address hash. The arithmetic is in blake3.h. This file checks buffers and bounds, and builds names.
+#
+# Above 600 lines because the digests of names and their placement share the parsing of names.
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
@@ -259,6 +261,35 @@ cpdef bytes name_digest(name, bytes buckets=b"", hasher=None):
         return out
     finally:
         PyBuffer_Release(&view)
+
+
+cpdef bytes key_digests(list names, bytes buckets=b"", hasher=None):
+    cdef Py_ssize_t i, count = len(names), at = 0
+    for i in range(count):
+        at += len(<bytes?>names[i])
+    cdef bytes data = PyBytes_FromStringAndSize(NULL, at), out = PyBytes_FromStringAndSize(NULL, 16 * count)
+    cdef bytes places = PyBytes_FromStringAndSize(NULL, 16 * count)
+    cdef int64_t* starts = <int64_t*>PyBytes_AS_STRING(places)
+    cdef int64_t* lengths = starts + count
+    cdef const uint8_t* text = <const uint8_t*>PyBytes_AS_STRING(data)
+    cdef uint8_t* digests = <uint8_t*>PyBytes_AS_STRING(out)
+    cdef Rules rules
+    at = 0
+    for i in range(count):
+        starts[i], lengths[i] = at, len(<bytes>names[i])
+        memcpy(<uint8_t*>text + at, PyBytes_AS_STRING(names[i]), lengths[i])
+        if key_bytes(text + at, lengths[i]) != lengths[i]:
+            raise InvalidRequest("this is not the name of a key")
+        at += lengths[i]
+    if hasher is None:
+        digest_slices(count, text, at, <const char*>starts, <const char*>lengths, digests)
+    else:
+        digest_slices_by(hasher, count, text, at, <const char*>starts, <const char*>lengths, digests)
+    if buckets:
+        open_rules(buckets, &rules)
+        for i in range(count):
+            place_by_rules(hasher, &rules, text + starts[i], lengths[i], digests + 16 * i)
+    return out
 
 
 def name_digests(Py_ssize_t count, data, starts, lengths, out, hasher=None):

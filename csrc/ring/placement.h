@@ -3,14 +3,16 @@
 #include <stdint.h>
 #include <string.h>
 
-static uint16_t crc_table[256];
+static uint16_t crc_table[4][256];
 
-/* CRC-16/XMODEM of each byte: the polynomial is 0x1021. */
+/* CRC-16/XMODEM of each byte, followed by 0 to 3 zero bytes. The polynomial is 0x1021. */
 static void fill_crc_table(void) {
     for (unsigned byte = 0; byte < 256; byte++) {
         unsigned crc = byte << 8;
-        for (int bit = 0; bit < 8; bit++) crc = (crc << 1 ^ (crc & 0x8000 ? 0x1021 : 0)) & 0xFFFF;
-        crc_table[byte] = (uint16_t)crc;
+        for (int zeros = 0; zeros < 4; zeros++) {
+            for (int bit = 0; bit < 8; bit++) crc = (crc << 1 ^ (crc & 0x8000 ? 0x1021 : 0)) & 0xFFFF;
+            crc_table[zeros][byte] = (uint16_t)crc;
+        }
     }
 }
 
@@ -23,7 +25,9 @@ static inline unsigned slot_of_key(const uint8_t* key, size_t length) {
         key = first + 1;
         stop = last;
     }
-    for (; key < stop; key++) crc = (crc & 255) << 8 ^ crc_table[crc >> 8 ^ *key];
+    for (; stop - key >= 4; key += 4)
+        crc = crc_table[3][crc >> 8 ^ key[0]] ^ crc_table[2][(crc & 255) ^ key[1]] ^ crc_table[1][key[2]] ^ crc_table[0][key[3]];
+    for (; key < stop; key++) crc = (crc & 255) << 8 ^ crc_table[0][crc >> 8 ^ *key];
     return crc & 0x3FFF;
 }
 

@@ -45,6 +45,8 @@ KEY_BYTES: Final = 32
 HEADER_BYTES: Final = 2
 NUMBER_BYTES: Final = 8
 """The size of the hint, and of the floor."""
+_NUMBER: Final = struct.Struct("<Q")
+_HEADERS: Final = [bytes((VERSION, flags)) for flags in range(4)]
 ENTRY: Final = struct.Struct("<QQ")
 ENTRIES_MAX: Final = 64
 """The most entries of a context. It equals ``versions.ENTRIES_MAX``, the limit for clients' writes."""
@@ -103,13 +105,13 @@ def encode_context(
     if len(entries) > ENTRIES_MAX:
         newest = sorted(entries, key=lambda entry: entry[1])[-ENTRIES_MAX:]
         entries = sorted(newest)
-    parts = [bytes((VERSION, (0 if hint is None else FLAG_HINT) | (FLAG_FLOOR if floor else 0)))]
+    body = _HEADERS[(0 if hint is None else FLAG_HINT) | (FLAG_FLOOR if floor else 0)]
     if hint is not None:
-        parts.append(struct.pack("<Q", hint))
+        body += _NUMBER.pack(hint)
     if floor:
-        parts.append(struct.pack("<Q", floor))
-    parts += [ENTRY.pack(actor, stamp) for actor, stamp in entries]
-    body = b"".join(parts)
+        body += _NUMBER.pack(floor)
+    for actor, stamp in entries:
+        body += ENTRY.pack(actor, stamp)
     return to_text(body + mac(body, digest, key))
 
 
@@ -174,13 +176,12 @@ def context_clock(context: str | bytes) -> VectorClock:
 
 def form_of(body: bytes) -> Form | None:
     """Decode the header of a context without its MAC. Returns None for an unknown format."""
-    version, flags = body[:HEADER_BYTES]
+    flags = body[1]
     first = HEADER_BYTES + NUMBER_BYTES * flags.bit_count()
-    if version != VERSION or flags & ~(FLAG_HINT | FLAG_FLOOR) or len(body) < first:
+    if body[0] != VERSION or flags & ~(FLAG_HINT | FLAG_FLOOR) or len(body) < first:
         return None
-    numbers = struct.unpack_from(f"<{flags.bit_count()}Q", body, HEADER_BYTES)
-    hint = numbers[0] if flags & FLAG_HINT else None
-    floor = numbers[-1] if flags & FLAG_FLOOR else 0
+    hint = _NUMBER.unpack_from(body, HEADER_BYTES)[0] if flags & FLAG_HINT else None
+    floor = _NUMBER.unpack_from(body, first - NUMBER_BYTES)[0] if flags & FLAG_FLOOR else 0
     if (len(body) - first) % ENTRY.size or (flags & FLAG_FLOOR and not floor):
         return None
     return Form(hint, floor, first)
@@ -211,7 +212,7 @@ def _form_in(context: str | bytes) -> Form | None:
 
 def mac(body: bytes, digest: bytes, key: bytes) -> bytes:
     """The keyed hash that binds a context's body to one address."""
-    return blake3(digest + body, key=key).digest(length=MAC_BYTES)
+    return blake3(digest + body, key=key).digest(MAC_BYTES)
 
 
 def to_text(raw: bytes) -> bytes:

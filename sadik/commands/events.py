@@ -6,7 +6,7 @@ Handlers know nothing of events. A table derives them from each command's words,
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
@@ -108,7 +108,7 @@ async def run_composed(call: Call, handler: AwaitedHandler) -> Reply:
 
 
 def name_authors(
-    notices: ChangeNotices, transaction: Transaction, ran: Sequence[tuple[Pipeline, Job]]
+    notices: ChangeNotices, transaction: Transaction, ran: Iterable[tuple[Pipeline, Job]]
 ) -> None:
     """Report the records that a single NOLOOP client has written in a commit to that client's node."""
     authors: dict[Record, int] = {}

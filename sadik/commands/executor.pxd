@@ -3,12 +3,14 @@ cimport cython
 from sadik.commands.admission cimport Admission
 from sadik.commands.call cimport Call
 from sadik.commands.command cimport Command
-from sadik.commands.session cimport Session
 from sadik.commands.job cimport Job, Pipeline
 from sadik.commands.loop cimport TransactionLoop
 from sadik.commands.router cimport Router
+from sadik.commands.session cimport Session
 from sadik.commands.statistics cimport CommandFigures, SlowLog
+from sadik.env.clock cimport monotonic_ns, wall_ms
 from sadik.metrics.children cimport CounterChild
+from sadik.node.coordinator.coordinator cimport Coordinator
 
 
 @cython.final
@@ -16,13 +18,14 @@ cdef class Executor:
     cdef public Admission admission
     cdef public object forwarding, commit_order
     cdef public list taps
-    cdef object _server, _coordinator, _instruments, _figures, _clock, _now_ns, _loop, _seed
+    cdef object _server, _instruments, _figures, _clock, _loop, _seed
     cdef SlowLog _slow_log
     cdef CounterChild _ok_replies
     cdef list _queue
     cdef bint _is_due
     cdef dict _holders
     cdef set _tasks
+    cdef Coordinator _coordinator
 
     cpdef Job admit(self, Session session, arguments)
     @cython.locals(job=Job, session=Session, command=Command)

@@ -36,7 +36,7 @@ from sadik.commands.session import Session
 from sadik.commands.transactions import run_as_one_step
 from sadik.commands.values import NOT_RUN, Failure, Reply, size_of
 from sadik.config import NodeConfig
-from sadik.env.clock import Clock
+from sadik.env.clock import Clock, monotonic_ns, wall_ms
 from sadik.env.entropy import random_uint64
 from sadik.errors import LimitReached
 from sadik.ids import NodeId
@@ -72,7 +72,6 @@ class Executor:
         self._figures, self._slow_log = server.instruments.figures, server.instruments.slow_log
         self._ok_replies = server.instruments.ok_replies
         self._clock = clock
-        self._now_ns = clock.monotonic_ns
         # Asking for the loop costs a system call.
         self._loop = asyncio.get_running_loop()
         self._queue: list[Pipeline] = []
@@ -213,6 +212,8 @@ class Executor:
 
     def flush(self) -> None:
         """Begin the next stage of all pipelines that wait."""
+        if not self._queue:
+            return
         queue, self._queue = self._queue, []
         loops: dict[tuple[object, ...], TransactionLoop] = {}
         elsewhere: dict[NodeId, list[Run]] = {}
@@ -281,7 +282,7 @@ class Executor:
 
     def _finish(self, pipeline: Pipeline) -> None:
         if not (pipeline.is_part or pipeline.session.from_node):
-            pipeline.ended_ns = self._now_ns()
+            pipeline.ended_ns = monotonic_ns(self._clock)
             self._count(pipeline, pipeline.jobs, (pipeline.ended_ns - pipeline.begun_ns) // 1000)
         if self.taps:
             self._tap(pipeline)
@@ -311,7 +312,7 @@ class Executor:
             if job.inner is not None:
                 self._count(pipeline, job.inner, took_us)
             if not command.blocks and self._slow_log.takes(took_us, pipeline.begun_ns):
-                self._slow_log.add(pipeline.session, job.arguments, took_us, self._clock.wall_ms())
+                self._slow_log.add(pipeline.session, job.arguments, took_us, wall_ms(self._clock))
         self._count_runs(last, count, took_us)
         self._ok_replies.value += good
 
@@ -330,7 +331,7 @@ class Executor:
         budget, at = ReplyBudget(self._server.limits.output_bytes_max, None), 0
         replies: list[Reply] = []
         while at < len(commands):
-            pipeline = Pipeline(session, budget, _ignore, self._clock.monotonic_ns())
+            pipeline = Pipeline(session, budget, _ignore, monotonic_ns(self._clock))
             pipeline.is_ordered, pipeline.is_part = True, is_part
             pipeline.may_wait = session.is_gone is not None
             while at < len(commands) and not pipeline.is_closed and self.add(pipeline, commands[at]):

@@ -1,4 +1,7 @@
-"""Runs the handler of a blocking command first, so that the command needs a task only if it must wait."""
+"""Runs the handler of a blocking command first, so that the command needs a task only if it must wait.
+
+This module is compiled (``first_try.pxd``).
+"""
 
 from __future__ import annotations
 

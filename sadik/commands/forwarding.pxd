@@ -1,10 +1,12 @@
 cimport cython
 
 from sadik.commands.command cimport Command
-from sadik.commands.job cimport ReplyBudget, Job, Pipeline
+from sadik.commands.job cimport Job, Pipeline, ReplyBudget
 from sadik.commands.replies cimport is_reply
 from sadik.commands.session cimport Session
 from sadik.commands.values cimport Encoded, size_of
+from sadik.env.clock cimport monotonic_ns
+from sadik.node.coordinator.coordinator cimport Coordinator
 
 
 cdef Py_ssize_t _FINGERPRINTED_KEYS_MAX
@@ -21,19 +23,21 @@ cdef class ForwardedCommands:
 
 @cython.final
 cdef class Forwarding:
-    cdef object _server, _coordinator, _executor, _timeout_ms, _loop, _now_ns, _is_silent
-    cdef object _add_command, _submit, _resume, _message_bytes_max
+    cdef object _server, _executor, _timeout_ms, _loop, _is_silent
+    cdef object _add_command, _enqueue, _flush, _resume, _message_bytes_max
     cdef bint _is_stopped
+    cdef Coordinator _coordinator
 
     @cython.locals(job=Job, messages=dict, is_shared=bint)
     cpdef send(self, node, list runs)
     cdef _send(self, node, list runs)
+    @cython.locals(coordinator=Coordinator)
     cpdef _request(self, node, list clients, timeout_ms, fingerprints, done)
     @cython.locals(pipeline=Pipeline, job=Job, jobs=list, session=Session, commands=list, clients=list)
     cdef list _clients_of(self, list runs)
     @cython.locals(pipeline=Pipeline, job=Job, jobs=list, answers=list, first=Py_ssize_t, at=Py_ssize_t)
     cdef _take_replies(self, node, list runs, list replies, bint is_in_time, bint is_lost)
-    @cython.locals(pipeline=Pipeline, job=Job, jobs=list, keys=dict, by_bucket=dict, fingerprints=list)
+    @cython.locals(pipeline=Pipeline, job=Job, jobs=list, keys=dict, by_bucket=dict, fingerprints=list, coordinator=Coordinator)
     cdef list _fingerprints_of(self, node, list runs)
     cdef _words_of(self, Job job, set scripts)
     @cython.locals(pipeline=Pipeline, pipelines=list, sessions=dict)

@@ -47,6 +47,7 @@ from sadik.comms.messages import decoded
 from sadik.comms.peers import Answer
 from sadik.config import LimitsConfig
 from sadik.env.awaiting import result_of, settle
+from sadik.env.clock import monotonic_ns
 from sadik.errors import ProtocolError, SadikError, Unavailable
 from sadik.ids import NodeId
 from sadik.node.coordinator.calls import TICK_MS, CallsOfClient, WriteRequest
@@ -72,7 +73,9 @@ class PipelineRunner(Protocol):
 
     def add(self, pipeline: Pipeline, arguments: list[bytes]) -> bool: ...
 
-    def submit(self, pipeline: Pipeline) -> None: ...
+    def enqueue(self, pipeline: Pipeline) -> None: ...
+
+    def flush(self) -> None: ...
 
     def resume(self, pipeline: Pipeline) -> None: ...
 
@@ -112,11 +115,11 @@ class Forwarding:
         self._server = server
         self._coordinator = coordinator = server.coordinator
         self._executor = executor
-        self._add_command, self._submit, self._resume = executor.add, executor.submit, executor.resume
+        self._add_command, self._resume = executor.add, executor.resume
+        self._enqueue, self._flush = executor.enqueue, executor.flush
         self._timeout_ms = limits.request_timeout_ms
         self._message_bytes_max = max(2 * limits.set_bytes_max, _MESSAGE_BYTES_MIN)
         self._loop = asyncio.get_running_loop()
-        self._now_ns = coordinator.batches.now_ns
         self._is_silent = coordinator.peers.is_silent
         self._is_stopped = False
         coordinator.run_calls = self._run_calls
@@ -159,7 +162,7 @@ class Forwarding:
     def _release(self, node: NodeId, pipeline: Pipeline, jobs: list[Job]) -> None:
         if self._is_stopped:
             return
-        if self._now_ns() >= pipeline.deadline_ns > 0:
+        if monotonic_ns(self._coordinator.store.clock) >= pipeline.deadline_ns > 0:
             pipeline.deadline_ns = 0
             for job in jobs:
                 job.finish(refusal(Unavailable(f"node {node} does not answer; nothing was done")))
@@ -170,7 +173,9 @@ class Forwarding:
         timeout_ms = (
             runs[0][1][0].options.timeout_ms or timeout_ms + self._coordinator.limits.request_extra_ms
         )
-        done = partial(self._on_replies, node, runs, self._now_ns() + timeout_ms * 500_000)
+        done = partial(
+            self._on_replies, node, runs, monotonic_ns(self._coordinator.store.clock) + timeout_ms * 500_000
+        )
         try:
             self._request(node, self._clients_of(runs), timeout_ms, self._fingerprints_of(node, runs), done)
         except Exception as failure:  # noqa: BLE001  A bug must not leave clients without an answer.
@@ -186,7 +191,13 @@ class Forwarding:
             replies = outcome
         else:
             replies = [reply_of("a message with commands", outcome)] * sum([len(jobs) for _, jobs in runs])
-        self._take_replies(node, runs, replies, self._now_ns() <= halfway_ns, isinstance(outcome, SadikError))
+        self._take_replies(
+            node,
+            runs,
+            replies,
+            monotonic_ns(self._coordinator.store.clock) <= halfway_ns,
+            isinstance(outcome, SadikError),
+        )
 
     def _clients_of(self, runs: list[Run]) -> list[CallsOfClient]:
         scripts: set[bytes] = set()
@@ -299,7 +310,11 @@ class Forwarding:
             return False
         if node not in routes.avoided and any(job.need != REPLICA for job, _ in writes):
             # Updates go elsewhere once the node has stepped aside. It does that after its own have ended.
-            deadline_ns = self._now_ns() + 2 * TICK_MS * 1_000_000 + coordinator.limits.extra_ns()
+            deadline_ns = (
+                monotonic_ns(self._coordinator.store.clock)
+                + 2 * TICK_MS * 1_000_000
+                + coordinator.limits.extra_ns()
+            )
             jobs[0].wait = partial(coordinator.takeover.next_routes, routes, deadline_ns)
         return True
 
@@ -398,9 +413,9 @@ class Forwarding:
             message.jobs += pipeline.jobs
         message.left += len(pipelines)
         for pipeline in pipelines:
-            self._submit(pipeline)
-        # The commands run in the next turn, and their questions can share a frame with this turn's answers.
-        self._coordinator.postpone_messages()
+            self._enqueue(pipeline)
+        # The commands of all messages share their transactions.
+        self._coordinator.after_messages(self._flush)
         message.count(None)
 
     def _add(self, pipeline: Pipeline, words: list[bytes]) -> None:

@@ -1,4 +1,7 @@
-"""Metrics of the RESP server; INFO shows them too."""
+"""Metrics of the RESP server; INFO shows them too.
+
+This module is compiled (``instruments.pxd``).
+"""
 
 from __future__ import annotations
 
@@ -11,9 +14,10 @@ from sadik.commands.statistics import CommandFigures, SlowLog
 from sadik.commands.values import Failure
 from sadik.env.on_demand import OnDemand
 from sadik.errors import Overloaded
-from sadik.metrics.instruments import COUNTS, SECONDS, CounterChild
+from sadik.metrics.children import CounterChild
+from sadik.metrics.instruments import COUNTS, SECONDS
 from sadik.metrics.registry import Registry
-from sadik.node.buckets.registry import Bucket
+from sadik.node.buckets.facts import Bucket
 
 KINDS: Final = frozenset(
     [

@@ -3,24 +3,28 @@ from libc.stdint cimport int64_t
 
 from sadik.commands.call cimport run_command
 from sadik.commands.command cimport Command
-from sadik.commands.session cimport Session
+from sadik.commands.instruments cimport RespInstruments
 from sadik.commands.job cimport Job, Pipeline
+from sadik.commands.session cimport Session
 from sadik.commands.values cimport size_of
+from sadik.env.clock cimport monotonic_ns
 from sadik.node.coordinator.batches cimport Batches
+from sadik.node.coordinator.coordinator cimport Coordinator
 from sadik.node.data.batch_store cimport BatchStore
 from sadik.node.data.records cimport Record
 from sadik.node.data.remote_copies cimport RemoteCopies
 from sadik.node.data.transaction cimport Transaction
+from sadik.node.memory cimport MemoryLimit
 
 
-cdef Py_ssize_t _CHANGES_MAX
+cdef Py_ssize_t _CHANGES_MAX, _AHEAD_KEYS, _AHEAD_KEYS_OF_COMMAND
 cdef int _COORDINATOR
 
 
 @cython.final
 cdef class TransactionLoop:
     cdef public list runs
-    cdef object _server, _coordinator, _now_ns, _bucket, _options, _resume, _replication, _state, _sent
+    cdef object _server, _bucket, _options, _resume, _replication, _state, _sent
     cdef object _ordered
     cdef Batches _batches
     cdef BatchStore _store
@@ -28,11 +32,12 @@ cdef class TransactionLoop:
     cdef dict _holders
     cdef RemoteCopies _copies
     cdef Transaction _transaction
-    cdef list _ran, _held
+    cdef list _ran, _ran_in, _held
     cdef list _waiting_loops
     cdef TransactionLoop _next
     cdef Py_ssize_t _ran_max
     cdef bint _is_renewed, _is_ended, _has_authors, _has_events, _has_messages, _is_update, _has_polled
+    cdef Coordinator _coordinator
 
     @cython.locals(pipeline=Pipeline, job=Job, jobs=list, deadline_ns=int64_t)
     cpdef start(self)
@@ -48,18 +53,20 @@ cdef class TransactionLoop:
     cdef _commit(self)
     @cython.locals(transaction=Transaction)
     cdef bint _commit_or_note_refusal(self) except -1
-    @cython.locals(pipeline=Pipeline, job=Job, jobs=list, size=Py_ssize_t, bytes_max=Py_ssize_t, replies_max=Py_ssize_t, is_long=bint, is_full=bint, number=Py_ssize_t, end_ns=int64_t)
+    @cython.locals(pipeline=Pipeline, job=Job, jobs=list, size=Py_ssize_t, bytes_max=Py_ssize_t, replies_max=Py_ssize_t, is_long=bint, is_full=bint, number=Py_ssize_t, end_ns=int64_t, ahead=Py_ssize_t)
     cdef _run_jobs(self, Transaction transaction)
     @cython.locals(rest=TransactionLoop)
     cdef _split_off_runs(self, Py_ssize_t count)
     @cython.locals(holder=TransactionLoop)
     cdef bint _wait_for_holder(self) except -1
-    @cython.locals(transaction=Transaction, pipeline=Pipeline, job=Job, has_failures=bint)
+    @cython.locals(transaction=Transaction, pipeline=Pipeline, job=Job, has_failures=bint, instruments=RespInstruments, at=Py_ssize_t)
     cpdef _on_told(self, outcome)
-    @cython.locals(mark=Py_ssize_t)
+    @cython.locals(mark=Py_ssize_t, memory=MemoryLimit)
     cdef _step(self, Transaction transaction, Pipeline pipeline, Job job)
     cdef _answer(self, Pipeline pipeline, Job job, result)
     @cython.locals(other=TransactionLoop)
     cdef _release(self)
     cdef _leave_order(self)
     cdef _end(self)
+    @cython.locals(keys=list, job=Job, at=Py_ssize_t)
+    cdef Py_ssize_t _read_ahead(self, Transaction transaction, Py_ssize_t number) except -1

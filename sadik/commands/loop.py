@@ -29,6 +29,7 @@ from sadik.commands.publishing import OrderedCommit
 from sadik.commands.services import Services
 from sadik.commands.session import CommandError
 from sadik.commands.values import NOT_RUN, Failure, Reply, size_of
+from sadik.env.clock import monotonic_ns
 from sadik.errors import MemoryFull, Misrouted, SadikError, Unavailable
 from sadik.node.coordinator.calls import TICK_MS
 from sadik.node.data.remote_copies import RemoteCopies, SentFingerprints, Unloaded, Unread
@@ -40,6 +41,10 @@ _CHANGES_MAX: Final = 2048
 """The most changes in one run. It then takes no further command, so other clients get a turn."""
 _RUN_NS: Final = 10_000_000
 """The most time for scripts in one run. It then takes no further command."""
+_AHEAD_KEYS: Final = 64
+"""About this many keys are read together. Their data then stays in the processor's cache."""
+_AHEAD_KEYS_OF_COMMAND: Final = 4
+"""A script may name many keys, and use few."""
 _COORDINATOR: Final = COORDINATOR
 _TIMED_OUT: Final = "the time was over before the command had all of its data; nothing was done"
 
@@ -65,9 +70,9 @@ class TransactionLoop:
     ) -> None:
         self.runs: list[Run] = []
         self._server = server
-        self._coordinator = coordinator = server.coordinator
+        self._coordinator = server.coordinator
+        coordinator = self._coordinator
         self._batches, self._store = coordinator.batches, coordinator.store
-        self._now_ns = self._batches.now_ns
         self._bucket = bucket
         self._options = options
         self._holders = holders
@@ -77,7 +82,9 @@ class TransactionLoop:
         self._copies = RemoteCopies()
         self._sent: SentFingerprints | None = None
         self._transaction: Transaction = None  # type: ignore[assignment]
-        self._ran: list[tuple[Pipeline, Job]] = []
+        # The commands of the latest run, and the pipeline of each.
+        self._ran: list[Job] = []
+        self._ran_in: list[Pipeline] = []
         self._ran_max = 0
         self._held: list[bytes] = []
         self._waiting_loops: list[TransactionLoop] = []
@@ -155,7 +162,7 @@ class TransactionLoop:
             self._transaction.release()
         bucket = self._store.bucket(self._bucket)
         transaction = self._transaction = self._replication.begin(bucket, self._options, self._copies)
-        self._ran = []
+        self._ran, self._ran_in = [], []
         try:
             self._run_jobs(transaction)
         finally:
@@ -163,18 +170,26 @@ class TransactionLoop:
 
     def _run_jobs(self, transaction: Transaction) -> None:
         bytes_max, replies_max, size, end_ns = self._server.limits.batch_bytes_max, REPLIES_BYTES, 0, 0
+        ahead = 0
         for number, (pipeline, jobs) in enumerate(self.runs):
+            if number == ahead and (len(jobs) > 1 or len(self.runs) > 1):
+                ahead = self._read_ahead(transaction, number)
             for job in jobs:
                 is_long = job.command.is_script or job.inner is not None
                 if is_long and not end_ns:
-                    end_ns = self._now_ns() + _RUN_NS
+                    end_ns = monotonic_ns(self._store.clock) + _RUN_NS
                 self._step(transaction, pipeline, job)
-                self._ran.append((pipeline, job))
+                self._ran.append(job)
+                self._ran_in.append(pipeline)
                 size += 0 if job.is_interrupted else size_of(job.result)
                 is_full = (
                     size > replies_max or transaction.size > bytes_max or len(transaction.log) > _CHANGES_MAX
                 )
-                if is_full or len(self._ran) == self._ran_max or (is_long and self._now_ns() > end_ns):
+                if (
+                    is_full
+                    or len(self._ran) == self._ran_max
+                    or (is_long and monotonic_ns(self._store.clock) > end_ns)
+                ):
                     # A later run takes no more commands, because these would need another question.
                     self._ran_max = len(self._ran)
                     self._split_off_runs(number + 1)
@@ -183,6 +198,17 @@ class TransactionLoop:
                     job.later is not None and _deletes_later(job)
                 ):
                     break
+
+    def _read_ahead(self, transaction: Transaction, number: int) -> int:
+        """Read the keys of some runs, from run ``number`` on. Returns the number of the next run."""
+        keys: list[bytes] = []
+        while number < len(self.runs) and len(keys) < _AHEAD_KEYS:
+            for job in self.runs[number][1]:
+                for at in range(min(len(job.keys), _AHEAD_KEYS_OF_COMMAND)):
+                    keys.append(job.keys[at])
+            number += 1
+        transaction.read_ahead(keys)
+        return number
 
     def _split_off_runs(self, count: int) -> None:
         """Hand all runs after the first ``count`` to another loop, which starts after this one's commit."""
@@ -253,7 +279,7 @@ class TransactionLoop:
 
     def _on_answers(self, is_same: bool) -> None:
         copies = self._copies
-        if self._now_ns() >= self._deadline_ns:
+        if monotonic_ns(self._store.clock) >= self._deadline_ns:
             if copies.failed and (copies.asked or copies.compared) and not self._is_renewed:
                 # The silent replicas of some keys have taken the time of the other keys.
                 self._is_renewed, self._deadline_ns = True, self._batches.deadline_ns(self._options)
@@ -285,7 +311,11 @@ class TransactionLoop:
 
     def _commit_or_note_refusal(self) -> bool:
         """Commit the latest run. After a refusal the next run gives the error to the commands concerned."""
-        if self._is_update and not self._has_polled and self._now_ns() > self._batches.awake_until_ns:
+        if (
+            self._is_update
+            and not self._has_polled
+            and monotonic_ns(self._store.clock) > self._batches.awake_until_ns
+        ):
             # The node has stood still. Two turns later it has read the links, which may tell of a takeover.
             self._has_polled, call_soon = True, asyncio.get_running_loop().call_soon
             call_soon(call_soon, self._go_on, True)
@@ -316,13 +346,15 @@ class TransactionLoop:
             transaction = self._transaction
             transaction.on_commit()
             if transaction.hits or transaction.misses:
-                self._server.instruments.count_lookups(
-                    transaction.bucket, transaction.hits, transaction.misses
-                )
+                instruments = self._server.instruments
+                instruments.count_lookups(transaction.bucket, transaction.hits, transaction.misses)
             if self._has_authors:
-                name_authors(self._coordinator.notices, transaction, self._ran)
+                name_authors(
+                    self._coordinator.notices, transaction, zip(self._ran_in, self._ran, strict=True)
+                )
             has_failures = bool(outcome.of_writes)
-            for pipeline, job in self._ran:
+            for at, job in enumerate(self._ran):
+                pipeline = self._ran_in[at]
                 failure = self._failure_of(job, outcome) if has_failures else None
                 if job.events is not None:
                     job.events.announce(self._bucket, job, failure is None)
@@ -364,11 +396,11 @@ class TransactionLoop:
     def _interrupt(self, pipeline: Pipeline, job: Job, cause: Exception) -> None:
         """Prepare the next run of a command."""
         if isinstance(cause, Misrouted):
-            retry(pipeline, job, cause, self._now_ns())
+            retry(pipeline, job, cause, monotonic_ns(self._store.clock))
         elif isinstance(cause, Unloaded):
             job.wait = partial(_load, self._server, pipeline, job, cause)
         elif isinstance(cause, NeedsAnswer):
-            if self._now_ns() >= pipeline.deadline_ns > 0:
+            if monotonic_ns(self._store.clock) >= pipeline.deadline_ns > 0:
                 job.finish(refusal(CommandError(f"ERR {_TIMED_OUT}")))
             else:
                 job.wait = partial(_fetch, job, cause)

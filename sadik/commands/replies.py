@@ -101,6 +101,8 @@ def from_resp(data: bytes) -> Reply:
 
 def join(arrays: Sequence[bytes]) -> bytes:
     """Join encoded arrays or sets into one."""
+    if len(arrays) == 1:
+        return arrays[0]
     starts = [one.index(b"\n") + 1 for one in arrays]
     count = sum(int(one[1:start]) for one, start in zip(arrays, starts, strict=True))
     # The items may take tens of megabytes, and should be copied once.

@@ -2,6 +2,8 @@ cimport cython
 
 from sadik.commands.command cimport Command
 from sadik.commands.job cimport Job, Pipeline
+from sadik.node.buckets.facts cimport Bucket
+from sadik.node.coordinator.coordinator cimport Coordinator
 
 
 cdef int _STAGE_KEYS_MAX, _REPLICA, _COORDINATOR
@@ -15,8 +17,10 @@ cdef class KeyRoutes:
 
 @cython.final
 cdef class Router:
-    cdef object _server, _coordinator, _name, _bucket, _replication, _route
-    cdef bint _is_local, _is_paused, _is_undecided, _is_checked
+    cdef object _server, _name, _replication, _route
+    cdef bint _is_local, _is_paused, _is_undecided
+    cdef Coordinator _coordinator
+    cdef Bucket _bucket
 
     @cython.locals(key_count=Py_ssize_t, job=Job, at=Py_ssize_t, is_local=bint, taken=list, routes=KeyRoutes, stage=dict)
     cpdef dict next_stage(self, Pipeline pipeline)

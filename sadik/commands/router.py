@@ -23,7 +23,7 @@ from sadik.commands.services import Services
 from sadik.commands.values import NOT_RUN
 from sadik.errors import Misrouted, SadikError
 from sadik.ids import NodeId
-from sadik.node.buckets.registry import Bucket
+from sadik.node.buckets.facts import Bucket
 from sadik.node.coordinator.calls import TICK_MS
 from sadik.node.coordinator.routing import Routes
 from sadik.node.quorums.options import DEFAULT
@@ -59,7 +59,7 @@ class Router:
         self._server = server
         self._coordinator = server.coordinator
         self._name: bytes | None = None
-        self._is_local = self._is_paused = self._is_undecided = self._is_checked = False
+        self._is_local = self._is_paused = self._is_undecided = False
 
     def next_stage(self, pipeline: Pipeline) -> dict[NodeId | None, list[Job]]:
         """The next commands of a pipeline, by node. All have the same options.
@@ -141,7 +141,6 @@ class Router:
         self._name, self._is_local = name, self._replication.is_local(self._bucket)
         self._route, self._is_paused = self._replication.route, self._bucket.is_paused
         self._is_undecided = self._bucket.is_undecided
-        self._is_checked = self._coordinator.batches.routes.is_checked
 
     def _wait_of(self, pipeline: Pipeline, job: Job) -> Callable[[], Awaitable[None]] | None:
         """The work that must end before a command gets its node."""
@@ -166,7 +165,9 @@ class Router:
             job.options = replace(job.options, r=None)
         together = job.keys if is_transaction and replication.is_linearizable else job.written
         # An earlier version's choice holds. Otherwise the keys may have parted since the sender has chosen.
-        is_chosen = pipeline.is_sent and not (job.need >= _COORDINATOR and self._is_checked)
+        is_chosen = pipeline.is_sent and not (
+            job.need >= _COORDINATOR and self._coordinator.batches.routes.is_checked
+        )
         is_whole = len(together) < 2 or (command.cuts_keys and replication.is_one_part(bucket))
         if not is_whole and (replication.is_linearizable or not is_chosen):
             group_of = replication.part_group if command.cuts_keys else replication.step_group

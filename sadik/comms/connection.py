@@ -13,6 +13,8 @@ from sadik.env.tls import TlsError
 
 HIGH_WATER_BYTES: Final = 256 * 1024
 """With more unsent bytes than this, every message is checked against the queue's limit."""
+PLAIN_TRANSPORTS: Final = {"uvloop.loop.TCPTransport", "uvloop.loop.UnixTransport"}
+"""These hand bytes to their sockets as they are. Other transports may encrypt or delay them."""
 
 
 class PeerConnection(asyncio.BaseProtocol):
@@ -59,6 +61,8 @@ class PeerConnection(asyncio.BaseProtocol):
             self.data_received = self._link.stream.receive
             # uvloop looks the method up here, and never again.
             self._transport.set_protocol(self)
+            if f"{type(transport).__module__}.{type(transport).__name__}" in PLAIN_TRANSPORTS and stream:
+                self._link.use_socket(stream.fileno(), transport.is_closing)
 
     def on_secured(self) -> None:
         """The TLS handshake is done, and that of the link begins."""

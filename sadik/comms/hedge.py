@@ -4,6 +4,8 @@ A coordinator asks all replicas at once, so a slow replica costs a read nothing.
 forwards the read to one coordinator, and that one may stand still. So the read is *hedged*: it is done a
 second time once it has taken longer than nearly all reads do (Dean, Barroso: The Tail at Scale, 2013). Writes
 are never hedged, because they might happen twice.
+
+This module is compiled (``hedge.pxd``).
 """
 
 from __future__ import annotations

@@ -1,11 +1,14 @@
 """One connection between two nodes: its handshake, its heartbeats and its time-outs.
 
-A link does no I/O: it gets bytes and the time, and writes to a ``Wire``. Its ``stream`` puts all but control
-messages directly into the node's inbox. ``links.py`` handles links that come up or break.
+A link reads no socket: it gets bytes and the time, and writes to a ``Wire``. Its ``stream`` puts all but
+control messages directly into the node's inbox. ``links.py`` handles links that come up or break.
+
+This module is compiled (``link.pxd``).
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final, Protocol
 
 from sadik.comms.compression import Compression, unpacked
@@ -22,6 +25,8 @@ UNCHECKED_BYTES: Final = 256 * 1024
 """A turn may send this many bytes without a check of the queue's length, unless the wire is congested.
 """
 
+_DIRECT_BYTES_MAX: Final = 64 * 1024
+"""Longer data goes to the wire at once, so that its unsent part is not copied."""
 HEARTBEATS_PER_PING: Final = 8
 """Even a busy link sends a PING after this many heartbeat intervals, to measure its round trip."""
 
@@ -88,6 +93,7 @@ class Link:
         stream: Input of the connection; the event loop calls ``stream.receive``.
         writer: Messages that this turn has for the other node. room: Bytes it may hold without a check of the
             queue.
+        has_request: The peer will answer one of the messages in ``writer``.
         dialled_by_us: This node has opened the connection.
         up: The handshake is done, and the link is not broken.
         ended: The link is closed, and delivers no more messages.
@@ -96,40 +102,6 @@ class Link:
         up_ns: When the link came up.
         silence: Tells whether the peer owes an answer, once the link is up.
     """
-
-    __slots__ = (
-        "_asked",
-        "_asked_ns",
-        "_awake_ns",
-        "_bytes_in",
-        "_clock",
-        "_frames_out",
-        "_greeting",
-        "_heard_ns",
-        "_owner",
-        "_pinged_ns",
-        "_pings",
-        "_sent_ns",
-        "_taken_bytes",
-        "_taken_ns",
-        "_used",
-        "_used_ns",
-        "compression",
-        "counters",
-        "dialled_by_us",
-        "ended",
-        "identity",
-        "lane",
-        "opened_ns",
-        "resting",
-        "room",
-        "silence",
-        "stream",
-        "up",
-        "up_ns",
-        "wire",
-        "writer",
-    )
 
     def __init__(
         self,
@@ -154,7 +126,10 @@ class Link:
         self.writer = frames.Writer(payload_bytes_max)
         self.compression = Compression()
         self.room = UNCHECKED_BYTES
+        self.has_request = False
         self.wire = wire
+        self._descriptor, self._may_have_queue = -1, False
+        self._is_closing: Callable[[], bool] | None = None
         self.identity = Identity("", "", NodeId(""), 0, 0)
         self.lane = DATA
         self.counters = self.stream.traffic = self.writer.traffic = LaneCounters()
@@ -186,11 +161,28 @@ class Link:
         """Whether this node has dialled and sent its HELLO, so that the peer may have accepted it."""
         return isinstance(self._greeting, OutboundHandshake) and self._greeting.has_greeted
 
+    def use_socket(self, descriptor: int, is_closing: Callable[[], bool]) -> None:
+        """Send short frames straight to the wire's socket, which costs less than the event loop's write."""
+        self._descriptor, self._is_closing = descriptor, is_closing
+
+    def write(self, data: bytes) -> None:
+        """Send bytes after all earlier ones. The wire queues what the socket does not take at once."""
+        # A closing wire may have given its descriptor to another connection.
+        if self._is_closing is not None and len(data) <= _DIRECT_BYTES_MAX and not self._is_closing():
+            self._may_have_queue = self._may_have_queue and self.wire.queued_bytes() > 0
+            if not self._may_have_queue:
+                sent = frames.try_send(self._descriptor, data)
+                if sent == len(data):
+                    return
+                data = data[sent:]
+        self._may_have_queue = True
+        self.wire.write(data)
+
     def send_challenge(self) -> None:
         """Begin the handshake, as the side that was dialled."""
         assert isinstance(self._greeting, InboundHandshake), "the dialled side speaks first"
         self._asked_ns = self.opened_ns
-        self.wire.write(self._greeting.challenge())
+        self.write(self._greeting.challenge())
 
     def on_step(self) -> None:
         """Restart the handshake's time limit, so that the limit holds for one round trip."""
@@ -287,7 +279,7 @@ class Link:
         unsent = self.writer.take()
         if gently:
             if unsent:
-                self.wire.write(unsent)
+                self.write(unsent)
             self.wire.close()
         else:
             self.wire.abort()
@@ -334,7 +326,7 @@ class Link:
         if refusal := self._owner.on_greeted(greeted):
             self._owner.on_refused(self, refusal)
             return
-        self.wire.write(greeting.welcome())
+        self.write(greeting.welcome())
         self._owner.on_up(self)
 
     def _answer_dialled(self, greeting: OutboundHandshake, message: Frame) -> bool:
@@ -342,7 +334,7 @@ class Link:
         if not greeting.has_greeted and message.kind != Kind.REFUSE:
             self.on_step()
             self._asked_ns = self.opened_ns
-            self.wire.write(greeting.on_challenge(message))
+            self.write(greeting.on_challenge(message))
             return False
         answer = greeting.on_answer(message)
         if isinstance(answer, Refuse):
@@ -400,7 +392,7 @@ class Link:
         data = b"".join(heartbeats)
         self.counters.frames_out += len(heartbeats)
         self.counters.bytes_out += len(data)
-        self.wire.write(data)
+        self.write(data)
 
     def _measure_round_trip(self, now_ns: int) -> None:
         """Add a sample to the round trip, which is a moving average with the weight 1/8."""

@@ -109,7 +109,8 @@ class Links(ABC):
     ) -> None:
         self.identity = identity
         self._up: tuple[dict[NodeId, Link], ...] = tuple({} for _ in LANES)
-        self.outbox = Outbox(self._up, payload_bytes_max, config.peer_queue_bytes_max, clock.monotonic_ns)
+        self.outbox = Outbox(self._up, payload_bytes_max, config.peer_queue_bytes_max, clock)
+        self.is_silent = self.outbox.is_silent
         self.limits = TimeLimits(self._up[DATA])
         self.payload_bytes_max = payload_bytes_max
         self._keys = keys_of(secret, old_secret)
@@ -228,11 +229,6 @@ class Links(ABC):
         self.outbox.write()
         for link in self._up[DATA].values():
             link.ping(now_ns, payload)
-
-    def is_silent(self, node: NodeId) -> bool:
-        """Whether a linked node has owed an answer for longer than usual."""
-        link = self._up[DATA].get(node)
-        return link is not None and link.silence.is_silent(self._clock.monotonic_ns())
 
     def find_overdue(self, now_ns: int) -> list[NodeId]:
         """Probe the silent nodes, and return the overdue ones. Call this at least once a tick.

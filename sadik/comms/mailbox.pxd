@@ -1,26 +1,34 @@
 cimport cython
 
+from sadik.comms.gathering cimport Gathering
+from sadik.comms.link cimport Link
+from sadik.env.clock cimport monotonic_ns
 from sadik.kernels.native.frames cimport Inbox, Writer
 
-cdef frozenset _ANSWERED
+cdef tuple _IS_ANSWERED
+cdef int _DATA
 
 
 @cython.final
 cdef class Outbox:
-    cdef public object far, call_soon
+    cdef public object call_soon
     cdef public Inbox inbox
-    cdef object _payload_bytes_max, _queue_bytes_max, _now_ns
+    cdef object _payload_bytes_max, _queue_bytes_max
     cdef tuple _up
-    cdef list _writing, _asking
+    cdef list _writing
     cdef Py_ssize_t _holds
     cdef bint _is_postponed
+    cdef readonly object clock
+    cdef public frozenset far
 
-    @cython.locals(writer=Writer, links=dict)
-    cpdef send(self, node, kind, request, parts, lane=*)
+    @cython.locals(writer=Writer, links=dict, link=Link)
+    cpdef send(self, node, int kind, request, parts, int lane=*)
     cpdef hold(self)
     cpdef flush(self)
-    @cython.locals(writing=list, asking=list, writer=Writer)
+    @cython.locals(writing=list, writer=Writer, link=Link)
     cpdef write(self)
+    @cython.locals(link=Link, links=dict)
+    cpdef bint is_silent(self, node) except -1
 
 
 @cython.final
@@ -28,7 +36,9 @@ cdef class MessageDelivery:
     cdef readonly Inbox inbox
     cdef readonly dict handlers
     cdef Outbox _outbox
-    cdef object _take
+    cdef object _take, _call_soon
+    cdef list _steps
+    cdef Gathering _gathering
 
     @cython.locals(batches=list, others=list, at=Py_ssize_t)
     cpdef deliver(self)

@@ -6,14 +6,15 @@ This module is compiled (``mailbox.pxd``).
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Collection, Sequence
-from functools import partial
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from sadik.comms.compression import SLOW_NS
+from sadik.comms.gathering import Gathering
 from sadik.comms.link import Link
 from sadik.comms.messages import DATA, REPLY, Kind
 from sadik.comms.transport import Frame
+from sadik.env.clock import Clock, monotonic_ns
 from sadik.ids import NodeId
 from sadik.kernels import frames
 from sadik.kernels.buffers import Buffer
@@ -24,8 +25,9 @@ BatchHandler = Callable[[list[tuple[NodeId, Frame]]], None]
 
 _DATA: Final = DATA
 _AHEAD_OF: Final = {Kind.READS | reply: Kind.SETS | reply for reply in (0, REPLY)}
-_ANSWERED: Final = frozenset(map(int, (Kind.SETS, Kind.READS, Kind.FORWARD, Kind.NEWS, Kind.CALLS)))
+_ANSWERED: Final = Kind.SETS, Kind.READS, Kind.FORWARD, Kind.NEWS, Kind.CALLS
 """The requests of the data path. A node that is well answers each at once."""
+_IS_ANSWERED: Final = tuple([kind in _ANSWERED for kind in range(256)])
 
 
 class Outbox:
@@ -33,7 +35,6 @@ class Outbox:
 
     Args:
         up: By lane, the links that are up. Their owner keeps these tables current.
-        now_ns: Gives the monotonic time.
 
     Attributes:
         far: Nodes in other sites. Frames for them are compressed if the link is slow.
@@ -46,21 +47,19 @@ class Outbox:
         up: tuple[dict[NodeId, Link], ...],
         payload_bytes_max: int,
         queue_bytes_max: int,
-        now_ns: Callable[[], int],
+        clock: Clock,
     ) -> None:
-        self.far: Collection[NodeId] = ()
+        self.far: frozenset[NodeId] = frozenset()
         self._payload_bytes_max = payload_bytes_max
         self._queue_bytes_max = queue_bytes_max
         self._up = up
-        self._now_ns = now_ns
+        self.clock = clock
         self.call_soon: Callable[[Callable[[], None]], object]
         self.inbox: frames.Inbox
         # Links with messages of this turn, and the number of callers that will flush them.
         self._writing: list[Link] = []
         self._holds = 0
         self._is_postponed = False
-        # Those of the links that have a request among their messages.
-        self._asking: list[Link] = []
 
     def send(self, node: NodeId, kind: int, request: int, parts: Sequence[Buffer], lane: int = _DATA) -> bool:
         """Queue a message whose payload is all parts in order. They are copied before this returns.
@@ -81,8 +80,8 @@ class Outbox:
                 self.call_soon(self.write)
             self._writing.append(link)
         if writer.add(kind, request, parts, link.room) or writer.add(kind, request, parts, self._room(link)):
-            if kind in _ANSWERED and link not in self._asking:
-                self._asking.append(link)
+            if _IS_ANSWERED[kind]:
+                link.has_request = True
             return True
         link.counters.refused_full += 1
         return False
@@ -115,11 +114,16 @@ class Outbox:
             if data := writer.take():
                 if self.far and link.counters.round_trip_ns > SLOW_NS and link.identity.node in self.far:
                     data = link.compression.pack(data, self._payload_bytes_max)
-                link.wire.write(data)
-        if self._asking:
-            asking, self._asking, now_ns = self._asking, [], self._now_ns()
-            for link in asking:
-                link.silence.expect(now_ns)
+                link.write(data)
+            if link.has_request:
+                link.has_request = False
+                link.silence.expect(monotonic_ns(self.clock))
+
+    def is_silent(self, node: NodeId) -> bool:
+        """Whether a linked node has owed an answer for longer than usual."""
+        links = self._up[_DATA]
+        link = links.get(node)
+        return link is not None and link.silence.is_silent(monotonic_ns(self.clock))
 
     def _room(self, link: Link) -> int:
         """The bytes that a link's writer may hold, given the length of the link's queue."""
@@ -132,6 +136,9 @@ class Outbox:
 
 class MessageDelivery:
     """Hands out the messages that the links have brought in a turn.
+
+    Messages wait until the event loop has read all links, so that the requests of several nodes make one
+    batch. Requests that come one by one are handed out at once (``gathering.py``).
 
     Args:
         call_soon: Runs a step in the next turn.
@@ -148,10 +155,43 @@ class MessageDelivery:
         call_soon: Callable[[Callable[[], None]], object],
         take: Callable[[NodeId, int, Frame], None],
     ) -> None:
-        self.inbox = frames.Inbox(partial(call_soon, self.deliver))
+        self.inbox = frames.Inbox(self._on_input)
         self.handlers: dict[int, BatchHandler] = {}
         self._outbox = outbox
         self._take = take
+        self._call_soon = call_soon
+        self._gathering = Gathering()
+        # The steps that follow the messages; None unless these are being handed out at once.
+        self._steps: list[Callable[[], None]] | None = None
+
+    def _on_input(self) -> None:
+        if not self._gathering.is_skipped(monotonic_ns(self._outbox.clock)):
+            self._call_soon(self._deliver_gathered)
+            return
+        self._steps = []
+        self._outbox.hold()
+        try:
+            self.deliver()
+            for step in self._steps:
+                step()
+        except Exception:
+            # The event loop would close the link that has brought the input.
+            log.exception("some messages were not served")
+        finally:
+            self._steps = None
+            self._outbox.flush()
+
+    def _deliver_gathered(self) -> None:
+        self._gathering.note(self.inbox.request_reads)
+        self.deliver()
+
+    def after_messages(self, step: Callable[[], None]) -> None:
+        """Run a step after the present messages. Its own messages leave together with their answers."""
+        if self._steps is not None:
+            self._steps.append(step)
+        else:
+            self._call_soon(step)
+            self._outbox.postpone(self._call_soon)
 
     def deliver(self) -> None:
         """Hand out the messages in ascending order of their kinds. The answers leave together.

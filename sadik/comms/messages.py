@@ -6,13 +6,15 @@ Messages of the data path (SETS, READS, FORWARD and their replies) carry packed 
 answers and the kind with ``REPLY`` added.
 
 Kinds and fields never change within one protocol version: new fields have defaults and come last.
+
+This module is compiled (``messages.pxd``).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from enum import IntEnum
-from typing import Annotated, Final, TypeVar
+from typing import Annotated, Any, Final, TypeVar
 
 import msgspec
 
@@ -293,6 +295,7 @@ _Message = TypeVar("_Message")
 
 
 encode: Callable[[msgspec.Struct], bytes] = msgspec.msgpack.Encoder().encode
+_DECODERS: Final[dict[object, Callable[[Buffer], Any]]] = {}
 
 
 def decoded(payload: Buffer, kind: type[_Message]) -> _Message:
@@ -302,6 +305,9 @@ def decoded(payload: Buffer, kind: type[_Message]) -> _Message:
         ProtocolError: The payload is malformed.
     """
     try:
-        return msgspec.msgpack.decode(payload, type=kind)
+        decode = _DECODERS.get(kind)
+        if decode is None:
+            decode = _DECODERS[kind] = msgspec.msgpack.Decoder(kind).decode
+        return decode(payload)
     except DECODE_ERRORS as error:
         raise ProtocolError(f"a {kind.__name__} cannot be read: {error}") from None

@@ -7,6 +7,8 @@ its round trips to the limit (``time_limits.py``).
 
 Nothing is retried. A call ends with the peer's reply, with the peer's error, or with ``Unavailable``, which
 says whether the request may have been carried out.
+
+This module is compiled (``peers.pxd``).
 """
 
 from __future__ import annotations
@@ -18,7 +20,7 @@ from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass
 from functools import partial
 from itertools import count
-from typing import Final, NamedTuple, cast
+from typing import Final, cast
 
 from sadik.comms.failure import decode_failure, encode_failure
 from sadik.comms.links import Links
@@ -66,15 +68,15 @@ class PeersStatistics:
     unasked: int
 
 
-class _PendingCall(NamedTuple):
+class _PendingCall:
     """A call that waits for its reply. ``due_s`` is the end of its time, by the event loop's clock."""
 
-    node: NodeId
-    lane: int
-    kind: int
-    timeout_ms: int
-    due_s: float
-    done: Answer
+    def __init__(
+        self, node: NodeId, lane: int, kind: int, timeout_ms: int, due_s: float, done: Answer
+    ) -> None:
+        self.node, self.lane, self.kind = node, lane, kind
+        self.timeout_ms, self.due_s = timeout_ms, due_s
+        self.done = done
 
 
 class Peers:
@@ -91,7 +93,8 @@ class Peers:
         limits: Gives the time that slow links add to waits.
         inbox: Messages that links have brought since the last turn. deliver: Hands them out at once.
         next_request: Gives an id that no other request of this run has: a positive uint64.
-        send, hold, flush, postpone: Methods of ``Outbox``. They queue messages, and let them leave together.
+        after_messages: The method of ``MessageDelivery``.
+        send, hold, flush: Methods of ``Outbox``. They queue messages, and let them leave together.
     """
 
     def __init__(self, links: Links, *, calls_max: int = CALLS_MAX) -> None:
@@ -106,7 +109,7 @@ class Peers:
         self.send = links.outbox.send
         self.hold = links.outbox.hold
         self.flush = links.outbox.flush
-        self.postpone = partial(links.outbox.postpone, self._loop.call_soon)
+        self.after_messages = self._delivery.after_messages
         self.node, self.limits = links.identity.node, links.limits
         self._links = links
         self._calls_max = calls_max
@@ -146,7 +149,7 @@ class Peers:
 
     def compress_for(self, nodes: Collection[NodeId]) -> None:
         """Compress the frames for these nodes from now on, if that makes them smaller."""
-        self._links.outbox.far = nodes
+        self._links.outbox.far = frozenset(nodes)
 
     def on_batch(self, kind: int, handler: BatchHandler) -> None:
         """Hand ``handler`` all messages of a kind that a turn has brought. Replies have ``kind | REPLY``.
@@ -330,10 +333,10 @@ class Peers:
 
     def _take(self, peer: NodeId, lane: int, frame: Frame) -> None:
         """Serve a request, or end the call that a reply belongs to."""
-        kind, request, payload = frame
+        kind, request, payload = frame.kind, frame.request, frame.payload
         handler = self._served_kinds.get(kind)
         if handler is not None:
-            self._serve(handler, peer, lane, frame)
+            self._serve(handler, peer, lane, kind, request, payload)
             return
         call = self._waiting.get(request)
         if call is not None and call.node == peer:
@@ -349,8 +352,9 @@ class Peers:
                 peer, lane, request, InvalidRequest(f"there is no request of kind {kind} here")
             )
 
-    def _serve(self, handler: LaterHandler, peer: NodeId, lane: int, frame: Frame) -> None:
-        kind, request, payload = frame
+    def _serve(
+        self, handler: LaterHandler, peer: NodeId, lane: int, kind: int, request: int, payload: bytes
+    ) -> None:
         self._served += 1
         if len(self._serving) >= self._calls_max or self._stopped:
             self._overloaded += 1

@@ -9,6 +9,8 @@ The usual time is the smoothed round trip plus four deviations, like the time-ou
 Round trips vary much if a node waits for a core. Such a node is well, but its rare long turns take many times
 as long as usual. So its probe gets up to four further patiences. A takeover would give the updates under way
 an unknown outcome, and would add work to a cluster that has too much.
+
+This module is compiled (``silence.pxd``).
 """
 
 from __future__ import annotations
@@ -30,18 +32,6 @@ class Silence:
     Args:
         traffic: Counts the link's input.
     """
-
-    __slots__ = (
-        "_deviation_ns",
-        "_looked_ns",
-        "_owed_bytes",
-        "_owed_ns",
-        "_patience_ns",
-        "_round_trip_ns",
-        "_traffic",
-        "_waited_ns",
-        "_was_late",
-    )
 
     def __init__(self, traffic: frames.Traffic, patience_ns: int) -> None:
         # The link's input at the beginning of the debt. The debt has ended if there is more.

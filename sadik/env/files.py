@@ -3,6 +3,8 @@
 The interface is small, so that a simulated disk can model syncs, power cuts and failures for each method.
 Paths are strings. Every failure is an ``OSError`` with its errno. A short write is not retried, because the
 caller must be able to roll it back.
+
+This module is compiled (``files.pxd``).
 """
 
 from __future__ import annotations

@@ -338,6 +338,8 @@ class Membership:
 
     def check_level(self, level: int, what: str, *, told_only: bool = False) -> None:
         """Raise ``Unavailable`` unless all members have a feature level; see ``Gossip.check_level``."""
+        if told_only and min(self._gossip.levels.values(), default=level) >= level:
+            return
         nodes = self.present() & self._gossip.levels.keys() if told_only else self.present()
         self._gossip.check_level(nodes - {self.me}, level, what)
 

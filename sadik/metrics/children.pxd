@@ -1,3 +1,6 @@
+cimport cython
+
+
 cdef class CounterChild:
     cdef public object value
 
@@ -7,10 +10,10 @@ cdef class GaugeChild:
 
 
 cdef class HistogramChild:
-    cdef object _bounds
     cdef public list counts
     cdef public double sum
-    cdef double _low, _high
     cdef Py_ssize_t _place
+    cdef tuple _bounds
 
+    @cython.locals(bounds=tuple, place=Py_ssize_t)
     cpdef observe(self, double value, long long count=*)

@@ -5,9 +5,7 @@ The data path adds to them once a batch, so this module is compiled (``children.
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections.abc import Sequence
-from math import inf
 
 
 class CounterChild:
@@ -42,18 +40,20 @@ class HistogramChild:
     """
 
     def __init__(self, bounds: Sequence[float]) -> None:
-        self._bounds = bounds
+        self._bounds = tuple([float(bound) for bound in bounds])
         self.counts = [0] * (len(bounds) + 1)
         self.sum = 0.0
-        # The range of the latest value, which the next value is likely to share.
-        self._place, self._low, self._high = 0, inf, inf
+        # The range of the latest value, where the search for the next one begins.
+        self._place = 0
 
     def observe(self, value: float, count: int = 1) -> None:
         """Count ``count`` observations of the same ``value``, such as the operations of one batch."""
-        if not self._low < value <= self._high:
-            # Upper bounds are inclusive, as "le" says.
-            self._place = place = bisect_left(self._bounds, value)
-            self._low = self._bounds[place - 1] if place else -inf
-            self._high = self._bounds[place] if place < len(self._bounds) else inf
-        self.counts[self._place] += count
+        bounds, place = self._bounds, self._place
+        # Upper bounds are inclusive, as "le" says.
+        while place > 0 and not value > float(bounds[place - 1]):
+            place -= 1
+        while place < len(bounds) and value > float(bounds[place]):
+            place += 1
+        self._place = place
+        self.counts[place] += count
         self.sum += value * count

@@ -4,6 +4,8 @@ A *full* node refuses the commands of clients that add data, and is degraded (``
 takes a tenth more. So replicas of one size refuse before any of them misses a write, and they can still
 compare their data and forget deletes. Beyond that tenth the node is *overfull*, and takes only those version
 sets that add nothing.
+
+This module is compiled (``memory.pxd``).
 """
 
 from __future__ import annotations
@@ -35,8 +37,6 @@ class MemoryLimit:
         full_terms: This node's terms of exact partitions whose majority needs a full follower. They refuse
             like a full node, because an entry that no majority takes would stop their reads, too.
     """
-
-    __slots__ = ("bytes_max", "full_terms", "is_full", "is_overfull", "reserved_bytes", "used_bytes")
 
     def __init__(self) -> None:
         self.used_bytes = self.reserved_bytes = self.bytes_max = 0

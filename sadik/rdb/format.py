@@ -63,6 +63,9 @@ INT64: Final = struct.Struct("<q")
 DOUBLE: Final = struct.Struct("<d")
 
 
+_SHORT_LENGTHS: Final = [length.to_bytes() for length in range(1 << 6)]
+
+
 def encode_length(length: int) -> bytes:
     if length < 1 << 6:
         return length.to_bytes()
@@ -72,4 +75,4 @@ def encode_length(length: int) -> bytes:
 
 
 def encode_string(text: bytes) -> bytes:
-    return encode_length(len(text)) + text
+    return (_SHORT_LENGTHS[len(text)] if len(text) < 1 << 6 else encode_length(len(text))) + text

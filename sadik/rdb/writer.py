@@ -78,8 +78,11 @@ def _value_parts(kind: int, value: RdbValue, short_sizes: bool) -> Iterator[byte
         return iter((encode_string(value),))
     if isinstance(value, RdbStream):
         return stream_parts(kind, value, short_sizes)
+    if isinstance(value, RdbHash) and value.expiries:
+        return _expiring_hash_parts(kind, value)
     if isinstance(value, RdbHash):
-        return _hash_parts(kind, value)
+        pairs = (encode_string(name) + encode_string(text) for name, text in value.fields.items())
+        return _counted(len(value.fields), pairs)
     if isinstance(value, RdbSortedSet):
         scored = (encode_string(member) + DOUBLE.pack(score) for member, score in value.scores.items())
         return _counted(len(value.scores), scored)
@@ -87,13 +90,11 @@ def _value_parts(kind: int, value: RdbValue, short_sizes: bool) -> Iterator[byte
     return _counted(len(items), map(encode_string, items))
 
 
-def _hash_parts(kind: int, value: RdbHash) -> Iterator[bytes]:
+def _expiring_hash_parts(kind: int, value: RdbHash) -> Iterator[bytes]:
     earliest = min(min(value.expiries.values(), default=0), _FIELD_EXPIRY_MAX)
 
     def encode(name: bytes, text: bytes) -> bytes:
         pair = encode_string(name) + encode_string(text)
-        if kind == format.HASH:
-            return pair
         at_ms = value.expiries.get(name, -1)
         if kind == format.VALKEY_EXPIRING_HASH:
             return pair + INT64.pack(at_ms)

@@ -215,7 +215,7 @@ class LogEngine:
         self, after: bytes, stop: bytes, count: int, bytes_max: int = VALUE_BYTES_MAX, space: int = 0
     ) -> list[Entry]:
         found = self._keydir.scan(after, stop, count, bytes_max, space)
-        if any(inspect(self._log, row[0]) for row in found if row[4] is None):
+        if found and any(inspect(self._log, row[0]) for row in found if row[4] is None):
             found = self._keydir.scan(after, stop, count, bytes_max, space)
         return [_new_tuple(Entry, row) for row in found]
 

@@ -5,6 +5,8 @@ segment; nobody ever appends to a segment of an earlier run.
 
 A *sync round* makes all writes durable that came before its start. Code that needs its data on disk notes
 ``Log.next_round()``, and waits until ``Log.finished_rounds`` has reached that number.
+
+This module is compiled (``log_files.pxd``).
 """
 
 from __future__ import annotations
@@ -378,7 +380,15 @@ def close_quietly(file: File) -> None:
         file.close()
 
 
-class SegmentWriter:
+class LogTail:
+    """The place of the next record. ``SegmentWriter`` explains the attributes."""
+
+    def __init__(self, codec: segment.Codec, handle: int, write_at: Callable[[Buffer, int], int]) -> None:
+        self.codec, self.handle, self.write_at = codec, handle, write_at
+        self.tail, self.limit, self.look_due = DATA_START, -1, False
+
+
+class SegmentWriter(LogTail):
     """Appends to one segment that it created.
 
     Attributes:
@@ -390,36 +400,14 @@ class SegmentWriter:
         write_at: ``File.write_at`` of this file.
     """
 
-    __slots__ = (
-        "codec",
-        "file",
-        "footed",
-        "handle",
-        "idle_end",
-        "limit",
-        "log",
-        "look_due",
-        "pending",
-        "room",
-        "segment",
-        "synced",
-        "tail",
-        "write_at",
-    )
-
     def __init__(self, log: Log, file: File, made: Segment, room: int) -> None:
+        super().__init__(made.codec, made.handle, file.write_at)
         self.log = log
         self.file = file
         self.segment = made
-        self.handle = made.handle
-        self.codec = made.codec
-        self.write_at = file.write_at
         self.room = room
-        self.tail = DATA_START
         self.synced = self.idle_end = 0
         self.pending = 0
-        self.limit = -1
-        self.look_due = False
         self.footed = False
 
     @classmethod
@@ -521,17 +509,13 @@ class SegmentWriter:
             made.size = self.tail
 
 
-class NoSegment:
+class NoSegment(LogTail):
     """A placeholder while no segment is active. Nothing fits into it, so a write takes the slow path."""
 
     def __init__(self) -> None:
-        self.codec = segment.Codec(bytes(16))
-        self.tail = DATA_START
-        self.limit = -1
-        self.look_due = False
-        self.handle = -1
+        super().__init__(segment.Codec(bytes(16)), -1, self._refuse)
 
-    def write_at(self, data: Buffer, offset: int) -> int:
+    def _refuse(self, data: Buffer, offset: int) -> int:
         raise InternalError("there is no active segment")
 
     def finish(self, data: bytes, taken: int) -> None:

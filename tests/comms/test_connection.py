@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 import asyncio
+import random
 import socket
 import struct
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 import uvloop
 
 from sadik.comms.connection import PeerConnection
+from sadik.comms.link import Link
+from sadik.env.clock import SystemClock
 
 
 def test_bytes_for_a_connection_that_has_just_ended_go_nowhere() -> None:
@@ -112,3 +117,35 @@ def read_all(peer: socket.socket) -> bytes:
     while data := peer.recv(4096):
         heard += data
     return bytes(heard)
+
+
+def test_bytes_keep_their_order_when_the_socket_is_full_at_times() -> None:
+    """A link sends straight to its socket only while the event loop has nothing queued."""
+    rng, links = random.Random(1), []
+
+    def attach(wire):
+        links.append(Link(Mock(), wire, None, payload_bytes_max=1000, clock=SystemClock()))
+        return links[0]
+
+    async def run(near, far) -> None:
+        transport, wire = await asyncio.get_running_loop().create_unix_connection(
+            lambda: PeerConnection(attach, timeout_ms=1000), sock=near
+        )
+        sent, received, queues = bytearray(), bytearray(), set()
+        for number in range(2000):
+            if number < 1000 and number % 100 < 30:
+                sent += (data := rng.randbytes(rng.choice((10, 30_000, 70_000))))
+                links[0].write(data)
+                queues.add(wire.queued_bytes() > 0)
+            with suppress(BlockingIOError):
+                received += far.recv(15_000, socket.MSG_DONTWAIT)
+            if number % 2:
+                await asyncio.sleep(0)
+        transport.abort()
+        links[0].write(b"too late")
+        await asyncio.sleep(0)
+        assert (received, queues, far.recv(100)) == (sent, {False, True}, b"")
+
+    near, far = socket.socketpair()
+    with near, far, asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+        runner.run(run(near, far))

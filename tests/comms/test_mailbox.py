@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from types import SimpleNamespace
 
+from sadik.comms.link import LaneCounters, Link
 from sadik.comms.mailbox import MessageDelivery, Outbox
 from sadik.comms.messages import DATA, LANES
-from sadik.comms.silence import Silence
 from sadik.kernels import frames
 
 
@@ -15,16 +16,17 @@ class Post:
 
     def __init__(self, queued=0):
         self.soon, self.written, self.singly = [], [], []
+        self.clock = SimpleNamespace(monotonic_ns=int)
         up = tuple({} for _ in LANES)
-        self.outbox = Outbox(up, 1000, 100, int)
+        self.outbox = Outbox(up, 1000, 100, self.clock)
         self.delivery = MessageDelivery(
             self.outbox, self.soon.append, lambda *message: self.singly.append(message)
         )
         self.outbox.call_soon, self.outbox.inbox = self.soon.append, self.delivery.inbox
         wire = SimpleNamespace(write=self.written.append, queued_bytes=lambda: queued)
-        counters = SimpleNamespace(refused_full=0)
-        self.link = SimpleNamespace(writer=frames.Writer(1000), wire=wire, room=0, counters=counters)
-        self.link.silence = Silence(frames.Traffic(), 1)
+        self.link = Link(None, wire, None, payload_bytes_max=1000, clock=self.clock)
+        self.link.set_up(self.delivery.inbox, LaneCounters(), 1)
+        self.link.set_congested(True)
         up[DATA]["b"] = self.link
 
     def handle(self, kind, handler):
@@ -92,3 +94,25 @@ def test_postponed_messages_share_a_frame_with_those_of_the_scheduled_steps() ->
     for step in post.soon:
         step()
     assert post.frames() == [[1, 2], [3]]
+
+
+def test_lone_messages_are_answered_at_once_and_still_in_one_frame(caplog) -> None:
+    post, steps = Post(), []
+
+    def follow():
+        post.outbox.send("b", 17, 2, (b"",))
+        raise ZeroDivisionError
+
+    def answer(messages):
+        post.outbox.send("b", 144, 1, (b"",))
+        post.delivery.after_messages(follow)
+
+    post.handle(16, answer)
+    for _ in range(100):
+        post.delivery.inbox.put("b", DATA, [frames.Frame(16, 1, b"")])
+        steps.append(len(post.soon))
+        while post.soon:
+            with suppress(ZeroDivisionError):
+                post.soon.pop(0)()
+    assert post.frames() == [[1, 2]] * 100
+    assert steps.count(0) == caplog.text.count("not served") > 50

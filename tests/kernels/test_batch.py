@@ -330,3 +330,13 @@ def test_slices_that_lie_outside_are_told_alike(
         set_numbers(getattr(batch, f"{what}_lengths"), "q", numbers[1:])
         seen.append([outcome(call) for call in (lambda: getattr(batch, what)(0), batch.buckets)])  # noqa: B023
     assert seen[0] == seen[1]
+
+
+@TWINS
+def test_searches_of_places_and_deadlines(twin: Any) -> None:
+    batch = linked(twin, bytes((twin.GET, twin.SET)), bytes(32))
+    assert not batch.has_place(twin.END)
+    assert not batch.has_due(0, 2**63 - 1)
+    batch.places[1], batch.due[8:] = twin.END, (7).to_bytes(8, "little")
+    assert batch.has_place(twin.END)
+    assert [batch.has_due(*times) for times in ((0, 6), (7, 7), (8, 9))] == [False, True, False]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import array
+import hashlib
 from collections.abc import Iterator
 from functools import partial
 from itertools import product
@@ -354,3 +355,15 @@ def test_a_generation_keeps_the_partition_and_meets_no_digest_of_the_last_one(
         assert new == reference.name_digest(name, rule(generation))
         assert int.from_bytes(old) >> (128 - bits) == int.from_bytes(new) >> (128 - bits)
         assert (old[7] != new[7], old[8:]) == (True, new[8:])
+
+
+@pytest.mark.parametrize("hasher", [None, lambda name: hashlib.sha256(name).digest()[:16]])
+def test_keys_have_the_same_digests_together_as_alone(twin, hasher):
+    names = [twin.address_name(b"b", pattern(length)[:length]) for length in (*range(140), 2000)]
+    assert twin.key_digests(names, b"", hasher) == b"".join(
+        twin.name_digest(one, b"", hasher) for one in names
+    )
+    assert twin.key_digests([]) == b""
+    for wrong in (b"", names[5][:-1], names[5] + b"\1element"):
+        with pytest.raises(InvalidRequest):
+            twin.key_digests([names[0], wrong])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Iterator
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -288,3 +289,23 @@ def test_twins_answer_alike(
         given_ = outcome(lambda: runs.answer(numbers, batch))  # noqa: B023
         seen.append((given_, [(lane.is_fast, lane.waiting) for lane in lanes]))
     assert seen[0] == seen[1]
+
+
+@pytest.mark.parametrize("twin", [native, reference], ids=["native", "reference"])
+def test_held_replies_leave_with_the_next_one_or_at_uncork(twin) -> None:
+    with (
+        socket.create_server(("127.0.0.1", 0)) as server,
+        socket.create_connection(server.getsockname()) as client,
+        server.accept()[0] as accepted,
+    ):
+        accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        lane = twin.ClientBuffer(1024, 1024)
+        lane.descriptor, lane.transport = accepted.fileno(), SimpleNamespace(is_closing=bool)
+        # Linux would hold the bytes for 200 ms.
+        client.settimeout(0.15)
+        with client.makefile("rb") as replies:
+            assert lane.send(b"a", True) + lane.send(b"b") == 2
+            assert replies.read(2) == b"ab"
+            lane.send(b"c", True)
+            lane.uncork()
+            assert replies.read(1) == b"c"

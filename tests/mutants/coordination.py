@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import replace
+from copy import copy
 from typing import Any
 
 import numpy as np
@@ -160,7 +160,8 @@ def properties_are_looked_up_once() -> Iterator[None]:
         for span in spans:
             bucket = span.bucket
             properties = known.setdefault((self.view.number, bucket.name), bucket.properties)
-            old = replace(bucket, properties=properties)
+            old = copy(bucket)
+            old.properties = properties
             batch.spans.append(BatchSpan(span.first, span.stop, old, span.writes))
         found = route(self, flight, source)
         batch.spans = spans

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from sadik.node.coordinator.coordinator import Coordinator
+from sadik.commands import native
 from sadik.sim import effort
 from sadik.sim.effort import KEYS_PER_ITEM, KEYS_READ, TOUCHED_MAX, CountingDict, TurnCounter
 from sadik.sim.loop import Process, VirtualLoop
@@ -48,13 +48,13 @@ def test_a_request_that_walks_through_all_buckets_fails_a_run(monkeypatch: pytes
     plan = replace(plan, shape=replace(plan.shape, crowd=1300))
     assert run_plan(plan).violations == []
 
-    encode_context = Coordinator.encode_context
+    covers = native._covers
 
-    def careless(coordinator: Coordinator, *arguments: Any) -> Any:
-        assert all(one.name for one in coordinator.store.buckets.by_name.values())
-        return encode_context(coordinator, *arguments)
+    def careless(call: Any) -> Any:
+        assert all(one.name for one in call.server.coordinator.store.buckets.by_name.values())
+        return covers(call)
 
-    monkeypatch.setattr(Coordinator, "encode_context", careless)
+    monkeypatch.setattr(native, "_covers", careless)
     found = run_plan(plan).violations
     assert found
     assert {one.invariant for one in found} == {"L2"}

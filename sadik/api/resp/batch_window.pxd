@@ -1,5 +1,9 @@
 cimport cython
 
+from sadik.comms.gathering cimport Gathering
+from sadik.env.clock cimport monotonic_ns
+from sadik.kernels.native.resp cimport ReadyQueue
+
 cdef double _GATHER_MAX_S
 cdef long long _IDLE_NS, _PAUSE_MIN_NS, _PAUSE_MAX_NS
 cdef int _PAUSE_CLIENTS_MIN, _SKIPPED_WAITS_MAX
@@ -7,14 +11,17 @@ cdef int _PAUSE_CLIENTS_MIN, _SKIPPED_WAITS_MAX
 
 @cython.final
 cdef class BatchWindow:
-    cdef public object ready_queue, arrived_ns, _timer
+    cdef public object _timer
     cdef public dict awaited
     cdef public double _usual_s
     cdef object _turn, _has_others, _clock, _loop, _pause
-    cdef bint _waits
+    cdef bint _waits, _is_gathered
     cdef double _until_s
     cdef long long _answered_ns, _pace_ns, _paced_since_ns, _paced_clients
     cdef int _waits_to_skip, _waits_to_skip_next
+    cdef public ReadyQueue ready_queue
+    cdef public long long arrived_ns
+    cdef Gathering _gathering
 
     cpdef take(self)
     cpdef on_sent(self, requests)

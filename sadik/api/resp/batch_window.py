@@ -19,7 +19,8 @@ import asyncio
 from collections.abc import Callable, Hashable
 from typing import Final
 
-from sadik.env.clock import Clock
+from sadik.comms.gathering import Gathering
+from sadik.env.clock import Clock, monotonic_ns
 from sadik.kernels import resp
 
 _GATHER_S: Final = 0.003
@@ -67,6 +68,7 @@ class BatchWindow:
         self._clock = clock
         # Asking for the loop costs a system call.
         self._loop = asyncio.get_running_loop()
+        self._gathering, self._is_gathered = Gathering(), True
         self._waits = False
         self._until_s = 0.0
         self._timer: asyncio.TimerHandle | None = None
@@ -88,7 +90,11 @@ class BatchWindow:
             # Slow clients must not delay the others.
             self._waits_to_skip = self._waits_to_skip_next
             self._waits_to_skip_next = min(2 * self._waits_to_skip_next, _SKIPPED_WAITS_MAX)
-        return self.ready_queue.take()
+        buffers = self.ready_queue.take()
+        if self._is_gathered:
+            self._gathering.note(len(buffers))
+        self._is_gathered = True
+        return buffers
 
     def hurry(self) -> None:
         """Gather no more input for the next turn."""
@@ -96,7 +102,7 @@ class BatchWindow:
 
     def on_sent(self, requests: Hashable) -> None:
         """Note that some requests are under way, and will be answered soon."""
-        self.awaited[requests] = self._clock.monotonic_ns()
+        self.awaited[requests] = monotonic_ns(self._clock)
 
     def on_answered(
         self, requests: Hashable | None, buffers: list[resp.ClientBuffer], arrived_ns: int, now_ns: int
@@ -140,15 +146,16 @@ class BatchWindow:
 
     def _on_first_input(self) -> None:
         """Begin a turn, or gather more input for it."""
-        self.arrived_ns = now_ns = self._clock.monotonic_ns()
+        self.arrived_ns = now_ns = monotonic_ns(self._clock)
         if self.ready_queue.missing and now_ns - self._answered_ns > _IDLE_NS:
             self.ready_queue.forget()
-        if not self._has_others():
-            self._loop.call_soon(self._turn)
-        elif self._awaits(now_ns):
+        if self._awaits(now_ns) and self._has_others():
             self._wait(self._answer_wait_s())
-        elif self.ready_queue.missing:
+        elif self.ready_queue.missing and self._has_others():
             self._wait_for_clients(now_ns)
+        elif self.ready_queue.is_received and self._gathering.is_skipped(now_ns):
+            self._is_gathered = False
+            self._turn()
         else:
             self._loop.call_soon(self._turn)
 
@@ -156,7 +163,7 @@ class BatchWindow:
         """Begin the turn: every client that it waits for has sent something."""
         self._waits_to_skip_next = max(self._waits_to_skip_next // 2, 1)
         if self._paced_clients:
-            pace_ns = (self._clock.monotonic_ns() - self._paced_since_ns) // self._paced_clients
+            pace_ns = (monotonic_ns(self._clock) - self._paced_since_ns) // self._paced_clients
             self._pace_ns = pace_ns if pace_ns < self._pace_ns else (3 * self._pace_ns + pace_ns) // 4
         self._end_wait()
 

@@ -1,26 +1,51 @@
 cimport cython
+from libc.stdint cimport int64_t
 
 from sadik.api.resp.batch_window cimport BatchWindow
+from sadik.api.resp.pipelines cimport Pipelines
+from sadik.commands.instruments cimport RespInstruments
+from sadik.commands.statistics cimport CommandFigures
+from sadik.env.clock cimport monotonic_ns, wall_ms
+from sadik.kernels.native cimport resp
 from sadik.kernels.native.batch cimport Batch
-from sadik.kernels.native.resp cimport ClientBuffer
+from sadik.kernels.native.resp cimport ClientBuffer, Runs
+from sadik.node.coordinator.coordinator cimport Coordinator
 
 cdef int _ROUNDS_PER_TURN
 cdef object _NEED_INPUT, _COMMAND, _ASIDE
 
 
+@cython.final
+cdef class BatchRuns(Runs):
+    cdef public int64_t arrived_ns
+    cdef public Py_ssize_t unanswered
+    cdef public bint in_flight, is_far, logged
+
+
+@cython.final
 cdef class Batcher:
     cdef public BatchWindow window
-    cdef public object on_answered, _pipelines, _coordinator, _instruments, _clock, _operations_max, _bytes_max, _run_operations_max
+    cdef public object on_answered, _clock, _operations_max, _bytes_max, _run_operations_max
     cdef public Py_ssize_t _value_bytes_max
     cdef public bint _loading
+    cdef public Coordinator _coordinator
+    cdef public RespInstruments _instruments
+    cdef public Pipelines _pipelines
+    cdef Batch _batch
+    cdef BatchRuns _runs
 
     cpdef is_loading(self)
-    cpdef _run_batch(self, runs, Batch batch)
-    cpdef _answer_bucket(self, runs, batch, numbers, bucket)
-    cpdef _count(self, runs, batch, first, counts)
-    cpdef _close(self, runs, numbers, needing)
+    cpdef _run_batch(self, BatchRuns runs, Batch batch)
+    @cython.locals(instruments=RespInstruments)
+    cpdef _answer_bucket(self, BatchRuns runs, Batch batch, numbers, bucket)
+    @cython.locals(instruments=RespInstruments, figures=CommandFigures, took_ns=int64_t, took_us=int64_t, total=int64_t, count=int64_t)
+    cpdef _count(self, BatchRuns runs, Batch batch, first, counts)
+    cpdef _close(self, BatchRuns runs, numbers, needing)
     @cython.locals(buffer=ClientBuffer, commands=list, again=list, ended=list)
-    cpdef list _run_mixed(self, runs, Batch batch, list others)
+    cpdef list _run_mixed(self, BatchRuns runs, Batch batch, list others)
+    @cython.locals(runs=BatchRuns, batch=Batch, arrived_ns=int64_t, buffer=ClientBuffer)
+    cpdef _turn(self)
+    cpdef _answer(self, BatchRuns runs, Batch batch, numbers)
 
 
 @cython.locals(buffer=ClientBuffer)

@@ -30,7 +30,7 @@ from sadik.commands.instruments import RespInstruments
 from sadik.commands.replies import encode
 from sadik.commands.values import Failure, Reply
 from sadik.config import NodeConfig
-from sadik.env.clock import Clock
+from sadik.env.clock import Clock, monotonic_ns, wall_ms
 from sadik.errors import ProtocolError
 from sadik.kernels import batch as columns
 from sadik.kernels import resp
@@ -59,11 +59,10 @@ class BatchRuns(resp.Runs):
         logged: One operation of the batch is in the slow log already, and stands for the others.
     """
 
-    arrived_ns = 0
-    unanswered = 0
-    in_flight = False
-    is_far = False
-    logged = False
+    def __init__(self) -> None:
+        super().__init__()
+        self.arrived_ns = self.unanswered = 0
+        self.in_flight = self.is_far = self.logged = False
 
 
 class Batcher:
@@ -94,6 +93,9 @@ class Batcher:
         self._run_operations_max = config.resp.pipeline_operations_max
         self._value_bytes_max = config.limits.value_bytes_max
         self._loading = True
+        # A batch that has stayed empty serves the next round.
+        self._batch: columns.Batch | None = None
+        self._runs: BatchRuns | None = None
 
     def is_loading(self) -> bool:
         """True until default quorums can be met for the first time. Later each request meets its own."""
@@ -107,8 +109,10 @@ class Batcher:
         arrived_ns = self.window.arrived_ns
         try:
             for _ in range(_ROUNDS_PER_TURN):
-                batch = columns.Batch(self._operations_max, self._bytes_max)
-                runs = BatchRuns()
+                batch, runs = self._batch, self._runs
+                self._batch = self._runs = None
+                if batch is None or runs is None:
+                    batch, runs = columns.Batch(self._operations_max, self._bytes_max), BatchRuns()
                 runs.arrived_ns = arrived_ns
                 others, received = resp.take_fast(buffers, batch, self._run_operations_max, runs)
                 self._instruments.bytes_in.value += received
@@ -117,6 +121,8 @@ class Batcher:
                         self._run_batch(runs, batch)
                     return
                 buffers = self._run_mixed(runs, batch, others)
+                if not batch.count:
+                    self._batch, self._runs = batch, runs
                 if not buffers:
                     return
         except BaseException:
@@ -125,6 +131,9 @@ class Batcher:
             for buffer in taken:
                 buffer.owner.cut_off("an internal error")
             raise
+        finally:
+            for buffer in taken:
+                buffer.uncork()
         # A deep pipeline goes on in the next turn, after the new input of all clients. Its own socket is not
         # read meanwhile, or the client could send faster than it is served.
         for buffer in buffers:
@@ -166,7 +175,7 @@ class Batcher:
     ) -> None:
         instruments = self._instruments
         try:
-            commands, sent, rest, needing, uneven = runs.answer(numbers, batch, self._clock.wall_ms())
+            commands, sent, rest, needing, uneven = runs.answer(numbers, batch, wall_ms(self._clock))
             instruments.bytes_out.value += sent
             for connection, data in rest:
                 connection.send(data)
@@ -195,10 +204,11 @@ class Batcher:
     ) -> None:
         """Count commands by name, all with the batch's latency. The slow log gets operation ``first``."""
         instruments, total = self._instruments, 0
-        took_ns = self._clock.monotonic_ns() - runs.arrived_ns
+        took_ns = monotonic_ns(self._clock) - runs.arrived_ns
         took_us = took_ns // 1000
         for name, count in counts:
-            instruments.figures[name].observe(took_us, count)
+            figures = instruments.figures[name]
+            figures.observe(took_us, count)
             total += count
         instruments.latency.observe(took_ns / 1e9, total)
         if 0 <= instruments.slow_log.slower_than_us <= took_us and not runs.logged and counts:
@@ -212,7 +222,7 @@ class Batcher:
             whole = len(numbers) == len(runs.lanes)
             buffers = runs.lanes if whole else [runs.lanes[number] for number in numbers]
             awaited = None if runs.is_far else runs
-            self.window.on_answered(awaited, buffers, runs.arrived_ns, self._clock.monotonic_ns())
+            self.window.on_answered(awaited, buffers, runs.arrived_ns, monotonic_ns(self._clock))
         for connection in needing:
             connection.resume()
 
@@ -237,7 +247,7 @@ class Batcher:
         """Send the replies of a run that has failed or unfinished operations."""
         first, stop = runs.stops[number - 1] if number else 0, runs.stops[number]
         buffer = runs.lanes[number]
-        leftovers = Leftovers(batch, first, stop, resp3=buffer.resp3, now_ms=self._clock.wall_ms())
+        leftovers = Leftovers(batch, first, stop, resp3=buffer.resp3, now_ms=wall_ms(self._clock))
         if leftovers.rest:
             buffer.owner.defer(leftovers.rest, first=True)
             metering.refund(buffer.owner.session, leftovers.rest)
@@ -269,7 +279,7 @@ class Batcher:
         own = memoryview(batch.commands).cast("i")[first] >> 8
         ((_, _, words),) = resp.commands_of(batch, first, first + own)
         self._instruments.slow_log.add(
-            buffer.owner.session, words, took_us, self._clock.wall_ms(), beside=batch.count - own
+            buffer.owner.session, words, took_us, wall_ms(self._clock), beside=batch.count - own
         )
 
     # Rounds with other commands.
@@ -358,7 +368,7 @@ class Batcher:
             reply = Failure(f"ERR {text}")
             self._instruments.error(reply)
             connection.send(encode(reply, 2))
-            self._instruments.latency.observe((self._clock.monotonic_ns() - arrived_ns) / 1e9, 1)
+            self._instruments.latency.observe((monotonic_ns(self._clock) - arrived_ns) / 1e9, 1)
         connection.linger_after_replies(text)
 
 

@@ -1,25 +1,29 @@
 cimport cython
 from libc.stdint cimport int64_t
 
+from sadik.api.resp.batch_window cimport BatchWindow
 from sadik.commands.command cimport Command
 from sadik.commands.executor cimport Executor
-from sadik.commands.job cimport ReplyBudget, Job, Pipeline
+from sadik.commands.job cimport Job, Pipeline, ReplyBudget
 from sadik.commands.replies cimport encode
 from sadik.commands.session cimport Session
+from sadik.env.clock cimport monotonic_ns, wall_ms
 from sadik.kernels.native.resp cimport ClientBuffer
 from sadik.metrics.children cimport CounterChild, HistogramChild
+from sadik.node.coordinator.coordinator cimport Coordinator
 
 
-cdef Py_ssize_t _FAST_PATH_MAX
+cdef Py_ssize_t _FAST_PATH_MAX, _COMMANDS_MAX, _SINGLE_NODE_COMMANDS_MAX
 cdef int _COMMAND
 
 
 @cython.final
 cdef class PipelineRound:
-    cdef public object window, arrived_ns
     cdef public bint in_flight
     cdef public list buffers
     cdef public Py_ssize_t unanswered
+    cdef public BatchWindow window
+    cdef public int64_t arrived_ns
 
 
 @cython.final
@@ -33,15 +37,16 @@ cdef class PipelineClient:
 
 @cython.final
 cdef class Pipelines:
-    cdef object _coordinator, _pubsub, _clock, _now_ns, _done, _on_spent
+    cdef object _pubsub, _clock, _done, _on_spent
     cdef dict _publishers
     cdef Executor _executor
     cdef HistogramChild _latency
     cdef CounterChild _bytes_out
     cdef Py_ssize_t _reply_bytes_max
+    cdef Coordinator _coordinator
 
     @cython.locals(pipeline=Pipeline, client=PipelineClient, round_=PipelineRound, pipelines=list, session=Session, count=Py_ssize_t, together=Py_ssize_t, most=Py_ssize_t)
-    cpdef run(self, commands, window, int64_t arrived_ns, bint loading)
+    cpdef run(self, list commands, BatchWindow window, int64_t arrived_ns, bint loading)
     @cython.locals(fast=Py_ssize_t, job=Job, command=Command, first=Command)
     cdef _fill(self, Pipeline pipeline, connection, ClientBuffer buffer, Py_ssize_t most)
     @cython.locals(job=Job, at=Py_ssize_t, parts=list, is_on=bint, session=Session, now_ns=int64_t)
@@ -55,3 +60,8 @@ cdef class Pipelines:
 
 cdef _next_command(connection, ClientBuffer buffer)
 cdef bint _may_take_long(Job job) except -1
+cdef bint _confirms(Command command) except -1
+@cython.locals(pipeline=Pipeline)
+cdef list _unanswered(list pipelines)
+@cython.locals(job=Job)
+cdef bint _may_change_session(Pipeline pipeline) except -1

@@ -24,14 +24,14 @@ from sadik.commands.replies import encode
 from sadik.commands.session import Session
 from sadik.commands.values import Failure, Reply
 from sadik.config import NodeConfig
-from sadik.env.clock import Clock
+from sadik.env.clock import Clock, monotonic_ns, wall_ms
 from sadik.errors import ProtocolError
 from sadik.kernels import resp
 from sadik.node.coordinator.coordinator import Coordinator
 
 _COMMANDS_MAX: Final = 2048
 """The most commands of all connections in one round. They take about ten milliseconds."""
-_SINGLE_NODE_COMMANDS_MAX: Final = 128
+_SINGLE_NODE_COMMANDS_MAX: Final = 256
 """The most commands in one transaction of a single node.
 
 More would save no messages, and their objects would not fit into the processor's cache.
@@ -96,7 +96,6 @@ class Pipelines:
         self._pubsub, self._publishers = pubsub, pubsub.publishers
         self._latency, self._bytes_out = instruments.latency, instruments.bytes_out
         self._clock = clock
-        self._now_ns = clock.monotonic_ns
         # A batch of GETs has the same limit. A client must not be cut off for a single reply.
         self._reply_bytes_max = config.resp.output_bytes_max // 2
         self._done, self._on_spent = self._answer, self._hold_back
@@ -106,7 +105,7 @@ class Pipelines:
     ) -> None:
         """Run a command of each connection, with those behind it that may be under way together."""
         round_, pipelines = PipelineRound(window, arrived_ns), []
-        most, now_ms = _COMMANDS_MAX // len(commands), self._clock.wall_ms()
+        most, now_ms = _COMMANDS_MAX // len(commands), wall_ms(self._clock)
         count, together = 0, _COMMANDS_MAX if self._coordinator.has_others else _SINGLE_NODE_COMMANDS_MAX
         for connection, arguments in commands:
             session = connection.session
@@ -219,7 +218,7 @@ class Pipelines:
                 parts.append(encode(job.reply, protocol))
         job = pipeline.jobs[-1]
         if pipeline.at > client.sent and (job.command is None or not job.command.blocks):
-            now_ns = pipeline.ended_ns or self._now_ns()
+            now_ns = pipeline.ended_ns or monotonic_ns(self._clock)
             self._latency.observe((now_ns - pipeline.begun_ns) / 1e9, pipeline.at - client.sent)
         client.sent = pipeline.at
         return parts[0] if len(parts) == 1 else b"".join(parts)
@@ -274,7 +273,9 @@ class Pipelines:
         if self._is_long(pipeline, data):
             self._executor.spawn(self._send_long(pipeline, client, data))
             return
-        sent = client.buffer.send(data) if data else 0
+        # The replies of a turn's further rounds can share a packet with these.
+        has_more = not client.round.in_flight and client.buffer.buffered() > 0
+        sent = client.buffer.send(data, has_more) if data else 0
         self._bytes_out.value += sent
         if sent < len(data):
             connection.send(data[sent:])
@@ -295,7 +296,10 @@ class Pipelines:
         if connection.closing or connection.blocked or connection.session.reply_mode != "on":
             return
         later = Pipeline(
-            connection.session, ReplyBudget(REPLIES_BYTES, None), self._push_replies, self._now_ns()
+            connection.session,
+            ReplyBudget(REPLIES_BYTES, None),
+            self._push_replies,
+            monotonic_ns(self._clock),
         )
         later.owner = PipelineClient(connection, client.round)
         self._fill_subscriptions(later, connection, connection.buffer)
@@ -332,7 +336,7 @@ class Pipelines:
             if not round_.unanswered:
                 awaited = None if self._coordinator.has_sites else round_
                 round_.window.on_answered(
-                    awaited, round_.buffers, round_.arrived_ns, self._clock.monotonic_ns()
+                    awaited, round_.buffers, round_.arrived_ns, monotonic_ns(self._clock)
                 )
         if session.close_after_reply:
             connection.close_after_replies()

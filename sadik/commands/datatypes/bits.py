@@ -9,7 +9,7 @@ This module is compiled (``bits.pxd``).
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from functools import reduce
+from functools import partial, reduce
 from itertools import chain
 from operator import and_, or_, xor
 from typing import Final
@@ -30,6 +30,7 @@ from sadik.commands.command import Command
 from sadik.commands.datatypes.strings import rewrite
 from sadik.commands.session import CommandError
 from sadik.commands.values import Reply
+from sadik.node.data.records import Record
 
 _BAD_OFFSET: Final = "ERR bit offset is not an integer or out of range"
 _BAD_BIT: Final = "ERR bit is not an integer or out of range"
@@ -157,6 +158,10 @@ def bitpos(call: Call) -> Reply:
     return -1 if wanted or len(call.arguments) > 4 else len(payload) * 8
 
 
+def _padded(length: int, source: Record) -> _Bytes:
+    return np.frombuffer(source.payload.ljust(length, b"\0"), np.uint8)
+
+
 def bitop(call: Call) -> Reply:
     """BITOP AND | OR | XOR | NOT destkey key [key ...]: the length of the result.
 
@@ -168,14 +173,12 @@ def bitop(call: Call) -> Reply:
         raise CommandError(SYNTAX_ERROR)
     if word == b"NOT" and len(sources) != 1:
         raise CommandError("ERR BITOP NOT must be called with a single source key.")
-    length = max(len(source.payload) for source in sources)
+    length = max([len(source.payload) for source in sources])
     if not length:
         if destination.exists:
             destination.delete()
         return 0
-    operands: Iterable[_Bytes] = (
-        np.frombuffer(source.payload.ljust(length, b"\0"), np.uint8) for source in sources
-    )
+    operands: Iterable[_Bytes] = map(partial(_padded, length), sources)
     # One operation for all: NOT is XOR with ones.
     if word == b"NOT":
         operands = chain(operands, [np.full(1, 0xFF, np.uint8)])

@@ -34,10 +34,10 @@ _DECIMALS: Final = 17
 
 def parse_amount(text: bytes, refusal: str = "ERR value is not a valid float") -> int:
     """Parse a decimal number, rounded to the fixed-point units of counters. Raises ``CommandError``."""
-    if not _FLOAT.fullmatch(text) or len(text) > _DIGITS_MAX:
-        raise CommandError(refusal)
     if (plain := units_of(text)) is not None:
         return plain
+    if not _FLOAT.fullmatch(text) or len(text) > _DIGITS_MAX:
+        raise CommandError(refusal)
     number = Decimal(text.decode())
     if not number or number.adjusted() < -_DECIMALS - 1:
         # The number rounds to zero. Its exponent may be too large to expand.

@@ -1,7 +1,21 @@
+cimport cython
+
 from sadik.commands.arguments cimport option_word, parse_integer
 
-cpdef parse_fields(list words)
-cpdef parse_hexpire(list words, bytes unit, now_ms)
-cpdef _places(list words, at, step, refusal)
-cpdef _time(list words, at, bytes unit, now_ms)
-cpdef _unknown_argument(bytes word)
+
+@cython.final
+cdef class FieldPlaces:
+    cdef readonly Py_ssize_t start, count, step
+
+    cdef Py_ssize_t at(self, Py_ssize_t number) except -1
+    cdef FieldPlaces after(self, Py_ssize_t count)
+
+
+cpdef FieldPlaces parse_fields(list words)
+@cython.locals(places=FieldPlaces, at=Py_ssize_t, has_several=bint)
+cpdef tuple parse_hexpire(list words, bytes unit, now_ms)
+@cython.locals(places=FieldPlaces, at=Py_ssize_t, has_timer=bint)
+cpdef tuple parse_options(list words, now_ms, bint has_values)
+cdef FieldPlaces _places(list words, Py_ssize_t at, Py_ssize_t step, refusal)
+cdef _time(list words, Py_ssize_t at, bytes unit, now_ms)
+cdef _unknown_argument(bytes word)

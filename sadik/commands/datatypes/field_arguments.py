@@ -5,7 +5,7 @@ This module is compiled (``field_arguments.pxd``).
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from typing import Final, TypeAlias
 
 from sadik.commands.arguments import as_text, option_word, parse_integer
 from sadik.commands.keyspace.expiry import UNITS, invalid_expire_time
@@ -20,26 +20,37 @@ _MISSING: Final = "ERR missing FIELDS argument"
 _NO_COUNT: Final = "ERR FIELDS requires at least numfields and one field argument"
 
 
-class FieldArguments(NamedTuple):
-    """The parsed arguments of one command.
+class FieldPlaces:
+    """The positions of some fields among the arguments. Compiled, this costs far less than a ``range``."""
 
-    Attributes:
-        places: The position of each field.
-        condition: NX, XX, GT, LT, FNX or FXX; empty for none.
-        when: The new expiry in Unix milliseconds, or -1 for none. None keeps the old expiry.
-    """
+    def __init__(self, start: int, count: int, step: int) -> None:
+        self.start, self.count, self.step = start, count, step
 
-    places: range
-    condition: bytes
-    when: int | None
+    def at(self, number: int) -> int:
+        return self.start + number * self.step
+
+    def after(self, count: int) -> FieldPlaces | None:
+        """The positions behind the first ``count``; None if there are none."""
+        return FieldPlaces(self.at(count), self.count - count, self.step) if count < self.count else None
+
+
+FieldArguments: TypeAlias = "tuple[FieldPlaces, bytes, int | None]"
+"""The parsed arguments of one command: the fields, a condition, and an expiry.
+
+The condition is NX, XX, GT, LT, FNX or FXX, or empty. The expiry is in Unix milliseconds, or -1 for none.
+None keeps the old expiry.
+"""
 
 
 def first_field(words: list[bytes]) -> int:
     """The position of the first field, for ``Command.skipped``. The arguments may be wrong."""
-    return next((at + 2 for at in range(2, len(words)) if option_word(words[at]) == b"FIELDS"), len(words))
+    for at in range(2, len(words)):
+        if option_word(words[at]) == b"FIELDS":
+            return at + 2
+    return len(words)
 
 
-def parse_fields(words: list[bytes]) -> range:
+def parse_fields(words: list[bytes]) -> FieldPlaces:
     """The positions of the fields in ``key FIELDS numfields field [field ...]``."""
     if option_word(words[2]) != b"FIELDS":
         raise CommandError("ERR Mandatory argument FIELDS is missing or not at the right position")
@@ -48,48 +59,48 @@ def parse_fields(words: list[bytes]) -> range:
         raise CommandError(refusal)
     if count != len(words) - 4:
         raise CommandError("ERR The `numfields` parameter must match the number of arguments")
-    return range(4, len(words))
+    return FieldPlaces(4, count, 1)
 
 
 def parse_hexpire(words: list[bytes], unit: bytes, now_ms: int) -> FieldArguments:
     """The arguments of HEXPIRE and its variants. ``unit`` is a key of ``UNITS``."""
     when = _time(words, 2, unit, now_ms)
-    places, conditions, at = range(0), set(), 3
+    places, condition, has_several, at = None, b"", False, 3
     while at < len(words):
         word = option_word(words[at])
         if word == b"FIELDS":
-            if places:
+            if places is not None:
                 raise CommandError(_TWICE)
             if at + 2 >= len(words):
                 raise CommandError(_NO_COUNT)
             places = _places(words, at, 1, "ERR Parameter `numFields` should be greater than 0")
-            at = places.stop
+            at = places.at(places.count)
         elif word in (b"NX", b"XX", b"GT", b"LT"):
-            conditions.add(word)
-            at += 1
+            has_several |= condition not in (b"", word)
+            condition, at = word, at + 1
         else:
             raise _unknown_argument(words[at])
-    if not places:
+    if places is None:
         raise CommandError(_MISSING)
-    if len(conditions) > 1:
+    if has_several:
         raise CommandError("ERR Multiple condition flags specified")
-    return FieldArguments(places, b"".join(conditions), when)
+    return places, condition, when
 
 
-def parse_options(words: list[bytes], now_ms: int, *, has_values: bool) -> FieldArguments:
+def parse_options(words: list[bytes], now_ms: int, has_values: bool) -> FieldArguments:
     """The arguments of HSETEX, which has values, or of HGETEX."""
     without_time = b"KEEPTTL" if has_values else b"PERSIST"
     when = -1 if has_values else None
-    places, condition, has_timer, at = range(0), b"", False, 2
+    places, condition, has_timer, at = None, b"", False, 2
     while at < len(words):
         word = option_word(words[at])
         if word == b"FIELDS":
-            if places:
+            if places is not None:
                 raise CommandError(_TWICE)
             if at + 1 == len(words):
                 raise CommandError(_NO_COUNT)
             places = _places(words, at, 1 + has_values, "ERR invalid number of fields")
-            at = places.stop
+            at = places.at(places.count)
         elif word in UNITS or word == without_time:
             if has_timer:
                 timers = f"EX, PX, EXAT, PXAT or {without_time.decode()}"
@@ -103,19 +114,19 @@ def parse_options(words: list[bytes], now_ms: int, *, has_values: bool) -> Field
             condition, at = word, at + 1
         else:
             raise _unknown_argument(words[at])
-    if not places:
+    if places is None:
         raise CommandError(_MISSING)
-    return FieldArguments(places, condition, when)
+    return places, condition, when
 
 
-def _places(words: list[bytes], at: int, step: int, refusal: str) -> range:
+def _places(words: list[bytes], at: int, step: int, refusal: str) -> FieldPlaces:
     """The positions of the fields behind the word FIELDS, which stands at ``at``."""
     count = parse_integer(words[at + 1], refusal)
     if not 0 < count <= _COUNT_MAX:
         raise CommandError(refusal)
     if at + 2 + count * step > len(words):
         raise CommandError("ERR wrong number of arguments")
-    return range(at + 2, at + 2 + count * step, step)
+    return FieldPlaces(at + 2, count, step)
 
 
 def _time(words: list[bytes], at: int, unit: bytes, now_ms: int) -> int:

@@ -1,15 +1,21 @@
+cimport cython
+
+from sadik.commands.arguments cimport option_word
 from sadik.commands.call cimport Call
-from sadik.commands.datatypes.geohash cimport distance_m, point_of
+from sadik.commands.datatypes.geohash cimport distance_m, point_of, text_of
 from sadik.commands.datatypes.hashes cimport check_kind
-from sadik.commands.datatypes.scores cimport parse_score
+from sadik.commands.datatypes.scores cimport parse_score, score_of
 from sadik.commands.datatypes.sorted_sets cimport put_scores
 from sadik.kernels.native cimport typed
 
+@cython.locals(east=double, north=double)
 cpdef parse_point(bytes longitude, bytes latitude)
 cpdef parse_unit(bytes word)
 cpdef point_reply(point, protocol)
 cpdef bytes distance_reply(distance)
+@cython.locals(at=Py_ssize_t)
 cpdef _option_count(list arguments)
+@cython.locals(first=Py_ssize_t, at=Py_ssize_t)
 cpdef _parse_places(list arguments)
 cpdef _check_places(list arguments)
 cpdef geoadd(Call call)

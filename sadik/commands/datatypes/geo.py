@@ -71,10 +71,10 @@ def _option_count(arguments: list[bytes]) -> int:
 def _parse_places(arguments: list[bytes]) -> tuple[frozenset[bytes], list[Point]]:
     """The options and the points of a GEOADD."""
     first = 2 + _option_count(arguments)
-    words = frozenset(map(option_word, arguments[2:first]))
-    if first == len(arguments) or (len(arguments) - first) % 3 or {b"NX", b"XX"} <= words:
+    words = frozenset([option_word(word) for word in arguments[2:first]])
+    if first == len(arguments) or (len(arguments) - first) % 3 or (b"NX" in words and b"XX" in words):
         raise CommandError(SYNTAX_ERROR)
-    return words, list(map(parse_point, arguments[first::3], arguments[first + 1 :: 3]))
+    return words, [parse_point(arguments[at], arguments[at + 1]) for at in range(first, len(arguments), 3)]
 
 
 def _check_places(arguments: list[bytes]) -> RequestOptions:
@@ -88,12 +88,13 @@ def geoadd(call: Call) -> Reply:
     """GEOADD key [NX | XX] [CH] longitude latitude member [longitude latitude member ...]: as ZADD."""
     words, points = _parse_places(call.arguments)
     check_kind(call.record, typed.SORTED)
-    return put_scores(call, words, list(map(score_at, points)))
+    return put_scores(call, words, [score_at(point) for point in points])
 
 
 def _points(call: Call, members: list[Record]) -> list[Point | None]:
     check_kind(call.record, typed.SORTED)
-    return [None if score is None else point_of(score) for score in map(score_of, members)]
+    scores = [score_of(member) for member in members]
+    return [None if score is None else point_of(score) for score in scores]
 
 
 def geopos(call: Call) -> Reply:
@@ -113,7 +114,7 @@ def geodist(call: Call) -> Reply:
     if len(unit) > 1:
         raise CommandError(SYNTAX_ERROR)
     unit_m = parse_unit(unit[0]) if unit else 1.0
-    if max(map(len, names)) > ELEMENT_BYTES_MAX:
+    if max(len(names[0]), len(names[1])) > ELEMENT_BYTES_MAX:
         raise long_element_error()
     one, other = _points(call, [call.transaction.element(call.record, typed.SORTED, name) for name in names])
     return None if one is None or other is None else distance_reply(distance_m(one, other) / unit_m)

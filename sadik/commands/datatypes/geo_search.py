@@ -10,8 +10,7 @@ from __future__ import annotations
 
 import heapq
 from bisect import bisect_right
-from collections import deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Sequence
 from functools import partial
 from itertools import chain, islice
 from typing import Final
@@ -56,6 +55,8 @@ _CONFLICTING_OPTIONS: Final = {
     b"BYBOX": b"BYRADIUS",
 }
 
+_NO_AREA: Final = GeoCircle(0.0)
+
 Hit = tuple[float, float, bytes]
 """A place that was found: its distance in metres, its score and its name."""
 
@@ -72,11 +73,15 @@ class GeoSearch:
         self._collection, self._destination = collection, destination
         self._given: set[bytes] = set()
         self._centre: Point = 0.0, 0.0
-        self._area: GeoCircle | GeoBox = GeoCircle(0.0)
+        self._area: GeoCircle | GeoBox = _NO_AREA
         self._unit_m = 1.0
         self._count: int | None = None
         self._order = b""
         self._stores_distances = False
+        # The ranges of scores that are left, the score and name that were read last, and the earlier hits.
+        self._ranges: list[tuple[int, int]] = []
+        self._last: tuple[float, bytes] | None = None
+        self._seen: set[bytes] = set()
 
     # Options.
 
@@ -84,36 +89,42 @@ class GeoSearch:
         """Take the arguments from a position on. Raises ``CommandError``."""
         while at < len(arguments):
             word = option_word(arguments[at])
-            if word not in options or at + options[word] >= len(arguments):
+            count = options.get(word, len(arguments))
+            if at + count >= len(arguments):
                 raise CommandError(SYNTAX_ERROR)
-            self.take(word, *arguments[at + 1 : at + 1 + options[word]])
-            at += 1 + options[word]
+            self.take(word, arguments[at + 1 : at + 1 + count])
+            at += 1 + count
         if self._destination is not None and self._given & _DETAILS:
             what = "GEOSEARCHSTORE" if options is _SEARCH_STORE_OPTIONS else "STORE option in GEORADIUS"
             raise CommandError(f"ERR {what} is not compatible with WITHDIST, WITHHASH and WITHCOORD options")
         for word, choice in ((b"FROMMEMBER", "FROMMEMBER or FROMLONLAT"), (b"BYBOX", "BYRADIUS and BYBOX")):
-            if word in options and not self._given & {word, _CONFLICTING_OPTIONS[word]}:
+            if word in options and word not in self._given and _CONFLICTING_OPTIONS[word] not in self._given:
                 name = as_text(arguments[0])
                 raise CommandError(f"ERR exactly one of {choice} can be specified for {name}")
         if b"ANY" in self._given and self._count is None:
             raise CommandError("ERR the ANY argument requires COUNT argument")
 
-    def take(self, word: bytes, *operands: bytes) -> None:
+    def take(self, word: bytes, operands: list[bytes]) -> None:
         """Take one option. Raises ``CommandError``."""
         if _CONFLICTING_OPTIONS.get(word) in self._given:
             raise CommandError(SYNTAX_ERROR)
         self._given.add(word)
         match word:
             case b"FROMLONLAT":
-                self._centre = parse_point(*operands)
+                self._centre = parse_point(operands[0], operands[1])
             case b"FROMMEMBER" if self._collection is not None:
                 if (score := self._collection.score(operands[0])) is None:
                     raise CommandError("ERR could not decode requested zset member")
                 self._centre = point_of(score)
             case b"BYRADIUS":
-                self._area = GeoCircle(*self._lengths_m(operands, "radius"))
+                radius = parse_score(operands[0], "ERR need numeric radius")
+                self._take_unit(operands[1], radius, "radius")
+                self._area = GeoCircle(radius * self._unit_m)
             case b"BYBOX":
-                self._area = GeoBox(*self._lengths_m(operands, "width", "height"))
+                width = parse_score(operands[0], "ERR need numeric width")
+                height = parse_score(operands[1], "ERR need numeric height")
+                self._take_unit(operands[2], min(width, height), "height or width")
+                self._area = GeoBox(width * self._unit_m, height * self._unit_m)
             case b"COUNT":
                 self._count = parse_integer(operands[0])
                 if self._count <= 0:
@@ -124,22 +135,41 @@ class GeoSearch:
                 self._destination = operands[0] if operands else self._destination
                 self._stores_distances = word == b"STOREDIST"
 
-    def _lengths_m(self, operands: Sequence[bytes], *names: str) -> list[float]:
-        """Parse some lengths and their unit, and return the lengths in metres."""
-        lengths = [parse_score(operands[at], f"ERR need numeric {name}") for at, name in enumerate(names)]
-        if min(lengths) < 0:
-            raise CommandError(f"ERR {' or '.join(sorted(names))} cannot be negative")
-        self._unit_m = parse_unit(operands[-1])
-        return [length * self._unit_m for length in lengths]
+    def _take_unit(self, unit: bytes, least: float, name: str) -> None:
+        """Check the least of some lengths, and take their unit."""
+        if least < 0:
+            raise CommandError(f"ERR {name} cannot be negative")
+        self._unit_m = parse_unit(unit)
 
     # The search.
 
-    def steps(self, protocol: int) -> Steps[Handler]:
-        """Find the places, and give the handler that stores or shows them."""
-        found = () if self._collection is None else (yield from self._find(self._collection))
+    def run(self, call: Call) -> Reply:
+        """Find the places, and store or show them. Only a search with several pages needs steps."""
+        collection, protocol = self._collection, call.session.protocol
+        hits: list[Hit] = []
+        if collection is not None:
+            self._ranges = (
+                [ALL_SCORES] if len(collection) <= _FULL_SCAN_MAX else cover(self._centre, self._area)
+            )
+            hits = self._next_hits(collection)
+            if self._ranges:
+                return Computation(self._steps(collection, [hits], protocol))(call)
+        if self._destination is not None:
+            return Replacement(self._destination, typed.SORTED, [self._stored(hit) for hit in hits])(call)
+        return Encoded(encode([self._shown(hit, protocol) for hit in hits], protocol))
+
+    def _steps(
+        self, collection: kernel.CollectionIndex, runs: list[list[Hit]], protocol: int
+    ) -> Steps[Handler]:
+        """Search the further pages. Each step sorts its own hits, so no sort holds up other clients."""
+        while self._ranges:
+            self._seen.update([hit[2] for hit in runs[-1]])
+            yield
+            runs.append(self._next_hits(collection))
+        found = heapq.merge(*runs, reverse=self._order == b"DESC") if self._is_sorted() else chain(*runs)
         hits = islice(found, self._count)
         if self._destination is not None:
-            return Replacement(self._destination, typed.SORTED, map(self._stored, hits))
+            return Replacement(self._destination, typed.SORTED, (self._stored(hit) for hit in hits))
         parts = []
         while True:
             part = [self._shown(hit, protocol) for hit in islice(hits, _STEP)]
@@ -148,28 +178,43 @@ class GeoSearch:
                 return reply_handler(Encoded(join(parts)))
             yield
 
-    def _find(self, collection: kernel.CollectionIndex) -> Steps[Iterable[Hit]]:
-        """The places in the wanted order. Each step sorts its own, so no sort holds up other clients."""
-        centre, within, reverse = self._centre, self._area.distance_within, self._order == b"DESC"
+    def _is_sorted(self) -> bool:
+        return bool(self._order) or (self._count is not None and b"ANY" not in self._given)
+
+    def _next_hits(self, collection: kernel.CollectionIndex) -> list[Hit]:
+        """The places of the next page that lie in the area, in the wanted order."""
+        hits: list[Hit] = []
         enough = self._count if b"ANY" in self._given else None
-        is_sorted = self._order or (self._count and not enough)
-        ranges = [ALL_SCORES] if len(collection) <= _FULL_SCAN_MAX else cover(centre, self._area)
-        runs: list[list[Hit]] = []
-        seen: set[bytes] = set()
-        for page in _pages(collection, deque(ranges)):
-            hits = []
-            for name, score in page:
-                distance = within(centre, point_of(score))
-                if distance is not None and name not in seen:
-                    hits.append((distance, score, name))
-                    if enough and len(seen) + len(hits) == enough:
-                        break
-            runs.append(sorted(hits, reverse=reverse)[: self._count] if is_sorted else hits)
-            seen.update([hit[2] for hit in runs[-1]])
-            if len(page) < _STEP or len(seen) == enough:
+        for name, score in self._next_page(collection):
+            distance = self._area.distance_within(self._centre, point_of(score))
+            if distance is not None and not (self._seen and name in self._seen):
+                hits.append((distance, score, name))
+                if enough and len(self._seen) + len(hits) == enough:
+                    self._ranges = []
+                    break
+        if self._is_sorted():
+            hits.sort()
+            if self._order == b"DESC":
+                hits.reverse()
+        return hits if self._count is None else hits[: self._count]
+
+    def _next_page(self, collection: kernel.CollectionIndex) -> list[tuple[bytes, float]]:
+        """Up to ``_STEP`` members of the remaining ranges. The set may change between two pages."""
+        page: list[tuple[bytes, float]] = []
+        passed = 0
+        if self._last is not None:
+            # Ranks move while others add and remove, so the last member's score and name say where to go on.
+            passed = bisect_right(range(len(collection)), self._last, key=partial(_order_at, collection))
+        while self._ranges:
+            low, high = self._ranges[0]
+            first, stop = collection.by_score(low, high, False, True)
+            first = min(max(first, passed), stop)
+            page += collection.range(first, min(stop, first + _STEP - len(page)))
+            if len(page) == _STEP:
+                self._last = page[-1][1], page[-1][0]
                 break
-            yield
-        return heapq.merge(*runs, reverse=reverse) if is_sorted and len(runs) > 1 else chain(*runs)
+            del self._ranges[0]
+        return page
 
     def _stored(self, hit: Hit) -> tuple[bytes, bytes]:
         distance, score, name = hit
@@ -185,26 +230,6 @@ class GeoSearch:
         if b"WITHCOORD" in self._given:
             details.append(point_reply(point_of(score), protocol))
         return [name, *details] if details else name
-
-
-def _pages(
-    collection: kernel.CollectionIndex, ranges: deque[tuple[int, int]]
-) -> Iterator[list[tuple[bytes, float]]]:
-    """The members in ascending ranges of scores, ``_STEP`` at a time. The set may change between pages."""
-    passed = 0
-    while True:
-        page: list[tuple[bytes, float]] = []
-        while ranges and len(page) < _STEP:
-            first, stop = collection.by_score(*ranges[0], False, True)
-            first = min(max(first, passed), stop)
-            page += collection.range(first, min(stop, first + _STEP - len(page)))
-            if len(page) < _STEP:
-                ranges.popleft()
-        yield page
-        if not ranges:
-            return
-        # Ranks move while others add and remove, so the last member's score and name say where to go on.
-        passed = bisect_right(range(len(collection)), page[-1][::-1], key=partial(_order_at, collection))
 
 
 def _order_at(collection: kernel.CollectionIndex, rank: int) -> tuple[float, bytes]:
@@ -233,14 +258,14 @@ def georadius(centre: bytes, options: dict[bytes, int], call: Call) -> Reply:
     search = GeoSearch(collection)
     # Redis does not check the radius around a member of a missing key.
     if collection is not None or centre != b"FROMMEMBER":
-        search.take(centre, *call.arguments[2:at])
-        search.take(b"BYRADIUS", *call.arguments[at : at + 2])
+        search.take(centre, call.arguments[2:at])
+        search.take(b"BYRADIUS", call.arguments[at : at + 2])
     return _run(call, search, at + 2, options)
 
 
 def _run(call: Call, search: GeoSearch, at: int, options: dict[bytes, int]) -> Reply:
     search.take_options(call.arguments, at, options)
-    return Computation(search.steps(call.session.protocol))(call)
+    return search.run(call)
 
 
 def _stored_key(first_option: int, arguments: Sequence[bytes]) -> bytes | None:

@@ -10,13 +10,14 @@ This module is compiled (``geohash.pxd``).
 
 from __future__ import annotations
 
-from math import asin, cos, degrees, isfinite, pi, radians, sin, sqrt
-from typing import Final, NamedTuple
+import math
+from math import degrees, pi
+from typing import Final
 
 LONGITUDE_MAX: Final = 180.0
 LATITUDE_MAX: Final = 85.05112878
 """The highest latitude: maps in the Web Mercator projection end here."""
-EARTH_RADIUS_M: Final = 6372797.560856
+_EARTH_RADIUS_M: Final = 6372797.560856
 
 _STEPS: Final = 1 << 26
 ALL_SCORES: Final = (0, 4 * _STEPS * _STEPS)
@@ -30,8 +31,14 @@ _UINT64_MAX: Final = (1 << 64) - 1
 _MASKS: Final = [_UINT64_MAX // ((1 << (1 << at)) + 1) for at in range(6)]
 """Every second bit, every second pair of bits, and so on."""
 
+_RADIANS: Final = pi / 180
+
 Point = tuple[float, float]
 """Longitude and latitude in degrees."""
+
+
+def _radians(angle: float) -> float:
+    return angle * _RADIANS
 
 
 def _spread(number: int) -> int:
@@ -56,7 +63,7 @@ def score_at(point: Point) -> float:
 
 def point_of(score: float) -> Point:
     """The middle of a score's smallest cell. Any score gives a point, because ZADD may have written it."""
-    bits = int(score) & _UINT64_MAX if isfinite(score) else 0
+    bits = int(score) & _UINT64_MAX if math.isfinite(score) else 0
     return _middle(_gathered(bits >> 1), LONGITUDE_MAX), _middle(_gathered(bits), LATITUDE_MAX)
 
 
@@ -83,19 +90,20 @@ def text_of(point: Point) -> bytes:
 
 def distance_m(one: Point, other: Point) -> float:
     """The distance on a sphere, by the haversine formula."""
-    first, second = radians(one[1]), radians(other[1])
-    across = sin((radians(other[0]) - radians(one[0])) / 2)
+    first, second = _radians(one[1]), _radians(other[1])
+    across = math.sin((_radians(other[0]) - _radians(one[0])) / 2)
     if not across:
-        return EARTH_RADIUS_M * abs(second - first)
-    along = sin((second - first) / 2)
-    haversine = along * along + cos(first) * cos(second) * across * across
-    return 2 * EARTH_RADIUS_M * asin(sqrt(haversine) if haversine < 1 else 1)
+        return _EARTH_RADIUS_M * abs(second - first)
+    along = math.sin((second - first) / 2)
+    haversine = along * along + math.cos(first) * math.cos(second) * across * across
+    return 2 * _EARTH_RADIUS_M * math.asin(math.sqrt(haversine) if haversine < 1 else 1)
 
 
-class GeoCircle(NamedTuple):
+class GeoCircle:
     """The area within a distance of a centre."""
 
-    radius_m: float
+    def __init__(self, radius_m: float) -> None:
+        self.radius_m = radius_m
 
     def distance_within(self, centre: Point, point: Point) -> float | None:
         """The distance of a point from the centre; None if the point is outside."""
@@ -104,17 +112,17 @@ class GeoCircle(NamedTuple):
 
     def reach(self, latitude: float) -> tuple[float, float]:
         """The degrees of longitude and of latitude that the area reaches from a centre at a latitude."""
-        angle, centre = self.radius_m / EARTH_RADIUS_M, radians(abs(latitude))
+        angle, centre = self.radius_m / _EARTH_RADIUS_M, _radians(abs(latitude))
         if centre + angle >= pi / 2:
             return LONGITUDE_MAX, degrees(angle)
-        return degrees(asin(min(sin(angle) / cos(centre), 1))), degrees(angle)
+        return degrees(math.asin(min(math.sin(angle) / math.cos(centre), 1))), degrees(angle)
 
 
-class GeoBox(NamedTuple):
+class GeoBox:
     """An area with the methods of ``GeoCircle``. Its width is measured at the latitude of each point."""
 
-    width_m: float
-    height_m: float
+    def __init__(self, width_m: float, height_m: float) -> None:
+        self.width_m, self.height_m = width_m, height_m
 
     def distance_within(self, centre: Point, point: Point) -> float | None:
         corner = centre[0], point[1]
@@ -123,11 +131,11 @@ class GeoBox(NamedTuple):
         return distance_m(centre, point)
 
     def reach(self, latitude: float) -> tuple[float, float]:
-        north = degrees(self.height_m / 2 / EARTH_RADIUS_M)
+        north = degrees(self.height_m / 2 / _EARTH_RADIUS_M)
         # The box spans the most degrees at its edge towards the pole.
-        edge = radians(min(abs(latitude) + north, LATITUDE_MAX))
-        sine = sin(min(self.width_m / 4 / EARTH_RADIUS_M, pi / 2)) / cos(edge)
-        return 2 * degrees(asin(min(sine, 1))), north
+        edge = _radians(min(abs(latitude) + north, LATITUDE_MAX))
+        sine = math.sin(min(self.width_m / 4 / _EARTH_RADIUS_M, pi / 2)) / math.cos(edge)
+        return 2 * degrees(math.asin(min(sine, 1))), north
 
 
 def cover(centre: Point, area: GeoCircle | GeoBox) -> list[tuple[int, int]]:

@@ -2,21 +2,24 @@ cimport cython
 
 from sadik.commands.arguments cimport check_value_bytes, default_expiry_ms
 from sadik.commands.call cimport Call
-from sadik.commands.datatypes.field_arguments cimport parse_fields, parse_hexpire
+from sadik.commands.datatypes.field_arguments cimport FieldPlaces, parse_fields, parse_hexpire, parse_options
 from sadik.commands.datatypes.hashes cimport check_kind
 from sadik.kernels.native cimport typed
 from sadik.node.data.records cimport Record
 from sadik.node.data.transaction cimport Transaction
 
+cdef Py_ssize_t _PART_FIELDS
+
 cpdef put_field(Call call, Record field, bytes value, when)
 cpdef _allow_expiry(Call call, Record field)
 cpdef _change_expiry(Call call, Record field, when)
-cpdef _check_names(Call call, places)
-@cython.locals(transaction=Transaction, field=Record)
-cpdef _fields(Call call, places, size=*)
+@cython.locals(number=Py_ssize_t)
+cdef _check_names(Call call, FieldPlaces places)
+@cython.locals(transaction=Transaction, field=Record, number=Py_ssize_t)
+cdef tuple _fields(Call call, FieldPlaces places, Py_ssize_t size=*)
 cpdef _for_each(Call call, places, each)
-@cython.locals(field=Record)
-cpdef _for_part(places, each, size, Call call)
+@cython.locals(field=Record, fields=list)
+cpdef _for_part(FieldPlaces places, each, size, Call call)
 cpdef hexpire(bytes unit, Call call)
 cpdef _expire(bytes condition, when, Call call, Record field)
 cpdef _without_options(each, Call call)
@@ -24,4 +27,7 @@ cpdef _remaining(unit_ms, is_relative, Call call, Record field)
 cpdef _persist(Call call, Record field)
 cpdef hgetex(Call call)
 cpdef _get(when, Call call, Record field)
+@cython.locals(places=FieldPlaces, number=Py_ssize_t)
 cpdef hsetex(Call call)
+@cython.locals(field=Record, number=Py_ssize_t)
+cpdef _set_if(FieldPlaces places, FieldPlaces unchecked, must_exist, when, Call call)

@@ -15,7 +15,13 @@ from typing import Final
 from sadik.commands.arguments import check_value_bytes, default_expiry_ms
 from sadik.commands.call import ELEMENT_BYTES_MAX, Call, long_element_error
 from sadik.commands.command import Command, Handler, Partial
-from sadik.commands.datatypes.field_arguments import first_field, parse_fields, parse_hexpire, parse_options
+from sadik.commands.datatypes.field_arguments import (
+    FieldPlaces,
+    first_field,
+    parse_fields,
+    parse_hexpire,
+    parse_options,
+)
 from sadik.commands.datatypes.hashes import check_kind, element_row, keep_expiry
 from sadik.commands.datatypes.whole_collections import joined_or_error, last_reply
 from sadik.commands.keyspace.expiry import is_allowed
@@ -63,16 +69,17 @@ def _change_expiry(call: Call, field: Record, when: int) -> int:
     return _CHANGED
 
 
-def _check_names(call: Call, places: range) -> None:
-    if max(map(len, call.arguments[places.start : places.stop : places.step])) > ELEMENT_BYTES_MAX:
-        raise long_element_error()
+def _check_names(call: Call, places: FieldPlaces) -> None:
+    for number in range(places.count):
+        if len(call.arguments[places.at(number)]) > ELEMENT_BYTES_MAX:
+            raise long_element_error()
 
 
-def _fields(call: Call, places: range, size: int = 0) -> tuple[list[Record], int]:
-    """Open the records of some fields. Returns them, and ``size`` plus their bytes."""
+def _fields(call: Call, places: FieldPlaces, size: int = 0) -> tuple[list[Record], int]:
+    """Open the records of the fields of one part. Returns them, and ``size`` plus their bytes."""
     transaction, found = call.transaction, []
-    for at in places:
-        field = transaction.element(call.record, typed.HASH, call.arguments[at])
+    for number in range(min(places.count, _PART_FIELDS)):
+        field = transaction.element(call.record, typed.HASH, call.arguments[places.at(number)])
         if size and size + len(field.stored) > transaction.read_bytes_max:
             raise transaction.store.too_much()
         size += len(field.stored)
@@ -80,22 +87,21 @@ def _fields(call: Call, places: range, size: int = 0) -> tuple[list[Record], int
     return found, size
 
 
-def _for_each(call: Call, places: range, each: FieldHandler) -> Reply:
+def _for_each(call: Call, places: FieldPlaces, each: FieldHandler) -> Reply:
     """An array with the result of ``each`` for each field."""
     _check_names(call, places)
     return _for_part(places, each, 0, call)
 
 
-def _for_part(places: range, each: FieldHandler, size: int, call: Call) -> Reply:
+def _for_part(places: FieldPlaces, each: FieldHandler, size: int, call: Call) -> Reply:
     check_kind(call.record, typed.HASH)
     mark = len(call.transaction.log)
-    fields, size = _fields(call, places[:_PART_FIELDS], size)
+    fields, size = _fields(call, places, size)
     replies = [each(call, field) for field in fields]
     if len(call.transaction.log) > mark:
         call.record.forget_expiry()
-    if len(places) <= _PART_FIELDS:
-        return replies
-    return Partial(replies, partial(_for_part, places[_PART_FIELDS:], each, size))
+    rest = places.after(_PART_FIELDS)
+    return replies if rest is None else Partial(replies, partial(_for_part, rest, each, size))
 
 
 def hexpire(unit: bytes, call: Call) -> Reply:
@@ -151,28 +157,35 @@ def hsetex(call: Call) -> Reply:
     """HSETEX key [FNX | FXX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] FIELDS numfields {field value}..."""
     places, condition, when = parse_options(call.arguments, call.now_ms, has_values=True)
     _check_names(call, places)
-    check_value_bytes(call.server, max(map(len, call.arguments[places.start + 1 : places.stop : 2])))
+    for number in range(places.count):
+        check_value_bytes(call.server, len(call.arguments[places.at(number) + 1]))
     if not condition and when is not None:
         call.transaction.overwrite()
-    return _set_if(places, places if condition else range(0), condition == b"FXX", when, call)
+    return _set_if(places, places if condition else None, condition == b"FXX", when, call)
 
 
-def _set_if(places: range, unchecked: range, must_exist: bool, when: int | None, call: Call) -> Reply:
+def _set_if(
+    places: FieldPlaces, unchecked: FieldPlaces | None, must_exist: bool, when: int | None, call: Call
+) -> Reply:
     """Check the condition for some fields. Once it holds for all of them, write some."""
     check_kind(call.record, typed.HASH)
-    if unchecked:
-        if any(field.exists != must_exist for field in _fields(call, unchecked[:_PART_FIELDS])[0]):
-            return 0
-        if unchecked := unchecked[_PART_FIELDS:]:
+    if unchecked is not None:
+        for field in _fields(call, unchecked)[0]:
+            if field.exists != must_exist:
+                return 0
+        unchecked = unchecked.after(_PART_FIELDS)
+        if unchecked is not None:
             return Partial(0, partial(_set_if, places, unchecked, must_exist, when))
     has_passed = when is not None and 0 <= when <= call.now_ms
     if not has_passed:
         call.record.open(typed.HASH, default_expiry_ms(call))
-    for at, field in zip(places, _fields(call, places[:_PART_FIELDS])[0], strict=False):
-        put_field(call, field, call.arguments[at + 1], field.expires_at_ms if when is None else when)
+    for number, field in enumerate(_fields(call, places)[0]):
+        put_field(
+            call, field, call.arguments[places.at(number) + 1], field.expires_at_ms if when is None else when
+        )
     if has_passed:
         call.record.forget_expiry()
-    rest = places[_PART_FIELDS:]
+    rest = places.after(_PART_FIELDS)
     return Partial(1, partial(_set_if, rest, unchecked, must_exist, when)) if rest else 1
 
 

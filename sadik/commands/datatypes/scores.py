@@ -29,13 +29,24 @@ pack = _SCORE.pack
 _unpack = _SCORE.unpack
 
 
+def _is_plain(text: bytes) -> bool:
+    """Whether a text is digits with at most one point. Such a number needs no further check."""
+    points = 0
+    for byte in text:
+        if byte == ord("."):
+            points += 1
+        elif not ord("0") <= byte <= ord("9"):
+            return False
+    return points <= 1 and points < len(text)
+
+
 def parse_score(text: bytes, refusal: str = "ERR value is not a valid float") -> float:
     """Parse a score or an increment. A number that overflows to infinity or underflows to 0 is refused.
 
     Raises:
         CommandError: ``refusal``.
     """
-    if len(text) < 100 and text.isdigit():
+    if len(text) < 100 and _is_plain(text):
         return float(text)
     if _NUMBER.fullmatch(text):
         score = float(text)

@@ -217,7 +217,7 @@ def _union(sets: Sets) -> Steps[list[bytes]]:
             looked = 0
             yield
         looked += len(one)
-        for name in (yield from names_of(one)):
+        for name in one.names() if len(one) <= STEP else (yield from names_of(one)):
             found[name] = None
     return list(found)
 

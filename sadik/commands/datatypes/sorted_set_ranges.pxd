@@ -22,8 +22,8 @@ cdef class ByScore(ElementRange):
 
 
 cdef class ByName(ElementRange):
-    cdef tuple _bounds
-    cdef bint _is_empty
+    cdef bytes _low, _high
+    cdef bint _is_empty, _is_open, _is_open_above, _reverse
 
     cpdef (Py_ssize_t, Py_ssize_t) ranks(self, kernel.CollectionIndex collection) except *
 

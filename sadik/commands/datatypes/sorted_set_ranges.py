@@ -65,17 +65,14 @@ class ByName(ElementRange):
     """
 
     def __init__(self, low: bytes, high: bytes, reverse: bool = False) -> None:
-        self._bounds = (
-            _parse_name(low),
-            _parse_name(high),
-            low.startswith(b"("),
-            high.startswith(b"("),
-            reverse,
-        )
+        self._low, self._high, self._reverse = _parse_name(low), _parse_name(high), reverse
+        self._is_open, self._is_open_above = low.startswith(b"("), high.startswith(b"(")
         self._is_empty = low == b"+" or high == b"-"
 
     def ranks(self, collection: kernel.CollectionIndex) -> tuple[int, int]:
-        return (0, 0) if self._is_empty else collection.by_name(*self._bounds)
+        if self._is_empty:
+            return 0, 0
+        return collection.by_name(self._low, self._high, self._is_open, self._is_open_above, self._reverse)
 
 
 def _parse_name(text: bytes) -> bytes | None:

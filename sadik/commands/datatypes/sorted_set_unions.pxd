@@ -1,4 +1,5 @@
 cimport cython
+from libc cimport math
 
 from sadik.commands.arguments cimport option_word, parse_integer
 from sadik.commands.call cimport Call

@@ -6,10 +6,10 @@ This module is compiled (``sorted_set_unions.pxd``).
 from __future__ import annotations
 
 import heapq
+import math
 from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import islice
-from math import isnan
 from typing import Final
 
 from sadik.commands.arguments import SYNTAX_ERROR, option_word, parse_integer
@@ -34,7 +34,7 @@ from sadik.node.replication.interface import REPLICA
 
 def _sum(one: float, other: float) -> float:
     total = one + other
-    return 0.0 if isnan(total) else total
+    return 0.0 if math.isnan(total) else total
 
 
 Aggregate = Callable[[float, float], float]
@@ -74,7 +74,7 @@ class _WeightedSet:
     def _weighted(self, score: float) -> float:
         weighted = score * self.weight
         # Adding 0.0 turns -0.0 into 0.0.
-        return 0.0 if isnan(weighted) else weighted + 0.0
+        return 0.0 if math.isnan(weighted) else weighted + 0.0
 
 
 class _UnionArguments:
@@ -214,9 +214,10 @@ def _encoded(ordered: list[tuple[float, bytes]], protocol: int, with_scores: boo
 def _show(steps: Steps[Scores], protocol: int, with_scores: bool) -> Steps[Handler]:
     """Make the reply of members in the order of their scores, then of their names."""
     scores = yield from steps
-    items = zip(scores.values(), scores, strict=False)
     if len(scores) <= STEP:
-        return reply_handler(Encoded(_encoded(sorted(items), protocol, with_scores)) if scores else [])
+        ordered = sorted([(score, name) for name, score in scores.items()])
+        return reply_handler(Encoded(_encoded(ordered, protocol, with_scores)) if scores else [])
+    items = zip(scores.values(), scores, strict=False)
     runs, parts = [], []
     while run := sorted(islice(items, STEP)):
         runs.append(run)
@@ -230,7 +231,7 @@ def _show(steps: Steps[Scores], protocol: int, with_scores: bool) -> Steps[Handl
 
 def _combine_and_reply(combine: Combine, options: frozenset[bytes], call: Call) -> Reply:
     """ZUNION, ZINTER and ZDIFF numkeys key [key ...] [WEIGHTS ...] [AGGREGATE ...] [WITHSCORES]."""
-    request = _parse_arguments(call, 1, options | _WITH_SCORES)
+    request = _parse_arguments(call, 1, options)
     return Computation(_show(combine(request), call.session.protocol, request.scores))(call)
 
 
@@ -271,7 +272,7 @@ def _rows(name: str, summary: str, combine: Combine, options: frozenset[bytes]) 
     return (
         Command(
             *(name, -3, ("readonly", "movablekeys"), 0, 0, 0, _SORTED, "6.2.0", f"Shows {summary}"),
-            partial(_combine_and_reply, combine, options),
+            partial(_combine_and_reply, combine, options | _WITH_SCORES),
             combine=last_reply,
             need=REPLICA,
             count_at=1,

@@ -6,6 +6,8 @@ has a row for each byte. A bit is 0 if the length grows at that byte of the long
 
 The rows are made in blocks, and other clients get a turn between them. Only the first row of each block is
 kept. The walk back through the table makes the other rows again.
+
+This module is compiled (``subsequences.pxd``).
 """
 
 from __future__ import annotations
@@ -38,15 +40,17 @@ class LengthTable:
         self._short, self._long = (second, first) if self._is_swapped else (first, second)
         self._places = OnDemand(partial(_places_of, self._long))
         self._block_rows = max(_BLOCK_CELLS // (len(self._long) + 1), 1)
-        self._ones = (1 << len(self._long)) - 1
+        self._ones = _ones(len(self._long))
         self._first_rows = [self._ones]
+        self._last_block: list[int] = []
 
     def fill(self) -> Steps[int]:
         """Make all rows, and return the length of the subsequence."""
         for block in range(-(-len(self._short) // self._block_rows)):
             if block:
                 yield
-            self._first_rows.append(self._rows(block)[-1])
+            self._last_block = self._rows(block)
+            self._first_rows.append(self._last_block[-1])
         return len(self._long) - self._first_rows.pop().bit_count()
 
     def _rows(self, block: int) -> list[int]:
@@ -64,12 +68,13 @@ class LengthTable:
         found: list[CommonRun] = []
         end = len(self._long)
         for block in reversed(range(len(self._first_rows))):
-            rows, start = self._rows(block), block * self._block_rows
+            rows = self._last_block if block == len(self._first_rows) - 1 else self._rows(block)
+            start = block * self._block_rows
             for at in reversed(range(start, start + len(rows) - 1)):
                 is_match, end = self._leave_row(self._short[at], rows[at - start], rows[at - start + 1], end)
                 if is_match:
                     first, second = (end, at) if self._is_swapped else (at, end)
-                    goes_on = found and found[-1][:2] == (first + 1, second + 1)
+                    goes_on = found and found[-1][0] == first + 1 and found[-1][1] == second + 1
                     found.append((first, second, found.pop()[2] + 1 if goes_on else 1))
             if block:
                 yield
@@ -81,12 +86,19 @@ class LengthTable:
         Several subsequences may be longest. Redis takes equal bytes at once. Otherwise it drops the last byte
         of the second string, unless that would shorten the result.
         """
-        match, prefix = self._long.rfind(byte, 0, end), (1 << end) - 1
+        if end and self._long[end - 1] == byte:
+            return True, end - 1
+        match, prefix = self._long.rfind(byte, 0, end), _ones(end)
         if not self._is_swapped:
             end = (~row & prefix).bit_length()
         elif (row & prefix).bit_count() != (above & prefix).bit_count():
             return True, match
         return (True, match) if match >= max(end - 1, 0) else (False, end)
+
+
+def _ones(count: int) -> int:
+    """An integer with so many bits set. ``count`` has no C type here, so the shift cannot overflow."""
+    return (1 << count) - 1
 
 
 def _places_of(text: bytes, byte: int) -> int:

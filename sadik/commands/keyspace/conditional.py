@@ -24,8 +24,8 @@ def delete_if(call: Call) -> Reply:
     if options and (len(options) != 2 or word not in (b"IFEQ", b"IFNE")):
         raise CommandError(SYNTAX_ERROR)
     record = call.record
-    value = record.value
-    if value is None or (options and (value.payload == options[1]) != (word == b"IFEQ")):
+    value = record.shown
+    if value is None or (options and (value == options[1]) != (word == b"IFEQ")):
         return 0
     record.delete()
     return 1

@@ -7,6 +7,8 @@ between the two writes leaves both keys. A new value or element that reaches the
 exact bucket refuses keys of two partitions.
 
 A transaction has one bucket. So MOVE, and COPY into another database, always take several steps.
+
+This module is compiled (``copying.pxd``).
 """
 
 from __future__ import annotations
@@ -39,7 +41,7 @@ def _copy_values(source: Record, destination: Record) -> None:
     """Replace the destination by all siblings of the source. The newest is written last, so it wins."""
     covers: versions.Entries | None = None
     for value in reversed(source.siblings()):
-        destination.put(value.payload, value.expires_at_ms, metadata=value.metadata, covers=covers)
+        destination.put(value.payload, value.expires_at_ms, value.metadata, covers)
         covers = ()
 
 

@@ -6,7 +6,8 @@ The code for the format is imported at its first use, because most nodes never n
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import partial
+from functools import cache, partial
+from types import ModuleType
 from typing import Final
 
 from sadik.commands.arguments import INT64_MAX, SYNTAX_ERROR, default_expiry_ms, option_word, parse_integer
@@ -22,11 +23,16 @@ _HINTS: Final = {b"IDLETIME": (INT64_MAX, ""), b"FREQ": (255, " and <= 255")}
 """Hints for Redis' eviction, with their limits. They have no effect."""
 
 
-def dump(call: Call) -> Reply:
-    """DUMP key."""
+@cache
+def _stored_values() -> ModuleType:
     from sadik.commands.keyspace import stored_values
 
-    steps = stored_values.dump_steps(call)
+    return stored_values
+
+
+def dump(call: Call) -> Reply:
+    """DUMP key."""
+    steps = _stored_values().dump_steps(call)
     return None if steps is None else Computation(steps)(call)
 
 
@@ -55,8 +61,6 @@ def restore(call: Call) -> Reply:
 
     The whole payload is checked before the first write.
     """
-    from sadik.commands.keyspace import stored_values
-
     options = _restore_options(call.arguments[4:])
     replaces = b"REPLACE" in options
     _check_free(call, replaces)
@@ -68,7 +72,7 @@ def restore(call: Call) -> Reply:
         raise invalid_expire_time("restore")
 
     def steps() -> Steps[Handler]:
-        write = yield from stored_values.restore_steps(call, call.arguments[3], when)
+        write = yield from _stored_values().restore_steps(call, call.arguments[3], when)
         return partial(_write, write, replaces, when)
 
     return Computation(steps())(call)

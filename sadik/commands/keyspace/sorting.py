@@ -2,12 +2,14 @@
 
 A long SORT is a computation in steps. Only the transaction of a part can read the keys of BY and GET. So the
 computation yields their names, and gets their values once the replicas have confirmed that part.
+
+This module is compiled (``sorting.pxd``).
 """
 
 from __future__ import annotations
 
 import heapq
-from collections.abc import Collection, Generator, Iterator, Sequence
+from collections.abc import Collection, Generator, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import islice
 from typing import Any, Final, TypeAlias, TypeVar
@@ -186,6 +188,13 @@ def _drained(run: SortedRun) -> Iterator[tuple[Any, ...]]:
         yield run.pop()
 
 
+def _lookups(patterns: list[bytes], items: Iterable[tuple[Any, ...]]) -> Iterator[tuple[bytes, bytes]]:
+    """The lookups of GET."""
+    for item in items:
+        for pattern in patterns:
+            yield pattern, item[-1]
+
+
 def _window(options: _SortOptions, collection: kernel.CollectionIndex) -> SortedRun:
     """The elements of LIMIT in the collection's own order."""
     first, stop = min(options.offset, len(collection)), min(options.offset + options.count, len(collection))
@@ -213,12 +222,14 @@ def _sorting(
     count = max(0, sum(map(len, runs)) - skipped)
     left = (count if options.count < 0 else min(count, options.count)) * (len(options.gets) or 1)
     room.check(left * size_of(None))
-    merged = heapq.merge(*map(_drained, runs), reverse=options.descending)
+    merged: Iterable[tuple[Any, ...]] = (
+        reversed(runs[0]) if len(runs) == 1 else heapq.merge(*map(_drained, runs), reverse=options.descending)
+    )
     while left and skipped:
         skipped -= len(list(islice(merged, min(skipped, STEP))))
         if skipped:
             yield None
-    wanted = ((pattern, item[-1]) for item in merged for pattern in options.gets)
+    wanted = _lookups(options.gets, merged)
     parts: list[Any] = []
     is_encoded = options.store is None and left > STEP
     while left:

@@ -66,6 +66,8 @@ cdef class Batch:
 
     cpdef link(self)
     cpdef list buckets(self)
+    cpdef bint has_place(self, unsigned char place) except -1
+    cpdef bint has_due(self, int64_t first_ms, int64_t last_ms) except -1
     cpdef set_bucket(
         self, Py_ssize_t first, Py_ssize_t stop, uint32_t space, uint64_t floor, bint newest_only=*, int64_t ttl_ms=*
     )

@@ -217,6 +217,10 @@ class Batch:
             ttl_ms: The time to live for SETs of keys that have none of their own.
         """
 
+    def has_place(self, place: int) -> bool:
+        """Whether some operation has this value in the column ``places``."""
+    def has_due(self, first_ms: int, last_ms: int) -> bool:
+        """Whether the column ``due`` has a time in this range, which includes both ends."""
     def pick(self, index: Buffer, reading: bool = False) -> Batch:
         """Copy the operations at ``index`` (int32 each) to a new, unlinked batch.
 

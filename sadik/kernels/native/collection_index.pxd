@@ -5,6 +5,7 @@ from cpython.ref cimport PyObject
 from libc.stdint cimport int64_t, uint8_t, uint64_t
 
 from ranking cimport Element, Order
+from sadik.kernels.native.batch cimport Batch
 from version_set cimport Set
 
 
@@ -102,6 +103,8 @@ cdef class CollectionIndex:
     cpdef list random(self, Py_ssize_t count, uint64_t seed, bint repeats=*)
     cpdef bytes name_at(self, Py_ssize_t rank)
     cpdef bytes encode_range(self, Py_ssize_t first, Py_ssize_t stop, bint reverse, bint scores, int protocol)
+    cpdef bytes get(self, name)
+    cpdef tuple by_name(self, low, high, bint low_open=*, bint high_open=*, bint reverse=*)
 
 
 @cython.final
@@ -115,7 +118,10 @@ cdef class Index:
     cdef int resize(self, int bits) except -1
     cdef uint64_t number(self, digest) except? 0
     cpdef CollectionIndex get(self, digest)
+    cpdef update(self, Batch batch)
     cdef int forget(self, uint64_t number) except -1
+    cpdef prefetch(self, bytes digests)
+    cdef void prefetch_window(self, const uint8_t* digests, Py_ssize_t count) noexcept
 
 
 cpdef bytes score_text(double score)

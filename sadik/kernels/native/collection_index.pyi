@@ -277,6 +277,8 @@ class Index:
         """Keep a collection up to date from now on. It replaces any other one with this key's digest."""
 
     def get(self, digest: Buffer) -> CollectionIndex | None: ...
+    def prefetch(self, digests: bytes) -> None:
+        """Bring the collections of some packed digests into the processor's cache."""
     def discard(self, digest: Buffer) -> None: ...
     def update(self, batch: Batch) -> None:
         """Apply the version sets that a batch has written to the collections in memory.

@@ -93,6 +93,9 @@ def name_digest(name: Buffer, buckets: bytes = b"", hasher: Hasher | None = None
         InvalidRequest: It is not such a name.
     """
 
+def key_digests(names: list[bytes], buckets: bytes = b"", hasher: Hasher | None = None) -> bytes:
+    """``name_digest`` of the names of many keys, packed. Raises InvalidRequest for any other name."""
+
 def name_digests(
     count: int, data: Buffer, starts: Buffer, lengths: Buffer, out: Buffer, hasher: Hasher | None = None
 ) -> None:

@@ -22,8 +22,8 @@ Cost: a message of 100 bytes 0.15 us to add and 0.2 us to read, a frame 0.3 us m
 is the copy and the checksum.
 """
 
-from collections.abc import Callable, Sequence
-from typing import Final, NamedTuple
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, Final
 
 from sadik.ids import NodeId
 from sadik.kernels.buffers import Buffer
@@ -38,12 +38,14 @@ VERSION: Final = 3
 PAYLOAD_BYTES_LIMIT: Final[int]
 """The longest payload that fits a frame's length field: 2**32 - 14. Readers have lower limits."""
 
-class Frame(NamedTuple):
-    """One received message; ``payload`` is the receiver's to keep."""
+class Frame:
+    """One received message; ``payload`` is the receiver's to keep. It unpacks and compares like a tuple."""
 
     kind: int
     request: int
     payload: bytes
+    def __init__(self, kind: int, request: int, payload: bytes) -> None: ...
+    def __iter__(self) -> Iterator[Any]: ...
 
 class Traffic:
     """Frames and bytes of a connection, or of several in a row: counted by a ``Reader`` and a ``Writer``."""
@@ -55,6 +57,9 @@ class Traffic:
 
 def encode(kind: int, request: int, parts: Sequence[Buffer]) -> bytes:
     """A frame with one message; arguments and errors as of ``Writer.add``."""
+
+def try_send(descriptor: int, data: bytes) -> int:
+    """Write once to a non-blocking socket, and return the number of bytes that it took; 0 after any error."""
 
 class Writer:
     """Joins messages to frames until they are sent.
@@ -128,10 +133,13 @@ class Inbox:
         wake: Called when there are messages again for the first time since ``take``.
     Attributes:
         awake: ``wake`` was called, and ``take`` was not yet.
+        request_reads: The calls of ``put`` since ``take`` that have brought a request: a kind below 128.
     """
 
     @property
     def awake(self) -> bool: ...
+    @property
+    def request_reads(self) -> int: ...
     def __init__(self, wake: Callable[[], object]) -> None: ...
     def gather(self, kind: int) -> None:
         """From now on, messages of a kind make up a batch.

@@ -4,6 +4,7 @@
 from cpython.object cimport PyObject
 from libc.stdint cimport int64_t, uint64_t
 
+from resp_run cimport Counts
 from resp_text cimport Text
 from sadik.kernels.native.batch cimport Batch
 
@@ -65,11 +66,15 @@ cdef class Parser:
 
 cdef class ReadyQueue:
     cdef readonly Py_ssize_t missing
+    cdef readonly bint is_received
     cdef list lanes
     cdef object first, complete
     cdef int64_t turn
 
-    cdef int enter(self, ClientBuffer lane) except -1
+    cpdef expect(self, list lanes)
+    cpdef forget(self)
+    cpdef list take(self)
+    cdef int enter(self, ClientBuffer lane, bint is_received) except -1
 
 
 cdef class ClientBuffer(Parser):
@@ -89,14 +94,27 @@ cdef class ClientBuffer(Parser):
     cdef readonly int64_t received
     cdef int64_t counted
     cdef int64_t expected_in
-    cdef bint listed
+    cdef bint listed, is_corked
 
     cpdef enlist(self)
     cpdef wait(self)
-    cpdef Py_ssize_t send(self, bytes data) except -1
-    cdef Py_ssize_t push(self, Text data, Py_ssize_t length) except -1
+    cpdef Py_ssize_t send(self, bytes data, bint has_more=*) except -1
+    cpdef uncork(self)
+    cdef Py_ssize_t push(self, Text data, Py_ssize_t length, bint has_more) except -1
 
 
+cdef class Runs:
+    cdef readonly list lanes
+    cdef readonly list stops
+    cdef Counts counts
+
+    cpdef add(self, ClientBuffer lane, Py_ssize_t stop)
+    cpdef wait(self)
+    cpdef tuple take_counts(self)
+    cpdef tuple answer(self, numbers, Batch batch, int64_t now_ms=*)
+
+
+cpdef tuple take_fast(list lanes, Batch batch, Py_ssize_t room, Runs runs)
 cpdef bytes bulk(value)
 cpdef bytes array(items)
 cpdef bytes bulk_array(list items)

@@ -109,6 +109,7 @@ class ReadyQueue:
 
     Attributes:
         missing: The number of expected buffers that are not in the queue yet.
+        is_received: The first buffer has joined by ``receive``, and not by ``enlist``.
     """
 
     def __init__(self, first: Callable[[], object], complete: Callable[[], object]) -> None:
@@ -120,6 +121,8 @@ class ReadyQueue:
 
     @property
     def missing(self) -> int: ...
+    @property
+    def is_received(self) -> bool: ...
     def __len__(self) -> int: ...
     def expect(self, lanes: list[ClientBuffer]) -> None:
         """Count these buffers as missing until they join the queue, or until the next ``take``."""
@@ -183,8 +186,15 @@ class ClientBuffer(Parser):
     def wait(self) -> None:
         """Set ``waiting`` and clear ``is_fast``. The buffer needs attention unless ``is_fast`` was set."""
 
-    def send(self, data: bytes) -> int:
-        """Write straight to the socket, unless the transport has bytes that wait. Returns how many went."""
+    def send(self, data: bytes, has_more: bool = False) -> int:
+        """Write straight to the socket, unless the transport has bytes that wait. Returns how many went.
+
+        Args:
+            has_more: The system may hold the bytes until the next write, or until ``uncork``.
+        """
+
+    def uncork(self) -> None:
+        """Let the bytes leave that the system holds because of ``has_more``."""
 
 class Runs:
     """The runs of a batch. A run is the consecutive operations of one client buffer.

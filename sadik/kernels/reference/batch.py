@@ -241,6 +241,12 @@ class Batch:
             if self.kinds[i] in WITH_TTL and times[i] < 0 <= ttl_ms and not element:
                 put(self.ttl_ms, "q", i, ttl_ms)
 
+    def has_place(self, place: int) -> bool:
+        return place in self.places[: self.count]
+
+    def has_due(self, first_ms: int, last_ms: int) -> bool:
+        return any(first_ms <= due_ms <= last_ms for due_ms in memoryview(self.due).cast("q")[: self.count])
+
     def pick(self, index: Buffer, reading: bool = False) -> Batch:
         self.check()
         names = list(zip(numbers(self.name_starts, "q"), numbers(self.name_lengths, "q"), strict=True))

@@ -505,6 +505,9 @@ class Index:
     def get(self, digest: Buffer) -> CollectionIndex | None:
         return self._members.get(_half(digest))
 
+    def prefetch(self, digests: bytes) -> None:
+        """Do nothing, because only the speed of later reads depends on it."""
+
     def discard(self, digest: Buffer) -> None:
         self._members.pop(_half(digest), None)
 

@@ -139,6 +139,14 @@ def name_digest(name: Buffer, buckets: bytes = b"", hasher: Hasher | None = None
     return bytes(found)
 
 
+def key_digests(names: list[bytes], buckets: bytes = b"", hasher: Hasher | None = None) -> bytes:
+    if any(
+        len(name) < 3 or len(name) != 3 + name[0] + int.from_bytes(name[1 + name[0] :][:2]) for name in names
+    ):
+        raise InvalidRequest("this is not the name of a key")
+    return b"".join([name_digest(name, buckets, hasher) for name in names])
+
+
 def name_digests(
     count: int, data: Buffer, starts: Buffer, lengths: Buffer, out: Buffer, hasher: Hasher | None = None
 ) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
@@ -13,6 +14,7 @@ HEADER_BYTES: Final = 12
 MESSAGE_HEAD_BYTES: Final = 13
 JOINED_BYTES_MAX: Final = 65536
 CONTROL_KINDS_MAX: Final = 15
+_REPLY = 128
 VERSION: Final = 3
 PAYLOAD_BYTES_LIMIT: Final = 2**32 - 1 - MESSAGE_HEAD_BYTES
 _LEAD_BYTES: Final = HEADER_BYTES + MESSAGE_HEAD_BYTES
@@ -53,6 +55,13 @@ def encode(kind: int, request: int, parts: Sequence[Buffer]) -> bytes:
     if not writer.add(kind, request, parts, PAYLOAD_BYTES_LIMIT):
         raise ValueError(f"a payload has at most {PAYLOAD_BYTES_LIMIT} bytes")
     return writer.take()
+
+
+def try_send(descriptor: int, data: bytes) -> int:
+    try:
+        return os.write(descriptor, data)
+    except OSError:
+        return 0
 
 
 class Writer:
@@ -185,6 +194,7 @@ class Inbox:
         self._batches: dict[int, list[tuple[NodeId, Frame]]] = {}
         self._others: list[tuple[NodeId, int, Frame]] = []
         self.awake = False
+        self.request_reads = 0
 
     def gather(self, kind: int) -> None:
         if not 0 < kind < 256:
@@ -199,6 +209,7 @@ class Inbox:
                 self._batches[message.kind].append((node, message))
             else:
                 self._others.append((node, lane, message))
+        self.request_reads += any(message.kind < _REPLY for message in messages)
         if not self.awake:
             self.awake = True
             self._wake()
@@ -208,6 +219,7 @@ class Inbox:
         others, self._others = self._others, []
         self._batches = {kind: [] for kind in self._batches}
         self.awake = False
+        self.request_reads = 0
         return taken, others
 
 

@@ -274,6 +274,7 @@ class ReadyQueue:
     def __init__(self, first: Callable[[], object], complete: Callable[[], object]) -> None:
         self._first = first
         self._complete = complete
+        self.is_received = False
         self._lanes: list[ClientBuffer] = []
         self._expected: list[ClientBuffer] = []
 
@@ -296,7 +297,7 @@ class ReadyQueue:
         taken, self._lanes, self._expected = self._lanes, [], []
         return taken
 
-    def enter(self, lane: ClientBuffer) -> None:
+    def enter(self, lane: ClientBuffer, is_received: bool) -> None:
         if lane in self._lanes:
             return
         self._lanes.append(lane)
@@ -304,6 +305,7 @@ class ReadyQueue:
         if expected:
             self._expected.remove(lane)
         if len(self._lanes) == 1:
+            self.is_received = is_received
             self._first()
         elif expected and not self._expected:
             self._complete()
@@ -336,18 +338,22 @@ class ClientBuffer(Parser):
             return
         self.feed(data)
         self.received += len(memoryview(data))
-        self.enlist()
+        if self._line is not None:
+            self._line.enter(self, True)
 
     def enlist(self) -> None:
         if self._line is not None:
-            self._line.enter(self)
+            self._line.enter(self, False)
 
     def wait(self) -> None:
         self.waiting = True
         self.needs_attention = not self.is_fast
         self.is_fast = False
 
-    def send(self, data: bytes) -> int:
+    def uncork(self) -> None:
+        """Do nothing, because ``send`` lets all bytes leave at once."""
+
+    def send(self, data: bytes, has_more: bool = False) -> int:
         if self.descriptor < 0 or self.transport.is_closing():
             return 0
         self.queued = self.queued and self.transport.get_write_buffer_size() > 0

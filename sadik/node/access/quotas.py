@@ -423,7 +423,7 @@ class Quotas:
         now_ns = self._clock.monotonic_ns()
         for node, frame in messages:
             try:
-                use = _DECODER.decode(frame[2])
+                use = _DECODER.decode(frame.payload)
             except DECODE_ERRORS as error:
                 log.warning("node %s does not say what is used there: %s", node, error)
                 continue

@@ -2,11 +2,12 @@
 
 Earlier versions refuse properties that they do not know, and pass over other fields that they do not know.
 So a fact that an earlier version can do without stands beside the properties.
+
+This module is compiled (``facts.pxd``).
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from enum import IntEnum
 from typing import Annotated, Final, Literal, NamedTuple, TypeAlias
 
@@ -113,7 +114,6 @@ class StagedCopy(NamedTuple):
 NO_COPY: Final = StagedCopy(0)
 
 
-@dataclass(slots=True)
 class Bucket:
     """One bucket as the data path uses it.
 
@@ -136,33 +136,59 @@ class Bucket:
         is_braked: It is a cache, and this node evicts more slowly than clients write.
         is_paused: The writes of clients wait, because it is held, braked, or at the end of a conversion.
         is_undecided: A transaction on keys of several partitions gives it ``updates=one``.
+        n, lww, ttl_ms, evicts: Copies of properties, which compiled modules read without a lookup.
+            ``ttl_ms`` is -1 for none.
         hits, misses: The keys that reads at this node have found, and have not found.
     """
 
-    name: bytes
-    prefix: bytes
-    space: int
-    floor: int
-    properties: BucketProperties
-    stored: bool
-    stamp: int = 0
-    resized: int = 0
-    newest: int = 0
-    rule: bytes = b""
-    hasher: Hasher | None = None
-    is_exact: bool = False
-    life: int = 0
-    is_removed: bool = False
-    conversion: Conversion | None = None
-    is_held: bool = False
-    is_paused: bool = False
-    is_undecided: bool = True
-    is_braked: bool = False
-    generation: int = 0
-    staged: StagedCopy = NO_COPY
-    is_sealed: bool = False
-    hits: int = 0
-    misses: int = 0
+    def __init__(
+        self,
+        name: bytes,
+        space: int,
+        floor: int,
+        properties: BucketProperties,
+        stored: bool,
+        hasher: Hasher | None,
+    ) -> None:
+        self.name, self.prefix, self.rule = name, bytes([len(name)]) + name, b""
+        self.space, self.floor, self.stored, self.hasher = space, floor, stored, hasher
+        self.properties = properties
+        self.stamp = self.resized = self.newest = self.life = self.generation = self.hits = self.misses = 0
+        self.is_exact = self.is_removed = self.is_held = self.is_paused = self.is_braked = self.is_sealed = (
+            False
+        )
+        self.is_undecided = True
+        self.conversion: Conversion | None = None
+        self.staged = NO_COPY
+
+    def __copy__(self) -> Bucket:
+        other = Bucket(self.name, self.space, self.floor, self._properties, self.stored, self.hasher)
+        other.rule, other.stamp, other.resized, other.newest = (
+            self.rule,
+            self.stamp,
+            self.resized,
+            self.newest,
+        )
+        other.life, other.generation, other.hits, other.misses = (
+            self.life,
+            self.generation,
+            self.hits,
+            self.misses,
+        )
+        other.is_exact, other.is_removed, other.is_held = self.is_exact, self.is_removed, self.is_held
+        other.is_paused, other.is_braked, other.is_sealed = self.is_paused, self.is_braked, self.is_sealed
+        other.is_undecided, other.conversion, other.staged = self.is_undecided, self.conversion, self.staged
+        return other
+
+    @property
+    def properties(self) -> BucketProperties:
+        return self._properties
+
+    @properties.setter
+    def properties(self, properties: BucketProperties) -> None:
+        self._properties = properties
+        self.n, self.lww, self.evicts = properties.n, properties.lww, properties.evict is True
+        self.ttl_ms = -1 if properties.ttl_ms is None else properties.ttl_ms
 
     @property
     def stops_reads(self) -> bool:

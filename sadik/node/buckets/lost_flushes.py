@@ -10,7 +10,7 @@ other nodes have acknowledged writes that this one has lost.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator
-from dataclasses import replace
+from copy import copy
 from typing import Final
 
 from sadik.kernels import versions
@@ -41,9 +41,10 @@ def flushed_again(
         if space > max(known.space, known.staged.space):
             # A staged copy may have values from after the flush.
             older = [one for one in numbers[:-1] if one == known.space or one != known.staged.space]
-            yield replace(
-                known, space=space, floor=max([known.floor, *(stamp_greatest(engine, one) for one in older)])
-            )
+            flushed = copy(known)
+            flushed.space = space
+            flushed.floor = max([known.floor, *(stamp_greatest(engine, one) for one in older)])
+            yield flushed
 
 
 def _bucket_name_of(engine: Engine, space: int) -> bytes:

@@ -156,7 +156,7 @@ class BucketRegistry:
     def _make(
         self, name: bytes, space: int, floor: int, properties: BucketProperties, *, stored: bool
     ) -> Bucket:
-        return Bucket(name, bytes([len(name)]) + name, space, floor, properties, stored, hasher=self.hasher)
+        return Bucket(name, space, floor, properties, stored, self.hasher)
 
     def _orphan_spaces(self) -> set[int]:
         """Spaces that have records but no bucket, perhaps because the bucket's entry was lost."""

@@ -301,7 +301,7 @@ class EvictionProtocol:
     def _on_notices(self, messages: Sequence[tuple[NodeId, Frame]]) -> None:
         for node, frame in messages:
             try:
-                match news := decoded(frame[2], Notice).news:
+                match news := decoded(frame.payload, Notice).news:
                     case Forget():
                         self._forget(node, news)
                     case Used():

@@ -3,7 +3,16 @@ cimport cython
 from sadik.kernels.native.batch cimport Batch
 
 
-@cython.locals(digests=bytearray, found=list, i=Py_ssize_t, high=Py_ssize_t, low=Py_ssize_t)
-cdef list _sifted(Batch batch, bytearray sieve)
+@cython.final
+cdef class ChangeFeed:
+    cdef public bint has_listeners, is_evicting
+    cdef readonly dict _of_keys, _of_buckets, _tracked
+    cdef readonly bytearray _sieve
+    cdef object _engine, _of_ends
+    cdef list _ends, _removed
+
+
+@cython.locals(digests=bytearray, found=list, i=Py_ssize_t, high=Py_ssize_t, low=Py_ssize_t, token=cython.ulonglong, at=Py_ssize_t)
+cdef list _sifted(Batch batch, bytearray sieve, dict tokens)
 @cython.locals(found=list, i=Py_ssize_t)
 cdef list _written(Batch batch, Py_ssize_t first, Py_ssize_t stop)

@@ -16,7 +16,7 @@ This module is compiled (``feed.pxd``).
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Final
+from typing import Any, Final
 
 from sadik.errors import CorruptRecord
 from sadik.kernels import batch as columns
@@ -146,8 +146,8 @@ class ChangeFeed:
             self._tell_key(digest, name, stored)
             by_bucket.setdefault(name[1 : 1 + name[0]], []).append((digest, name, stored))
         if batch is not None:
-            for i in _sifted(batch, self._sieve):
-                if token_of(batch.digest(i)) in self._of_keys and (stored := batch.set(i)):
+            for i in _sifted(batch, self._sieve, self._of_keys):
+                if stored := batch.set(i):
                     self._tell_key(batch.digest(i), batch.name(i), stored)
             for bucket, first, stop, _ in batch.buckets() if self._of_buckets or self._tracked else ():
                 if bucket in self._tracked:
@@ -179,11 +179,15 @@ def _written(batch: columns.Batch, first: int, stop: int) -> list[Item]:
     return found
 
 
-def _sifted(batch: columns.Batch, sieve: bytearray) -> list[int]:
-    """The operations whose keys may have a listener."""
+def _sifted(batch: columns.Batch, sieve: bytearray, tokens: dict[int, Any]) -> list[int]:
+    """The operations whose keys have a listener."""
     digests, found = batch.digests, []
     for i in range(batch.count):
         low, high = digests[16 * i + 6], digests[16 * i + 7]
         if sieve[high << 8 | low]:
-            found.append(i)
+            token = 0
+            for at in range(16 * i + 7, 16 * i - 1, -1):
+                token = token << 8 | digests[at]
+            if token in tokens:
+                found.append(i)
     return found

@@ -1,26 +1,31 @@
 cimport cython
+from libc.stdint cimport int64_t
 
+from sadik.env.clock cimport monotonic_ns
+from sadik.kernels.native cimport packets
 from sadik.kernels.native.batch cimport Batch
 from sadik.node.coordinator.flight cimport Flight
 from sadik.node.coordinator.quorum_tracker cimport QuorumTracker
 from sadik.node.data.batch_store cimport BatchSpan, BatchStore
 
-cdef int _REFUSED, _ASIDE, _FAR, _UPDATED
-cdef object _CLIENT, _ASKED, _HERE, _ASKING
+cdef int _REFUSED, _ASIDE, _FAR, _UPDATED, _HERE, _ASKING
+cdef object _CLIENT, _ASKED
 
 
 cdef class Batches:
     cdef readonly QuorumTracker quorums
-    cdef readonly object node, view, routes, touched, health, now_ns, updates, _peers
+    cdef readonly object node, view, routes, touched, health, now_ns, updates, _peers, layout_mark
     cdef readonly bint forwards_updates
-    cdef public object on_behind, awake_until_ns
+    cdef public object on_behind
     cdef BatchStore _store
-    cdef object _fallback, _exact, _instruments, _timeout_ms
+    cdef object _fallback, _exact, _instruments, _timeout_ms, _hold, _flush
     cdef Py_ssize_t _bytes_max
     cdef bint _has_others
     cdef tuple _last_rules
+    cdef public int64_t awake_until_ns
 
-    cpdef deadline_ns(self, options=*)
+    @cython.locals(timeout_ms=int64_t)
+    cpdef int64_t deadline_ns(self, options=*) except? -1
     cpdef overload(self)
     @cython.locals(flight=Flight)
     cpdef submit(self, Batch batch, stops, done, options=*)
@@ -35,6 +40,12 @@ cdef class Batches:
     cdef _apply(self, Flight flight, source)
     cdef _fail_writes(self, Flight flight, source, error)
     cpdef ask(self, Flight flight, ticket)
+    @cython.locals(part=Flight)
     cdef _run_updates(self, Flight flight)
     cdef _run_as_fallback(self, Flight flight)
     cdef _retry_misrouted(self, now_ns)
+    cpdef check_layout(self, node, mark)
+
+
+@cython.locals(i=Py_ssize_t)
+cdef _with_place(Batch batch, unsigned char place)

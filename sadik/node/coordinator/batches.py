@@ -29,6 +29,7 @@ import numpy as np
 
 from sadik.comms.peers import Peers
 from sadik.config import NodeConfig
+from sadik.env.clock import monotonic_ns
 from sadik.errors import Misrouted, Overloaded, SadikError, StorageError
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
@@ -75,6 +76,7 @@ class Batches:
     Attributes:
         view: The layout and who is up.
         routes: The coordinators in that view.
+        layout_mark: ``Layout.mark`` of that view.
         touched: The keys that were used since a takeover.
         awake_until_ns: A later time shows that the event loop has stood still since its last tick.
         now_ns: Gives the monotonic time.
@@ -106,7 +108,7 @@ class Batches:
         self._timeout_ms = config.limits.request_timeout_ms
         self._bytes_max = config.peers.in_flight_bytes_max
         self._store = store
-        self._peers = peers
+        self._peers, self._hold, self._flush = peers, peers.hold, peers.flush
         self.touched = TouchedKeys()
         self.awake_until_ns = 0
         self._fallback = fallback
@@ -137,7 +139,7 @@ class Batches:
     def deadline_ns(self, options: RequestOptions | None = None) -> int:
         """The monotonic time at which a request that begins now is over."""
         timeout_ms = self._timeout_ms if options is None or options.timeout_ms is None else options.timeout_ms
-        return self.now_ns() + timeout_ms * 1_000_000
+        return monotonic_ns(self._store.clock) + timeout_ms * 1_000_000
 
     def set_timeout(self, timeout_ms: int) -> None:
         """Change the time limit of requests that bring none."""
@@ -159,6 +161,7 @@ class Batches:
     def on_routes(self, routes: Routes) -> None:
         """The layout, who is up, or a coordinator has changed."""
         self.routes, self.view = routes, routes.view
+        self.layout_mark = self.view.layout.mark
         self._has_others = len(self.view.nodes) > 1
         # The properties of the bucket that was routed last, and the rules that follow from them.
         self._last_rules: tuple[BucketProperties, Rules] | None = None
@@ -181,7 +184,7 @@ class Batches:
         Raises:
             Misrouted: This node does not know the layout yet. By an older one W may be fewer or other nodes.
         """
-        known = self.view.layout.mark
+        known = self.layout_mark
         if mark != known:
             self.on_behind(node)
         if mark > known:
@@ -219,13 +222,15 @@ class Batches:
         if tagged := buckets.tagged:
             digest.apply_tags(count, data, starts, lengths, batch.digests, tagged, buckets.hasher)
         batch.link()
-        flight = Flight(batch, stops, done, self.now_ns(), self.deadline_ns(options), options)
+        flight = Flight(
+            batch, stops, done, monotonic_ns(self._store.clock), self.deadline_ns(options), options
+        )
         self.run(flight, _CLIENT)
         return flight.is_far
 
     def run(self, flight: Flight, source: int) -> None:
         """Route, apply and send a batch; ``source`` says where it comes from (``quorum``)."""
-        self._peers.hold()
+        self._hold()
         try:
             found = ticket = 0
             if self._admit(flight):
@@ -239,10 +244,10 @@ class Batches:
             # These come last, because their answers may come at once and join the values of ``_apply``.
             if found & _ASIDE:
                 self._run_as_fallback(flight)
-            if _ASKING in flight.batch.places:
+            if flight.batch.has_place(_ASKING):
                 self._run_updates(flight)
         finally:
-            self._peers.flush()
+            self._flush()
 
     def _admit(self, flight: Flight) -> bool:
         """Read the sets that a batch needs; False if all operations are refused, or left to run singly."""
@@ -310,7 +315,7 @@ class Batches:
 
     def _apply(self, flight: Flight, source: int) -> int:
         """Do this node's part of a batch; returns the ticket of the write."""
-        if flight.stored is None or _HERE not in flight.batch.places:
+        if flight.stored is None or not flight.batch.has_place(_HERE):
             return 0
         try:
             has_asked = self._has_others and source == _ASKED
@@ -374,10 +379,12 @@ class Batches:
         batch.link()
 
         def done(answered: columns.Batch, runs: Sequence[int]) -> None:
-            failures = encode_failures(answered.errors, 0, answered.count)
+            failures = encode_failures(answered.errors, 0, answered.count) if answered.errors else b""
             self._take_own(flight, index, packets.encode_answers(answered, 0, answered.count, failures))
 
-        part = Flight(batch, [batch.count], done, self.now_ns(), flight.deadline_ns, flight.options)
+        part = Flight(
+            batch, [batch.count], done, monotonic_ns(self._store.clock), flight.deadline_ns, flight.options
+        )
         part.is_part = True
         flight.open += 1
         return part
@@ -389,4 +396,4 @@ class Batches:
 
 def _with_place(batch: columns.Batch, place: int) -> bytes:
     """The indices of the operations with this value in the column ``places``, int32 each."""
-    return array("i", [i for i, own in enumerate(batch.places) if own == place]).tobytes()
+    return array("i", [i for i in range(batch.count) if batch.places[i] == place]).tobytes()

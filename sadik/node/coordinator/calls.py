@@ -2,6 +2,8 @@
 
 Commands travel apart from the operations of FORWARD. A message is answered as a whole, so a slow script would
 hold up the reads beside it.
+
+This module is compiled (``calls.pxd``).
 """
 
 from __future__ import annotations
@@ -11,13 +13,14 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from itertools import count
-from typing import Annotated, Final, NamedTuple, NoReturn, TypeAlias
+from typing import Annotated, Final, NoReturn, TypeAlias
 
 import msgspec
 
-from sadik.comms.messages import Kind, Packed, decoded, encode
+from sadik.comms.messages import DATA, Kind, Packed, decoded, encode
 from sadik.comms.peers import Answer, Peers
 from sadik.env.awaiting import result_of
+from sadik.env.clock import monotonic_ns
 from sadik.errors import Misrouted, Unavailable
 from sadik.ids import NodeId
 from sadik.node.coordinator.batches import Batches
@@ -128,15 +131,20 @@ RunWrite: TypeAlias = Callable[[WriteRequest], Awaitable[bytes]]
 """Takes a write, and returns its encoded ``WriteReply``."""
 
 
-class _CallsMessage(NamedTuple):
+class _CallsMessage:
     """A message with commands. ``payload`` takes the layout's mark and the milliseconds that are left."""
 
-    node: NodeId
-    kind: int
-    payload: Callable[[int, int], bytes]
-    timeout_ms: int
-    done: Answer
-    number: int
+    def __init__(
+        self,
+        node: NodeId,
+        kind: int,
+        payload: Callable[[int, int], bytes],
+        timeout_ms: int,
+        done: Answer,
+        number: int,
+    ) -> None:
+        self.node, self.kind, self.payload = node, kind, payload
+        self.timeout_ms, self.done, self.number = timeout_ms, done, number
 
 
 def _no_server(*arguments: object) -> NoReturn:
@@ -148,18 +156,18 @@ class CommandForwarder:
 
     Attributes:
         run_command, run_calls, run_write: Run the commands of CALL, CALLS and WRITE. The executor sets them.
-        keep_links_alive, postpone_messages: ``Peers.keep_alive`` and ``Peers.postpone``.
+        keep_links_alive, after_messages: ``Peers.keep_alive`` and ``Peers.after_messages``.
         hold_messages, flush_messages: ``Peers.hold`` and ``Peers.flush``.
         pause: ``Links.pause``.
         under_way: The numbers of the messages that have no answer yet.
     """
 
     def __init__(self, batches: Batches, peers: Peers) -> None:
-        self.batches = batches
+        self.batches, self._clock = batches, batches.health.clock
         self.run_command: RunCommand = _no_server
         self.run_calls: RunCalls = _no_server
         self.run_write: RunWrite = _no_server
-        self.keep_links_alive, self.postpone_messages = peers.keep_alive, peers.postpone
+        self.keep_links_alive, self.after_messages = peers.keep_alive, peers.after_messages
         self.hold_messages, self.flush_messages = peers.hold, peers.flush
         self.pause = peers.pause
         self._peers = peers
@@ -206,7 +214,7 @@ class CommandForwarder:
             fingerprints: The present fingerprints of the keys. A retry in another layout leaves them out.
             done: Gets their packed replies, or an error of ``forward_command``. It is not called at once.
         """
-        first, tag = self.batches.view.layout.mark, self.batches.routes.tag
+        first, tag = self.batches.layout_mark, self.batches.routes.tag
 
         def payload(layout: int, left_ms: int) -> bytes:
             sent = tuple(fingerprints) if layout == first else ()
@@ -237,21 +245,21 @@ class CommandForwarder:
             self._begin(message)
 
     def _begin(self, message: _CallsMessage) -> None:
-        self._attempt(message, self.batches.now_ns() + message.timeout_ms * 1_000_000)
+        self._attempt(message, monotonic_ns(self._clock) + message.timeout_ms * 1_000_000)
 
     def _attempt(self, message: _CallsMessage, deadline_ns: int) -> None:
         node, kind, payload = message.node, message.kind, message.payload
-        left_ms = max(-((self.batches.now_ns() - deadline_ns) // 1_000_000), 1)
+        left_ms = max(-((monotonic_ns(self._clock) - deadline_ns) // 1_000_000), 1)
         done = partial(self._on_answer, message, deadline_ns)
         try:
-            request = payload(self.batches.view.layout.mark, left_ms)
-            self._peers.ask(node, kind, request, left_ms, done, round_trips=0)
+            request = payload(self.batches.layout_mark, left_ms)
+            self._peers.ask(node, kind, request, left_ms, done, DATA, 0)
         except Exception as failure:  # noqa: BLE001  The sender of the message gets the error.
             asyncio.get_running_loop().call_soon(done, failure)
 
     def _on_answer(self, message: _CallsMessage, deadline_ns: int, outcome: bytes | Exception) -> None:
         """End a message. A misrouted one is repeated after a tick, if that much time is left."""
-        if isinstance(outcome, Misrouted) and self.batches.now_ns() + TICK_MS * 1_000_000 < deadline_ns:
+        if isinstance(outcome, Misrouted) and monotonic_ns(self._clock) + TICK_MS * 1_000_000 < deadline_ns:
             asyncio.get_running_loop().call_later(TICK_MS / 1000, self._attempt, message, deadline_ns)
             return
         self.under_way.remove(message.number)

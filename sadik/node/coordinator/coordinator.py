@@ -2,6 +2,8 @@
 
 Fast-path commands come as the batch of a turn (``submit``). Other commands run on a transaction, which the
 replication of their bucket asks for and commits (``replication_of``). Both reach the replicas as batches.
+
+This module is compiled (``coordinator.pxd``).
 """
 
 from __future__ import annotations
@@ -153,6 +155,7 @@ class Coordinator(CommandForwarder):
             has_lost=config.storage.accept_loss,
             always_syncs=not config.storage.exact_without_sync,
         )
+        self._exact_buckets = self.exact.buckets
         batches = Batches(
             node=node,
             config=config,
@@ -173,8 +176,8 @@ class Coordinator(CommandForwarder):
         super().__init__(batches, peers)
         self.holder, self.earlier_coordinator = routing.holder, routing.earlier_coordinator
         # The bound methods save a call for each batch.
-        self.submit = self.batches.submit
-        self.deadline_ns = self.batches.deadline_ns
+        self.submit = batches.submit
+        self.deadline_ns = batches.deadline_ns
         self.health = self.batches.health
         self.route = routing.route
         self.on_link_down = self.batches.on_link_down
@@ -424,12 +427,12 @@ class Coordinator(CommandForwarder):
     # Transactions and contexts.
 
     def replication_of(self, bucket: bytes) -> Replication:
-        return self._exact_replication if bucket in self.exact.buckets else self._quorum_replication
+        return self._exact_replication if bucket in self._exact_buckets else self._quorum_replication
 
     def encode_context(self, record: Record, entries: versions.Entries | None = None) -> bytes:
         """The opaque context of all that ``record`` knows, or of other entries; ``b""`` for nothing."""
         entries = record.context() if entries is None else entries
-        has_choice = not (self.view.alone or self.is_exact(record.bucket))
+        has_choice = not (self.batches.view.alone or record.bucket in self._exact_buckets)
         # Otherwise a session would take a read for stale once the deletes that it has seen are forgotten.
         floor = max(record.floor, self.forgotten() - 1) if has_choice else record.floor
         if not (entries or floor):
@@ -444,7 +447,7 @@ class Coordinator(CommandForwarder):
         flush, so the client's write is not hidden.
         """
         entries, floor = decode_whole(context, record.digest, self._context_key)
-        bucket = self._buckets.get(record.bucket)
+        bucket = self.store.bucket(record.bucket)
         if entries and (last := bucket.conversion) and last.has_spare and floor < last.stamp <= bucket.floor:
             # An earlier version has written the values anew, so the context would replace none of them.
             raise InvalidContext("the context is older than the conversion of its bucket; read the key again")
@@ -459,7 +462,7 @@ class Coordinator(CommandForwarder):
         return self._buckets.listed()
 
     def is_exact(self, bucket: bytes) -> bool:
-        return bucket in self.exact.buckets
+        return bucket in self._exact_buckets
 
     def properties(self, bucket: bytes) -> BucketProperties:
         return self._buckets.get(bucket).properties

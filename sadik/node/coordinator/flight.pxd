@@ -1,22 +1,29 @@
 cimport cython
+from libc.stdint cimport int64_t, uint64_t
 
+from sadik.kernels.native cimport quorum
 from sadik.kernels.native.batch cimport Batch
+from sadik.kernels.native.quorum cimport Tally
 
 
 @cython.final
 cdef class Flight:
     cdef public Batch batch
-    cdef public object stops, done, options, tally, stored, began, deferred, shown, started_ns, begun_ns, deadline_ns
+    cdef public object stops, done, options, stored, began, deferred, shown
     cdef public bint is_fallback, is_far, is_part, is_internal, are_updates
     cdef public Py_ssize_t open, size
     cdef public dict merged, theirs
     cdef public list answered, reasons, held_runs
     cdef public object routes
+    cdef public Tally tally
+    cdef public int64_t started_ns, begun_ns, deadline_ns
 
 
 @cython.final
 cdef class ReplicaRequest:
     cdef readonly Flight flight
     cdef readonly int what
-    cdef readonly object node, owner, sets, sent_ns, relay
+    cdef readonly object node, owner, relay
     cdef readonly bytes index
+    cdef readonly int64_t sent_ns
+    cdef readonly uint64_t sets

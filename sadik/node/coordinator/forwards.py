@@ -72,7 +72,7 @@ class ForwardService:
                 # No answer fits without the number of operations. The sender's deadline decides.
                 log.warning("node %s forwarded a malformed packet: %s", messages[0][0], error)
             return
-        if layouts.count(batches.view.layout.mark) < len(layouts):
+        if layouts.count(batches.layout_mark) < len(layouts):
             if len(messages) > 1:
                 self._run_singly(messages)
                 return

@@ -1,13 +1,17 @@
 cimport cython
+from libc.stdint cimport int64_t
 
+from sadik.env.clock cimport monotonic_ns
+from sadik.kernels.native cimport frames, packets
 from sadik.kernels.native.batch cimport Batch
+from sadik.kernels.native.quorum cimport Tally
 from sadik.metrics.children cimport CounterChild, HistogramChild
 from sadik.node.coordinator.flight cimport Flight, ReplicaRequest
 
-cdef int _FORWARD, _WRITE, _HINT, _READ, _MISSING, _DISK, _SPARE
+cdef int _FORWARD, _WRITE, _HINT, _READ, _MISSING, _DISK, _SPARE, _REASON_WRITE
 cdef dict _KINDS
 
-cpdef encode_share(Flight flight, int what, index, owner, now_ns, layout)
+cpdef encode_share(Flight flight, int what, index, owner, int64_t now_ns, layout)
 
 
 @cython.final
@@ -17,31 +21,33 @@ cdef class QuorumTracker:
     cdef public Py_ssize_t bytes_held
     cdef public list misrouted
     cdef public object hedge, near_hedge
-    cdef object _node, _now_ns, _peers, _sync, _hint_sync, _missed, _exact, _health, _instruments, _due_ns
-    cdef object _next_request, _nodes, _view_number, _layout
+    cdef object _node, _peers, _sync, _hint_sync, _missed, _exact, _health, _instruments
+    cdef object _next_request, _nodes, _view_number, _layout, _clock
     cdef dict _replica_seconds
     cdef CounterChild _done
     cdef HistogramChild _read_seconds, _write_seconds
     cdef bint _has_sites
+    cdef int64_t _due_ns
 
     @cython.locals(batch=Batch, held=Py_ssize_t)
     cpdef ask(self, Flight flight, ticket)
-    @cython.locals(at=Py_ssize_t, what=int, last_what=int, place=int, index=bytes, last_index=bytes, spares=bint)
+    @cython.locals(at=Py_ssize_t, what=int, last_what=int, place=int, index=bytes, last_index=bytes, spares=bint, now_ns=int64_t)
     cdef _send(self, Flight flight, nodes, list shares, ticket)
     @cython.locals(request=ReplicaRequest, seconds=HistogramChild)
     cdef ReplicaRequest _answered(self, node, number)
-    @cython.locals(request=ReplicaRequest)
-    cpdef _on_sets(self, replies)
+    @cython.locals(request=ReplicaRequest, frame=frames.Frame)
+    cpdef _on_sets(self, list replies)
     cdef _taken_sets(self, ReplicaRequest request, payload)
-    @cython.locals(request=ReplicaRequest, flight=Flight)
-    cpdef _on_reads(self, replies)
-    @cython.locals(request=ReplicaRequest)
-    cpdef _on_answers(self, replies)
+    @cython.locals(request=ReplicaRequest, flight=Flight, frame=frames.Frame)
+    cpdef _on_reads(self, list replies)
+    @cython.locals(request=ReplicaRequest, frame=frames.Frame)
+    cpdef _on_answers(self, list replies)
     cpdef take_answers(self, Flight flight, node, index, payload)
     cdef _take_failures(self, Flight flight, node, index, wanted, failures)
     @cython.locals(flight=Flight)
     cpdef settle(self, ReplicaRequest request, good)
     cpdef decide(self, Flight flight, runs)
     cdef bint _waits(self, Flight flight) except -1
+    @cython.locals(tally=Tally, seconds=double, reads=Py_ssize_t, writes=Py_ssize_t, missed=Py_ssize_t)
     cdef _answer(self, Flight flight, runs)
     cpdef hand_out(self, Flight flight, runs)

@@ -25,6 +25,7 @@ from sadik.comms.hedge import HedgeDelays
 from sadik.comms.messages import REPLY, Kind
 from sadik.comms.peers import Peers
 from sadik.comms.transport import Frame
+from sadik.env.clock import monotonic_ns
 from sadik.errors import ProtocolError, StorageFailed
 from sadik.ids import NodeId
 from sadik.kernels import packets, quorum, replica
@@ -43,7 +44,7 @@ from sadik.storage.service import SyncService
 
 log = logging.getLogger("sadik.coordinator")
 
-NEVER_NS: Final = 1 << 63
+NEVER_NS: Final = (1 << 63) - 1
 
 Replies = Sequence[tuple[NodeId, Frame]]
 
@@ -55,6 +56,7 @@ _READ: Final = quorum.READ
 _MISSING: Final = quorum.MISSING
 _DISK: Final = quorum.DISK
 _SPARE: Final = quorum.SPARE
+_REASON_WRITE: Final = items.WRITE
 _KINDS: Final[dict[int, int]] = {
     quorum.FORWARD: Kind.FORWARD.value,
     quorum.WRITE: Kind.SETS.value,
@@ -74,7 +76,7 @@ def encode_share(
         layout: ``Layout.mark`` of the layout by which the node was chosen.
     """
     if what == _WRITE:
-        return packets.encode_sets(flight.batch, index, items.WRITE)
+        return packets.encode_sets(flight.batch, index, _REASON_WRITE)
     if what == _READ:
         return packets.encode_reads(flight.batch, index)
     if what == _FORWARD:
@@ -119,7 +121,7 @@ class QuorumTracker:
         self.differences = differences
         self.unanswered = UnansweredRequests(self, peers, missed, instruments.hedged)
         self._node = node
-        self._now_ns = health.clock.monotonic_ns
+        self._clock = health.clock
         self._peers = peers
         self._sync = sync
         self._hint_sync = hint_sync
@@ -209,7 +211,7 @@ class QuorumTracker:
             node, owner = nodes[number], None if place < 0 else nodes[place]
             # If all nodes hold all keys, each node gets the same payload.
             if what != last_what or index != last_index or owner is not None:
-                payload = encode_share(flight, what, index, owner, self._now_ns(), self._layout)
+                payload = encode_share(flight, what, index, owner, monotonic_ns(self._clock), self._layout)
                 last_what, last_index = what, index
             self.asked[request] = ReplicaRequest(flight, what, node, owner, sets, index, now_ns)
             if what == _FORWARD:
@@ -254,7 +256,7 @@ class QuorumTracker:
         del self.asked[number]
         seconds = self._replica_seconds.get(request.what)
         if seconds is not None:
-            seconds.observe((self._now_ns() - request.sent_ns) / 1e9, len(request.index) // 4)
+            seconds.observe((monotonic_ns(self._clock) - request.sent_ns) / 1e9, len(request.index) // 4)
         return request
 
     def _on_disk(self, number: int, error: StorageFailed | None) -> None:
@@ -298,7 +300,7 @@ class QuorumTracker:
                 continue
             flight = request.flight
             if flight.deferred is not None:
-                self.near_hedge.observe(node, self._now_ns() - request.sent_ns)
+                self.near_hedge.observe(node, monotonic_ns(self._clock) - request.sent_ns)
             good = None
             if payload := frame.payload:
                 # These sets may be much larger than the local ones, and stay until the batch ends.
@@ -314,7 +316,7 @@ class QuorumTracker:
         for node, frame in replies:
             if (request := self._answered(node, frame.request)) is None:
                 continue
-            self.hedge.observe(node, self._now_ns() - request.sent_ns)
+            self.hedge.observe(node, monotonic_ns(self._clock) - request.sent_ns)
             try:
                 self.take_answers(request.flight, node, request.index, frame.payload)
             except ProtocolError as error:
@@ -381,7 +383,7 @@ class QuorumTracker:
         if flight.merged and not flight.is_internal and not self.differences.show(flight, runs, self.decide):
             return
         if not tally.waiting and flight.started_ns:
-            seconds = (self._now_ns() - flight.started_ns) / 1e9
+            seconds = (monotonic_ns(self._clock) - flight.started_ns) / 1e9
             reads, writes = tally.reads, tally.writes
             self._done.value += reads + writes - missed
             if missed:

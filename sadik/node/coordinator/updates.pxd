@@ -1,13 +1,15 @@
 cimport cython
 
+from sadik.env.clock cimport monotonic_ns
+from sadik.kernels.native cimport replica
 from sadik.kernels.native.batch cimport Batch
 from sadik.node.coordinator.batches cimport Batches
 from sadik.node.coordinator.flight cimport Flight
-from sadik.node.data.records cimport Record
 from sadik.node.data.batch_store cimport BatchStore
+from sadik.node.data.records cimport Record
 
 cdef object _PEER, _READER
-cdef int _STRANGE, _SHORT
+cdef int _STRANGE, _SHORT, _END
 
 
 @cython.final
@@ -37,6 +39,7 @@ cdef class Updates:
     cpdef commit(self, list records, options, deadline_ns, done, bint is_update)
     @cython.locals(batch=Batch)
     cdef _write(self, Flight flight, records)
+    cdef _merge_answers(self, Batch question, dict news)
 
 
 @cython.locals(record=Record)

@@ -24,6 +24,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from sadik.env.clock import monotonic_ns
 from sadik.errors import LimitReached, Misrouted, SadikError, StorageError, Unavailable
 from sadik.kernels import batch as columns
 from sadik.kernels import quorum, replica
@@ -52,6 +53,7 @@ _PEER: Final = quorum.PEER
 _READER: Final = quorum.READER
 _STRANGE: Final = quorum.STRANGE
 _SHORT: Final = quorum.SHORT
+_END: Final = columns.END
 
 
 class PendingCommit:
@@ -100,7 +102,7 @@ class Updates:
         batches = self._batches
         batch.link()
         self._store.lay_out(batch)
-        flight = Flight(batch, [batch.count], _ignore, batches.now_ns(), deadline_ns, options)
+        flight = Flight(batch, [batch.count], _ignore, monotonic_ns(self._store.clock), deadline_ns, options)
         flight.is_internal, flight.are_updates = True, is_update
         batches.route(flight, _READER)
         uses_hints = self._fallback.is_involved(batch)
@@ -147,7 +149,7 @@ class Updates:
     def _run(self, part: Flight, routes: Routes, question: Flight, news: News) -> None:
         """Run the writes after the quorum read, for the keys whose local records are now up to date."""
         batches, batch = self._batches, part.batch
-        if batches.now_ns() >= part.deadline_ns and not question.batch.errors:
+        if monotonic_ns(self._store.clock) >= part.deadline_ns and not question.batch.errors:
             batches.refuse(
                 part, Unavailable(f"reading the old value took all of the request's time; {UNREAD}")
             )
@@ -167,9 +169,9 @@ class Updates:
             The keys of which the local replica does not know enough. Each has the error of its read, or None
             if its operations must run by themselves.
         """
-        failed: list[int] = []
-        if columns.END in question.places:
-            failed += [i for i, place in enumerate(question.places) if place == columns.END]
+        if not (news or question.errors or question.has_place(_END)):
+            return {}
+        failed = [i for i, place in enumerate(question.places) if place == _END]
         if items := {i: (question.digest(i), question.name(i), one) for i, one in news.items() if one}:
             try:
                 statuses = self._store.merge_items(list(items.values()))
@@ -215,7 +217,7 @@ class Updates:
         Returns:
             None, or the errors of a commit that is refused. Then nothing is stored.
         """
-        batches, now_ns = self._batches, self._batches.now_ns()
+        batches, now_ns = self._batches, monotonic_ns(self._store.clock)
         if deadline_ns <= now_ns:
             late = Unavailable("reading the old value took all of the request's time; nothing was done")
             return by_key(records, late)

@@ -21,6 +21,8 @@ _NUMBER: Final = re.compile(rb"(-?)(0|[1-9][0-9]{0,18})(?:\.([0-9]{1,17}))?")
 
 def units_of(text: bytes) -> int | None:
     """Parse a decimal number into units; None if the text is no such number, or out of range."""
+    if len(text) <= 18 and text.isdigit() and (len(text) == 1 or not text.startswith(b"0")):
+        return int(text) * UNIT
     found = _NUMBER.fullmatch(text)
     if found is None:
         return None

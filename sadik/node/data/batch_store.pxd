@@ -1,42 +1,56 @@
 cimport cython
-from libc.stdint cimport uint64_t
+from libc.stdint cimport int64_t, uint64_t
 
-from sadik.kernels.native cimport versions
+from sadik.env.clock cimport wall_ms
+from sadik.kernels.native cimport replica, versions
 from sadik.kernels.native.batch cimport Batch
+from sadik.node.buckets.facts cimport Bucket
+from sadik.node.changes.feed cimport ChangeFeed
+from sadik.node.data.records cimport Record, RecordOwner
 from sadik.node.elements.collection_cache cimport CollectionCache
-from sadik.node.data.records cimport RecordOwner, Record
+from sadik.node.memory cimport MemoryLimit
+
+cdef int64_t _NEVER_MS
 
 
 @cython.final
+@cython.no_gc
 cdef class BatchSpan:
-    cdef readonly object first, stop, bucket
     cdef readonly bint writes
+    cdef readonly Py_ssize_t first, stop
+    cdef readonly Bucket bucket
 
 
 cdef class BatchStore(RecordOwner):
-    cdef public object engine, backdating, bound, buckets, hybrid, trees, deadlines, memory, changes
+    cdef public object engine, backdating, bound, buckets, hybrid, trees, deadlines
     cdef public CollectionCache collection_cache
     cdef public object applied_at, ticket_last, refusal, _entropy, _losses_known, _value_bytes_max
     cdef public Py_ssize_t read_bytes_max
+    cdef public MemoryLimit memory
+    cdef dict _by_name
+    cdef readonly object clock
+    cdef public ChangeFeed changes
 
-    @cython.locals(spans=list)
+    @cython.locals(spans=list, bucket=Bucket)
     cpdef lay_out(self, Batch batch, bint merging=*)
-    cpdef bucket(self, name)
+    cpdef Bucket bucket(self, name)
     cpdef read(self, Batch batch)
     cdef bint _reads_own_writes(self, Batch batch) except -1
     cpdef _read(self, count, digests)
     cpdef check_losses(self)
     cpdef compare(self, count, digests, fingerprints)
     cpdef uint64_t stamp_above(self, uint64_t stamp) except? 0
-    @cython.locals(record=Record, batch=Batch, digests=list, names=list, sets=list, met=list, newest_only=bint)
+    @cython.locals(record=Record, batch=Batch, items=list, met=list, newest_only=bint)
     cpdef batch_of(self, records)
     @cython.locals(record=Record, stamp_last=uint64_t)
     cpdef commit_batch(self, Batch batch, records)
+    @cython.locals(span=BatchSpan)
     cpdef apply(self, Batch batch, stored, bint asks=*, bint has_asked=*)
     cpdef merge(self, Batch batch)
     @cython.locals(done=Py_ssize_t, span=BatchSpan)
-    cpdef _merge(self, Batch batch)
+    cdef _merge(self, Batch batch)
     @cython.locals(span=BatchSpan)
-    cpdef _store(self, Batch batch, stamp_last, stamp_limit)
+    cpdef _store(self, Batch batch, uint64_t stamp_last, uint64_t stamp_limit)
     @cython.locals(span=BatchSpan)
     cdef _update_trees(self, Batch batch, trees)
+    cdef _store_merged(self, Batch batch, stamp_last, stamp_limit, int64_t now_ms)

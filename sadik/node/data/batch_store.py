@@ -7,20 +7,21 @@ This module is compiled (``batch_store.pxd``).
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Callable, Sequence
 from typing import Final
 
 import numpy as np
 
 from sadik.causality.clock import HybridClock
+from sadik.env.clock import Clock, wall_ms
 from sadik.env.entropy import Entropy
 from sadik.errors import StorageError
 from sadik.ids import STAMP_LOGIC_BITS
 from sadik.kernels import batch as columns
 from sadik.kernels import deadlines, replica, versions
 from sadik.kernels.buffers import Buffer
-from sadik.node.buckets.registry import Bucket, BucketRegistry
+from sadik.node.buckets.facts import Bucket
+from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.changes.feed import ChangeFeed
 from sadik.node.data.items import hash_names
 from sadik.node.data.records import Record, RecordOwner, draw_actor
@@ -34,8 +35,7 @@ NOT_STORED: Final = 5
 """Status of a version set that the engine did not take. ``replica.merge`` has the other statuses."""
 NO_MEMORY: Final = 6
 """Status of a version set for which the node has no memory."""
-_TIME: Final = struct.Struct("=q")
-_AT_ONCE: Final = _TIME.pack(0)
+_NEVER_MS: Final = (1 << 63) - 1
 
 
 class BatchSpan:
@@ -68,6 +68,7 @@ class BatchStore(RecordOwner):
         self,
         engine: Engine,
         buckets: BucketRegistry,
+        clock: Clock,
         hybrid: HybridClock,
         entropy: Entropy,
         read_bytes_max: int,
@@ -78,7 +79,8 @@ class BatchStore(RecordOwner):
         self.engine = engine
         self.bound = StampBound(engine, hybrid, clock_offset_max_ms)
         self.backdating = Backdating(0)
-        self.buckets = buckets
+        self.buckets, self._by_name = buckets, buckets.by_name
+        self.clock = clock
         self.hybrid = hybrid
         self.applied_at = 0
         self.ticket_last = 0
@@ -109,23 +111,19 @@ class BatchStore(RecordOwner):
         """
         spans: list[BatchSpan] = []
         for name, first, stop, writes in batch.buckets():
-            bucket = self.buckets.by_name.get(name)
+            bucket = self._by_name.get(name)
             if bucket is None or not bucket.stored or bucket.is_removed:
                 bucket = self._new_bucket(name, writes, merging)
-            properties = bucket.properties
-            ttl_ms = properties.ttl_ms
-            batch.set_bucket(
-                first, stop, bucket.space, bucket.floor, properties.lww, -1 if ttl_ms is None else ttl_ms
-            )
+            batch.set_bucket(first, stop, bucket.space, bucket.floor, bucket.lww, bucket.ttl_ms)
             spans.append(BatchSpan(first, stop, bucket, writes))
-            if properties.evict is True:
+            if bucket.evicts:
                 digests = batch.digests[DIGEST_BYTES * first : DIGEST_BYTES * stop]
                 self.buckets.on_use(bucket, digests, writes, merging)
         batch.spans = spans
 
     def bucket(self, name: bytes) -> Bucket:
         """``BucketRegistry.get``, for compiled callers."""
-        bucket = self.buckets.by_name.get(name)
+        bucket = self._by_name.get(name)
         return self.buckets.get(name) if bucket is None else bucket
 
     def _new_bucket(self, name: bytes, writes: bool, merging: bool) -> Bucket:
@@ -235,21 +233,19 @@ class BatchStore(RecordOwner):
 
     def batch_of(self, records: Sequence[Record]) -> columns.Batch:
         """Changed records as a batch of finished sets, for ``commit_batch``. Raises like ``lay_out``."""
-        digests, names, sets, met = [], [], [], []
+        items, met = [], []
         name, newest_only = b"", False
         for record in records:
             if record.bucket is not name:
                 name = record.bucket
-                newest_only = self.bucket(name).properties.lww
+                newest_only = self.bucket(name).lww
             if newest_only:
                 record.stored = versions.keep_newest(record.stored)
-            digests.append(record.digest)
-            names.append(record.name)
-            sets.append(record.stored)
+            items.append((record.digest, record.name, record.stored))
             met.append(record.base)
-        batch = columns.Batch.of_sets(zip(digests, names, sets, strict=True))
+        batch = columns.Batch.of_sets(items)
         self.lay_out(batch)
-        replica.describe(batch, met, self.hybrid.look()[1])
+        replica.describe(batch, met, max(0, wall_ms(self.clock)))
         return batch
 
     def commit_batch(self, batch: columns.Batch, records: Sequence[Record]) -> int:
@@ -282,7 +278,7 @@ class BatchStore(RecordOwner):
         self.applied_at = now_ms << STAMP_LOGIC_BITS
         stamp_first, earliest = stamp_first + gap, 0
         if has_asked:
-            is_cache = True in [span.bucket.properties.evict for span in batch.spans]
+            is_cache = True in [span.bucket.evicts for span in batch.spans]
             earliest = self.backdating.earliest(now_ms, self.horizon, is_cache)
         stamp_last = replica.apply(
             batch, stored, self.actor, stamp_first, stamp_limit, now_ms, self._value_bytes_max, asks, earliest
@@ -369,8 +365,7 @@ class BatchStore(RecordOwner):
 
     def _store_merged(self, batch: columns.Batch, stamp_last: int, stamp_limit: int, now_ms: int) -> int:
         self._store(batch, stamp_last, stamp_limit)
-        # ``in`` would first try the bytes as a number, and make an exception.
-        if batch.due.find(_AT_ONCE) >= 0 or batch.due.find(_TIME.pack(now_ms)) >= 0:
+        if batch.has_due(0, 0) or batch.has_due(now_ms, now_ms):
             self.note_due(batch, now_ms)
         return self.ticket_last
 
@@ -410,7 +405,8 @@ class BatchStore(RecordOwner):
         if has_listeners:
             self.changes.tell(batch)
         self.collection_cache.update(batch)
-        self.deadlines.add(batch.count, batch.digests, batch.due)
+        if batch.has_due(0, _NEVER_MS):
+            self.deadlines.add(batch.count, batch.digests, batch.due)
         if self.trees is not None:
             self._update_trees(batch, self.trees)
         return ticket
@@ -424,4 +420,4 @@ class BatchStore(RecordOwner):
             if first:
                 digests = memoryview(digests)[DIGEST_BYTES * first :]
                 before, after = memoryview(before)[8 * first :], memoryview(after)[8 * first :]
-            trees.forests[span.bucket.properties.n].update_many(span.stop - first, digests, before, after)
+            trees.forests[span.bucket.n].update_many(span.stop - first, digests, before, after)

@@ -1,6 +1,8 @@
 """The version sets of fields that expire: a new expiry, and the remains of an expired field.
 
 ``kernels/native/typed.pyi`` has the rules by which these sets are read.
+
+This module is compiled (``field_heads.pxd``).
 """
 
 from __future__ import annotations

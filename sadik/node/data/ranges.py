@@ -1,4 +1,7 @@
-"""Ranges of digests, as engines scan them: greater than one digest, and not above another one."""
+"""Ranges of digests, as engines scan them: greater than one digest, and not above another one.
+
+This module is compiled (``ranges.pxd``).
+"""
 
 from __future__ import annotations
 
@@ -54,8 +57,9 @@ def range_of(digest: bytes) -> tuple[bytes, bytes]:
 
     No element has the key's own digest.
     """
-    half = digest[:_HALF_BYTES]
-    if half[-1]:
-        return half[:-1] + _ENDINGS[half[-1] - 1], half + _LAST_HALF
+    last, text = digest[_HALF_BYTES - 1], digest
+    half = text[:_HALF_BYTES]
+    if last:
+        return text[: _HALF_BYTES - 1] + _ENDINGS[last - 1], half + _LAST_HALF
     number = int.from_bytes(half)
     return (number - 1).to_bytes(_HALF_BYTES) + _LAST_HALF if number else b"", half + _LAST_HALF

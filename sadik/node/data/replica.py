@@ -158,7 +158,7 @@ class ReplicaService:
             self._on_malformed_reads(messages, error)
             return
         self._reads_served.value += count
-        if self._hints.may_have_sets(digests):
+        if self._hints.has_sets and self._hints.may_have_sets(digests):
             compared = compare_with_hints(self._store, self._hints, digests, fingerprints)
         else:
             compared = self._store.compare(count, digests, fingerprints)

@@ -66,11 +66,10 @@ class Store(BatchStore):
         underway_ms: int = 0,
     ) -> None:
         limits = read_bytes_max, value_bytes_max, clock_offset_max_ms, collections_bytes_max
-        super().__init__(engine, buckets, hybrid, entropy, *limits)
+        super().__init__(engine, buckets, clock, hybrid, entropy, *limits)
         self.backdating.reach_ms = underway_ms
         self.horizon = horizon
         self.proven = 0
-        self.clock = clock
         self.before_leaving: BeforeRemoval = _do_nothing
         self.on_ended: Callable[[Sequence[bytes]], None] = lambda digests: None
         self.on_gap: Callable[[], None] = lambda: None

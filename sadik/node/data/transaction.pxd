@@ -1,13 +1,16 @@
 cimport cython
 from libc.stdint cimport int64_t, uint64_t
 
+from sadik.env.clock cimport wall_ms
 from sadik.kernels.native cimport digest, typed, versions
 from sadik.kernels.native.collection_index cimport CollectionIndex
+from sadik.node.buckets.facts cimport Bucket
+from sadik.node.data.batch_store cimport BatchStore
+from sadik.node.data.keys_ahead cimport KeysAhead
+from sadik.node.data.records cimport Record, RecordOwner
 from sadik.node.data.remote_copies cimport RemoteCopies
 from sadik.node.elements.collection_cache cimport CacheEntry, CollectionCache
 from sadik.node.elements.used cimport UsedElements
-from sadik.node.data.records cimport RecordOwner, Record
-from sadik.node.data.batch_store cimport BatchStore
 
 
 cdef int _HASH, _LIST
@@ -16,7 +19,7 @@ cdef frozenset _NO_LOANS
 
 
 cdef class Transaction(RecordOwner):
-    cdef public object store, bucket, now_ms, default_expiry_ms, on_key, on_progress, loaded
+    cdef public object store, now_ms, default_expiry_ms, on_key, on_progress, loaded
     cdef public RemoteCopies copies
     cdef public bint asks, is_blind, has_read, is_dependent, is_fragile, has_loans, is_guessed, is_one_group
     cdef public list unasked, used, log
@@ -30,6 +33,8 @@ cdef class Transaction(RecordOwner):
     cdef bint _any_loans, _keeps_newest, _limits_siblings, _is_stored, _is_committed
     cdef dict _keys, _elements, _shown, _lending
     cdef list _records, _earlier
+    cdef public Bucket bucket
+    cdef KeysAhead _ahead
 
     @cython.locals(record=Record)
     cpdef Record key(self, bytes key)
@@ -41,7 +46,7 @@ cdef class Transaction(RecordOwner):
     cdef Record _element(self, Record owner, int kind, bytes element, bint is_new=*)
     cdef UsedElements _elements_of(self, Record owner)
     @cython.locals(record=Record, readable=bint)
-    cdef Record _load(self, bytes key, bytes name, bytes place, Record owner, int kind, bint is_new)
+    cdef Record _load(self, bytes key, bytes name, bytes place, Record owner, int kind, bytes base)
     cdef bint _is_lent(self, Record owner) except -1
     cdef _note_unconfirmed(self, Record record)
     cdef _check_failed(self, place)
@@ -88,6 +93,10 @@ cdef class Transaction(RecordOwner):
     cpdef on_commit(self)
     @cython.locals(record=Record)
     cpdef release(self)
+    cpdef read_ahead(self, list keys)
+    @cython.locals(elements=UsedElements)
+    cpdef delete(self, Record owner)
+    cpdef learn_stamps(self, Record owner)
 
 
 cdef int _kind_of(Record record) except -1

@@ -19,12 +19,14 @@ from contextlib import suppress
 from itertools import islice
 from typing import Final
 
+from sadik.env.clock import wall_ms
 from sadik.errors import CorruptRecord, LimitReached, SadikError, WrongType
 from sadik.kernels import collection_index as kernel
 from sadik.kernels import digest, typed, versions
-from sadik.node.buckets.registry import Bucket
+from sadik.node.buckets.facts import Bucket
 from sadik.node.data import amounts
 from sadik.node.data.items import HashedKey
+from sadik.node.data.keys_ahead import KeysAhead
 from sadik.node.data.records import Record, RecordOwner
 from sadik.node.data.remote_copies import CLOCKS, CollectionRef, RemoteCopies, Unloaded, Unread
 from sadik.node.data.stamps import GAP
@@ -97,7 +99,7 @@ class Transaction(RecordOwner):
         self.bucket = bucket
         self.copies = copies
         self.asks = asks
-        self.now_ms = store.clock.wall_ms()
+        self.now_ms = wall_ms(self._store.clock)
         self.unasked: list[Record] = []
         self.uncompared: dict[CollectionRef, Record] = {}
         self.used: list[Record] = []
@@ -115,29 +117,34 @@ class Transaction(RecordOwner):
         self._get = self._store.engine.get
         self.index = self._store.collection_cache
         self._set_bytes_max = set_bytes_max
-        properties = bucket.properties
-        self._siblings_max = min(siblings_max, properties.siblings_max)
+        self._siblings_max = min(siblings_max, bucket.properties.siblings_max)
         self._limits_siblings = self._siblings_max < _SIBLINGS_MAX
-        self._keeps_newest = properties.lww
-        self._floor = bucket.floor
-        ttl_ms = properties.ttl_ms
-        self.default_expiry_ms = -1 if ttl_ms is None else self.now_ms + ttl_ms
+        self._keeps_newest = self.bucket.lww
+        self._floor = self.bucket.floor
+        self.default_expiry_ms = -1 if self.bucket.ttl_ms < 0 else self.now_ms + self.bucket.ttl_ms
         self._keys: dict[bytes, Record] = {}
         self._elements: dict[bytes, Record] = {}
         self._records: list[Record] = []
+        self._ahead: KeysAhead | None = None
         self._step = 0
         self._is_committed = False
         self._store.check_losses()
-        RecordOwner.__init__(self, self._store.actor, self._store.horizon)
+        self.actor, self.horizon = self._store.actor, self._store.horizon
         self._first_actor, self._ticket = self.actor, self._store.ticket_last
         self._stamp = self._stamp_limit = self._step_stamp = self._earliest = 0
-        self._name, self._rule, self._hasher = bucket.name, bucket.rule, bucket.hasher
-        self._is_stored = bucket.stored
+        self._name, self._rule, self._hasher = self.bucket.name, self.bucket.rule, self.bucket.hasher
+        self._is_stored = self.bucket.stored
         # The changes to the node's own collections.
         self._shown: dict[Record, kernel.CollectionIndex] = {}
         self._lending: dict[bytes, UsedElements] = {}
 
     # Records.
+
+    def read_ahead(self, keys: list[bytes]) -> None:
+        """Read the keys that the next commands will open, in their order. This only saves time."""
+        self._ahead = KeysAhead(self._store.engine, self.bucket, keys)
+        self._store.check_losses()
+        self.index.prefetch(self._ahead.digests)
 
     def key(self, key: bytes) -> Record:
         """The record of a key. Raises ``Unread``."""
@@ -145,8 +152,12 @@ class Transaction(RecordOwner):
             self.on_key(key)
         record = self._keys.get(key)
         if record is None:
-            name = digest.address_name(self._name, key)
-            record = self._load(key, name, digest.name_digest(name, self._rule, self._hasher), None, 0, False)
+            if self._ahead is not None and self._store.ticket_last is self._ticket and self._ahead.find(key):
+                name, place, base = self._ahead.name(), self._ahead.digest(), self._ahead.stored()
+            else:
+                name, base = digest.address_name(self._name, key), None
+                place = digest.name_digest(name, self._rule, self._hasher)
+            record = self._load(key, name, place, None, 0, base)
             self._keys[key] = record
         if not record.is_current and not self.is_blind:
             self._note_unconfirmed(record)
@@ -178,9 +189,9 @@ class Transaction(RecordOwner):
         if record is None:
             if len(name) > _NAME_BYTES_MAX:
                 raise LimitReached(_LONG_NAME)
-            record = self._elements[name] = self._load(
-                owner.key, name, digest.element_digest(name, owner.digest, self._hasher), owner, kind, is_new
-            )
+            place = digest.element_digest(name, owner.digest, self._hasher)
+            record = self._load(owner.key, name, place, owner, kind, b"" if is_new else None)
+            self._elements[name] = record
             self._elements_of(owner).add(record)
         return record
 
@@ -191,15 +202,17 @@ class Transaction(RecordOwner):
         return elements
 
     def _load(
-        self, key: bytes, name: bytes, place: bytes, owner: Record | None, kind: int, is_new: bool
+        self, key: bytes, name: bytes, place: bytes, owner: Record | None, kind: int, base: bytes | None
     ) -> Record:
+        """Open a record. ``base`` is its version set in the engine, if that is known."""
         readable = True
-        try:
-            stored = base = b"" if is_new else self._get(place) or b""
-        except CorruptRecord:
-            stored = base = b""
-            readable = False
-            self.store.check_losses()
+        if base is None:
+            try:
+                base = self._get(place) or b""
+            except CorruptRecord:
+                base, readable = b"", False
+                self.store.check_losses()
+        stored = base
         # The node draws a new actor when it meets a record that cannot be read.
         self.actor = self._store.actor
         if self.copies.sets and place in self.copies.sets:
@@ -278,8 +291,7 @@ class Transaction(RecordOwner):
 
     def _backdated(self, known: int, fresh: int) -> int:
         if not self._earliest:
-            is_cache = bool(self.bucket.properties.evict)
-            self._earliest = self._store.backdating.earliest(self.now_ms, self.horizon, is_cache)
+            self._earliest = self._store.backdating.earliest(self.now_ms, self.horizon, self.bucket.evicts)
         return min(fresh, max(known + 1, self._earliest))
 
     def before_change(self, record: Record, ends_key: bool) -> None:
@@ -604,11 +616,12 @@ class Transaction(RecordOwner):
 
     def close(self) -> None:
         """End the run, and take its changes out of the node's cached collections."""
+        self._ahead = None
         # Backwards, a set has its old order again after two runs. So SPOP soon repeats a choice.
-        for record, collection in reversed(self._shown.items()):
+        while self._shown:
+            record, collection = self._shown.popitem()
             collection.put(record.digest, record.name, record.first)
-        self._shown = {}
-        if self.bucket.properties.evict is True:
+        if self.bucket.evicts:
             digests = b"".join([record.digest for record in self._keys.values()])
             self._store.buckets.on_use(self.bucket, digests, False, False)
         if self._stamp:
@@ -626,7 +639,7 @@ class Transaction(RecordOwner):
             return False
         if self.is_fragile and store.ticket_last != self._ticket:
             return False
-        now_ms = self.store.clock.wall_ms()
+        now_ms = wall_ms(self._store.clock)
         for at, record in enumerate(self._records):
             if record.collection is not None and not self._is_unchanged(record, record.collection):
                 return False
@@ -657,7 +670,7 @@ class Transaction(RecordOwner):
             self._loans.end(place, elements.returned)
             self._loans.add(place, elements.lent)
         is_first, self._is_committed = not self._is_committed, True
-        for at in range(len(self.log) if is_first and self.log and len(self.store.marks) else 0):
+        for at in range(len(self.log) if is_first else 0):
             # A member that was removed and added again looks unchanged in the commit.
             record, earlier = self.log[at], self._earlier[at]
             if earlier is not None and record.owner is not None and versions.is_dead(earlier):

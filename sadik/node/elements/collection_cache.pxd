@@ -1,10 +1,16 @@
 cimport cython
 from libc.stdint cimport uint64_t
 
-from sadik.kernels.native.collection_index cimport Index, CollectionIndex
+from sadik.kernels.native.batch cimport Batch
+from sadik.kernels.native.collection_index cimport CollectionIndex, Index
+from sadik.node.data.ranges cimport range_of
+from sadik.node.memory cimport MemoryLimit
+
+cdef Py_ssize_t _LARGE_BYTES, _KEPT_BYTES, _SPARE_BYTES_MIN, _READ_BYTES_MIN
 
 
 @cython.final
+@cython.no_gc
 cdef class PeerProgress:
     cdef readonly object node
     cdef readonly PeerProgress other
@@ -12,6 +18,7 @@ cdef class PeerProgress:
 
 
 @cython.final
+@cython.no_gc
 cdef class CacheEntry:
     cdef public CollectionIndex collection
     cdef public object _record, _view
@@ -34,12 +41,19 @@ cdef class CollectionLoad:
 
 
 @cython.final
+@cython.no_gc
+cdef class ElementReader:
+    cdef object _cache, _digest
+
+
+@cython.final
 cdef class CollectionCache:
-    cdef public object update, _engine, _entropy, _incarnation, _on_unreadable, _hasher, _memory
+    cdef public object _engine, _entropy, _incarnation, _on_unreadable, _hasher
     cdef Index _index
-    cdef object __weakref__
+    cdef object __weakref__, _proxy
     cdef public object _entries, _large
     cdef public Py_ssize_t bytes_used, disk_reads, _bytes_max
+    cdef public MemoryLimit _memory
 
     @cython.locals(cached=CacheEntry, collection=CollectionIndex)
     cpdef CacheEntry get(self, bytes digest)
@@ -61,3 +75,5 @@ cdef class CollectionCache:
     cdef _free_spare(self, CacheEntry cached)
     @cython.locals(cached=CacheEntry)
     cdef _forget(self, bytes digest)
+    cpdef update(self, Batch batch)
+    cpdef prefetch(self, bytes digests)

@@ -13,13 +13,13 @@ from __future__ import annotations
 import weakref
 from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence
-from functools import partial
 from itertools import islice
 from typing import Final
 
 from sadik.env.entropy import Entropy, random_uint64
 from sadik.errors import LimitReached
 from sadik.ids import NodeId
+from sadik.kernels import batch as columns
 from sadik.kernels import collection_index as kernel
 from sadik.kernels import typed
 from sadik.kernels.buffers import Hasher
@@ -123,6 +123,16 @@ class CollectionLoad:
         self.is_sound = is_sound
 
 
+class ElementReader:
+    """Reads the elements that a collection has left on disk, each by the second half of its digest."""
+
+    def __init__(self, cache: CollectionCache, digest: bytes) -> None:
+        self._cache, self._digest = cache, digest
+
+    def __call__(self, low: bytes) -> tuple[bytes, bytes] | None:
+        return self._cache._read_element(self._digest[:8], low)
+
+
 class CollectionCache:
     """Keeps whole collections in memory, within a limit of bytes.
 
@@ -132,7 +142,6 @@ class CollectionCache:
         hasher: ``BucketRegistry.hasher``.
 
     Attributes:
-        update: Takes over the writes of a batch (``update`` of the kernel's ``Index``).
         bytes_used: The memory of small collections, and of long names and values.
         disk_reads: The elements that commands have read from the engine.
     """
@@ -154,7 +163,8 @@ class CollectionCache:
         self._on_unreadable = on_unreadable
         self._hasher = hasher
         self._index = kernel.Index()
-        self.update = self._index.update
+        # The garbage collector cannot see into a collection, so a strong reference would keep a closed node.
+        self._proxy = weakref.proxy(self)
         # By the first half of their elements' digests; the next one to go comes first.
         self._entries: OrderedDict[bytes, CacheEntry] = OrderedDict()
         self._large: dict[bytes, kernel.CollectionIndex] = {}
@@ -175,6 +185,14 @@ class CollectionCache:
         """Up to ``count`` large collections, and as many of the latest ones."""
         halves = dict.fromkeys([*islice(self._large, count), *islice(reversed(self._entries), count)])
         return [self._entries[half].collection for half in halves if half in self._entries]
+
+    def update(self, batch: columns.Batch) -> None:
+        """Take over the writes of a batch."""
+        self._index.update(batch)
+
+    def prefetch(self, digests: bytes) -> None:
+        """Bring the collections of some packed digests into the processor's cache."""
+        self._index.prefetch(digests)
 
     def forget_empty(self, digest: bytes) -> None:
         """Forget the collection of a key that has ended, once it has no elements."""
@@ -288,11 +306,7 @@ class CollectionCache:
 
     def _begin(self, name: bytes, digest: bytes, kind: int, floor: int) -> CollectionLoad:
         made = kernel.CollectionIndex(name, kind, floor, amounts.add_up, self._hasher)
-        # The garbage collector cannot see into a collection, so a strong reference would keep a closed node.
-        read, kept = (
-            partial(_read_through, weakref.proxy(self), digest[:8]),
-            min(_KEPT_BYTES, self._bytes_max // 4),
-        )
+        read, kept = ElementReader(self._proxy, digest), min(_KEPT_BYTES, self._bytes_max // 4)
         made.use_disk(read, _LONG_BYTES, kept, max(_READ_BYTES_MIN, self._bytes_max))
         if self._index.get(digest) is not None:
             self._forget(digest)
@@ -391,7 +405,3 @@ class CollectionCache:
             cached.collection.holder = None
         self._large.pop(digest[:8], None)
         self._index.discard(digest)
-
-
-def _read_through(cache: CollectionCache, half: bytes, low: bytes) -> tuple[bytes, bytes] | None:
-    return cache._read_element(half, low)

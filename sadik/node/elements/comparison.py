@@ -10,17 +10,18 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Mapping, Sequence
-from typing import Final
+from typing import Any, Final
 
 from sadik.comms.messages import REPLY, Kind, Packed, Unsigned, decoded, encode
 from sadik.comms.peers import Peers
 from sadik.comms.transport import Frame, Identity
+from sadik.env.clock import monotonic_ns, wall_ms
 from sadik.errors import LimitReached, ProtocolError, StorageError
 from sadik.ids import NodeId
 from sadik.kernels import digest, replica, typed
 from sadik.kernels.buffers import Hasher
 from sadik.members.view import NOBODY, Targets, View
-from sadik.node.buckets.registry import Bucket
+from sadik.node.buckets.facts import Bucket
 from sadik.node.data.items import CollectionKind, Digest, Item
 from sadik.node.data.records import Record
 from sadik.node.data.remote_copies import CollectionRef
@@ -37,6 +38,8 @@ _SKEW_MS: Final = 1000
 _ITEM_BYTES_MAX: Final = 256 * 1024
 """The most bytes of new elements in one answer. Beyond that the nodes compare the collection by parts."""
 
+_QUESTIONS: Final = Kind.NEWS.value
+_ANSWERS: Final = Kind.NEWS | REPLY
 _UNLIKE, _SAME, _NEWS = range(3)
 """The answers. UNLIKE asks for a comparison by parts. SAME says that the receiver shows the same elements.
 NEWS brings all elements that the asker does not know yet.
@@ -145,6 +148,8 @@ class CollectionComparer:
         self._asked: dict[int, tuple[NodeId, list[CollectionComparison], int]] = {}
         self._view: View | None = None
         self._known: dict[tuple[Targets, int, int], OtherReplicas] = {}
+        # The arguments and the result of the latest call of ``replicas``.
+        self._last: tuple[Any, ...] = ()
         peers.on_batch(Kind.NEWS, self._on_questions)
         peers.on_batch(Kind.NEWS | REPLY, self._on_answers)
         peers.watch(_ignore, self._on_link_down)
@@ -193,10 +198,13 @@ class CollectionComparer:
     def replicas(self, view: View, bucket: Bucket, quorum_sizes: QuorumSizes) -> OtherReplicas:
         if view is not self._view:
             self._view, self._known = view, {}
-        targets = view.targets(bucket.properties.n, bucket.name)
+        elif self._last[0] is bucket and self._last[1] is bucket.n and self._last[2] is quorum_sizes:
+            return self._last[3]  # type: ignore[no-any-return]
+        targets = view.targets(bucket.n, bucket.name)
         place = targets, quorum_sizes.r, quorum_sizes.pr
         if place not in self._known:
             self._known[place] = OtherReplicas(view, targets, quorum_sizes)
+        self._last = bucket, bucket.n, quorum_sizes, self._known[place]
         return self._known[place]
 
     def ask(self, node: NodeId, asked: list[CollectionComparison]) -> None:
@@ -214,8 +222,8 @@ class CollectionComparer:
                     known.mark,
                 )
             )
-        if self._peers.send(node, Kind.NEWS, request, (encode(DeltaRequests(tuple(questions))),)):
-            self._asked[request] = node, asked, self._store.clock.monotonic_ns()
+        if self._peers.send(node, _QUESTIONS, request, (encode(DeltaRequests(tuple(questions))),)):
+            self._asked[request] = node, asked, monotonic_ns(self._store.clock)
         else:
             self._give_up(asked)
 
@@ -250,7 +258,8 @@ class CollectionComparer:
             self._give_up(self._asked.pop(request)[1])
 
     def _on_answers(self, replies: Sequence[tuple[NodeId, Frame]]) -> None:
-        for node, (_, request, payload) in replies:
+        for node, frame in replies:
+            request, payload = frame.request, frame.payload
             sender, asked, _ = self._asked.get(request, (None, [], 0))
             if sender != node:
                 continue
@@ -290,24 +299,25 @@ class CollectionComparer:
 
     def _is_near_expiry(self, cached: CacheEntry) -> bool:
         """Whether a field expires about now, so that replicas differ because their clocks do."""
-        now_ms = self._store.clock.wall_ms()
+        now_ms = wall_ms(self._store.clock)
         has_just_expired = cached.collection.expired_at_ms > max(0, now_ms - _SKEW_MS)
         return has_just_expired or cached.collection.count_expired(now_ms + _SKEW_MS) > 0
 
     def _on_questions(self, messages: Sequence[tuple[NodeId, Frame]]) -> None:
-        for node, (_, request, payload) in messages:
+        for node, frame in messages:
+            request, payload = frame.request, frame.payload
             try:
                 questions = decoded(payload, DeltaRequests).questions
             except ProtocolError as error:
                 log.warning("node %s sent malformed questions on collections: %s", node, error)
                 continue
             answers = CollectionDeltas(tuple([self._answer(one) for one in questions]))
-            self._peers.send(node, Kind.NEWS | REPLY, request, (encode(answers),))
+            self._peers.send(node, _ANSWERS, request, (encode(answers),))
 
     def _answer(self, question: DeltaRequest) -> CollectionDelta:
         cached, record, fingerprint = self._cache.get(question.digest), question.record, question.fingerprint
         if cached is not None and cached.collection.next_expiry() >= 0:
-            cached.collection.expire(self._store.clock.wall_ms())
+            cached.collection.expire(wall_ms(self._store.clock))
         is_same = cached is not None and cached.collection.fingerprint == fingerprint
         if cached is None or not is_same or cached.collection.record_print != record:
             cached = self._refreshed(question)
@@ -336,7 +346,7 @@ class CollectionComparer:
         if not entries or (record := entries[0].value) is None:
             return None
         name = entries[0].name
-        bucket, now_ms = store.buckets.of(name), store.clock.wall_ms()
+        bucket, now_ms = store.bucket(name[1 : 1 + name[0]]), wall_ms(store.clock)
         kind, _, floor, _, _, _, _ = typed.glance(record, bucket.floor, now_ms, False)
         if kind != question.kind:
             return None

@@ -34,10 +34,7 @@ class Loans:
         # By the token of the key and by position, the end of the loan.
         self._lent: dict[int, dict[bytes, int]] = {}
         self._ends: deque[tuple[int, int, Sequence[bytes]]] = deque()
-
-    @property
-    def is_empty(self) -> bool:
-        return not self._lent
+        self.is_empty = True
 
     def set_length(self, length_ms: int) -> None:
         """Change the duration of later loans. A shorter loan may last until the earlier ones have ended."""
@@ -55,6 +52,7 @@ class Loans:
         if positions:
             token, end_ns = token_of(digest), self._now_ns() + self._length_ns
             self._lent.setdefault(token, {}).update(dict.fromkeys(positions, end_ns))
+            self.is_empty = False
             # The collector of cycles ignores tuples of bytes, and these stay for the whole duration.
             self._ends.append((end_ns, token, tuple(positions)))
 
@@ -78,3 +76,4 @@ class Loans:
             lent.pop(position, None)
         if not lent:
             self._lent.pop(token, None)
+            self.is_empty = not self._lent

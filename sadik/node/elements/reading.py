@@ -157,9 +157,10 @@ class CollectionReader:
         Returns:
             The digests of the keys that get such a request, which compares the key's record, too.
         """
-
-        if any(reference[1] == CLOCKS for reference in wanted):
-            wanted = self._learn_clocks(bucket, wanted, quorum_sizes, deadline_ns, done)
+        for reference in wanted:
+            if reference[1] == CLOCKS:
+                wanted = self._learn_clocks(bucket, wanted, quorum_sizes, deadline_ns, done)
+                break
 
         def by_parts(reference: CollectionRef) -> None:
             owner = wanted[reference]

@@ -3,6 +3,10 @@ cimport cython
 from sadik.kernels.native cimport resp, typed
 from sadik.kernels.native.collection_index cimport CollectionIndex
 
+cdef Py_ssize_t _SHORT_DIGITS, _PAGE
+cdef list _BYTES
+cdef object _number_of
+
 
 @cython.final
 cdef class GroupProgress:
@@ -15,6 +19,7 @@ cdef class GroupProgress:
 
 
 cpdef bytes encode_numbers(numbers)
+@cython.locals(words=list, at=Py_ssize_t)
 cpdef list numbers_in(bytes value)
 cpdef number_under(CollectionIndex collection, bytes name)
 cpdef bytes _sized(bytes text)
@@ -47,3 +52,5 @@ cpdef pending_by_owner(CollectionIndex collection, bytes prefix)
 cpdef list all_gaps(CollectionIndex collection, bytes prefix, GroupProgress progress)
 cpdef is_entry_name(bytes name)
 cpdef _shape_in_group(bytes rest)
+@cython.locals(number=cython.longlong, byte=cython.uchar)
+cdef _number_in(bytes word)

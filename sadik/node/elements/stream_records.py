@@ -43,6 +43,7 @@ BY_OWNER: Final = b"o"
 BY_ID: Final = b"p"
 
 _PAGE: Final = 16
+_SHORT_DIGITS: Final = 18
 _BYTES: Final = [bytes((number,)) for number in range(256)]
 _number_of: Final = int.from_bytes
 _PROGRESS_NUMBERS: Final = 6
@@ -59,7 +60,20 @@ def encode_numbers(numbers: Iterable[int]) -> bytes:
 
 
 def numbers_in(value: bytes) -> list[int]:
-    return [int(digits) for digits in value.split()[2::2]]
+    words = value.split()
+    return [_number_in(words[at]) for at in range(2, len(words), 2)]
+
+
+def _number_in(word: bytes) -> int:
+    """``int(word)``. Compiled, this is several times faster for a short number."""
+    number = 0
+    if len(word) > _SHORT_DIGITS:
+        return int(word)
+    for byte in word:
+        if not ord("0") <= byte <= ord("9"):
+            return int(word)
+        number = 10 * number + byte - ord("0")
+    return number
 
 
 def number_under(collection: kernel.CollectionIndex, name: bytes) -> int:

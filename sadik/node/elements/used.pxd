@@ -10,6 +10,7 @@ cdef dict _NO_CHANGES
 
 
 @cython.final
+@cython.freelist(256)
 cdef class UsedElements:
     cdef public list records
     cdef public dict unshown

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import OrderedDict, defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from itertools import compress, islice
+from itertools import islice
 from typing import Final
 
 from sadik.ids import stamp_at
@@ -18,12 +18,12 @@ from sadik.kernels import typed, versions
 from sadik.members.copies import Copies
 from sadik.node.buckets.registry import ELEMENTS, Bucket
 from sadik.node.data.items import KEY_DIGEST_BYTES, digest_in, has_value, key_bytes
-from sadik.node.data.pages import bounds
 from sadik.node.data.ranges import LAST_DIGEST, range_of
 from sadik.node.data.store import Store
 from sadik.node.garbage_collection.pruning import is_expired, is_unconfirmed, proof_needed
 from sadik.node.garbage_collection.revival import Reviver, newer_kind
-from sadik.storage.engine import DIGEST_BYTES, Entry, PackedScan, by_space
+from sadik.node.garbage_collection.sifting import sift
+from sadik.storage.engine import Entry, PackedScan, by_space
 
 _PAGE_KEYS: Final = 512
 _PAGE_BYTES: Final = 4 * 1024 * 1024
@@ -259,7 +259,8 @@ class TombstoneSweeper:
         self._proven = min(self._proven, self._store.proven)
         page = engine.scan_packed(self._after or b"", LAST_DIGEST, _PAGE_KEYS, _PAGE_BYTES, dead=True)
         gone: list[Entry] = []
-        readable = [entry for entry in engine.entries(self._sift(page)) if entry.value]
+        wanted = sift(page, engine, self._store.buckets, self._store.proven, self._exact, self._hiding)
+        readable = [entry for entry in engine.entries(wanted) if entry.value]
         for space, entries in by_space(readable).items():
             bucket = self._store.buckets.of(entries[0].name)
             if bucket.has(space):
@@ -272,21 +273,6 @@ class TombstoneSweeper:
         if page.last == LAST_DIGEST:
             self._after, self._swept_ms = None, self._began_ms
         return True
-
-    def _sift(self, page: PackedScan) -> bytes:
-        """The digests of a page's records that need a closer look. Most tombstones are too young."""
-        proven, stamp_max, values, names = self._store.proven, versions.stamp_max, page.values, page.names
-        wanted = [stamp_max(values[start:stop]) < proven for start, stop in bounds(page.value_lengths)]
-        digests, scan, buckets = bytes(page.digests), self._store.engine.scan, self._store.buckets
-        for at, (start, stop) in enumerate(bounds(page.name_lengths) if self._exact or self._hiding else ()):
-            bucket = names[start + 1 : start + 1 + names[start]]
-            if wanted[at] or bucket in self._exact:
-                wanted[at] = True
-            elif bucket in self._hiding and key_bytes(names[start:stop]) == stop - start:
-                first, last = range_of(digests[at * DIGEST_BYTES : (at + 1) * DIGEST_BYTES])
-                wanted[at] = bool(scan(first, last, 1, 1, buckets.get(bucket).space | ELEMENTS))
-        places = compress(range(0, len(digests), DIGEST_BYTES), wanted)
-        return b"".join([digests[at : at + DIGEST_BYTES] for at in places])
 
     def _begin(self) -> bool:
         store, rested_ns = self._store, self._clock.monotonic_ns() - self._ended_ns

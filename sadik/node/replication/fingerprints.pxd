@@ -1,16 +1,19 @@
 cimport cython
 
+from sadik.env.clock cimport wall_ms
 from sadik.kernels.native cimport digest, typed, versions
 from sadik.kernels.native.collection_index cimport CollectionIndex
-from sadik.node.data.remote_copies cimport RemoteCopies, SentFingerprints
-from sadik.node.elements.comparison cimport OtherReplicas
-from sadik.node.elements.collection_cache cimport CacheEntry, CollectionCache
+from sadik.node.buckets.facts cimport Bucket
+from sadik.node.data.batch_store cimport BatchStore
 from sadik.node.data.records cimport Record
+from sadik.node.data.remote_copies cimport RemoteCopies, SentFingerprints
 from sadik.node.data.transaction cimport Transaction
+from sadik.node.elements.collection_cache cimport CacheEntry, CollectionCache
+from sadik.node.elements.comparison cimport OtherReplicas
 
 
 @cython.locals(cache=CollectionCache, cached=CacheEntry, collection=CollectionIndex, stored=bytes, bytes_left=Py_ssize_t, fingerprints=list)
-cpdef list fingerprints_of(store, bucket, list keys, OtherReplicas replicas, node)
+cpdef list fingerprints_of(BatchStore store, Bucket bucket, list keys, OtherReplicas replicas, node)
 @cython.locals(copies=RemoteCopies, record=Record, cached=CacheEntry, reference=tuple, unasked=list)
 cpdef confirm(Transaction transaction, OtherReplicas replicas, SentFingerprints sent)
 cdef CacheEntry _read_if_short(CollectionCache cache, bytes name, bytes place, tuple seen)

@@ -11,10 +11,11 @@ from __future__ import annotations
 
 from typing import Final
 
+from sadik.env.clock import wall_ms
 from sadik.errors import CorruptRecord, LimitReached
 from sadik.ids import NodeId
 from sadik.kernels import digest, typed, versions
-from sadik.node.buckets.registry import Bucket
+from sadik.node.buckets.facts import Bucket
 from sadik.node.data.records import Record
 from sadik.node.data.remote_copies import KeyFingerprint, SentFingerprints
 from sadik.node.data.store import Store
@@ -32,7 +33,7 @@ def fingerprints_of(
     """This node's fingerprints of the keys for which it makes a quorum with another node."""
     cache, get, bytes_left = store.collection_cache, store.engine.get, store.read_bytes_max
     bucket_name, rule, hasher, fingerprints = bucket.name, bucket.rule, bucket.hasher, []
-    floor, now_ms = bucket.floor, store.clock.wall_ms()
+    floor, now_ms = bucket.floor, wall_ms(store.clock)
     for key in keys:
         name = digest.address_name(bucket_name, key)
         place = digest.name_digest(name, rule, hasher)

@@ -1,12 +1,14 @@
 cimport cython
 
 from sadik.kernels.native.batch cimport Batch
+from sadik.node.buckets.facts cimport Bucket
 from sadik.node.coordinator.batches cimport Batches
 from sadik.node.coordinator.flight cimport Flight
 from sadik.node.coordinator.updates cimport Updates
 from sadik.node.data.records cimport Record
 from sadik.node.data.remote_copies cimport RemoteCopies
 from sadik.node.data.transaction cimport Transaction
+from sadik.node.replication cimport fingerprints
 
 
 @cython.final
@@ -38,7 +40,7 @@ cdef class QuorumReplication:
     cdef object _siblings_max
 
     @cython.locals(facts=BucketQuorums)
-    cdef BucketQuorums _facts(self, bucket)
+    cdef BucketQuorums _facts(self, Bucket bucket)
     @cython.locals(facts=BucketQuorums, transaction=Transaction)
     cpdef begin(self, bucket, options, copies)
     cdef _other_replicas(self, bucket, options)
@@ -47,6 +49,9 @@ cdef class QuorumReplication:
     @cython.locals(pending=PendingReads)
     cpdef ask(self, Transaction transaction, options, deadline_ns, done, bint is_update=*)
     cpdef commit(self, Transaction transaction, options, deadline_ns, done, bint is_update=*)
+    cpdef state(self, Bucket bucket)
+    @cython.locals(batch=Batch)
+    cpdef _take_records(self, PendingReads pending, deadline_ns, Flight flight, news)
 
 
 @cython.locals(record=Record)

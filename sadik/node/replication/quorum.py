@@ -16,7 +16,7 @@ from sadik.errors import SadikError, Unavailable
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import versions
-from sadik.node.buckets.registry import Bucket
+from sadik.node.buckets.facts import Bucket
 from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.fallback import FallbackCoordinator
 from sadik.node.coordinator.flight import Flight
@@ -252,7 +252,7 @@ class QuorumReplication:
 
     def _take_records(self, pending: PendingReads, deadline_ns: int, flight: Flight, news: News) -> None:
         batch, records, copies = flight.batch, pending.records, pending.transaction.copies
-        if not news and not batch.errors and columns.END not in batch.places:
+        if not news and not batch.errors and not batch.has_place(columns.END):
             _note_asked(copies, records)
             pending.count()
             return

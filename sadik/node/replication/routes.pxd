@@ -1,6 +1,7 @@
 cimport cython
 
 from sadik.kernels.native cimport digest
+from sadik.node.buckets.facts cimport Bucket
 from sadik.node.coordinator.batches cimport Batches
 
 
@@ -9,11 +10,12 @@ cdef int _ANY_NODE, _REPLICA, _LENDER, _COORDINATOR, _ONE_NODE
 
 @cython.final
 cdef class BucketRoutes:
-    cdef object bucket, properties, routes, name, r
+    cdef object properties, routes, name, r
     cdef bint is_alone, has_sites, is_checked
     cdef int shift, single_need
     cdef dict nodes
     cdef list waits
+    cdef Bucket bucket
 
 
 @cython.final
@@ -30,8 +32,8 @@ cdef class RouteCache:
     @cython.locals(number=object)
     cdef _node_of(self, BucketRoutes known, key, int partition, int need)
     @cython.locals(known=BucketRoutes)
-    cdef BucketRoutes _routes_of(self, bucket)
+    cdef BucketRoutes _routes_of(self, Bucket bucket)
 
 
-@cython.locals(place=bytes)
+@cython.locals(place=bytes, bucket=Bucket)
 cdef int _partition_of(BucketRoutes known, key) except -1

@@ -10,8 +10,8 @@ from typing import Final
 from sadik.errors import Misrouted
 from sadik.ids import NodeId
 from sadik.kernels import digest
+from sadik.node.buckets.facts import Bucket
 from sadik.node.buckets.properties import are_updates_anywhere
-from sadik.node.buckets.registry import Bucket
 from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.routing import Routes, Routing
 from sadik.node.quorums.options import RequestOptions

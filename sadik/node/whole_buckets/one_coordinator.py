@@ -4,6 +4,8 @@ Such a transaction is isolated only if no other node coordinates updates of its 
 all keys, one node can coordinate them all (``coordinator/routing.py``), and takes them over like any other
 key (``node/takeover``). In a larger cluster the property changes no route, and marks the bucket as one that
 needs ``together``.
+
+This module is compiled (``one_coordinator.pxd``).
 """
 
 from __future__ import annotations
@@ -15,9 +17,10 @@ from typing import Final
 import msgspec
 
 from sadik.errors import StorageError, Unavailable
+from sadik.kernels import digest
 from sadik.members.view import View
-from sadik.node.buckets.registry import Bucket, BucketRegistry
-from sadik.node.data.items import digest_in_bucket
+from sadik.node.buckets.facts import Bucket
+from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.whole_buckets.pauses import LEVEL
 
 log = logging.getLogger("sadik.buckets")
@@ -41,11 +44,9 @@ class OneCoordinator:
 
     def is_needed(self, bucket: Bucket, keys: Sequence[bytes]) -> bool:
         """Return True if a transaction on some keys must come after ``switch``."""
-        if not bucket.is_undecided or bucket.stops_writes or self._now_ns() < self._unable_until_ns:
+        if not bucket.is_undecided or _share_partition(bucket, keys, self._view().partition_bits):
             return False
-        partition_of = self._view().partition_of
-        first = partition_of(digest_in_bucket(bucket, keys[0]))
-        if all(partition_of(digest_in_bucket(bucket, key)) == first for key in keys[1:]):
+        if bucket.stops_writes or self._now_ns() < self._unable_until_ns:
             return False
         try:
             self.check_level(LEVEL, "buckets with one coordinator")
@@ -68,3 +69,14 @@ class OneCoordinator:
         except StorageError:
             # A full disk must not fail the transaction. Another node coordinates it, and makes the switch.
             self._unable_until_ns = self._now_ns() + _RETRY_NS
+
+
+def _share_partition(bucket: Bucket, keys: Sequence[bytes], bits: int) -> bool:
+    first = -1
+    for key in keys:
+        place = digest.name_digest(digest.address_name(bucket.name, key), bucket.rule, bucket.hasher)
+        partition = (place[0] << 8 | place[1]) >> (16 - bits)
+        if first not in (-1, partition):
+            return False
+        first = partition
+    return True

@@ -31,7 +31,7 @@ def test_random_strings(sadik: Harness, redis_7_2: Redis, monkeypatch: pytest.Mo
     rng = random.Random(1)
     for _ in range(200):
         letters = b"\0\xff01abcdefgh"[: rng.randint(1, 12)]
-        one, other = (bytes(rng.choices(letters, k=rng.randrange(40))) for _ in range(2))
+        one, other = (bytes(rng.choices(letters, k=rng.randrange(100))) for _ in range(2))
         for command in (("MSET", "a", one, "b", other), ("LCS", "a", "b"), ("LCS", "a", "b", "IDX")):
             assert sadik(*command) == redis_7_2(*command), (one, other)
 

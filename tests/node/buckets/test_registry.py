@@ -6,6 +6,8 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from contextlib import suppress
+from copy import copy
 from typing import Any
 
 import msgspec
@@ -16,6 +18,7 @@ from hypothesis import strategies as st
 from sadik.errors import InvalidRequest, LimitReached, ProtocolError, StorageFull
 from sadik.kernels import digest, versions
 from sadik.node.buckets import registry as buckets
+from sadik.node.buckets.facts import Bucket, stored_facts
 from sadik.node.buckets.registry import BucketProperties, BucketRegistry
 from sadik.sim.files import SimFiles
 from sadik.storage.engine import Engine, Entry
@@ -57,7 +60,7 @@ def test_lost_truncation_is_done_again(open_engine: Callable[[], Engine]) -> Non
     assert again.get(b"1").floor == 0
     assert [engine.count(space) for space in (1, 2, 3, 4)] == [0, 1, 0, 2]
     # It is on record now, and numbers are not used twice.
-    assert BucketRegistry(engine).get(b"0") == bucket
+    assert stored_facts(BucketRegistry(engine).get(b"0")) == stored_facts(bucket)
     assert again.for_write(b"2").space == 5
 
 
@@ -349,3 +352,13 @@ def test_buckets_of_one_kind_are_told_by_the_first_one() -> None:
     registry.set_properties(b"strict", strict, 5)
     assert registry.samples() == {BucketProperties(): b"0", strict: b"strict"}
     assert [registry.count_like(name) for name in (b"0", b"strict", b"new")] == [2, 0, 2]
+
+
+def test_a_copy_of_a_bucket_has_all_of_its_facts() -> None:
+    bucket = Bucket(b"b", 1, 2, BucketProperties(n=5, lww=True, ttl_ms=9), True, None)
+    names = [name for name in dir(bucket) if name[0] != "_" and not callable(getattr(bucket, name))]
+    for name in set(names) - {"n", "lww", "ttl_ms", "evicts"}:
+        if isinstance(value := getattr(bucket, name), int):
+            with suppress(AttributeError):
+                setattr(bucket, name, not value)
+    assert [getattr(copy(bucket), name) for name in names] == [getattr(bucket, name) for name in names]

@@ -12,6 +12,7 @@ from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import versions
 from sadik.members.view import View
+from sadik.node.buckets.facts import Bucket
 from sadik.node.buckets.registry import BucketProperties
 from sadik.node.coordinator.flight import Flight
 from sadik.node.coordinator.read_repair import find_stale
@@ -37,7 +38,7 @@ def test_a_stand_in_is_not_repaired_for_keys_that_it_is_asked_for_in_anothers_pl
         batch.append(columns.GET, name)
     batch.digests[:32] = bytes(16) + b"\1" * 16
     batch.link()
-    bucket: Any = SimpleNamespace(name=b"b", floor=0, properties=BucketProperties())
+    bucket = Bucket(b"b", 1, 0, BucketProperties(), True, None)
     batch.spans = [BatchSpan(0, 2, bucket, True)]
     flight = Flight(batch, [2], lambda batch, runs: None, 0, 0)
     flight.merged = {0: SET, 1: SET}

@@ -49,8 +49,9 @@ def _set(path: Path, place: int, number: int) -> None:
 
 def _delay_links(numbers: memoryview) -> None:
     """Hold back the writes to other nodes, and the close that follows them, in their order."""
-    from sadik.comms.connection import PeerConnection
+    from sadik.comms.connection import PLAIN_TRANSPORTS, PeerConnection
 
+    PLAIN_TRANSPORTS.clear()
     waiting: dict[PeerConnection, deque[tuple[Any, tuple[bytes, ...]]]] = {}
 
     def release(connection: PeerConnection) -> None:

@@ -1,0 +1,3 @@
+cdef dict _DECODERS
+
+cpdef decoded(payload, kind)

@@ -1,0 +1,34 @@
+cimport cython
+
+from sadik.kernels.native cimport frames
+
+cdef frozenset _COPYING
+
+
+@cython.final
+cdef class _PendingCall:
+    cdef readonly object node, lane, timeout_ms, done
+    cdef readonly int kind
+    cdef readonly double due_s
+
+
+cdef class Peers:
+    cdef public object send, hold, flush, next_request, is_silent, after_messages, admission, is_checked
+    cdef public object inbox, deliver, keep_alive, pause, node, limits
+    cdef readonly object _delivery, _links
+    cdef readonly dict _served_kinds
+    cdef object _loop, _timer, _watchers, _tasks
+    cdef dict _waiting, _serving, __dict__
+    cdef double _timer_s
+    cdef bint _stopped
+    cdef public Py_ssize_t _calls_max
+    cdef Py_ssize_t _calls, _failed, _served, _overloaded, _unasked
+
+    @cython.locals(due_s=double)
+    cpdef ask(self, node, kind, payload, timeout_ms, done, lane=*, round_trips=*)
+    cdef _send_request(self, node, kind, payload, lane)
+    @cython.locals(call=_PendingCall)
+    cdef _end(self, request, outcome)
+    @cython.locals(call=_PendingCall)
+    cpdef _take(self, peer, lane, frames.Frame frame)
+    cdef _serve(self, handler, peer, lane, kind, request, payload)

@@ -1,0 +1,1 @@
+# Compiled for `SystemFile.write_at`, so that a replica stores a write without the interpreter.

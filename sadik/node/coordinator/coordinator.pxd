@@ -1,0 +1,15 @@
+cimport cython
+
+from sadik.node.coordinator.calls cimport CommandForwarder
+from sadik.node.data.batch_store cimport BatchStore
+
+
+cdef class Coordinator(CommandForwarder):
+    # Only the attributes that requests use are declared.
+    cdef dict __dict__
+    cdef readonly BatchStore store
+    cdef public object submit, events, watches, limits, one_coordinator, _exact_replication, _quorum_replication
+    cdef public bint has_others, has_sites, takes_calls, takes_transactions
+    cdef dict _exact_buckets
+
+    cpdef replication_of(self, bucket)

@@ -1,0 +1,67 @@
+"""The records of the keys that a transaction will open soon.
+
+BLAKE3 hashes eight names at once, and the cache misses of a batch of reads overlap. So the keys of many
+commands are read together.
+
+This module is compiled (``keys_ahead.pxd``).
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sadik.kernels import digest
+from sadik.node.buckets.facts import Bucket
+from sadik.storage.engine import ERROR, Engine
+
+_BYTES_MAX: Final = 32 * 1024
+"""Longer values gain nothing from a batch, and the transaction may end before it needs them."""
+_SKIPPED_MAX: Final = 16
+"""A search passes this many keys at most. Commands skip the keys that are open already."""
+_ERROR: Final = ERROR
+
+
+class KeysAhead:
+    """Some keys of a bucket in the order of their use, with their stored version sets.
+
+    Attributes:
+        digests: The digests of the keys, packed.
+    """
+
+    def __init__(self, engine: Engine, bucket: Bucket, keys: list[bytes]) -> None:
+        self._keys, name = keys, bucket.name
+        self._names = [digest.address_name(name, key) for key in self._keys]
+        self.digests = digest.key_digests(self._names, bucket.rule, bucket.hasher)
+        found = engine.read_batch(len(keys), self.digests, _BYTES_MAX)
+        self._taken, self._status, self._data = found.taken, bytes(found.status), bytes(found.data)
+        self._offsets = bytes(found.offsets)
+        self._at = -1
+
+    def find(self, key: bytes) -> bool:
+        """Move on to a key, if that very object is among the next ones. The other methods describe it."""
+        for at in range(self._at + 1, min(len(self._keys), self._at + _SKIPPED_MAX)):
+            if self._keys[at] is key:
+                self._at = at
+                return True
+        return False
+
+    def name(self) -> bytes:
+        return self._names[self._at]
+
+    def digest(self) -> bytes:
+        digests = self.digests
+        return digests[16 * self._at : 16 * self._at + 16]
+
+    def stored(self) -> bytes | None:
+        """The version set; ``b""`` if there is none, and None if it was not read."""
+        if self._at >= self._taken or self._status[self._at] == _ERROR:
+            return None
+        start, stop, data = self._offset(self._at), self._offset(self._at + 1), self._data
+        return data[start:stop] if 0 <= start <= stop <= len(self._data) else None
+
+    def _offset(self, number: int) -> int:
+        """An item of ``ReadBatch.offsets``, which is a little-endian int64."""
+        offset = 0
+        for at in range(8 * number + 7, 8 * number - 1, -1):
+            offset = offset << 8 | self._offsets[at]
+        return offset

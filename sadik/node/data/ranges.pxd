@@ -1,0 +1,8 @@
+cimport cython
+
+cdef bytes _LAST_HALF
+cdef list _ENDINGS
+cdef Py_ssize_t _HALF_BYTES
+
+@cython.locals(half=bytes, last=cython.uchar, text=cython.p_char)
+cpdef tuple range_of(bytes digest)

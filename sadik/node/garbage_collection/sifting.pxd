@@ -1,0 +1,12 @@
+cimport cython
+
+from sadik.kernels.native cimport versions
+from sadik.node.data.ranges cimport range_of
+
+@cython.locals(
+    digests=bytes, names=bytes, values=bytes, bucket=bytes, name_lengths=list, value_lengths=list, is_exact=bint, is_wanted=bint,
+    at=Py_ssize_t, key_at=Py_ssize_t, name_at=Py_ssize_t, name_stop=Py_ssize_t, value_at=Py_ssize_t, value_stop=Py_ssize_t,
+)
+cpdef bytes sift(page, engine, buckets, proven, set exact, set hiding)
+@cython.locals(text=cython.p_char)
+cdef bytes _part(bytes data, Py_ssize_t start, Py_ssize_t stop)

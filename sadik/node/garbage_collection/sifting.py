@@ -1,0 +1,51 @@
+"""Finds the few dead records of a page that a sweep must look at. Most tombstones are too young to go.
+
+This module is compiled (``sifting.pxd``).
+"""
+
+from __future__ import annotations
+
+from sadik.kernels import versions
+from sadik.node.buckets.facts import ELEMENTS
+from sadik.node.buckets.registry import BucketRegistry
+from sadik.node.data.ranges import range_of
+from sadik.storage.engine import Engine, PackedScan
+
+
+def sift(
+    page: PackedScan,
+    engine: Engine,
+    buckets: BucketRegistry,
+    proven: int,
+    exact: set[bytes],
+    hiding: set[bytes],
+) -> bytes:
+    """The digests of the records below ``proven``, of those in exact buckets, and of keys with elements.
+
+    Args:
+        exact, hiding: The exact buckets, and those whose dead keys may hide elements.
+    """
+    digests, names, values, scan = bytes(page.digests), bytes(page.names), bytes(page.values), engine.scan
+    name_lengths = memoryview(page.name_lengths).cast("I").tolist()
+    value_lengths = memoryview(page.value_lengths).cast("I").tolist()
+    wanted, name_stop, value_stop, bucket, is_exact, space = [], 0, 0, b"", False, 0
+    for at in range(page.taken):
+        name_at, name_stop = name_stop, name_stop + name_lengths[at]
+        value_at, value_stop = value_stop, value_stop + value_lengths[at]
+        key_at = name_at + 3 + names[name_at]
+        if (own := _part(names, name_at + 1, key_at - 2)) != bucket:
+            bucket, is_exact = own, own in exact
+            space = buckets.get(own).space | ELEMENTS if own in hiding else 0
+        is_wanted = is_exact or versions.stamp_max(_part(values, value_at, value_stop)) < proven
+        if not is_wanted and space and key_at + 256 * names[key_at - 2] + names[key_at - 1] == name_stop:
+            first, last = range_of(_part(digests, 16 * at, 16 * at + 16))
+            is_wanted = bool(scan(first, last, 1, 1, space))
+        if is_wanted:
+            wanted.append(_part(digests, 16 * at, 16 * at + 16))
+    return b"".join(wanted)
+
+
+def _part(data: bytes, start: int, stop: int) -> bytes:
+    """``data[start:stop]``. Compiled, this needs no slice object."""
+    text = data
+    return text[start:stop] if 0 <= start <= stop <= len(data) else data[start:stop]
