@@ -207,7 +207,8 @@ class TransactionLoop:
                 for at in range(min(len(job.keys), _AHEAD_KEYS_OF_COMMAND)):
                     keys.append(job.keys[at])
             number += 1
-        transaction.read_ahead(keys)
+        if keys:
+            transaction.read_ahead(keys)
         return number
 
     def _split_off_runs(self, count: int) -> None:

@@ -93,7 +93,7 @@ def the_tombstone_of_a_fallback_wins() -> Iterator[None]:
     def erase(self: ReplicaService, kind: int, messages: list[tuple[NodeId, Frame]]) -> None:
         on_sets(self, kind, messages)
         for _, frame in messages:
-            batch, _, reasons, _ = packets.decode_sets([frame[2]])
+            batch, _, reasons, _ = packets.decode_sets([frame.payload])
             for index in range(batch.count if HINT in reasons else 0):
                 if versions.is_dead(batch.payload(index)):
                     _bury(self._store, batch.digest(index), batch.name(index))

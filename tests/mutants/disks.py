@@ -7,14 +7,14 @@ from typing import Any
 
 from sadik.errors import CorruptRecord
 from sadik.kernels import segment
-from sadik.storage import recovery, snapshot
+from sadik.storage import log_engine, recovery, snapshot
 from sadik.storage.engine import ERROR, STORED, ReadBatch
 from sadik.storage.log_engine import LogEngine
 from sadik.storage.log_files import Log
 from sadik.storage.recovery import LogRecovery
 from sadik.storage.segment_file import Gap, RecordRun, Segment, SegmentHeader, SpanReader, unpack_entry
 from sadik.storage.service import SyncService
-from tests.mutants.mutant import mutant, replaced
+from tests.mutants.mutant import mutant, overridden, replaced
 
 
 @mutant("Z13", caught_by=("S1", "S3", "D2", "C1"), profiles=("restarts",))
@@ -152,7 +152,7 @@ def names_are_not_synced() -> Iterator[None]:
         self.directory_changed = False
         return begin(self)
 
-    with replaced(Log, "begin_round", files_only):
+    with overridden(log_engine, "Log", begin_round=files_only):
         yield
 
 

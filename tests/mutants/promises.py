@@ -157,7 +157,7 @@ def a_node_that_was_away_takes_no_more_writes() -> Iterator[None]:
             return by_key(records, Overloaded("the node is not ready yet; nothing was done"))
         return commit(self, records, *rest)
 
-    with replaced(Coordinator, "start", begin), overridden(batches, "Updates", commit=refuse):
+    with overridden(assembly, "Coordinator", start=begin), overridden(batches, "Updates", commit=refuse):
         yield
 
 

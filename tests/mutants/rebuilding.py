@@ -12,6 +12,7 @@ from sadik.commands.command import Handler
 from sadik.ids import stamp_ms
 from sadik.kernels import batch as columns
 from sadik.kernels import replica, typed, versions
+from sadik.node import node as assembly
 from sadik.node.coordinator import coordinator, merged_reads, refusals
 from sadik.node.coordinator.coordinator import Coordinator
 from sadik.node.data import batch_store, records
@@ -102,7 +103,7 @@ def a_replaced_value_outlives_its_successor() -> Iterator[None]:
         return seen.pop() if seen else versions.context(stored)
 
     with (
-        replaced(Coordinator, "decode_context", noted),
+        overridden(assembly, "Coordinator", decode_context=noted),
         replaced(records, "versions", Shim(versions, context=known)),
     ):
         yield

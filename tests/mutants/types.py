@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Any
 
+from sadik.node.elements.collection_cache import CollectionCache
 from sadik.api.resp import leftovers
 from sadik.comms import mailbox
 from sadik.ids import NodeId
@@ -83,12 +84,12 @@ def an_index_in_memory_misses_the_writes_of_others() -> Iterator[None]:
     merge = Store._merge
 
     def unnoticed(self: Store, batch: columns.Batch) -> int:
-        index = self.collection_cache
-        update, index.update = index.update, lambda batch: None
+        cache = self.collection_cache
+        self.collection_cache = CollectionCache(self.engine, 0, self._entropy, lambda digest: None, None)
         try:
             return merge(self, batch)
         finally:
-            index.update = update
+            self.collection_cache = cache
 
     with replaced(Store, "_merge", unnoticed):
         yield

@@ -92,7 +92,8 @@ class BatchWindow:
             self._waits_to_skip_next = min(2 * self._waits_to_skip_next, _SKIPPED_WAITS_MAX)
         buffers = self.ready_queue.take()
         if self._is_gathered:
-            self._gathering.note(len(buffers))
+            # Input that is left from an earlier turn is no lone request.
+            self._gathering.note(len(buffers) + (not self.ready_queue.is_received))
         self._is_gathered = True
         return buffers
 

@@ -59,6 +59,9 @@ from sadik.storage.service import SyncService
 Rules = tuple[quorum.Table, int, int, int, int, int, int]
 """The replicas of a bucket, its R, W, PR and PW, and the W and PW of its next replicas."""
 
+TIMEOUT_MS_MAX: Final = 1 << 40
+"""A longer time limit is cut to these 35 years, so that its deadline fits 64 bits."""
+
 # The compiled module keeps these numbers where no lookup is needed.
 _CLIENT: Final = quorum.CLIENT
 _ASKED: Final = quorum.ASKED
@@ -139,7 +142,7 @@ class Batches:
     def deadline_ns(self, options: RequestOptions | None = None) -> int:
         """The monotonic time at which a request that begins now is over."""
         timeout_ms = self._timeout_ms if options is None or options.timeout_ms is None else options.timeout_ms
-        return monotonic_ns(self._store.clock) + timeout_ms * 1_000_000
+        return monotonic_ns(self._store.clock) + min(timeout_ms, TIMEOUT_MS_MAX) * 1_000_000
 
     def set_timeout(self, timeout_ms: int) -> None:
         """Change the time limit of requests that bring none."""

@@ -23,7 +23,7 @@ from sadik.env.awaiting import result_of
 from sadik.env.clock import monotonic_ns
 from sadik.errors import Misrouted, Unavailable
 from sadik.ids import NodeId
-from sadik.node.coordinator.batches import Batches
+from sadik.node.coordinator.batches import TIMEOUT_MS_MAX, Batches
 from sadik.node.data.items import BucketName
 from sadik.node.data.remote_copies import KeyFingerprint, SentFingerprints
 from sadik.node.exact.conditions import Condition
@@ -144,7 +144,7 @@ class _CallsMessage:
         number: int,
     ) -> None:
         self.node, self.kind, self.payload = node, kind, payload
-        self.timeout_ms, self.done, self.number = timeout_ms, done, number
+        self.timeout_ms, self.done, self.number = min(timeout_ms, TIMEOUT_MS_MAX), done, number
 
 
 def _no_server(*arguments: object) -> NoReturn:

@@ -1,7 +1,6 @@
 cimport cython
 from libc.stdint cimport int64_t, uint64_t
 
-from sadik.kernels.native cimport quorum
 from sadik.kernels.native.batch cimport Batch
 from sadik.kernels.native.quorum cimport Tally
 

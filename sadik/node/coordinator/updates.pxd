@@ -39,7 +39,7 @@ cdef class Updates:
     cpdef commit(self, list records, options, deadline_ns, done, bint is_update)
     @cython.locals(batch=Batch)
     cdef _write(self, Flight flight, records)
-    cdef _merge_answers(self, Batch question, dict news)
+    cpdef _merge_answers(self, Batch question, dict news)
 
 
 @cython.locals(record=Record)

@@ -2,7 +2,7 @@ cimport cython
 from libc.stdint cimport int64_t, uint64_t
 
 from sadik.env.clock cimport wall_ms
-from sadik.kernels.native cimport replica, versions
+from sadik.kernels.native cimport versions
 from sadik.kernels.native.batch cimport Batch
 from sadik.node.buckets.facts cimport Bucket
 from sadik.node.changes.feed cimport ChangeFeed
@@ -48,7 +48,7 @@ cdef class BatchStore(RecordOwner):
     cpdef apply(self, Batch batch, stored, bint asks=*, bint has_asked=*)
     cpdef merge(self, Batch batch)
     @cython.locals(done=Py_ssize_t, span=BatchSpan)
-    cdef _merge(self, Batch batch)
+    cpdef _merge(self, Batch batch)
     @cython.locals(span=BatchSpan)
     cpdef _store(self, Batch batch, uint64_t stamp_last, uint64_t stamp_limit)
     @cython.locals(span=BatchSpan)

@@ -9,7 +9,6 @@ cdef int _MERGED, _KNOWN, _HINT, _REFILL, _LAST_REASON
 cdef object _READS_REPLY, _REPAIRS_REPLY
 
 
-@cython.final
 cdef class ReplicaService:
     cdef readonly BatchStore _store
     cdef object _peers, _sync, _hint_sync, _hints, _relays

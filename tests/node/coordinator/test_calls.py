@@ -123,3 +123,14 @@ def test_a_command_that_was_routed_by_a_newer_layout_is_refused() -> None:
             assert not one.holds("n2", key)
 
     run(story())
+
+
+def test_the_longest_time_limit_works_at_every_node() -> None:
+    async def story() -> None:
+        async with cluster(4) as one:
+            for client in map(one.connect, one.names):
+                for words in ([b"SADIK.PUT", b"k", b"", b"v"], [b"SADIK.GET", b"k"]):
+                    reply = await client.call(*words, b"TIMEOUT_MS", b"%d" % 2**48)
+                    assert not reply.startswith(b"-"), reply
+
+    run(story())

@@ -76,14 +76,23 @@ def _delay_links(numbers: memoryview) -> None:
 
 
 def main() -> int:
+    from sadik.api import process
+    from sadik.api.memory import MemoryWatch
     from sadik.cli import node
-    from sadik.node.memory import MemoryLimit
 
     with open(os.environ[VARIABLE], "rb") as file:
         numbers = memoryview(mmap.mmap(file.fileno(), _FILE_BYTES, prot=mmap.PROT_READ)).cast("q")
-    true_ms, note = SystemClock.wall_ms, MemoryLimit.note
-    SystemClock.wall_ms = lambda self: true_ms(self) + numbers[_CLOCK]
-    MemoryLimit.note = lambda self, used, most: note(self, numbers[_MEMORY] * most // 100 or used, most)
+    usage_and_limit = MemoryWatch._usage_and_limit
+
+    class SteppedClock(SystemClock):
+        def wall_ms(self) -> int:
+            return super().wall_ms() + numbers[_CLOCK]
+
+    def pretended(watch: MemoryWatch) -> tuple[int, int]:
+        used, most = usage_and_limit(watch)
+        return numbers[_MEMORY] * most // 100 or used, most
+
+    process.SystemClock, MemoryWatch._usage_and_limit = SteppedClock, pretended
     _delay_links(numbers)
     return node.main()
 
