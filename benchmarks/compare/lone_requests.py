@@ -35,7 +35,7 @@ class LoneCost(NamedTuple):
     time_us: float
     processor_us: float
     wake_ups: float
-    reads_and_writes: float
+    reads: float
     frames: float
 
 
@@ -48,7 +48,7 @@ def _counts(side: Side) -> list[float]:
     return [
         processor_s(side.processes) * 1e6,
         _total(side.processes, "status", "voluntary_ctxt_switches"),
-        _total(side.processes, "io", "sysc[rw]"),
+        _total(side.processes, "io", "syscr"),
     ]
 
 

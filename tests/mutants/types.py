@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-from sadik.node.elements.collection_cache import CollectionCache
 from sadik.api.resp import leftovers
 from sadik.comms import mailbox
 from sadik.ids import NodeId
@@ -14,6 +13,7 @@ from sadik.kernels import typed, versions
 from sadik.node.coordinator import merged_reads, read_repair, routing
 from sadik.node.data.items import Item, key_bytes
 from sadik.node.data.store import Store
+from sadik.node.elements.collection_cache import CollectionCache
 from sadik.node.garbage_collection import collector
 from sadik.node.repair.hint_replay import HintReplay
 from tests.mutants.mutant import mutant, replaced

@@ -43,15 +43,15 @@ def test_each_read_shows_the_last_write_while_two_of_three_replicas_change(seed:
             for key in keys:
                 assert await ask(b"SET", key, b"old") == OK
             await replace(one, "n3", ("n1", "n4"), ("n2", "n5"))
+            last = dict.fromkeys(keys, b"old")
             turn = 0
             while not one.is_settled() or turn < 100:
                 turn += 1
                 key = rng.choice(keys)
                 if turn % 3:
-                    assert await ask(b"SET", key, b"%d" % turn) == OK
-                    assert await ask(b"GET", key) == bulk(b"%d" % turn)
-                else:
-                    assert await ask(b"GET", key) != bulk(None)
+                    last[key] = b"%d" % turn
+                    assert await ask(b"SET", key, last[key]) == OK
+                assert await ask(b"GET", key) == bulk(last[key])
             assert {*one.preference(keys[0])} == {"n3", "n4", "n5"}
 
     run(story())
