@@ -120,7 +120,7 @@ class Outbox:
                 link.silence.expect(monotonic_ns(self.clock))
 
     def is_silent(self, node: NodeId) -> bool:
-        """Whether a linked node has owed an answer for longer than usual."""
+        """Check whether a connected node takes longer than usual to answer."""
         links = self._up[_DATA]
         link = links.get(node)
         return link is not None and link.silence.is_silent(monotonic_ns(self.clock))

@@ -30,7 +30,7 @@ class FieldPlaces:
         return self.start + number * self.step
 
     def after(self, count: int) -> FieldPlaces | None:
-        """The positions behind the first ``count``; None if there are none."""
+        """Skip ``count`` fields. Returns the remaining fields, or None if no field remains."""
         return FieldPlaces(self.at(count), self.count - count, self.step) if count < self.count else None
 
 

@@ -30,7 +30,7 @@ _unpack = _SCORE.unpack
 
 
 def _is_plain(text: bytes) -> bool:
-    """Whether a text is digits with at most one point. Such a number needs no further check."""
+    """Check that a text has only digits and at most one decimal point, as in ``12.5``."""
     points = 0
     for byte in text:
         if byte == ord("."):

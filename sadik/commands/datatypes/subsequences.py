@@ -97,7 +97,7 @@ class LengthTable:
 
 
 def _ones(count: int) -> int:
-    """An integer with so many bits set. ``count`` has no C type here, so the shift cannot overflow."""
+    """Make a mask of ``count`` bits. The shift uses Python integers, because C integers would overflow."""
     return (1 << count) - 1
 
 

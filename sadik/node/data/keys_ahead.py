@@ -53,7 +53,7 @@ class KeysAhead:
         return digests[16 * self._at : 16 * self._at + 16]
 
     def stored(self) -> bytes | None:
-        """The version set; ``b""`` if there is none, and None if it was not read."""
+        """Return the key's version set. A missing key gives ``b""``, and an unread key gives None."""
         if self._at >= self._taken or self._status[self._at] == _ERROR:
             return None
         start, stop, data = self._offset(self._at), self._offset(self._at + 1), self._data
