@@ -161,22 +161,22 @@ class MessageDelivery:
         self._take = take
         self._call_soon = call_soon
         self._gathering = Gathering()
-        # The steps that follow the messages; None unless these are being handed out at once.
+        # The delivery and the steps that follow it; None unless messages are being handed out at once.
         self._steps: list[Callable[[], None]] | None = None
 
     def _on_input(self) -> None:
         if not self._gathering.is_skipped(monotonic_ns(self._outbox.clock)):
             self._call_soon(self._deliver_gathered)
             return
-        self._steps = []
+        self._steps = [self.deliver]
         self._outbox.hold()
         try:
-            self.deliver()
             for step in self._steps:
-                step()
-        except Exception:
-            # The event loop would close the link that has brought the input.
-            log.exception("some messages were not served")
+                try:
+                    step()
+                except Exception:
+                    # The event loop would close the link that has brought the input.
+                    log.exception("some messages were not served")
         finally:
             self._steps = None
             self._outbox.flush()

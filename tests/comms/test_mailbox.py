@@ -116,3 +116,19 @@ def test_lone_messages_are_answered_at_once_and_still_in_one_frame(caplog) -> No
                 post.soon.pop(0)()
     assert post.frames() == [[1, 2]] * 100
     assert steps.count(0) == caplog.text.count("not served") > 50
+
+
+def test_a_failure_among_lone_messages_drops_no_later_step() -> None:
+    post, done = Post(), []
+
+    def answer(messages):
+        post.delivery.after_messages(lambda: 1 / 0)
+        post.delivery.after_messages(lambda: done.append(messages[0][1].request))
+
+    post.handle(16, answer)
+    for number in range(100):
+        post.delivery.inbox.put("b", DATA, [frames.Frame(16, number, b"")])
+        while post.soon:
+            with suppress(ZeroDivisionError):
+                post.soon.pop(0)()
+    assert done == list(range(100))
