@@ -18,8 +18,8 @@ from keydir_read cimport (
     read_header, read_headers, read_name_and_body, read_page,
 )
 from keydir_table cimport (
-    SLOT_DEAD, SLOT_REMOVED, SLOT_UNREADABLE, Crowd, Slot, Table, bit_length, byteswap64, close_gap, home, holds, insert,
-    length_class, prefetch, prefetch_home, prefetch_run, rebuild, seek, shrink_table, slot_bytes,
+    SLOT_DEAD, SLOT_REMOVED, SLOT_UNREADABLE, Crowd, Slot, Table, bit_length, byteswap64, close_gap, holds, insert,
+    length_class, prefetch, prefetch_distance, prefetch_slots, rebuild, seek, shrink_table, slot_bytes, table_bytes,
 )
 from record cimport (
     FLAG_DEAD_, FLAG_REMOVED_, FLAG_STEP_, FLAG_SYSTEM_, FLAG_UNREADABLE_, RECORD_HEADER, RECORD_SEQ_MAX, crc32c_prepare,
@@ -340,6 +340,24 @@ cdef class Keydir:
     cdef inline Table* table_of(self, uint64_t high) noexcept nogil:
         return &self.tables[high >> (64 - self.bits)] if self.bits else self.tables
 
+    cdef inline void prefetch_key(self, const void* digest) noexcept nogil:
+        cdef uint64_t halves[2]
+        memcpy(halves, digest, 16)
+        cdef Table* table = self.table_of(byteswap64(halves[0]))
+        if table.used:
+            prefetch_slots(table, byteswap64(halves[0]), byteswap64(halves[1]))
+
+    cdef uint64_t prefetch_records(self, const uint8_t* data, uint64_t at, uint64_t size) noexcept nogil:
+        """Prefetch the slots of a window of records, so that their cache misses overlap. Returns the window's end."""
+        cdef record_header header
+        cdef int count = 0
+        while count < WINDOW and at + RECORD_HEADER <= size:
+            memcpy(&header, data + at, RECORD_HEADER)
+            self.prefetch_key(header.digest)
+            at += record_bytes(&header)
+            count += 1
+        return at
+
     cdef Slot* find_slot(self, uint64_t high, uint64_t low) noexcept nogil:
         cdef Table* table = self.table_of(high)
         cdef Slot* slot
@@ -488,24 +506,14 @@ cdef class Keydir:
         cdef const uint8_t* data = <const uint8_t*>view.buf
         cdef uint64_t size = view.len
         cdef uint64_t at = 0, ahead = 0, dropped = 0
-        cdef int64_t count = 0, leading = 0
+        cdef int64_t count = 0
         cdef record_header header
         cdef index_entry entry
-        cdef uint64_t high
-        cdef Table* table
         if base + size > self.segments[segment].room or base + size > 0x100000000:
             raise ValueError(f"records up to {base + size} reach beyond segment {segment}")
         while at < size:
-            # A second cursor runs ahead and prefetches the slots, so that their cache misses overlap.
-            while leading < count + 8 and ahead + RECORD_HEADER <= size:
-                memcpy(&header, data + ahead, RECORD_HEADER)
-                memcpy(&high, header.digest, 8)
-                high = byteswap64(high)
-                table = self.table_of(high)
-                if table.used and size > record_bytes(&header):
-                    prefetch_home(table, high, <const uint8_t*>header.digest + 8)
-                ahead += record_bytes(&header)
-                leading += 1
+            if at == ahead:
+                ahead = self.prefetch_records(data, at, size)
             if size - at < RECORD_HEADER:
                 raise ValueError("records end in the middle of a header")
             memcpy(&header, data + at, RECORD_HEADER)
@@ -534,8 +542,6 @@ cdef class Keydir:
         cdef const index_entry* lines
         cdef Py_ssize_t i, count
         cdef int64_t taken = 0
-        cdef uint64_t high
-        cdef Table* table
         cdef uint64_t seq_min = RECORD_SEQ_MAX, seq_max = 0
         self.check_segment(segment)
         acquire(entries, &view, 0, "entries")
@@ -544,11 +550,7 @@ cdef class Keydir:
             count = view.len // sizeof(index_entry)
             for i in range(count):
                 if i + 8 < count:
-                    memcpy(&high, lines[i + 8].digest, 8)
-                    high = byteswap64(high)
-                    table = self.table_of(high)
-                    if table.used:
-                        prefetch_home(table, high, <const uint8_t*>lines[i + 8].digest + 8)
+                    self.prefetch_key(lines[i + 8].digest)
                 seq_min = min(seq_min, lines[i].seq)
                 seq_max = max(seq_max, lines[i].seq)
                 if not lines[i].flags & FLAG_SYSTEM_ and lines[i].seq:
@@ -599,10 +601,7 @@ cdef class Keydir:
             marks = <uint8_t*>(<char*>mask)
             for i in range(count):
                 if i + WINDOW < count:
-                    memcpy(&high, lines[i + WINDOW].digest, 8)
-                    table = self.table_of(byteswap64(high))
-                    if table.used:
-                        prefetch_home(table, byteswap64(high), <const uint8_t*>lines[i + WINDOW].digest + 8)
+                    self.prefetch_key(lines[i + WINDOW].digest)
                 if lines[i].flags & FLAG_SYSTEM_:
                     marks[i] = 3
                     continue
@@ -636,7 +635,7 @@ cdef class Keydir:
 
     def move(self, uint32_t source, uint32_t target, uint64_t base, records):
         cdef Py_buffer view
-        cdef uint64_t at = 0, high, low
+        cdef uint64_t at = 0, ahead = 0, high, low
         cdef int64_t moved = 0
         cdef record_header header
         cdef Slot* slot
@@ -647,6 +646,8 @@ cdef class Keydir:
             if base + <uint64_t>view.len > self.segments[target].room or base + <uint64_t>view.len > 0x100000000:
                 raise ValueError(f"records reach beyond segment {target}")
             while at + RECORD_HEADER <= <uint64_t>view.len:
+                if at == ahead:
+                    ahead = self.prefetch_records(<const uint8_t*>view.buf, at, view.len)
                 memcpy(&header, <const uint8_t*>view.buf + at, RECORD_HEADER)
                 if at + record_bytes(&header) > <uint64_t>view.len:
                     break
@@ -751,6 +752,8 @@ cdef class Keydir:
         cdef Slot* slot
         memset(blocks, 0xff, sizeof(blocks))
         for i in range(count):
+            if i + 8 < count:
+                self.prefetch_key(digests + 16 * (i + 8))
             memcpy(halves, digests + 16 * i, 16)
             slot = self.find_slot(byteswap64(halves[0]), byteswap64(halves[1]))
             if slot == NULL:
@@ -902,7 +905,6 @@ cdef class Keydir:
         """Find the records of a window of keys: prefetch all slots, then read each slot and prefetch its record."""
         cdef Py_ssize_t i
         cdef Plan* plan
-        cdef uint64_t place
         for i in range(first, stop):
             plan = &self.plans[i]
             memcpy(&plan.high, digests + 16 * i, 8)
@@ -911,13 +913,11 @@ cdef class Keydir:
             plan.low = byteswap64(plan.low)
             plan.table = self.table_of(plan.high)
             plan.value_length = 0
-            if plan.table.used:
-                place = home(plan.table, plan.high, plan.low)
-                prefetch(&plan.table.slots[place])
+            prefetch_distance(plan.table, plan.high, plan.low)
         for i in range(first, stop):
             plan = &self.plans[i]
             if plan.table.used:
-                prefetch_run(plan.table, plan.high, plan.low)
+                prefetch_slots(plan.table, plan.high, plan.low)
         for i in range(first, stop):
             plan = &self.plans[i]
             plan.status = ERROR if self.doubt_below else ABSENT
@@ -998,8 +998,8 @@ cdef class Keydir:
         return count, status, data, offsets
 
     cdef int open_range(self, Range* walk, after, stop, Py_ssize_t count) except -1:
-        cdef bytes low_bound = bytes(after)
-        cdef bytes high_bound = bytes(stop)
+        cdef bytes low_bound = after if PyBytes_CheckExact(after) else bytes(after)
+        cdef bytes high_bound = stop if PyBytes_CheckExact(stop) else bytes(stop)
         cdef uint64_t high = 0, low = 0
         cdef bint first = not low_bound
         walk.stretch = STRETCHES
@@ -1129,12 +1129,12 @@ cdef class Keydir:
         for index in left_out:
             self.spaces[index].left_out = True
         try:
-            return self.pack(&walk, bytes(stop), count, bytes_max, -1 if dead is None else 0 if dead else SLOT_DEAD)
+            return self.pack(&walk, count, bytes_max, -1 if dead is None else 0 if dead else SLOT_DEAD)
         finally:
             for index in left_out:
                 self.spaces[index].left_out = False
 
-    cdef tuple pack(self, Range* walk, bytes last, Py_ssize_t count, int64_t bytes_max, int unwanted):
+    cdef tuple pack(self, Range* walk, Py_ssize_t count, int64_t bytes_max, int unwanted):
         """A page of `scan_packed`. It skips readable slots whose dead flag is `unwanted`; -1 skips none."""
         cdef bytearray digests = PyByteArray_FromStringAndSize(NULL, 16 * count)
         cdef BatchWork heads
@@ -1182,8 +1182,10 @@ cdef class Keydir:
                         memcpy(reached, PyByteArray_AS_STRING(digests) + 16 * i, 16)
                         more = True
                         break
-        if more:
-            last = (<uint8_t*>reached)[:16]
+        if not more:
+            reached[0] = byteswap64(walk.stop_high)
+            reached[1] = byteswap64(walk.stop_low)
+        cdef bytes last = (<uint8_t*>reached)[:16]
         cdef bytearray name_lengths = PyByteArray_FromStringAndSize(NULL, 4 * planned)
         cdef bytearray value_lengths = PyByteArray_FromStringAndSize(NULL, 4 * planned)
         cdef bytes all_names = PyBytes_FromStringAndSize(NULL, names), all_values = PyBytes_FromStringAndSize(NULL, values)
@@ -1227,7 +1229,7 @@ cdef class Keydir:
         cdef uint32_t i, largest = 0
         for i in range(self.partitions):
             largest = max(largest, self.tables[i].allocated)
-        return (<uint64_t>largest + (largest >> 3)) * sizeof(Slot)
+        return table_bytes(<uint64_t>largest + (largest >> 3))
 
     def large_crowds(self, uint64_t keys_min):
         cdef uint32_t i, at
@@ -1248,7 +1250,7 @@ cdef class Keydir:
         cdef uint32_t i
         cdef uint64_t total = self.partitions * sizeof(Table) + self.segments_room * sizeof(Segment)
         for i in range(self.partitions):
-            total += self.tables[i].allocated * <uint64_t>sizeof(Slot)
+            total += table_bytes(self.tables[i].allocated)
         return total
 
 

@@ -5,6 +5,8 @@
 # A *crowd* is a group of keys that share the first half of their digest, as the elements of one collection do. A large
 # crowd gets a range of slots of its own. The second half of the digest gives a key's home in that range. Leading bits
 # that all keys of the crowd share are skipped, because hints share some.
+# Small crowds push keys far from their homes. Such a table notes the distance of the last search for every eight homes, and
+# the next search starts there. A wrong distance only costs time.
 # Invariants: slots between a key's home and its place are all taken; no place is below its home; a run never wraps (there is
 # a tail behind the last home); the last slot of the allocation is always empty.
 
@@ -36,7 +38,9 @@ cdef enum:
     SLOT_UNREADABLE = 2
     SLOT_REMOVED = 4
     GALLOP_AFTER = 24
-    PREFETCHED_MAX = 48 # slots of one run
+    HOMES_BITS = 3      # eight homes share a noted distance
+    DISTANCE_BITS = 2   # a noted distance counts four slots
+    NOTED_ABOVE = 4     # a table notes distances if their mean is greater; evenly spread keys have 2 after a growth
     CAPACITY_MIN = 8
     CROWD_MIN = 64
     DISTANCE_MAX = 256  # the greatest mean distance of keys from their homes in a shrunk table
@@ -63,6 +67,7 @@ cdef struct Crowds:     # the sorted crowds follow this struct
 cdef struct Table:
     Slot* slots
     Crowds* crowds      # NULL: none
+    uint8_t* distances  # lies behind the slots; NULL: none are noted
     uint32_t capacity   # homes are 0 .. capacity - 1
     uint32_t allocated  # capacity and tail
     uint32_t used
@@ -128,53 +133,85 @@ cdef inline uint64_t home_among(const Table* table, uint64_t high, uint64_t low)
     return place + crowds[first].before
 
 
-cdef inline void prefetch_home(const Table* table, uint64_t high, const uint8_t* half) noexcept nogil:
-    """Prefetch the slots of a key; `half` is the second half of its digest."""
-    cdef uint64_t low
-    memcpy(&low, half, 8)
-    prefetch(&table.slots[home(table, high, byteswap64(low))])
+cdef inline uint64_t guess(const Table* table, uint64_t start) noexcept nogil:
+    """The place at which the search for a key with the home `start` begins."""
+    if table.distances == NULL:
+        return start
+    return min(start + (<uint64_t>table.distances[start >> HOMES_BITS] << DISTANCE_BITS), <uint64_t>table.allocated - 1)
 
 
-cdef inline void prefetch_run(const Table* table, uint64_t high, uint64_t low) noexcept nogil:
-    """Prefetch the slots that a search will pass. A key lies about as far from its home as the key in that home."""
-    cdef uint64_t place = home(table, high, low), stop
-    cdef const Slot* first = &table.slots[place]
-    if first.meta == 0 or first.high > high:
-        return
-    stop = place + min(place - home(table, first.high, first.low) + 12, <uint64_t>PREFETCHED_MAX)
-    while place < stop:
-        place += 2
-        prefetch(&table.slots[place])
+cdef inline void note_distance(const Table* table, uint64_t start, uint64_t place) noexcept nogil:
+    if table.distances != NULL:
+        table.distances[start >> HOMES_BITS] = <uint8_t>min((place - start) >> DISTANCE_BITS, <uint64_t>255)
+
+
+cdef inline void prefetch_distance(const Table* table, uint64_t high, uint64_t low) noexcept nogil:
+    if table.distances != NULL:
+        prefetch(&table.distances[home(table, high, low) >> HOMES_BITS])
+
+
+cdef inline void prefetch_slots(const Table* table, uint64_t high, uint64_t low) noexcept nogil:
+    """Prefetch the slots that the search for a key will probably read. Two slots fill a cache line."""
+    cdef const Slot* slot = &table.slots[guess(table, home(table, high, low))]
+    prefetch(slot)
+    prefetch(slot + 2)
+    prefetch(slot + 4)
+    if table.distances != NULL:
+        prefetch(slot - 2)
+        prefetch(slot - 4)
+        prefetch(slot + 6)
 
 
 cdef inline uint64_t seek(const Table* table, uint64_t high, uint64_t low) noexcept nogil:
     """First place, from the key's home on, that is empty or whose digest is not smaller. The table is not empty."""
-    cdef uint64_t place = home(table, high, low)
-    cdef uint64_t start = place
-    cdef uint64_t step, ahead, middle
-    while below(&table.slots[place], high, low):
-        place += 1
-        if place - start == GALLOP_AFTER:
-            break
+    # The places from home on are "smaller" up to the answer and not afterwards: an empty place counts as not smaller, and
+    # all keys behind it are greater. So a search may begin anywhere.
+    cdef uint64_t start = home(table, high, low)
+    cdef uint64_t place = guess(table, start)
+    if below(&table.slots[place], high, low):
+        place = seek_forward(table, high, low, place + 1)
     else:
-        return place
-    # A long run means digests that are not evenly spread. The places from home on are "smaller" up to the answer and
-    # not afterwards (empty counts as not smaller, and behind an empty place all are greater): bisect.
-    step = GALLOP_AFTER
-    ahead = place
+        place = seek_back(table, high, low, start, place)
+    note_distance(table, start, place)
+    return place
+
+
+cdef inline uint64_t seek_forward(const Table* table, uint64_t high, uint64_t low, uint64_t place) noexcept nogil:
+    cdef uint64_t step = GALLOP_AFTER, ahead = place + GALLOP_AFTER
+    while place < ahead:
+        if not below(&table.slots[place], high, low):
+            return place
+        place += 1
     while ahead < table.allocated and below(&table.slots[ahead], high, low):
         place = ahead + 1
         ahead += step
         step *= 2
-    if ahead >= table.allocated:
-        ahead = table.allocated - 1
-    while place < ahead:
-        middle = (place + ahead) >> 1
+    return bisect(table, high, low, place, min(ahead, <uint64_t>table.allocated - 1))
+
+
+cdef inline uint64_t seek_back(const Table* table, uint64_t high, uint64_t low, uint64_t start, uint64_t place) noexcept nogil:
+    cdef uint64_t stop = place - min(place - start, <uint64_t>GALLOP_AFTER)
+    while place > stop:
+        if below(&table.slots[place - 1], high, low):
+            return place
+        place -= 1
+    return bisect(table, high, low, start, place)
+
+
+cdef inline uint64_t bisect(const Table* table, uint64_t high, uint64_t low, uint64_t first, uint64_t last) noexcept nogil:
+    cdef uint64_t middle
+    while first < last:
+        middle = (first + last) >> 1
         if below(&table.slots[middle], high, low):
-            place = middle + 1
+            first = middle + 1
         else:
-            ahead = middle
-    return place
+            last = middle
+    return first
+
+
+cdef inline uint64_t table_bytes(uint64_t allocated) noexcept nogil:
+    """The size of so many slots with their distances."""
+    return allocated * sizeof(Slot) + ((allocated + (1 << HOMES_BITS) - 1) >> HOMES_BITS)
 
 cdef inline Py_ssize_t find_crowds(const Table* table, uint64_t capacity, Crowd* out) noexcept nogil:
     """Find the large crowds, and give each its share of `capacity`; returns their number."""
@@ -220,7 +257,7 @@ cdef inline Crowds* make_crowds(const Table* table, uint64_t capacity) except? N
 
 cdef inline int rebuild(Table* table, uint64_t capacity, uint64_t tail, bint crowded) except -1:
     """Move a table to a new allocation; the tail is made longer until all fit."""
-    cdef uint64_t place, target
+    cdef uint64_t place, own, target, distance
     cdef Slot* slots
     cdef Table made
     if capacity > 0xf0000000u:
@@ -228,27 +265,33 @@ cdef inline int rebuild(Table* table, uint64_t capacity, uint64_t tail, bint cro
     made.crowds = make_crowds(table, capacity) if crowded else NULL
     made.pushed = made.uneven = 0
     while True:
-        slots = <Slot*>calloc(capacity + tail, sizeof(Slot))
+        slots = <Slot*>calloc(table_bytes(capacity + tail), 1)
         if slots == NULL:
             free(made.crowds)
             raise MemoryError()
         made.slots = slots
+        made.distances = <uint8_t*>(slots + capacity + tail)
         made.bits = table.bits
         made.capacity = <uint32_t>capacity
         made.allocated = <uint32_t>(capacity + tail)
-        target = 0
+        target = distance = 0
         for place in range(table.allocated):
             if table.slots[place].meta:
-                target = max(target, home(&made, table.slots[place].high, table.slots[place].low))
+                own = home(&made, table.slots[place].high, table.slots[place].low)
+                target = max(target, own)
                 if target >= made.allocated - 1:
                     break
                 slots[target] = table.slots[place]
+                note_distance(&made, own, target)
+                distance += target - own
                 target += 1
         else:
             break
         free(slots)
         tail += tail
     made.used = table.used
+    if distance <= <uint64_t>made.used * NOTED_ABOVE:
+        made.distances = NULL
     free(table.slots)
     free(table.crowds)
     table[0] = made

@@ -237,7 +237,7 @@ def test_removal_hides_older_records_that_are_loaded_later(twin: ModuleType) -> 
     assert bench.keydir.find(digest(1)) is None
 
 
-@pytest.mark.parametrize(("crowds", "middles"), [(0, 256), (1, 256), (40, 256), (1, 1), (40, 2)])
+@pytest.mark.parametrize(("crowds", "middles"), [(0, 256), (1, 256), (40, 256), (1, 1), (40, 2), (5000, 256)])
 def test_hundred_thousand_keys_are_found_scanned_and_removed(crowds: int, middles: int) -> None:
     """Tables grow many times over; with the elements of a few collections, whose digests begin alike, too.
 
@@ -273,6 +273,23 @@ def test_hundred_thousand_keys_are_found_scanned_and_removed(crowds: int, middle
     )
     assert keydir.settle() == count // 2
     assert [row[0] for row in keydir.scan(b"", LAST, count)] == sorted(names[count // 2 :])
+
+
+@pytest.mark.parametrize("size", [3, 10, 60])
+def test_small_collections_are_found_while_other_keys_move_their_slots(size: int) -> None:
+    rng = random.Random(size)
+    keydir, codec, known = native.Keydir(1), records.Codec(bytes(16)), set()
+    handle = keydir.attach(bytes(1 << 20), bytes(16), 0)
+    for turn in range(1, 21):
+        # The lower half of the table gets most keys, so some distances are too long to be noted.
+        fronts = [rng.getrandbits(64 - turn % 2).to_bytes(8) for _ in range(900 // size)]
+        new = [front + rng.randbytes(8) for front in fronts for _ in range(size)]
+        gone = sorted(known)[rng.randrange(len(known) + 1) :][:400]
+        for flags, names in ((0, new), (records.FLAG_REMOVED, gone)):
+            keydir.put(handle, 0, b"".join(codec.encode(0, turn, one, b"", b"", 1, flags) for one in names))
+        known = known.union(new).difference(gone)
+        asked = rng.sample([*sorted(known), *gone], len(known) + len(gone))
+        assert keydir.present(asked) == [one for one in asked if one in known]
 
 
 @TWINS
