@@ -55,8 +55,8 @@ MODULE_DIRECTIVES = {
 # Programs import these kernels, whose functions behave like those of Python.
 PUBLIC_KERNELS = ["digest", "merkle", "ring", "vclock", "versions"]
 BUILT_IN_FUNCTIONS = {"binding": False, "embedsignature": True, "embedsignature.format": "clinic"}
-# Without the linker's table of stubs each call of the interpreter's library saves a jump. By default GCC
-# expects a tenth of Cython's error checks to fail, and so takes the end of a long function for rare code.
+# -fno-plt saves a jump in each call of the interpreter's library. The parameter tells GCC that Cython's error
+# checks never fail. Otherwise it expects a tenth of them to fail, and hardly optimises the code behind many.
 OPTIMISE = ["-O3", "-g0", "-DNDEBUG", "-fno-plt", "--param=builtin-expect-probability=100"]
 COMPILE = ["-O0", "-g", "-UNDEBUG"] if DEBUG else OPTIMISE
 # As fast at -O2, which compiles sooner: memory, checksums, objects or the system hold them up.

@@ -11,6 +11,7 @@
 from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
 from cpython.bytearray cimport PyByteArray_AS_STRING, PyByteArray_GET_SIZE
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_CheckExact, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from cpython.list cimport PyList_New
 from cpython.mem cimport PyMem_Free, PyMem_Malloc, PyMem_Realloc
 from cpython.object cimport PyObject
 from cpython.ref cimport Py_XDECREF
@@ -39,6 +40,7 @@ from sadik.errors import ProtocolError
 cdef extern from "Python.h":
     int _PyBytes_Resize(PyObject** item, Py_ssize_t size) except -1
     PyObject* PyBytes_FromStringAndSize_new "PyBytes_FromStringAndSize"(const char* data, Py_ssize_t size) except NULL
+    void give_item "PyList_SET_ITEM"(list items, Py_ssize_t index, PyObject* item)
     Py_ssize_t Py_SIZE_of "Py_SIZE"(PyObject* item)
     char* PyBytes_data "PyBytes_AS_STRING"(PyObject* item)
 
@@ -63,6 +65,8 @@ cdef extern from *:
     ssize_t send(int descriptor, const void* data, size_t length, int flags) nogil
     const int MSG_DONTWAIT, MSG_NOSIGNAL, MSG_MORE
     void send_held(int descriptor)
+
+cdef list NO_ARGUMENTS = []
 
 NEED_INPUT = 0
 COMMAND = 1
@@ -257,7 +261,7 @@ cdef class Parser:
         self.bulk_bytes_max = bulk_bytes_max
         self.request_bytes_max = request_bytes_max
         self.arguments_max = arguments_max
-        self.arguments = []
+        self.arguments = NO_ARGUMENTS
         self.partial = []
         self.authenticated = True
         self.bulk_length = -1
@@ -424,8 +428,7 @@ cdef class Parser:
                 raise ValueError(f"room must not be negative: {room}")
         if self.failure is not None:
             raise ProtocolError(self.failure)
-        if len(self.arguments):
-            self.arguments = []
+        self.arguments = NO_ARGUMENTS
         self.refusal = None
         if batch is not None:
             room += batch.count
@@ -492,9 +495,9 @@ cdef class Parser:
                 self.position = span(self.window, text)
                 if result == APPENDED:
                     return result
-        arguments = [None] * done
+        arguments = PyList_New(done)
         for i in range(done):
-            arguments[i] = PyBytes_FromStringAndSize(<char*>item[i], length[i])
+            give_item(arguments, i, PyBytes_FromStringAndSize_new(<char*>item[i], length[i]))
         if done == count:
             return self.hand_out(arguments)
         self.partial = arguments

@@ -7,6 +7,8 @@ Any other EXEC takes a *guard* of each watched key at the key's coordinator, com
 commands, and gives the guards back. A transaction that meets another one's guard fails. So of two
 transactions that have watched the same state of a key, only one changes it. A write without WATCH takes no
 guard, and may come between the comparison and the commands.
+
+This module is compiled (``watching.pxd``).
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""XGROUP, XINFO and XSETID: commands that set up streams and their groups, and describe them."""
+"""XGROUP, XINFO and XSETID: commands that set up streams and their groups, and describe them.
+
+This module is compiled (``group_admin.pxd``).
+"""
 
 from __future__ import annotations
 
@@ -65,7 +68,8 @@ def _syntax_error(call: Call) -> CommandError:
 def _parse_options(call: Call, creates: bool) -> tuple[bool, int]:
     """Whether there is MKSTREAM, and the number behind ENTRIESREAD."""
     makes_stream, entries_read, rest = False, -1, iter(call.arguments[5:])
-    for word in map(option_word, rest):
+    for option in rest:
+        word = option_word(option)
         if word == b"MKSTREAM" and creates:
             makes_stream = True
         elif word != b"ENTRIESREAD" or (operand := next(rest, None)) is None:
@@ -152,7 +156,8 @@ def set_last_id(call: Call) -> Reply:
     """XSETID key id [ENTRIESADDED count] [MAXDELETEDID id]."""
     last, added, deleted, rest = parse_id(call.arguments[2]), -1, 0, iter(call.arguments[3:])
     too_small = "ERR The ID specified in XSETID is smaller than"
-    for word in map(option_word, rest):
+    for option in rest:
+        word = option_word(option)
         if word not in (b"ENTRIESADDED", b"MAXDELETEDID") or (operand := next(rest, None)) is None:
             raise CommandError(SYNTAX_ERROR)
         if word == b"ENTRIESADDED" and (added := parse_integer(operand)) < 0:

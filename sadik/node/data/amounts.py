@@ -1,6 +1,8 @@
 """Amounts that counters add up: whole numbers of units of 10**-17, so sums are exact in any order.
 
 That holds each integer of 64 bits, and the 17 decimals that Redis prints.
+
+This module is compiled (``amounts.pxd``).
 """
 
 from __future__ import annotations

@@ -10,7 +10,7 @@ cdef dict _NO_CHANGES
 
 
 @cython.final
-@cython.freelist(256)
+@cython.freelist(512)
 cdef class UsedElements:
     cdef public list records
     cdef public dict unshown

@@ -125,6 +125,9 @@ def prune_key(
         fold_horizon: Series that ended ten days before it are folded; by default ``tombstone_horizon``.
         floor, tombstone_horizon, entry_horizon: As for ``collector.collect``.
     """
+    if len(values) == 1 and typed.glance(stored, floor, now_ms, False)[0]:
+        # Most collections have nothing but their head.
+        return versions.forget(stored, entry_horizon)
     view = typed.look(stored, floor, now_ms)
     heads = [value for value in values if value.kind == typed.HEAD and value.stamp > floor]
     untyped = [

@@ -1,0 +1,6 @@
+from sadik.kernels.native cimport typed
+
+cpdef units_of(bytes text)
+cpdef bytes text_of(units)
+cpdef add_up(int kind, bytes payload, total)
+cpdef shown(view, int kind=*)
