@@ -43,6 +43,8 @@ log = logging.getLogger("sadik.exact")
 
 _CHORES_NS: Final = 2_000_000_000
 """The time between two rounds of the work that no request waits for, while there is any."""
+_NEWS_NS: Final = 50_000_000
+"""Other replicas may hear of the end of a term this much later than this one."""
 
 
 @dataclass(slots=True)
@@ -61,6 +63,7 @@ class ExactBucket:
         members: Gives all nodes of the cluster that have not left for good.
         may_elect: Says whether the node has time for a further election.
         on_places: Called when the requests of some partition may have another place.
+        on_vacancy: Called when this replica has lost an owner, so that the election waits for no tick.
 
     Attributes:
         run: A random number of this run, which makes its ballots new.
@@ -85,6 +88,7 @@ class ExactBucket:
         members: Callable[[], set[NodeId]],
         may_elect: Callable[[], bool],
         on_places: Callable[[], None],
+        on_vacancy: Callable[[], None],
         timeout_ms: int,
         counts: ElectionCounts,
     ) -> None:
@@ -107,7 +111,7 @@ class ExactBucket:
         self.elections: list[Election] = []
         self.degraded: Collection[NodeId] = ()
         self.due_ns = 0
-        self._may_elect, self._on_places = may_elect, on_places
+        self._may_elect, self._on_places, self._on_vacancy = may_elect, on_places, on_vacancy
         self._counts = counts
         self._schedule = ElectionSchedule(self, entropy, clock.monotonic_ns())
         self._openings = OpenedPartitions(self)
@@ -115,7 +119,7 @@ class ExactBucket:
         self._is_settled = False
         self._places = Places(self)
         self._replicas: tuple[Sequence[NodeId], bytes, bool] | None = None
-        self._election_ns = self._chores_ns = 0
+        self._election_ns = self._chores_ns = self._news_ns = 0
         self._is_queued = self.has_resigned = self._is_asked = False
         self._tasks: set[asyncio.Task[None]] = set()
         self._cleanup: asyncio.Task[None] | None = None
@@ -288,6 +292,9 @@ class ExactBucket:
             if self.hard_state.store.refusal is not None or self.hard_state.store.memory.is_overfull:
                 # The local disk or memory is the cause, so the owner is still there.
                 self._places.pass_by(following.partitions, following.owner)
+            else:
+                self._news_ns = self.clock.monotonic_ns() + _NEWS_NS
+                self._on_vacancy()
 
     def tell_memory(self) -> None:
         """Tell the owners that this node's memory has become full, or has room again."""
@@ -501,6 +508,7 @@ class ExactBucket:
         self._election_ns = next_ns
 
     async def _run(self, election: Election) -> None:
+        is_early = self.clock.monotonic_ns() < self._news_ns
         try:
             await election.run()
         except SadikError as error:
@@ -509,6 +517,10 @@ class ExactBucket:
             self.elections.remove(election)
             if left := [one for one in election.partitions if self.roles[one] is election]:
                 self._set_role(left, None)
+            if is_early and election.has_met_owner:
+                # That owner has probably gone by the next tick, so the election does not count as failed.
+                left = []
+            if left:
                 self._schedule.on_failed(left, self.clock.monotonic_ns())
                 self._counts.failed_elections += election.ballot is not None
         self._announce_no_owner(left)

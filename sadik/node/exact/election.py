@@ -121,12 +121,13 @@ class Election:
     Attributes:
         ballot: None until the second step.
         is_copying: The third step is under way, and others should not begin anew.
+        has_met_owner: Some replica has named an owner in the first step.
     """
 
     def __init__(self, bucket: Candidate, partitions: Sequence[int]) -> None:
         self.partitions = partitions
         self.ballot: Ballot | None = None
-        self.is_copying = False
+        self.is_copying = self.has_met_owner = False
         self._bucket = bucket
         self._hard_state = bucket.hard_state
         self._me = bucket.me
@@ -141,6 +142,8 @@ class Election:
             return
         known = (copy.promised for one in able for copy in answers[one].values())
         highest = max(*known, *(self._hard_state.promised[one] for one in able))
+        # These are thousands of objects. Together with the next answers they would start the cycle collector.
+        answers.clear()
         ballot = self.ballot = Ballot(highest.number + 1, self._me, self._bucket.run)
         self._hard_state.promise(able, ballot)
         self._hard_state.save()
@@ -211,6 +214,7 @@ class Election:
         """Whether to take a ballot. If another replica has an owner, requests go by way of that replica."""
         busy = next(iter([node for node, copy in copies.items() if copy.owner]), None)
         self._bucket.pass_by(partition, busy)
+        self.has_met_owner |= busy is not None
         choice = None if busy else self._choose(partition, copies)
         if choice is None:
             return False

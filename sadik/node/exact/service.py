@@ -79,7 +79,7 @@ class ExactService:
         peers.watch(lambda identity: self._on_link(identity.node), lambda node, reason: self._on_link(node))
         self._degraded: Collection[NodeId] = frozenset()
         self._memory, self._is_full = store.memory, False
-        self._is_running = False
+        self._is_running = self._is_tick_due = False
         self._was_in_doubt = store.engine.in_doubt
         for name in store.buckets.names():
             self.on_bucket(name)
@@ -111,15 +111,16 @@ class ExactService:
                 members=lambda: self.members(),
                 may_elect=self._may_elect,
                 on_places=lambda: self.on_places(),
+                on_vacancy=self._tick_soon,
                 timeout_ms=self._timeout_ms,
                 counts=self.counts,
             )
             self.buckets[name].degraded = self._degraded
             self._store.collection_cache.clear()
         self.buckets[name].on_view(self._view, unites_owners=self._unites_owners)
-        if self._is_running and found.conversion is not None:
+        if found.conversion is not None:
             # Clients may be waiting for the first election.
-            asyncio.get_running_loop().call_soon(self._tick_early)
+            self._tick_soon()
 
     def _hard_state_of(self, bucket: Bucket) -> HardState:
         stored, bits = dict(self._store.engine.system_items()), self._view.partition_bits
@@ -160,10 +161,16 @@ class ExactService:
             bucket.degraded = degraded
             bucket.give_up_on(suspected)
             bucket.on_news()
-        if self._is_running and self.buckets:
+        if self.buckets:
+            self._tick_soon()
+
+    def _tick_soon(self) -> None:
+        if self._is_running and not self._is_tick_due:
+            self._is_tick_due = True
             asyncio.get_running_loop().call_soon(self._tick_early)
 
     def _tick_early(self) -> None:
+        self._is_tick_due = False
         if self._is_running:
             self.on_tick(self._store.clock.monotonic_ns())
 

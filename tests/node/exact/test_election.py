@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import random
 from dataclasses import replace
+from functools import partial
 
 import pytest
 
@@ -216,5 +217,25 @@ def test_an_election_gets_no_promise_from_a_node_that_is_no_replica():
                 for at in range(len(bucket.roles))
             )
             assert foreign_promises() == before
+
+    run(story())
+
+
+@pytest.mark.parametrize(("lag_s", "limit_s"), [(0, 0.015), (0.02, 0.1)])
+@pytest.mark.parametrize("phase_ms", range(0, 50, 7))
+def test_a_handover_waits_neither_for_a_tick_nor_long_for_a_late_follower(phase_ms, lag_s, limit_s):
+    async def story():
+        async with exact_cluster(3) as one:
+            owner, heir, third = replicas_of(one, b"k")
+            partition = partition_of(one, b"k")
+            await one.pass_s(3 + phase_ms / 1000)
+            one.delay = lambda: 0.001
+            following = bucket_at(one, third).roles[partition]
+            if lag_s:
+                following._on_end = partial(one.loop.call_later, lag_s, following._on_end)
+            bucket_at(one, heir).degraded = bucket_at(one, third).degraded = {owner}
+            bucket_at(one, owner).resign()
+            await one.pass_s(limit_s)
+            assert bucket_at(one, heir).places()[partition] in bucket_at(one, heir).terms
 
     run(story())
