@@ -12,6 +12,9 @@ import sys
 from collections.abc import Sequence
 from importlib.machinery import ModuleSpec
 from importlib.util import spec_from_file_location
+from typing import TypeVar
+
+_Class = TypeVar("_Class", bound=type)
 
 
 class _SourceFinder:
@@ -27,3 +30,17 @@ class _SourceFinder:
 def prefer_sources() -> None:
     """Import modules of Sadik from their sources from now on. Call this before the first of them."""
     sys.meta_path.insert(0, _SourceFinder())
+
+
+# Stand-ins for Cython's decorators, so that a source runs without Cython. The compiler ignores ``no_gc`` in a
+# .pxd file. So the source has it, and imports the real one under TYPE_CHECKING.
+
+
+def cclass(decorated: _Class) -> _Class:
+    """The class is compiled. ``no_gc`` needs this decorator below it."""
+    return decorated
+
+
+def no_gc(decorated: _Class) -> _Class:
+    """The cycle collector skips the objects of the compiled class."""
+    return decorated

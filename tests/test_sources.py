@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -40,6 +41,12 @@ def test_variable_chooses_the_files_of_modules_and_kernels(kernels, suffixes):
         "print(json.dumps([one.__file__[-2:] for one in (*modules, batch)]))"
     )
     assert printed(program, kernels) == [suffixes[0]] * len(COMPILED) + suffixes[1:]
+
+
+def test_no_declaration_has_a_decorator_that_cython_ignores_there():
+    for name in COMPILED:
+        text = (ROOT / f"{name.replace('.', '/')}.pxd").read_text()
+        assert set(re.findall(r"@cython\.(\w+)", text)) <= {"final", "locals"}, name
 
 
 @pytest.mark.parametrize(

@@ -15,7 +15,6 @@ cdef int _ANY_NODE, _ELEMENT_BYTES_MAX
 
 
 @cython.final
-@cython.freelist(4)
 cdef class Call:
     cdef public Session session
     cdef public object server, options, now_ms

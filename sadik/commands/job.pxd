@@ -6,7 +6,6 @@ from sadik.commands.session cimport Session
 
 
 @cython.final
-@cython.freelist(256)
 cdef class Job:
     cdef public Command command
     cdef public object options, context, reply, node, wait, handler, done, then, begun_ms, seed, result
@@ -27,7 +26,6 @@ cdef class ReplyBudget:
 
 
 @cython.final
-@cython.freelist(16)
 cdef class Pipeline:
     cdef public Session session
     cdef public object bucket, done, send, owner, sent, refusers

@@ -16,7 +16,6 @@ cdef int _STREAM
 
 
 @cython.final
-@cython.no_gc
 cdef class Trim:
     cdef bytes by, references
     cdef object threshold, limit

@@ -14,7 +14,6 @@ cdef int64_t _NEVER_MS
 
 
 @cython.final
-@cython.no_gc
 cdef class BatchSpan:
     cdef readonly bint writes
     cdef readonly Py_ssize_t first, stop

@@ -22,7 +22,6 @@ cdef class RecordOwner(DotSource):
 
 
 @cython.final
-@cython.freelist(1024)
 cdef class Record:
     cdef public bytes bucket, key, name, digest, stored, first, base, _payload
     cdef public DotSource dot_source

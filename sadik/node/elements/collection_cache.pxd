@@ -10,7 +10,6 @@ cdef Py_ssize_t _LARGE_BYTES, _KEPT_BYTES, _SPARE_BYTES_MIN, _READ_BYTES_MIN
 
 
 @cython.final
-@cython.no_gc
 cdef class PeerProgress:
     cdef readonly object node
     cdef readonly PeerProgress other
@@ -18,7 +17,6 @@ cdef class PeerProgress:
 
 
 @cython.final
-@cython.no_gc
 cdef class CacheEntry:
     cdef public CollectionIndex collection
     cdef public object _record, _view
@@ -41,7 +39,6 @@ cdef class CollectionLoad:
 
 
 @cython.final
-@cython.no_gc
 cdef class ElementReader:
     cdef object _cache, _digest
 

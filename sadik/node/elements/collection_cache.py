@@ -14,7 +14,7 @@ import weakref
 from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from sadik.env.entropy import Entropy, random_uint64
 from sadik.errors import LimitReached
@@ -28,6 +28,11 @@ from sadik.node.data.items import HashedKey
 from sadik.node.data.ranges import range_of as range_of
 from sadik.node.memory import MemoryLimit
 from sadik.storage.engine import Engine
+
+if TYPE_CHECKING:
+    from cython import cclass, no_gc
+else:
+    from sadik.sources import cclass, no_gc
 
 _PAGE_KEYS: Final = 2048
 """The number of elements that one step reads, in about a millisecond."""
@@ -51,6 +56,8 @@ ORDER_BYTES: Final = 150
 _NOTHING: Final = typed.View(0, -1, -1, None, None)
 
 
+@no_gc
+@cclass
 class PeerProgress:
     """The point in a peer's changes to a collection up to which this node is up to date.
 
@@ -65,6 +72,8 @@ class PeerProgress:
         self.incarnation = self.mark = self.unshared = 0
 
 
+@no_gc
+@cclass
 class CacheEntry:
     """A collection in memory.
 
@@ -123,6 +132,8 @@ class CollectionLoad:
         self.is_sound = is_sound
 
 
+@no_gc
+@cclass
 class ElementReader:
     """Reads the elements that a collection has left on disk, each by the second half of its digest."""
 

@@ -10,7 +10,6 @@ cdef dict _NO_CHANGES
 
 
 @cython.final
-@cython.freelist(512)
 cdef class UsedElements:
     cdef public list records
     cdef public dict unshown
