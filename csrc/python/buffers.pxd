@@ -8,18 +8,27 @@ from cpython.buffer cimport PyBUF_SIMPLE, PyBUF_WRITABLE, PyObject_GetBuffer
 
 cdef extern from *:
     """
-    /* Most buffers are bytes, which need no call. Only buf, len and obj are filled. */
+    /* Most buffers are bytes or bytearrays, which need no call. Only buf, len and obj are filled. */
     static inline int take_buffer(PyObject* source, Py_buffer* view) {
-        if (!PyBytes_CheckExact(source)) return PyObject_GetBuffer(source, view, PyBUF_SIMPLE);
+        if (PyBytes_CheckExact(source)) {
+            view->buf = PyBytes_AS_STRING(source);
+        } else if (PyByteArray_CheckExact(source)) {
+            /* A bytearray with an export cannot be resized. */
+            ((PyByteArrayObject*)source)->ob_exports++;
+            view->buf = PyByteArray_AS_STRING(source);
+        } else {
+            return PyObject_GetBuffer(source, view, PyBUF_SIMPLE);
+        }
         Py_INCREF(source);
         view->obj = source;
-        view->buf = PyBytes_AS_STRING(source);
-        view->len = PyBytes_GET_SIZE(source);
+        view->len = Py_SIZE(source);
         return 0;
     }
     static inline void release_buffer(Py_buffer* view) {
-        if (view->obj != NULL && PyBytes_CheckExact(view->obj)) Py_CLEAR(view->obj);
-        else PyBuffer_Release(view);
+        if (view->obj == NULL) return;
+        if (PyByteArray_CheckExact(view->obj)) ((PyByteArrayObject*)view->obj)->ob_exports--;
+        else if (!PyBytes_CheckExact(view->obj)) PyBuffer_Release(view);
+        Py_CLEAR(view->obj);
     }
     """
     int take_buffer(object source, Py_buffer* view) except -1

@@ -36,7 +36,7 @@ cdef class MessageDelivery:
     cdef readonly Inbox inbox
     cdef readonly dict handlers
     cdef Outbox _outbox
-    cdef object _take, _call_soon
+    cdef object _take, _call_soon, _deliver
     cdef list _steps
     cdef Gathering _gathering
 

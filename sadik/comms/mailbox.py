@@ -161,6 +161,7 @@ class MessageDelivery:
         self._take = take
         self._call_soon = call_soon
         self._gathering = Gathering()
+        self._deliver = self.deliver
         # The delivery and the steps that follow it; None unless messages are being handed out at once.
         self._steps: list[Callable[[], None]] | None = None
 
@@ -168,7 +169,7 @@ class MessageDelivery:
         if not self._gathering.is_skipped(monotonic_ns(self._outbox.clock)):
             self._call_soon(self._deliver_gathered)
             return
-        self._steps = [self.deliver]
+        self._steps = [self._deliver]
         self._outbox.hold()
         try:
             for step in self._steps:

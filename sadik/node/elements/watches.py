@@ -179,6 +179,8 @@ class Watches:
             for node, place in polled:
                 self._send(node, Kind.WAKE, place, 1)
         self._changed |= self._unsettled | dict.fromkeys(self._loans.end_overdue(now_ns))
+        if not (self._changed or self._woken):
+            return
         self._unsettled.clear()
         self._end_turns(lambda node, at_ns: node in degraded or now_ns - at_ns > self._head_start_s() * 1e9)
         self._wake_watchers()
