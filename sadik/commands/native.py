@@ -7,8 +7,6 @@ because the client's next write would lose them (Dynamo 4.4).
 
 In an exact bucket a write may have a condition. ``ONLY NEW`` asks for a key without a value, ``ONLY KNOWN``
 for a key with a value, and ``ONLY UNCHANGED`` for exactly the state that the context has seen.
-
-This module is compiled (``native.pxd``).
 """
 
 from __future__ import annotations

@@ -110,9 +110,6 @@ class Endpoint(Generic[Request, Reply]):
             except SadikError as error:
                 return error
 
-        if len(requests) == 1:
-            # ``gather`` would cost a task and two turns.
-            return {node: await outcome_of(node) for node in requests}
         return dict(zip(requests, await asyncio.gather(*map(outcome_of, requests)), strict=True))
 
     def _serve(self, sender: NodeId, payload: bytes) -> bytes | Awaitable[bytes]:
