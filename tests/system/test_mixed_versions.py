@@ -40,6 +40,15 @@ def use_all_types(client: redis.Redis, tag: str, done: int) -> None:
     assert client.xlen(f"{tag}stream") == done + 1
     assert client.set(f"{tag}gone", 1)
     assert [client.delete(f"{tag}gone") for _ in range(2)] == [1, 0]
+    try:
+        count_with_watch(client, tag, done)
+    except redis.WatchError:
+        # An exact bucket returns to its usual owner seconds after a restart, and a new owner fails a WATCH.
+        assert client.get_connection_kwargs()["db"] == 1
+        count_with_watch(client, tag, done)
+
+
+def count_with_watch(client: redis.Redis, tag: str, done: int) -> None:
     with client.pipeline() as transaction:
         transaction.watch(f"{tag}count")
         transaction.multi()
