@@ -56,7 +56,7 @@ MODULE_DIRECTIVES = {
 PUBLIC_KERNELS = ["digest", "merkle", "ring", "vclock", "versions"]
 BUILT_IN_FUNCTIONS = {"binding": False, "embedsignature": True, "embedsignature.format": "clinic"}
 # -fno-plt saves a jump in each call of the interpreter's library. The parameter tells GCC that Cython's error
-# checks never fail. Otherwise it expects a tenth of them to fail, and hardly optimises the code behind many.
+# checks never fail. Otherwise it expects a tenth of them to fail, and hardly optimises long functions.
 OPTIMISE = ["-O3", "-g0", "-DNDEBUG", "-fno-plt", "--param=builtin-expect-probability=100"]
 COMPILE = ["-O0", "-g", "-UNDEBUG"] if DEBUG else OPTIMISE
 # As fast at -O2, which compiles sooner: memory, checksums, objects or the system hold them up.

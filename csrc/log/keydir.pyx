@@ -353,7 +353,9 @@ cdef class Keydir:
         cdef int count = 0
         while count < WINDOW and at + RECORD_HEADER <= size:
             memcpy(&header, data + at, RECORD_HEADER)
-            self.prefetch_key(header.digest)
+            # The first record is looked up at once, so a prefetch would only delay it.
+            if count:
+                self.prefetch_key(header.digest)
             at += record_bytes(&header)
             count += 1
         return at

@@ -210,7 +210,7 @@ cdef inline uint64_t bisect(const Table* table, uint64_t high, uint64_t low, uin
 
 
 cdef inline uint64_t table_bytes(uint64_t allocated) noexcept nogil:
-    """The size of so many slots with their distances."""
+    """Return the bytes of a table with `allocated` slots. Every eight slots need one more byte for their distance."""
     return allocated * sizeof(Slot) + ((allocated + (1 << HOMES_BITS) - 1) >> HOMES_BITS)
 
 cdef inline Py_ssize_t find_crowds(const Table* table, uint64_t capacity, Crowd* out) noexcept nogil:

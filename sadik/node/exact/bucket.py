@@ -44,7 +44,10 @@ log = logging.getLogger("sadik.exact")
 _CHORES_NS: Final = 2_000_000_000
 """The time between two rounds of the work that no request waits for, while there is any."""
 _NEWS_NS: Final = 50_000_000
-"""Other replicas may hear of the end of a term this much later than this one."""
+"""An election that begins this soon after the owner has left may repeat without a back-off.
+
+Another replica may still name that owner. Only the start counts, so the answers may take any time.
+"""
 
 
 @dataclass(slots=True)
