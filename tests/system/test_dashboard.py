@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import json
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -31,7 +32,14 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 
 @pytest.fixture
-def page(tmp_path: Path) -> Iterator[Browser]:
+def servers() -> Iterator[ExitStack]:
+    """Holds the clusters of one test. They stop after the browser, because an open page polls its node."""
+    with ExitStack() as stack:
+        yield stack
+
+
+@pytest.fixture
+def page(tmp_path: Path, servers: ExitStack) -> Iterator[Browser]:
     """A browser that must not complain: of errors, of what its policy forbids, of what is not there."""
     directory = tmp_path / "browser"
     directory.mkdir()
@@ -261,19 +269,16 @@ def test_layout_is_changed_with_its_plan_in_view(cluster: Cluster, page: Browser
     says(page, "75.0 % of the keys")
 
 
-def test_tokens_are_planned_and_drawn(page: Browser, tmp_path: Path) -> None:
-    with Cluster.form(tmp_path / "ring", 2, options=("--partitions", "16")) as own:
-        own[0].document(
-            "POST", "/v1/layout/stage", {"action": "placement", "placement": "tokens", "vnodes": 5}
-        )
-        page.open(address(own[0], "#/layout"))
-        says(page, "Change the placement to tokens with 5 vnodes")
-        says(page, "Chance of loss with 2 dead nodes: 100 %")
-        click(page, "Commit layout 3")
-        page.wait("document.querySelector('.tokens text')?.textContent === '5 tokens of n1'")
-        paths = page.run("[...document.querySelectorAll('.tokens path')].map((one) => one.getAttribute('d'))")
-        assert [path.count("M") for path in paths] == [10, 5]
-        page.open("about:blank")
+def test_tokens_are_planned_and_drawn(page: Browser, tmp_path: Path, servers: ExitStack) -> None:
+    own = servers.enter_context(Cluster.form(tmp_path / "ring", 2, options=("--partitions", "16")))
+    own[0].document("POST", "/v1/layout/stage", {"action": "placement", "placement": "tokens", "vnodes": 5})
+    page.open(address(own[0], "#/layout"))
+    says(page, "Change the placement to tokens with 5 vnodes")
+    says(page, "Chance of loss with 2 dead nodes: 100 %")
+    click(page, "Commit layout 3")
+    page.wait("document.querySelector('.tokens text')?.textContent === '5 tokens of n1'")
+    paths = page.run("[...document.querySelectorAll('.tokens path')].map((one) => one.getAttribute('d'))")
+    assert [path.count("M") for path in paths] == [10, 5]
 
 
 def test_everything_can_be_read_in_the_dark_and_on_a_phone(cluster: Cluster, page: Browser) -> None:
@@ -291,23 +296,25 @@ def test_everything_can_be_read_in_the_dark_and_on_a_phone(cluster: Cluster, pag
             assert page.run("document.documentElement.scrollWidth") <= width, path
 
 
-def test_sites_are_told_apart(tmp_path: Path, page: Browser) -> None:
+def test_sites_are_told_apart(tmp_path: Path, page: Browser, servers: ExitStack) -> None:
     """Nodes stand by site, with the way to the others; a bucket and a key say what each site has."""
-    with Cluster.form(tmp_path / "cluster", 4, zones=("ams", "fra"), options=("--partitions", "64")) as sites:
-        wanted = json.dumps({"n": {"ams": 2, "fra": 1}, "r": "local", "w": "each"}).encode()
-        assert sites[0].request("PUT", "/v1/buckets/carts", body=wanted)[0] == 200
-        assert sites[0].request("PUT", "/v1/kv/carts/ann", body=b"tea")[0] == 204
-        page.open(address(sites[0]))
-        says(page, "round trip to fra", ".nodes")
-        rows = page.run("[...document.querySelectorAll('.nodes tbody th')].map((one) => one.innerText)")
-        assert [row.split()[0] for row in rows] == ["ams", "n1", "n3", "fra", "n2", "n4"]
-        page.open(address(sites[0], "#/keys/carts/"))
-        says(page, "Each key has replicas in ams (2) and fra (1).")
-        says(page, "A read waits for a majority of those in one site, a write for a majority in each site.")
-        page.open(address(sites[0], "#/keys/carts/ann"))
-        says(page, "has 3 replicas")
-        found = page.run("[...document.querySelectorAll('.versions tr')].map((one) => one.innerText)")
-        assert sorted(found[1].split()[1:4]) == ["ams", "ams", "fra"]
+    sites = servers.enter_context(
+        Cluster.form(tmp_path / "cluster", 4, zones=("ams", "fra"), options=("--partitions", "64"))
+    )
+    wanted = json.dumps({"n": {"ams": 2, "fra": 1}, "r": "local", "w": "each"}).encode()
+    assert sites[0].request("PUT", "/v1/buckets/carts", body=wanted)[0] == 200
+    assert sites[0].request("PUT", "/v1/kv/carts/ann", body=b"tea")[0] == 204
+    page.open(address(sites[0]))
+    says(page, "round trip to fra", ".nodes")
+    rows = page.run("[...document.querySelectorAll('.nodes tbody th')].map((one) => one.innerText)")
+    assert [row.split()[0] for row in rows] == ["ams", "n1", "n3", "fra", "n2", "n4"]
+    page.open(address(sites[0], "#/keys/carts/"))
+    says(page, "Each key has replicas in ams (2) and fra (1).")
+    says(page, "A read waits for a majority of those in one site, a write for a majority in each site.")
+    page.open(address(sites[0], "#/keys/carts/ann"))
+    says(page, "has 3 replicas")
+    found = page.run("[...document.querySelectorAll('.versions tr')].map((one) => one.innerText)")
+    assert sorted(found[1].split()[1:4]) == ["ams", "ams", "fra"]
 
 
 def test_page_obeys_its_policy(cluster: Cluster, page: Browser) -> None:
@@ -327,66 +334,67 @@ def test_page_obeys_its_policy(cluster: Cluster, page: Browser) -> None:
     page.complaints.clear()
 
 
-def test_log_in_is_asked_for_once_and_kept_for_the_tab(tmp_path: Path, page: Browser) -> None:
+def test_log_in_is_asked_for_once_and_kept_for_the_tab(
+    tmp_path: Path, page: Browser, servers: ExitStack
+) -> None:
     """A wrong secret is told so; a new look at the page needs none; a user sees what they may."""
     secret = tmp_path / "secret"
     secret.write_text(SECRET)
     operator = {"Authorization": f"Basic {base64.b64encode(f':{SECRET}'.encode()).decode()}"}
-    with Cluster(tmp_path / "cluster", 1, options=("--secret-file", str(secret))) as alone:
-        alone.start()
-        page.open(address(alone[0]))
-        for given, then in (("wrong", "!document.getElementById('secret-refused').hidden"), (SECRET, "true")):
-            page.wait("document.getElementById('secret')?.open")
-            page.type(given)
-            page.press("Enter", 13)
-            page.wait(then)
-        says(page, "All is well.")
-        page.open("about:blank")
-        page.wait("document.URL === 'about:blank'")
-        page.open(address(alone[0]))
-        says(page, "All is well.")
-        assert not page.run("document.getElementById('secret').open")
-        assert page.run("localStorage.length + document.cookie.length") == 0
-
-        ann = {"action": "add", "name": "ann", "password": "her own password", "read": ["0"]}
-        headers = {**operator, "Content-Type": "application/json"}
-        assert alone[0].request("POST", "/v1/users", body=json.dumps(ann).encode(), headers=headers)[0] == 200
-        for value in (b"one", b"two"):
-            assert alone[0].request("PUT", "/v1/kv/0/tea", body=value, headers=operator)[0] == 204
-        click(page, "Log out")
-        page.wait("document.getElementById('secret')?.open && !sessionStorage.length")
-        page.run("document.querySelector('[name=user]').focus()")
-        page.type("ann")
-        page.press("Tab", 9)
-        page.type("her own password")
+    alone = servers.enter_context(Cluster(tmp_path / "cluster", 1, options=("--secret-file", str(secret))))
+    alone.start()
+    page.open(address(alone[0]))
+    for given, then in (("wrong", "!document.getElementById('secret-refused').hidden"), (SECRET, "true")):
+        page.wait("document.getElementById('secret')?.open")
+        page.type(given)
         page.press("Enter", 13)
-        says(page, "user 'ann' may not read all buckets")
-        page.open(address(alone[0], "#/keys/0/tea"))
-        says(page, "2 siblings")
-        click(page, "Keep this")
-        says(page, "user 'ann' may not write bucket '0'")
+        page.wait(then)
+    says(page, "All is well.")
+    page.open("about:blank")
+    page.wait("document.URL === 'about:blank'")
+    page.open(address(alone[0]))
+    says(page, "All is well.")
+    assert not page.run("document.getElementById('secret').open")
+    assert page.run("localStorage.length + document.cookie.length") == 0
+
+    ann = {"action": "add", "name": "ann", "password": "her own password", "read": ["0"]}
+    headers = {**operator, "Content-Type": "application/json"}
+    assert alone[0].request("POST", "/v1/users", body=json.dumps(ann).encode(), headers=headers)[0] == 200
+    for value in (b"one", b"two"):
+        assert alone[0].request("PUT", "/v1/kv/0/tea", body=value, headers=operator)[0] == 204
+    click(page, "Log out")
+    page.wait("document.getElementById('secret')?.open && !sessionStorage.length")
+    page.run("document.querySelector('[name=user]').focus()")
+    page.type("ann")
+    page.press("Tab", 9)
+    page.type("her own password")
+    page.press("Enter", 13)
+    says(page, "user 'ann' may not read all buckets")
+    page.open(address(alone[0], "#/keys/0/tea"))
+    says(page, "2 siblings")
+    click(page, "Keep this")
+    says(page, "user 'ann' may not write bucket '0'")
     page.run("0")
-    expected = ("401", "403", "ERR_CONNECTION")
+    expected = ("401", "403")
     assert [one for one in page.complaints if not any(part in one for part in expected)] == []
     page.complaints.clear()
 
 
-def test_buckets_shows_a_cache_and_the_queues(tmp_path: Path, page: Browser) -> None:
-    with Cluster.form(tmp_path / "nodes", 3) as nodes:
-        for line in (
-            "CONFIG SET maxmemory 1mb maxmemory-policy allkeys-lfu",
-            *[f"RPUSH <b>{'jobs' * 30} a b c"] * 2,
-            *["XADD events * f v"] * 5,
-            "XGROUP CREATE events mailers 0",
-            "XREADGROUP GROUP mailers ann COUNT 2 STREAMS events >",
-            *["GET missing", "SET there 1", "GET there", "GET there", "XLEN events"],
-        ):
-            nodes[0].command(*line.encode().split())
-        page.open(address(nodes[1], "#/buckets"))
-        for text in ("cache, allkeys-lfu", "% of 1", "mailers: lag 3, 2 pending", "<b>jobs", "% of 4"):
-            says(page, text)
-        page.size(360, 700, phone=True)
-        assert page.run("document.documentElement.scrollWidth") <= 360
-        nodes[0].command(b"DEL", b"events")
-        page.wait("!document.body.innerText.includes('mailers')")
-        page.open("about:blank")
+def test_buckets_shows_a_cache_and_the_queues(tmp_path: Path, page: Browser, servers: ExitStack) -> None:
+    nodes = servers.enter_context(Cluster.form(tmp_path / "nodes", 3))
+    for line in (
+        "CONFIG SET maxmemory 1mb maxmemory-policy allkeys-lfu",
+        *[f"RPUSH <b>{'jobs' * 30} a b c"] * 2,
+        *["XADD events * f v"] * 5,
+        "XGROUP CREATE events mailers 0",
+        "XREADGROUP GROUP mailers ann COUNT 2 STREAMS events >",
+        *["GET missing", "SET there 1", "GET there", "GET there", "XLEN events"],
+    ):
+        nodes[0].command(*line.encode().split())
+    page.open(address(nodes[1], "#/buckets"))
+    for text in ("cache, allkeys-lfu", "% of 1", "mailers: lag 3, 2 pending", "<b>jobs", "% of 4"):
+        says(page, text)
+    page.size(360, 700, phone=True)
+    assert page.run("document.documentElement.scrollWidth") <= 360
+    nodes[0].command(b"DEL", b"events")
+    page.wait("!document.body.innerText.includes('mailers')")
