@@ -697,8 +697,8 @@ def test_twins_name_the_same_numbers(name):
 
 
 def test_kernels_know_errors_and_each_other_s_classes_only():
-    """A kernel takes buffers and numbers: no file, clock, socket or logger. Of Sadik it imports the errors
-    and the checks of arguments, and cimports the classes of other kernels.
+    """A kernel takes buffers and numbers: no file, clock, socket or logger. Of Sadik it imports the errors,
+    the shared types and the checks of arguments, and cimports the classes of other kernels.
     """
     pattern = re.compile(r"^\s*(?:from\s+([\w.]+)\s+(c?import)|(c?import)\s+([\w.]+))", re.MULTILINE)
     forbidden = {
@@ -719,7 +719,7 @@ def test_kernels_know_errors_and_each_other_s_classes_only():
             module, verb = found[1] or found[4], found[2] or found[3]
             root = module.split(".")[0]
             is_class = verb == "cimport" and module.startswith("sadik.kernels.native.")
-            known = is_class or module in ("sadik.errors", "sadik.arguments")
+            known = is_class or module in ("sadik.errors", "sadik.arguments", "sadik.kernels.buffers")
             if root in forbidden or (root == "sadik" and not known):
                 findings.append(f"{path.relative_to(ROOT)}: a kernel must not import {module}")
     report(findings)

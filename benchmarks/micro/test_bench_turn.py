@@ -17,6 +17,7 @@ import pytest
 
 from sadik.causality.clock import HybridClock
 from sadik.comms.messages import REPLY, Kind
+from sadik.comms.peers import Peers
 from sadik.comms.transport import Frame
 from sadik.config import NodeConfig
 from sadik.env.clock import SystemClock
@@ -50,7 +51,7 @@ ROOM = 64 << 20
 OTHER_ACTOR = 7
 
 
-class Peers:
+class FramingPeers(Peers):
     """Frames the messages for other nodes, and notes their requests."""
 
     def __init__(self, nodes: Sequence[NodeId]) -> None:
@@ -81,7 +82,7 @@ class Node:
         members = tuple(LayoutNode(NodeId(f"n{number}"), f"h{number}") for number in range(3))
         layout, me = Layout(1, PARTITIONS, 3, members, place(members, PARTITIONS, 3)), members[0].node
         view, clock, entropy = View(1, layout, me, layout.names), SystemClock(), SystemEntropy()
-        self.peers = Peers(layout.names[1:])
+        self.peers = FramingPeers(layout.names[1:])
         self.store = Store(
             engine,
             BucketRegistry(engine),

@@ -13,6 +13,7 @@ from libc.string cimport memcpy, memset
 from posix.mman cimport POSIX_MADV_WILLNEED, posix_madvise
 
 from buffers cimport acquire
+from tuples cimport named_tuple
 from keydir_read cimport (
     ABSENT, BatchWork, ERROR, PageWork, Plan, Probe, STORED, guard_install, guard_run, read_bodies, read_body,
     read_header, read_headers, read_name_and_body, read_page,
@@ -29,6 +30,9 @@ from record cimport (
 from typing import NamedTuple
 
 from sadik.errors import CorruptRecord
+from sadik.kernels.buffers import ReadBatch
+
+cdef object READ_BATCH = ReadBatch
 
 crc32c_prepare()
 
@@ -848,7 +852,7 @@ cdef class Keydir:
             self.plans_grow(count)
         acquire(digests, &view, 16 * count, "digests")
         try:
-            return self.read_planned(count, <const uint8_t*>view.buf, bytes_max)
+            return named_tuple(READ_BATCH, self.read_planned(count, <const uint8_t*>view.buf, bytes_max))
         finally:
             PyBuffer_Release(&view)
 

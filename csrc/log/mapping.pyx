@@ -1,7 +1,11 @@
-# Read-only maps of files, as objects with the buffer protocol.
+# Read-only maps of files, as objects with the buffer protocol, and writes to these files.
 
 from cpython.buffer cimport PyBuffer_FillInfo
-from cpython.exc cimport PyErr_SetFromErrno
+from cpython.exc cimport PyErr_CheckSignals, PyErr_SetFromErrno
+from libc.errno cimport EINTR, errno
+from posix.unistd cimport pwrite
+
+from buffers cimport PyBuffer_Release, acquire
 
 
 cdef extern from "<sys/mman.h>" nogil:
@@ -43,3 +47,20 @@ def map_file(int fd, Py_ssize_t length):
     # Reads are of single records: reading ahead around each would fetch 32 pages from disk for one. Advice only.
     madvise(address, length, MADV_RANDOM)
     return made
+
+
+cpdef Py_ssize_t write_at(int fd, data, int64_t offset) except -1:
+    cdef Py_buffer view
+    cdef Py_ssize_t written
+    acquire(data, &view, 0, "data")
+    try:
+        while True:
+            with nogil:
+                written = pwrite(fd, view.buf, view.len, offset)
+            if written >= 0:
+                return written
+            if errno != EINTR:
+                PyErr_SetFromErrno(OSError)
+            PyErr_CheckSignals()
+    finally:
+        PyBuffer_Release(&view)

@@ -371,14 +371,6 @@ cdef enum:
 # Final, so that its own methods are plain C functions to the compiler.
 @final
 cdef class Forest:
-    cdef list trees                         # of Tree, None where nothing was counted yet
-    cdef Tree empty                         # the shared tree of all empty partitions; never written to
-    cdef uint8_t* states
-    cdef uint64_t* cursors                  # two words to a partition: the greatest digest that is counted
-    cdef int partition_bit_count
-    cdef int leaf_bit_count
-    cdef Py_ssize_t missing                 # partitions without a tree
-
     def __cinit__(self, int partition_bits, int leaf_bits=10):
         if not 0 <= partition_bits <= PARTITION_BITS_MAX:
             raise ValueError(f"partition_bits is {partition_bits}, must be 0 to {PARTITION_BITS_MAX}")
@@ -404,7 +396,7 @@ cdef class Forest:
     def leaf_bits(self):
         return self.leaf_bit_count
 
-    def update_many(self, Py_ssize_t count, digests, befores, afters):
+    cpdef update_many(self, Py_ssize_t count, digests, befores, afters):
         check_count(count)
         cdef Py_buffer digest_view, before_view, after_view
         acquire(digests, &digest_view, count * DIGEST, "digests")
@@ -556,7 +548,7 @@ cdef class Forest:
         # In two shifts: one of 64 bits is undefined.
         return <Py_ssize_t>((high >> 1) >> (63 - self.partition_bit_count))
 
-    cdef Tree grow(self, Py_ssize_t partition):
+    cdef object grow(self, Py_ssize_t partition):
         """The tree of a partition, made when it has none."""
         found = self.trees[partition]
         if found is not None:

@@ -12,6 +12,8 @@ from cpython.bytearray cimport (
 )
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_CheckExact, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from cpython.mem cimport PyMem_Free, PyMem_Malloc
+from cpython.object cimport PyObject
+from cpython.ref cimport Py_DECREF, Py_INCREF
 from libc.stdint cimport INT32_MAX, INT64_MAX, int32_t, int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcmp, memcpy, memset
 
@@ -30,18 +32,44 @@ cdef enum:
     BYTES_MIN = 256             # Python's own allocator serves up to 512 bytes
     SLOTS_ON_STACK = 4096       # 16 KiB
     BYTES_HINT_MAX = 0x100000   # a huge value is no reason to expect more of them
+    SPARE_BYTES_MAX = 64        # the longest column of ROOM_MIN operations
+    SPARES_MAX = 31             # of each length
 
 # A new batch starts with the capacity that the last ones needed, because growing copies the columns.
 cdef Py_ssize_t room_hint = ROOM_MIN
 cdef Py_ssize_t bytes_hint = BYTES_MIN
 
+# Short columns of ended batches, by their length. A lone request would otherwise allocate about 50 blocks on each replica.
+cdef struct Spares:
+    Py_ssize_t count
+    PyObject* columns[SPARES_MAX]
 
-cdef inline bytearray column(Py_ssize_t size):
-    return PyByteArray_FromStringAndSize(NULL, size)
+cdef Spares spares[SPARE_BYTES_MAX + 1]
+
+
+cdef bytearray column(Py_ssize_t size):
+    """A column with any content."""
+    if <size_t>size > SPARE_BYTES_MAX or not spares[size].count:
+        return PyByteArray_FromStringAndSize(NULL, size)
+    spares[size].count -= 1
+    cdef bytearray spare = <bytearray>spares[size].columns[spares[size].count]
+    Py_DECREF(spare)
+    return spare
+
+
+cdef void keep_spare(PyObject* ended) noexcept:
+    """Keep a short column for a later batch, if only its own batch refers to it."""
+    if ended == <PyObject*>None or ended.ob_refcnt != 1:
+        return
+    cdef Py_ssize_t size = PyByteArray_GET_SIZE(<object>ended)
+    if size <= SPARE_BYTES_MAX and spares[size].count < SPARES_MAX:
+        Py_INCREF(<object>ended)
+        spares[size].columns[spares[size].count] = ended
+        spares[size].count += 1
 
 
 cdef inline bytearray zeros(Py_ssize_t size):
-    cdef bytearray made = PyByteArray_FromStringAndSize(NULL, size)
+    cdef bytearray made = column(size)
     memset(PyByteArray_AS_STRING(made), 0, size)
     return made
 
@@ -61,6 +89,20 @@ cdef class Batch:
         # This is not in __cinit__, because `make_batch` brings its own data and capacity.
         self.allocate(min(room_hint, self.operations_max))
         self.data = column(min(bytes_hint, self.bytes_max))
+
+    def __dealloc__(self):
+        cdef PyObject* ended
+        cdef PyObject* columns[23]
+        columns[:] = [
+            <PyObject*>self.kinds, <PyObject*>self.digests, <PyObject*>self.name_starts, <PyObject*>self.name_lengths,
+            <PyObject*>self.payload_starts, <PyObject*>self.payload_lengths, <PyObject*>self.ttl_ms, <PyObject*>self.commands,
+            <PyObject*>self.previous, <PyObject*>self.latest, <PyObject*>self.places, <PyObject*>self.spaces,
+            <PyObject*>self.floors, <PyObject*>self.newest_only, <PyObject*>self.flags, <PyObject*>self.status,
+            <PyObject*>self.value_starts, <PyObject*>self.value_lengths, <PyObject*>self.set_offsets,
+            <PyObject*>self.before, <PyObject*>self.after, <PyObject*>self.due, <PyObject*>self.values,
+        ]
+        for ended in columns:
+            keep_spare(ended)
 
     cdef const uint8_t* text(self) except NULL:
         if PyBytes_CheckExact(self.data):

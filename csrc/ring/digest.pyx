@@ -292,7 +292,7 @@ cpdef bytes key_digests(list names, bytes buckets=b"", hasher=None):
     return out
 
 
-def name_digests(Py_ssize_t count, data, starts, lengths, out, hasher=None):
+cpdef name_digests(Py_ssize_t count, data, starts, lengths, out, hasher=None):
     cdef Py_buffer data_view, starts_view, lengths_view, out_view
     cdef uint8_t key[16]
     cdef const uint8_t* name

@@ -30,12 +30,19 @@ CLOCK_OFFSET_MAX_MS: Final = 500
 # The compiled module holds these copies in C variables, which need no lookup.
 _LOGIC_BITS: Final = STAMP_LOGIC_BITS
 _WALL_MS_MAX: Final = WALL_MS_MAX
+_LOGIC_MAX: Final = LOGIC_MAX
 _STAMP_MAX: Final = STAMP_MAX
 
 
 def _wall_ms(clock: Clock) -> int:
     # A clock that reads before 1970 or after the year 10889 must not make stamps that do not fit.
     return max(0, min(clock.wall_ms(), _WALL_MS_MAX))
+
+
+def limit_at(now_ms: int, clock_offset_max_ms: int) -> int:
+    """The greatest stamp that may be minted, stored or merged at a time of the wall clock."""
+    last_ms = max(0, min(now_ms + clock_offset_max_ms, _WALL_MS_MAX))
+    return last_ms << _LOGIC_BITS | _LOGIC_MAX
 
 
 class HybridClock:
@@ -73,7 +80,7 @@ class HybridClock:
     @property
     def last(self) -> Stamp:
         """The greatest stamp reserved, minted or observed so far; 0 at first. Never falls."""
-        return Stamp(self._last)
+        return self._last  # type: ignore[return-value]
 
     def begin(self, count: int) -> tuple[int, int, int]:
         """Reserve stamps for a batch of ``count`` operations. The wall clock is read once.

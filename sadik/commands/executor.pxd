@@ -3,11 +3,13 @@ cimport cython
 from sadik.commands.admission cimport Admission
 from sadik.commands.call cimport Call
 from sadik.commands.command cimport Command
-from sadik.commands.job cimport Job, Pipeline
+from sadik.commands.forwarding cimport Forwarding
+from sadik.commands.job cimport Job, Pipeline, ReplyBudget
 from sadik.commands.loop cimport TransactionLoop
 from sadik.commands.router cimport Router
 from sadik.commands.session cimport Session
 from sadik.commands.statistics cimport CommandFigures, SlowLog
+from sadik.commands.values cimport size_of
 from sadik.env.clock cimport monotonic_ns, wall_ms
 from sadik.metrics.children cimport CounterChild
 from sadik.node.coordinator.coordinator cimport Coordinator
@@ -16,7 +18,7 @@ from sadik.node.coordinator.coordinator cimport Coordinator
 @cython.final
 cdef class Executor:
     cdef public Admission admission
-    cdef public object forwarding, commit_order
+    cdef public object commit_order
     cdef public list taps
     cdef object _server, _instruments, _figures, _clock, _loop, _seed
     cdef SlowLog _slow_log
@@ -26,6 +28,7 @@ cdef class Executor:
     cdef dict _holders
     cdef set _tasks
     cdef Coordinator _coordinator
+    cdef public Forwarding forwarding
 
     cpdef Job admit(self, Session session, arguments)
     @cython.locals(job=Job, session=Session, command=Command)
@@ -48,6 +51,8 @@ cdef class Executor:
     cdef _count(self, Pipeline pipeline, list jobs, long long took_us)
     @cython.locals(figures=CommandFigures)
     cdef _count_runs(self, Command command, Py_ssize_t count, long long took_us)
+    @cython.locals(budget=ReplyBudget)
+    cdef _run_within_budget(self, Pipeline pipeline, Job job)
 
 
 cdef bint _runs_alone(Command command, arguments) except -1

@@ -232,7 +232,7 @@ class Executor:
                 loop.start()
             return
         # The questions of the loops share their frames with the forwarded commands.
-        self._coordinator.hold_messages()
+        self._coordinator.peers.hold()
         try:
             for node, runs in elsewhere.items():
                 self._server.pubsub.before_forward(node)
@@ -240,7 +240,7 @@ class Executor:
             for loop in loops.values():
                 loop.start()
         finally:
-            self._coordinator.flush_messages()
+            self._coordinator.peers.flush()
 
     def _stage(self, router: Router, pipeline: Pipeline) -> dict[NodeId | None, list[Job]]:
         """The next commands of a pipeline, by node. Empty if it has ended, waits, or goes on in a task."""

@@ -23,7 +23,7 @@ cdef class ForwardedCommands:
 
 @cython.final
 cdef class Forwarding:
-    cdef object _server, _executor, _timeout_ms, _loop, _is_silent
+    cdef object _server, _executor, _timeout_ms, _loop
     cdef object _add_command, _enqueue, _flush, _resume, _message_bytes_max
     cdef bint _is_stopped
     cdef Coordinator _coordinator

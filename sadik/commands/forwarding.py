@@ -120,7 +120,6 @@ class Forwarding:
         self._timeout_ms = limits.request_timeout_ms
         self._message_bytes_max = max(2 * limits.set_bytes_max, _MESSAGE_BYTES_MIN)
         self._loop = asyncio.get_running_loop()
-        self._is_silent = coordinator.peers.is_silent
         self._is_stopped = False
         coordinator.run_calls = self._run_calls
         coordinator.run_command = self._run_command
@@ -134,7 +133,7 @@ class Forwarding:
 
     def send(self, node: NodeId, runs: list[Run]) -> None:
         """Have a node run some commands, and resume their pipelines then."""
-        if self._is_silent(node):
+        if self._coordinator.peers.is_silent(node):
             self._hold_back(node, runs)
             return
         messages: dict[object, list[Run]] = {}
@@ -329,7 +328,9 @@ class Forwarding:
         """Send commands in the form that all members take."""
         coordinator = self._coordinator
         if coordinator.takes_transactions or (coordinator.takes_calls and not _is_write(clients[0])):
-            count = sum([len(client.commands) for client in clients])
+            count = 0
+            for client in clients:
+                count += len(client.commands)
             coordinator.forward_calls(
                 node, clients, timeout_ms, fingerprints, partial(_unpack, node, count, done)
             )

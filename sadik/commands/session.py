@@ -105,9 +105,8 @@ class Session:
         self.on_end: Callable[[], None] | None = None
         self.cluster: ClusterSide | None = None
 
-    @classmethod
+    @staticmethod
     def of_node(
-        cls,
         bucket: bytes,
         protocol: int,
         quorums: RequestOptions | None = None,
@@ -115,7 +114,7 @@ class Session:
         is_monitored: bool = False,
     ) -> Session:
         """The session of commands between nodes."""
-        session = cls(0, "a node", "a node", 0, True, protocol=protocol, bucket=bucket)
+        session = Session(0, "a node", "a node", 0, True, OPERATOR, protocol, bucket)
         session.from_node, session.quorums, session.origin = True, quorums, origin
         session.is_monitored = is_monitored
         return session

@@ -36,9 +36,11 @@ cdef class MessageDelivery:
     cdef readonly Inbox inbox
     cdef readonly dict handlers
     cdef Outbox _outbox
-    cdef object _take, _call_soon, _deliver
+    cdef object _take, _call_soon
     cdef list _steps
     cdef Gathering _gathering
+    cdef bint _is_prompt
 
     @cython.locals(batches=list, others=list, at=Py_ssize_t)
     cpdef deliver(self)
+    cdef _run_steps(self)

@@ -161,26 +161,34 @@ class MessageDelivery:
         self._take = take
         self._call_soon = call_soon
         self._gathering = Gathering()
-        self._deliver = self.deliver
-        # The delivery and the steps that follow it; None unless messages are being handed out at once.
-        self._steps: list[Callable[[], None]] | None = None
+        # Messages are being handed out at once, and these steps follow them.
+        self._is_prompt = False
+        self._steps: list[Callable[[], None]] = []
 
     def _on_input(self) -> None:
         if not self._gathering.is_skipped(monotonic_ns(self._outbox.clock)):
             self._call_soon(self._deliver_gathered)
             return
-        self._steps = [self._deliver]
+        self._is_prompt = True
         self._outbox.hold()
         try:
-            for step in self._steps:
-                try:
-                    step()
-                except Exception:
-                    # The event loop would close the link that has brought the input.
-                    log.exception("some messages were not served")
+            self.deliver()
+        except Exception:
+            # The event loop would close the link that has brought the input.
+            log.exception("some messages were not served")
         finally:
-            self._steps = None
+            if self._steps:
+                self._run_steps()
+            self._is_prompt = False
             self._outbox.flush()
+
+    def _run_steps(self) -> None:
+        for step in self._steps:
+            try:
+                step()
+            except Exception:
+                log.exception("some messages were not served")
+        self._steps = []
 
     def _deliver_gathered(self) -> None:
         self._gathering.note(self.inbox.request_reads)
@@ -188,7 +196,7 @@ class MessageDelivery:
 
     def after_messages(self, step: Callable[[], None]) -> None:
         """Run a step after the present messages. Its own messages leave together with their answers."""
-        if self._steps is not None:
+        if self._is_prompt:
             self._steps.append(step)
         else:
             self._call_soon(step)

@@ -1,8 +1,11 @@
 cimport cython
+from libc.stdint cimport uint64_t
 
+from sadik.comms.mailbox cimport Outbox
 from sadik.kernels.native cimport frames
 
 cdef frozenset _COPYING
+cdef int _REPLY
 
 
 @cython.final
@@ -13,7 +16,7 @@ cdef class _PendingCall:
 
 
 cdef class Peers:
-    cdef public object send, hold, flush, next_request, is_silent, after_messages, admission, is_checked
+    cdef public object after_messages, admission, is_checked
     cdef public object inbox, deliver, keep_alive, pause, node, limits
     cdef readonly object _delivery, _links
     cdef readonly dict _served_kinds
@@ -23,6 +26,8 @@ cdef class Peers:
     cdef bint _stopped
     cdef public Py_ssize_t _calls_max
     cdef Py_ssize_t _calls, _failed, _served, _overloaded, _unasked
+    cdef Outbox _outbox
+    cdef uint64_t _last_request
 
     @cython.locals(due_s=double)
     cpdef ask(self, node, kind, payload, timeout_ms, done, lane=*, round_trips=*)
@@ -32,3 +37,8 @@ cdef class Peers:
     @cython.locals(call=_PendingCall)
     cpdef _take(self, peer, lane, frames.Frame frame)
     cdef _serve(self, handler, peer, lane, kind, request, payload)
+    cpdef next_request(self)
+    cpdef send(self, node, int kind, request, parts, int lane=*)
+    cpdef hold(self)
+    cpdef flush(self)
+    cpdef bint is_silent(self, node) except -1

@@ -16,10 +16,9 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from dataclasses import dataclass
 from functools import partial
-from itertools import count
 from typing import Final, cast
 
 from sadik.comms.failure import decode_failure, encode_failure
@@ -30,6 +29,7 @@ from sadik.comms.transport import Frame, Identity
 from sadik.env.awaiting import settle
 from sadik.errors import InternalError, InvalidRequest, Overloaded, SadikError, Unavailable
 from sadik.ids import NodeId
+from sadik.kernels.buffers import Buffer
 
 log = logging.getLogger("sadik.comms")
 
@@ -45,6 +45,7 @@ _FIRST_REQUEST_MAX: Final = 2**63
 """The bound of a run's first request id. It leaves half of the uint64 numbers for later ids."""
 _COPYING: Final = frozenset((Kind.REPAIRS, Kind.EXCHANGE, Kind.COPY))
 """The calls that copy stored records between nodes."""
+_REPLY: Final = REPLY
 _BUG: Final = "the node failed to answer; its log says why"
 
 
@@ -92,9 +93,7 @@ class Peers:
         node: This node.
         limits: Gives the time that slow links add to waits.
         inbox: Messages that links have brought since the last turn. deliver: Hands them out at once.
-        next_request: Gives an id that no other request of this run has: a positive uint64.
         after_messages: The method of ``MessageDelivery``.
-        send, hold, flush: Methods of ``Outbox``. They queue messages, and let them leave together.
     """
 
     def __init__(self, links: Links, *, calls_max: int = CALLS_MAX) -> None:
@@ -104,17 +103,14 @@ class Peers:
         self._loop = asyncio.get_running_loop()
         self._delivery = MessageDelivery(links.outbox, self._loop.call_soon, self._take)
         self.inbox, self.deliver = self._delivery.inbox, self._delivery.deliver
-        # The bound methods save a call for each message.
-        self.keep_alive, self.pause, self.is_silent = links.keep_alive, links.pause, links.is_silent
-        self.send = links.outbox.send
-        self.hold = links.outbox.hold
-        self.flush = links.outbox.flush
+        self.keep_alive, self.pause = links.keep_alive, links.pause
+        self._outbox = links.outbox
         self.after_messages = self._delivery.after_messages
         self.node, self.limits = links.identity.node, links.limits
         self._links = links
         self._calls_max = calls_max
         # Replies to an earlier run of this node must not pass for replies to this one.
-        self.next_request = count(links.identity.actor % _FIRST_REQUEST_MAX + 1).__next__
+        self._last_request = links.identity.actor % _FIRST_REQUEST_MAX
         self._served_kinds: dict[int, LaterHandler] = {}
         self._watchers: list[tuple[Callable[[Identity], None], Callable[[NodeId, str], None]]] = []
         self._waiting: dict[int, _PendingCall] = {}
@@ -147,9 +143,29 @@ class Peers:
 
     # Messages.
 
+    def next_request(self) -> int:
+        """An id that no other request of this run has: a positive uint64."""
+        self._last_request += 1
+        return self._last_request
+
+    def send(self, node: NodeId, kind: int, request: int, parts: Sequence[Buffer], lane: int = DATA) -> bool:
+        """Queue a message (``Outbox.send``)."""
+        return self._outbox.send(node, kind, request, parts, lane)
+
+    def hold(self) -> None:
+        """Let messages wait until ``flush``, so that they leave together."""
+        self._outbox.hold()
+
+    def flush(self) -> None:
+        self._outbox.flush()
+
+    def is_silent(self, node: NodeId) -> bool:
+        """Check whether a connected node takes longer than usual to answer."""
+        return self._outbox.is_silent(node)
+
     def compress_for(self, nodes: Collection[NodeId]) -> None:
         """Compress the frames for these nodes from now on, if that makes them smaller."""
-        self._links.outbox.far = frozenset(nodes)
+        self._outbox.far = frozenset(nodes)
 
     def on_batch(self, kind: int, handler: BatchHandler) -> None:
         """Hand ``handler`` all messages of a kind that a turn has brought. Replies have ``kind | REPLY``.
@@ -340,7 +356,7 @@ class Peers:
             return
         call = self._waiting.get(request)
         if call is not None and call.node == peer:
-            if kind == call.kind | REPLY:
+            if kind == call.kind | _REPLY:
                 self._end(request, payload)
                 return
             if kind == Kind.ERROR:
@@ -390,7 +406,7 @@ class Peers:
             return
         peer, lane, kind, request = self._serving.pop(number)
         if isinstance(outcome, bytes):
-            self.send(peer, kind | REPLY, request, (outcome,), lane)
+            self.send(peer, kind | _REPLY, request, (outcome,), lane)
         elif isinstance(outcome, SadikError):
             self._answer_error(peer, lane, request, outcome)
         else:

@@ -106,7 +106,7 @@ class SystemFile:
         self._fd = os.open(path, flags | os.O_CLOEXEC, 0o644)
 
     def write_at(self, data: Buffer, offset: int) -> int:
-        return os.pwrite(self._fd, data, offset)
+        return mapping.write_at(self._fd, data, offset)
 
     def read_at(self, length: int, offset: int) -> bytes:
         # One pread may stop early (signals, 2 GiB); only an empty answer is the end of the file.

@@ -336,6 +336,11 @@ class Membership:
             self._stopping.add(node)
             self._update_view()
 
+    @property
+    def levels(self) -> dict[NodeId, int]:
+        """The feature level that each node has told last. The table stays current."""
+        return self._gossip.levels
+
     def check_level(self, level: int, what: str, *, told_only: bool = False) -> None:
         """Raise ``Unavailable`` unless all members have a feature level; see ``Gossip.check_level``."""
         if told_only and min(self._gossip.levels.values(), default=level) >= level:

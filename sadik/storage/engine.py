@@ -28,6 +28,7 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple, Protocol
 
 from sadik.kernels.buffers import Buffer
+from sadik.kernels.buffers import ReadBatch as ReadBatch
 
 STORED: Final = 0
 ABSENT: Final = 1
@@ -36,20 +37,6 @@ ERROR: Final = 2
 DIGEST_BYTES: Final = 16
 NAME_BYTES_MAX: Final = 1 + 255 + 2 + 65535
 VALUE_BYTES_MAX: Final = (1 << 30) - 1
-
-
-class ReadBatch(NamedTuple):
-    """The result of ``read_batch``, in packed arrays.
-
-    ``taken`` is the number of digests that were read. Value i is ``data[offsets[i]:offsets[i + 1]]``, and is
-    empty unless ``status[i]`` is STORED. A status is a uint8, and an offset an int64.
-    """
-
-    taken: int
-
-    status: bytearray
-    data: bytes | bytearray
-    offsets: bytearray
 
 
 class Columns(Protocol):

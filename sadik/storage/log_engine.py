@@ -51,6 +51,7 @@ from sadik.storage.steps import HEAD_NAME
 
 SEGMENT_BYTES_MAX: Final = 128 << 20
 
+_ERROR: Final = ERROR
 # Makes a named tuple without a call of Python code.
 _new_tuple: Final = tuple.__new__
 
@@ -191,9 +192,9 @@ class LogEngine:
 
     def read_batch(self, count: int, digests: Buffer, bytes_max: int = VALUE_BYTES_MAX) -> ReadBatch:
         found = self._keydir.read_batch(count, digests, bytes_max)
-        if ERROR in found[1] and inspect_failed(self._log, found[1], digests):
+        if _has_error(status := found.status) and inspect_failed(self._log, status, digests):
             found = self._keydir.read_batch(count, digests, bytes_max)
-        return _new_tuple(ReadBatch, found)
+        return found
 
     def get(self, digest: Buffer) -> bytes | None:
         try:
@@ -202,7 +203,8 @@ class LogEngine:
             return self._read_again(digest)
 
     def get_many(self, digests: Sequence[bytes]) -> list[bytes | None]:
-        several(digests, "digests")
+        if type(digests) is not list:
+            several(digests, "digests")
         try:
             return self._keydir.read_many(digests)
         except CorruptRecord:
@@ -259,7 +261,7 @@ class LogEngine:
         spaces: Buffer,
         flags: Buffer,
     ) -> int:
-        return self._appender.write_batch(
+        return _appender_of(self).write_batch(
             count, digests, names, name_starts, name_lengths, values, value_offsets, spaces, flags
         )
 
@@ -470,6 +472,15 @@ class LogEngine:
         self._keydir = log.index = cast(keydir.Keydir, ClosedIndex())
         log.segments.clear()
         self._lock.release()
+
+
+def _appender_of(engine: LogEngine) -> Appender:
+    """Gives the compiler the type, which an ordinary class cannot declare."""
+    return engine._appender
+
+
+def _has_error(status: bytearray) -> bool:
+    return _ERROR in status
 
 
 def _closed_read(digest: Buffer) -> bytes | None:

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sadik.causality.clock import CLOCK_OFFSET_MAX_MS, LOGIC_MAX, WALL_MS_MAX, HybridClock
+from sadik.causality.clock import CLOCK_OFFSET_MAX_MS, LOGIC_MAX, WALL_MS_MAX, HybridClock, limit_at
 from sadik.errors import ClockError
 from sadik.ids import stamp_at, stamp_ms
 
@@ -202,3 +202,11 @@ def test_a_stamp_takes_one_look_at_the_wall_clock() -> None:
     assert clock.mint() == stamp_at(NOON)
     with pytest.raises(ClockError, match="999 ms ahead"):
         clock.mint(stamp_at(NOON + 1000))
+
+
+@pytest.mark.parametrize("now_ms", [0, NOON, 1 << 47, (1 << 48) - 2, 1 << 60])
+@pytest.mark.parametrize("offset_ms", [0, 500, 1 << 50])
+def test_the_limit_at_a_time_is_that_of_a_clock(now_ms: int, offset_ms: int) -> None:
+    wall = Wall()
+    wall.now_ms = now_ms
+    assert limit_at(now_ms, offset_ms) == HybridClock(wall, node="n1", clock_offset_max_ms=offset_ms).limit()

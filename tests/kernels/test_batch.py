@@ -340,3 +340,21 @@ def test_searches_of_places_and_deadlines(twin: Any) -> None:
     batch.places[1], batch.due[8:] = twin.END, (7).to_bytes(8, "little")
     assert batch.has_place(twin.END)
     assert [batch.has_due(*times) for times in ((0, 6), (7, 7), (8, 9))] == [False, True, False]
+
+
+@TWINS
+@pytest.mark.parametrize("count", [1, 2, 4, 8, 9, 65])
+def test_a_batch_shares_nothing_with_ended_ones(twin: Any, count: int) -> None:
+    """The columns that outlive their batch keep their content, and later batches begin clean."""
+    kinds, digests = bytes([twin.SET]) * count, random.Random(count).randbytes(16 * count)
+    expected, kept = shown(linked(reference, kinds, digests)), []
+    for number in range(1, 6):
+        batches = [linked(twin, kinds, digests) for _ in range(40)]
+        for batch in batches:
+            assert shown(batch) == expected
+            for name in dir(batch):
+                if isinstance(column := getattr(batch, name), bytearray):
+                    column[:] = bytes([number]) * len(column)
+        kept += [(number, batches[0].status), (number, memoryview(batches[1].before))]
+        batches.clear()
+    assert all(set(column) == {number} for number, column in kept)

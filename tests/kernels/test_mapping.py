@@ -47,3 +47,16 @@ def test_maps_are_given_back(twin: ModuleType, tmp_path: Path) -> None:
     named = sum(str(tmp_path) in line for line in Path("/proc/self/maps").read_text().splitlines())
     os.close(fd)
     assert named <= 1
+
+
+@TWINS
+def test_a_write_lands_at_its_offset_or_raises_the_system_s_error(twin: ModuleType, tmp_path: Path) -> None:
+    with open(tmp_path / "file", "w+b") as file:
+        for offset, data in enumerate([b"aaa", bytearray(b"bbb"), memoryview(b"-ccc")[1:], b""]):
+            assert twin.write_at(file.fileno(), data, offset) == len(data)
+        assert file.read() == b"abccc"
+        assert twin.write_at(file.fileno(), b"far", 1 << 32) == 3
+        assert os.pread(file.fileno(), 9, 1 << 32) == b"far"
+        file.truncate(0)
+    with open(tmp_path / "file", "rb") as file, pytest.raises(OSError, match="Bad file descriptor"):
+        twin.write_at(file.fileno(), b"x", 0)

@@ -32,7 +32,7 @@ def actor_kept_after_a_loss() -> Iterator[None]:
 
 
 def _note_losses(store: Store) -> None:
-    store._losses_known = store.engine.losses
+    store._losses.accept()
     if store.trees is not None:
         store.trees.rebuild()
 
@@ -90,8 +90,8 @@ def the_tombstone_of_a_fallback_wins() -> Iterator[None]:
     Then the fallback delivers its tombstone, which erases the new value."""
     on_sets = ReplicaService._on_sets
 
-    def erase(self: ReplicaService, kind: int, messages: list[tuple[NodeId, Frame]]) -> None:
-        on_sets(self, kind, messages)
+    def erase(self: ReplicaService, messages: list[tuple[NodeId, Frame]], **kind: int) -> None:
+        on_sets(self, messages, **kind)
         for _, frame in messages:
             batch, _, reasons, _ = packets.decode_sets([frame.payload])
             for index in range(batch.count if HINT in reasons else 0):

@@ -10,6 +10,7 @@ from sadik.kernels.native cimport resp
 from sadik.kernels.native.batch cimport Batch
 from sadik.kernels.native.resp cimport ClientBuffer, Runs
 from sadik.node.coordinator.coordinator cimport Coordinator
+from sadik.node.data.batch_store cimport BatchSpan
 
 cdef int _ROUNDS_PER_TURN
 cdef object _NEED_INPUT, _COMMAND, _ASIDE
@@ -45,6 +46,7 @@ cdef class Batcher:
     cpdef list _run_mixed(self, BatchRuns runs, Batch batch, list others)
     @cython.locals(runs=BatchRuns, batch=Batch, arrived_ns=int64_t, buffer=ClientBuffer)
     cpdef _turn(self)
+    @cython.locals(span=BatchSpan)
     cpdef _answer(self, BatchRuns runs, Batch batch, numbers)
 
 

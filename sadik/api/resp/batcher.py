@@ -82,7 +82,7 @@ class Batcher:
         config: NodeConfig,
         clock: Clock,
     ) -> None:
-        self.window = BatchWindow(self._turn, lambda: coordinator.has_others, clock, coordinator.pause)
+        self.window = BatchWindow(self._turn, lambda: self._coordinator.has_others, clock, coordinator.pause)
         self.on_answered: Callable[[BatchRuns, columns.Batch, Sequence[int]], None] | None = None
         self._pipelines = Pipelines(coordinator, executor, pubsub, instruments, config, clock)
         self._coordinator = coordinator
@@ -159,7 +159,8 @@ class Batcher:
         if self.on_answered is not None:
             self.on_answered(runs, batch, numbers)
         if len(batch.spans) == 1:
-            self._answer_bucket(runs, batch, numbers, batch.spans[0].bucket)
+            span = batch.spans[0]
+            self._answer_bucket(runs, batch, numbers, span.bucket)
             return
         by_bucket: dict[bytes, list[int]] = {}
         for number in numbers:

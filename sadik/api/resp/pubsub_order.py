@@ -12,6 +12,8 @@ commands and of their replies.
 A message that is missing may never come, for example if it was sent before the subscription. So the receiver
 calls its node. The reply comes behind all earlier messages of the link. Nothing waits for a node that is
 passed over, or that has no link.
+
+This module is compiled (``pubsub_order.pxd``).
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ of record lengths rounded up to eight significant bits, which is what a slot rem
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from sadik.kernels.buffers import Buffer
+from sadik.kernels.buffers import Buffer, ReadBatch
 
 class Location(NamedTuple):
     """The location of a key's newest record. ``flags`` has ``FLAG_DEAD`` and ``FLAG_UNREADABLE``."""
@@ -142,10 +142,8 @@ class Keydir:
     def read_many(self, digests: Sequence[bytes]) -> list[bytes | None]:
         """Read the values of many keys. Cost: about 0.2 us a key for hundreds, because of prefetching."""
 
-    def read_batch(
-        self, count: int, digests: Buffer, bytes_max: int
-    ) -> tuple[int, bytearray, bytes, bytearray]:
-        """The fields of ``ReadBatch``: how many were read, status (uint8), values, offsets (int64).
+    def read_batch(self, count: int, digests: Buffer, bytes_max: int) -> ReadBatch:
+        """Read the values of some digests.
 
         The read stops before the values would exceed ``bytes_max``, but always takes the first one. The
         lengths come from the headers, so a value that then fails its check counts, too.

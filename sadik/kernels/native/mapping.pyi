@@ -13,3 +13,6 @@ def map_file(fd: int, length: int) -> Buffer:
         OSError: The system refused.
         ValueError: ``length`` < 1.
     """
+
+def write_at(fd: int, data: Buffer, offset: int) -> int:
+    """``os.pwrite``, which a compiled module calls without the interpreter."""

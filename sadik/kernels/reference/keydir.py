@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from sadik.errors import CorruptRecord
-from sadik.kernels.buffers import Buffer
+from sadik.kernels.buffers import Buffer, ReadBatch
 from sadik.kernels.reference import segment as segment_kernel
 from sadik.kernels.reference.segment import (
     FLAG_DEAD,
@@ -328,9 +328,7 @@ class Keydir:
     def read_many(self, digests: Sequence[bytes]) -> list[bytes | None]:
         return [self.read(digest) for digest in digests]
 
-    def read_batch(
-        self, count: int, digests: Buffer, bytes_max: int
-    ) -> tuple[int, bytearray, bytes, bytearray]:
+    def read_batch(self, count: int, digests: Buffer, bytes_max: int) -> ReadBatch:
         if not 0 <= count <= 1 << 40:
             raise ValueError(f"count {count} is not a batch size")
         packed = bytes(digests)
@@ -357,7 +355,7 @@ class Keydir:
             status.append(mark)
             data += value or b""
             offsets.append(len(data))
-        return len(status), status, data, bytearray(struct.pack(f"<{len(offsets)}q", *offsets))
+        return ReadBatch(len(status), status, data, bytearray(struct.pack(f"<{len(offsets)}q", *offsets)))
 
     def scan(
         self, after: Buffer, stop: Buffer, count: int, bytes_max: int = (1 << 30) - 1, space: int = 0

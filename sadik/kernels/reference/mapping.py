@@ -36,3 +36,7 @@ def map_file(fd: int, length: int) -> Buffer:
     # The array lives as long as any view of it.
     weakref.finalize(array, _libc.munmap, address, length)
     return memoryview(array).cast("B").toreadonly()
+
+
+def write_at(fd: int, data: Buffer, offset: int) -> int:
+    return os.pwrite(fd, data, offset)

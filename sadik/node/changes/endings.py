@@ -203,10 +203,12 @@ class Endings:
             takes_reports: All nodes know ANNOUNCED.
         """
         self._takes_reports = takes_reports
-        wait_ns = _WAIT_MS * 1_000_000 + self._peers.limits.extra_ns(_WAIT_ROUND_TRIPS)
         view, degraded = self._batches.view, self._batches.health.degraded
         if view is not self._routed_by[0] or degraded is not self._routed_by[1]:
             self._routed_by, self._rerouted_ms = (view, degraded), self._clock.wall_ms()
+        if self._returned_ns is None and not (self._waiting or self._waiting_long):
+            return
+        wait_ns = _WAIT_MS * 1_000_000 + self._peers.limits.extra_ns(_WAIT_ROUND_TRIPS)
         if self._returned_ns is not None:
             has_heard_all = self._heard.issuperset(set(view.nodes) - {self._batches.node})
             # A node that is down sends no report.

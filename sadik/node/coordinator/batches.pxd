@@ -1,28 +1,33 @@
 cimport cython
 from libc.stdint cimport int64_t
 
+from sadik.comms.peers cimport Peers
 from sadik.env.clock cimport monotonic_ns
-from sadik.kernels.native cimport packets
+from sadik.kernels.native cimport digest, packets
 from sadik.kernels.native.batch cimport Batch
 from sadik.node.coordinator.flight cimport Flight
 from sadik.node.coordinator.quorum_tracker cimport QuorumTracker
+from sadik.node.coordinator.touched cimport TouchedKeys
 from sadik.node.data.batch_store cimport BatchSpan, BatchStore
 
 cdef int _REFUSED, _ASIDE, _FAR, _UPDATED, _HERE, _ASKING
+cdef int64_t _TIMEOUT_MS_MAX
 cdef object _CLIENT, _ASKED
 
 
 cdef class Batches:
     cdef readonly QuorumTracker quorums
-    cdef readonly object node, view, routes, touched, health, now_ns, updates, _peers, layout_mark
-    cdef readonly bint forwards_updates
+    cdef readonly object node, view, routes, health, now_ns, updates, layout_mark, tag
+    cdef readonly bint forwards_updates, is_alone, has_earlier
     cdef public object on_behind
     cdef BatchStore _store
-    cdef object _fallback, _exact, _instruments, _timeout_ms, _hold, _flush
+    cdef object _fallback, _exact, _instruments, _timeout_ms
     cdef Py_ssize_t _bytes_max
     cdef bint _has_others
     cdef tuple _last_rules
     cdef public int64_t awake_until_ns
+    cdef readonly Peers _peers
+    cdef readonly TouchedKeys touched
 
     @cython.locals(timeout_ms=int64_t)
     cpdef int64_t deadline_ns(self, options=*) except? -1

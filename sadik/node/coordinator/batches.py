@@ -63,6 +63,7 @@ TIMEOUT_MS_MAX: Final = 1 << 40
 """A longer time limit is cut to these 35 years, so that its deadline fits 64 bits."""
 
 # The compiled module keeps these numbers where no lookup is needed.
+_TIMEOUT_MS_MAX: Final = TIMEOUT_MS_MAX
 _CLIENT: Final = quorum.CLIENT
 _ASKED: Final = quorum.ASKED
 _HERE: Final = columns.HERE
@@ -80,6 +81,7 @@ class Batches:
         view: The layout and who is up.
         routes: The coordinators in that view.
         layout_mark: ``Layout.mark`` of that view.
+        is_alone, tag, has_earlier: ``View.alone``, ``Routes.tag`` and ``Routes.earlier``, for each request.
         touched: The keys that were used since a takeover.
         awake_until_ns: A later time shows that the event loop has stood still since its last tick.
         now_ns: Gives the monotonic time.
@@ -111,7 +113,7 @@ class Batches:
         self._timeout_ms = config.limits.request_timeout_ms
         self._bytes_max = config.peers.in_flight_bytes_max
         self._store = store
-        self._peers, self._hold, self._flush = peers, peers.hold, peers.flush
+        self._peers = peers
         self.touched = TouchedKeys()
         self.awake_until_ns = 0
         self._fallback = fallback
@@ -128,7 +130,7 @@ class Batches:
             health=self.health,
             instruments=instruments,
         )
-        self.updates = Updates(self, store, fallback, instruments.refused)
+        self.updates = Updates(self, store, hints, fallback, instruments.refused)
         self.on_routes(Routes(Choice(view)))
 
     def __len__(self) -> int:
@@ -142,7 +144,7 @@ class Batches:
     def deadline_ns(self, options: RequestOptions | None = None) -> int:
         """The monotonic time at which a request that begins now is over."""
         timeout_ms = self._timeout_ms if options is None or options.timeout_ms is None else options.timeout_ms
-        return monotonic_ns(self._store.clock) + min(timeout_ms, TIMEOUT_MS_MAX) * 1_000_000
+        return monotonic_ns(self._store.clock) + min(timeout_ms, _TIMEOUT_MS_MAX) * 1_000_000
 
     def set_timeout(self, timeout_ms: int) -> None:
         """Change the time limit of requests that bring none."""
@@ -165,6 +167,7 @@ class Batches:
         """The layout, who is up, or a coordinator has changed."""
         self.routes, self.view = routes, routes.view
         self.layout_mark = self.view.layout.mark
+        self.is_alone, self.tag, self.has_earlier = self.view.alone, routes.tag, bool(routes.earlier)
         self._has_others = len(self.view.nodes) > 1
         # The properties of the bucket that was routed last, and the rules that follow from them.
         self._last_rules: tuple[BucketProperties, Rules] | None = None
@@ -233,7 +236,7 @@ class Batches:
 
     def run(self, flight: Flight, source: int) -> None:
         """Route, apply and send a batch; ``source`` says where it comes from (``quorum``)."""
-        self._hold()
+        self._peers.hold()
         try:
             found = ticket = 0
             if self._admit(flight):
@@ -250,7 +253,7 @@ class Batches:
             if flight.batch.has_place(_ASKING):
                 self._run_updates(flight)
         finally:
-            self._flush()
+            self._peers.flush()
 
     def _admit(self, flight: Flight) -> bool:
         """Read the sets that a batch needs; False if all operations are refused, or left to run singly."""

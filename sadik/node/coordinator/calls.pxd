@@ -19,7 +19,7 @@ cdef class CommandForwarder:
     cdef readonly Peers _peers
     cdef readonly set under_way
     cdef public object run_command, run_calls, run_write
-    cdef public object keep_links_alive, after_messages, hold_messages, flush_messages, pause
+    cdef public object keep_links_alive, after_messages, pause
     cdef object _clock, _number, _waiting
 
     cdef _send(self, _CallsMessage message)

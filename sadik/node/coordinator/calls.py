@@ -157,7 +157,6 @@ class CommandForwarder:
     Attributes:
         run_command, run_calls, run_write: Run the commands of CALL, CALLS and WRITE. The executor sets them.
         keep_links_alive, after_messages: ``Peers.keep_alive`` and ``Peers.after_messages``.
-        hold_messages, flush_messages: ``Peers.hold`` and ``Peers.flush``.
         pause: ``Links.pause``.
         under_way: The numbers of the messages that have no answer yet.
     """
@@ -168,7 +167,6 @@ class CommandForwarder:
         self.run_calls: RunCalls = _no_server
         self.run_write: RunWrite = _no_server
         self.keep_links_alive, self.after_messages = peers.keep_alive, peers.after_messages
-        self.hold_messages, self.flush_messages = peers.hold, peers.flush
         self.pause = peers.pause
         self._peers = peers
         self.under_way: set[int] = set()
@@ -214,7 +212,7 @@ class CommandForwarder:
             fingerprints: The present fingerprints of the keys. A retry in another layout leaves them out.
             done: Gets their packed replies, or an error of ``forward_command``. It is not called at once.
         """
-        first, tag = self.batches.layout_mark, self.batches.routes.tag
+        first, tag = self.batches.layout_mark, self.batches.tag
 
         def payload(layout: int, left_ms: int) -> bytes:
             sent = tuple(fingerprints) if layout == first else ()

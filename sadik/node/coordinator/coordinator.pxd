@@ -1,10 +1,13 @@
 cimport cython
 
+from sadik.comms.peers cimport Peers
 from sadik.node.coordinator.calls cimport CommandForwarder
 from sadik.node.data.batch_store cimport BatchStore
 
 
 cdef class Coordinator(CommandForwarder):
+    cdef readonly Peers peers
+    cdef dict _told_levels
     # Only the attributes that requests use are declared.
     cdef dict __dict__
     cdef readonly BatchStore store
@@ -13,3 +16,4 @@ cdef class Coordinator(CommandForwarder):
     cdef dict _exact_buckets
 
     cpdef replication_of(self, bucket)
+    cdef bint _is_any_below(self, level) except -1

@@ -134,7 +134,7 @@ class Coordinator(CommandForwarder):
         self._check_level: Callable[[int, str], None] = lambda level, what: None
         self._check_told_level = self._check_level
         self._made_ns = store.clock.monotonic_ns()
-        self._takes_field_expiries = False
+        self._told_levels: dict[NodeId, int] = {}
         store.buckets.resolvers.node = node
         self._buckets = store.buckets
         self._context_key = context_key
@@ -258,6 +258,7 @@ class Coordinator(CommandForwarder):
         members.level_needed = self._changes.level_needed
         self._check_level = self._changes.check_level = self.conversions.check_level = members.check_level
         self._check_told_level = partial(members.check_level, told_only=True)
+        self._told_levels = members.levels
         self.one_coordinator.check_level = self._check_told_level
         self.batches.on_behind = members.catch_up
         self.health.member_health, self.health.tell = members.health, members.tell_health
@@ -346,7 +347,6 @@ class Coordinator(CommandForwarder):
         self.loans.set_length(2 * timeout_ms)
         self.health.look()
         self._note_versions()
-        self._takes_field_expiries = self._have_all_level(FIELDS_LEVEL)
         self.keeps_message_order = self._have_all_level(_ORDER_LEVEL, told_only=True)
         self.takeover.on_tick(self.batches.now_ns())
         self.exact.on_level(unites_owners=self.keeps_message_order)
@@ -371,15 +371,21 @@ class Coordinator(CommandForwarder):
         self.batches.on_level(self.takes_calls)
 
     def _have_all_level(self, level: int, *, told_only: bool = False) -> bool:
+        if told_only and not self._is_any_below(level):
+            return True
         try:
             (self._check_told_level if told_only else self._check_level)(level, "features")
         except Unavailable:
             return False
         return True
 
+    def _is_any_below(self, level: int) -> bool:
+        """Whether a node has told a lower level. It may have left since."""
+        return bool([told for told in self._told_levels.values() if told < level])
+
     def check_field_expiries(self) -> None:
         """Raise ``Unavailable`` if a member has told of a version without fields that expire."""
-        if not self._takes_field_expiries:
+        if self._is_any_below(FIELDS_LEVEL):
             self._check_told_level(FIELDS_LEVEL, "fields that expire")
 
     def takes_dumps(self) -> bool:

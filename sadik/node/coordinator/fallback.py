@@ -110,12 +110,6 @@ class FallbackCoordinator(DotSource):
             is_lww = self._store.buckets.get(record.bucket).properties.lww
             record.begin_with(versions.keep_newest(merged) if is_lww else merged)
 
-    def is_involved(self, batch: columns.Batch) -> bool:
-        """Whether hints, or keys of which this node is no replica, may affect a routed batch of reads."""
-        if batch.places.count(columns.HERE) < batch.count:
-            return True
-        return self._hints.has_sets and self._hints.may_have_sets(batch.digests[: 16 * batch.count])
-
     def held(self, batch: columns.Batch) -> ReadBatch:
         """Read this node's sets of the keys, merged with its hints.
 

@@ -1,22 +1,30 @@
 cimport cython
 from libc.stdint cimport int64_t
 
+from sadik.comms.peers cimport Peers
+from sadik.env.clock cimport monotonic_ns
 from sadik.kernels.native cimport frames, packets
 from sadik.kernels.native.batch cimport Batch
+from sadik.metrics.children cimport CounterChild
 from sadik.node.coordinator.batches cimport Batches
 from sadik.node.coordinator.flight cimport Flight
+
+cdef int _FORWARD_REPLY
+cdef object _PEER
 
 
 @cython.final
 cdef class ForwardService:
     cdef Batches _batches
-    cdef object _peers, _instruments
+    cdef object _clock
     cdef list _waiting
     cdef dict _awaited
+    cdef Peers _peers
+    cdef CounterChild _forwarded
 
     cdef _run_waiting(self)
-    @cython.locals(batches=Batches, batch=Batch, flight=Flight, now_ns=int64_t, layouts=list, timeouts_ms=list)
+    @cython.locals(batches=Batches, batch=Batch, flight=Flight, now_ns=int64_t, layouts=list, timeouts_ms=list, frame=frames.Frame, timeout_ms=int64_t, at=Py_ssize_t)
     cdef _run(self, list messages)
     cdef _run_singly(self, list messages)
-    @cython.locals(frame=frames.Frame)
+    @cython.locals(frame=frames.Frame, run=Py_ssize_t, unanswered=Py_ssize_t)
     cpdef _reply(self, list messages, list stops, Batch batch, runs)

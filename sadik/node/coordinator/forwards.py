@@ -17,6 +17,7 @@ from typing import Final
 from sadik.comms.messages import REPLY, Kind
 from sadik.comms.peers import Peers
 from sadik.comms.transport import Frame
+from sadik.env.clock import monotonic_ns
 from sadik.errors import Misrouted, ProtocolError
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
@@ -30,6 +31,7 @@ log = logging.getLogger("sadik.coordinator")
 
 Messages = list[tuple[NodeId, Frame]]
 
+_PEER: Final = quorum.PEER
 _FORWARD_REPLY: Final = Kind.FORWARD | REPLY
 
 
@@ -39,7 +41,7 @@ class ForwardService:
     def __init__(self, batches: Batches, peers: Peers, instruments: CoordinatorInstruments) -> None:
         self._batches = batches
         self._peers = peers
-        self._instruments = instruments
+        self._forwarded, self._clock = instruments.forwarded_in, batches.health.clock
         self._waiting: Messages = []
         # The batches that messages wait for, each with the number of its runs that have no answer.
         self._awaited: dict[columns.Batch, int] = {}
@@ -72,7 +74,11 @@ class ForwardService:
                 # No answer fits without the number of operations. The sender's deadline decides.
                 log.warning("node %s forwarded a malformed packet: %s", messages[0][0], error)
             return
-        if layouts.count(batches.layout_mark) < len(layouts):
+        timeout_ms, is_same_layout = 0, True
+        for at in range(len(messages)):
+            timeout_ms = max(timeout_ms, timeouts_ms[at])
+            is_same_layout &= layouts[at] == batches.layout_mark
+        if not is_same_layout:
             if len(messages) > 1:
                 self._run_singly(messages)
                 return
@@ -80,13 +86,13 @@ class ForwardService:
                 batches.check_layout(messages[0][0], layouts[0])
             except Misrouted as error:
                 refusal = error
-        self._instruments.forwarded_in.value += batch.count
-        now_ns = batches.now_ns()
+        self._forwarded.value += batch.count
+        now_ns = monotonic_ns(self._clock)
         done = partial(self._reply, messages, stops)
-        flight = Flight(batch, stops, done, now_ns, now_ns + max(timeouts_ms) * 1_000_000)
+        flight = Flight(batch, stops, done, now_ns, now_ns + timeout_ms * 1_000_000)
         self._awaited[batch] = len(messages)
         if refusal is None:
-            batches.run(flight, quorum.PEER)
+            batches.run(flight, _PEER)
         else:
             batches.refuse(flight, refusal)
             batches.ask(flight, 0)

@@ -1,6 +1,8 @@
 cimport cython
 from libc.stdint cimport int64_t
 
+from sadik.comms.hedge cimport HedgeDelays
+from sadik.comms.peers cimport Peers
 from sadik.env.clock cimport monotonic_ns
 from sadik.kernels.native cimport frames, packets
 from sadik.kernels.native.batch cimport Batch
@@ -20,18 +22,19 @@ cdef class QuorumTracker:
     cdef readonly object view, routes, differences, unanswered
     cdef public Py_ssize_t bytes_held
     cdef public list misrouted
-    cdef public object hedge, near_hedge
-    cdef object _node, _peers, _sync, _hint_sync, _missed, _exact, _health, _instruments
-    cdef object _next_request, _nodes, _view_number, _layout, _clock
+    cdef object _node, _sync, _hint_sync, _missed, _exact, _health, _instruments
+    cdef object _nodes, _view_number, _layout, _clock
     cdef dict _replica_seconds
-    cdef CounterChild _done
+    cdef CounterChild _done, _forwarded
     cdef HistogramChild _read_seconds, _write_seconds
-    cdef bint _has_sites
+    cdef bint _has_sites, _awaits_syncs
     cdef int64_t _due_ns
+    cdef Peers _peers
+    cdef public HedgeDelays hedge, near_hedge
 
     @cython.locals(batch=Batch, held=Py_ssize_t)
     cpdef ask(self, Flight flight, ticket)
-    @cython.locals(at=Py_ssize_t, what=int, last_what=int, place=int, index=bytes, last_index=bytes, spares=bint, now_ns=int64_t)
+    @cython.locals(at=Py_ssize_t, what=int, last_what=int, place=int, index=bytes, last_index=bytes, spares=bint, now_ns=int64_t, peers=Peers)
     cdef _send(self, Flight flight, nodes, list shares, ticket)
     @cython.locals(request=ReplicaRequest, seconds=HistogramChild)
     cdef ReplicaRequest _answered(self, node, number)

@@ -125,13 +125,14 @@ class QuorumTracker:
         self._peers = peers
         self._sync = sync
         self._hint_sync = hint_sync
+        self._awaits_syncs = sync.is_awaited or hint_sync.is_awaited
         self._missed = missed
         self._exact = exact
         self._health = health
         self._instruments = instruments
-        self._next_request, self._replica_seconds = peers.next_request, instruments.replica_seconds
+        self._replica_seconds = instruments.replica_seconds
         self._done, self._read_seconds = instruments.done, instruments.read_seconds
-        self._write_seconds = instruments.write_seconds
+        self._write_seconds, self._forwarded = instruments.write_seconds, instruments.forwarded_out
         # No batch reaches its deadline before this time.
         self._due_ns = NEVER_NS
         peers.on_batch(Kind.SETS | REPLY, self._on_sets)
@@ -161,7 +162,7 @@ class QuorumTracker:
     def ask(self, flight: Flight, ticket: int) -> None:
         """Send the shares of a batch whose own write has ``ticket``, and answer the decided runs."""
         sync = self._hint_sync if flight.is_fallback else self._sync
-        shares = flight.tally.ask(sync.is_awaited and ticket > 0 and sync.pending(ticket))
+        shares = flight.tally.ask(self._awaits_syncs and ticket > 0 and sync.pending(ticket))
         if shares:
             self._send(flight, self._nodes, shares, ticket)
         if runs := flight.tally.take():
@@ -201,7 +202,7 @@ class QuorumTracker:
             if what == _FORWARD and peers.is_silent(nodes[number]):
                 self.unanswered.hold_back(flight, index)
                 continue
-            request = self._next_request()
+            request = peers.next_request()
             flight.open += 1
             if what == _DISK:
                 self.asked[request] = ReplicaRequest(flight, what, self._node, None, sets, index, now_ns)
@@ -215,7 +216,7 @@ class QuorumTracker:
                 last_what, last_index = what, index
             self.asked[request] = ReplicaRequest(flight, what, node, owner, sets, index, now_ns)
             if what == _FORWARD:
-                self._instruments.forwarded_out.value += len(index) // 4
+                self._forwarded.value += len(index) // 4
             elif what == _HINT:
                 self._instruments.sloppy.value += len(index) // 4
             if passed and at in passed:

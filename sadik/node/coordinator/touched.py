@@ -1,4 +1,7 @@
-"""The keys that this node has asked for or updated while another node had not confirmed its view yet."""
+"""The keys that this node has asked for or updated while another node had not confirmed its view yet.
+
+This module is compiled (``touched.pxd``).
+"""
 
 from __future__ import annotations
 

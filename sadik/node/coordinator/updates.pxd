@@ -9,7 +9,7 @@ from sadik.node.data.batch_store cimport BatchStore
 from sadik.node.data.records cimport Record
 
 cdef object _PEER, _READER
-cdef int _STRANGE, _SHORT, _END
+cdef int _STRANGE, _SHORT, _HERE, _END
 
 
 @cython.final
@@ -25,7 +25,7 @@ cdef class PendingCommit:
 cdef class Updates:
     cdef Batches _batches
     cdef BatchStore _store
-    cdef object _refused, _fallback
+    cdef object _refused, _fallback, _hints
 
     @cython.locals(batches=Batches, flight=Flight)
     cdef _ask(self, Batch batch, deadline_ns, options, then, bint is_update)
@@ -40,6 +40,8 @@ cdef class Updates:
     @cython.locals(batch=Batch)
     cdef _write(self, Flight flight, records)
     cpdef _merge_answers(self, Batch question, dict news)
+    @cython.locals(i=Py_ssize_t)
+    cdef bint _uses_hints(self, Batch batch) except -1
 
 
 @cython.locals(record=Record)

@@ -39,6 +39,7 @@ from sadik.node.data.records import Record
 from sadik.node.data.store import Store
 from sadik.node.health import UNREAD
 from sadik.node.quorums.options import RequestOptions
+from sadik.node.repair.hints import HintStore
 from sadik.node.replication.interface import Failures, by_key
 from sadik.storage.engine import ERROR
 
@@ -53,6 +54,7 @@ _PEER: Final = quorum.PEER
 _READER: Final = quorum.READER
 _STRANGE: Final = quorum.STRANGE
 _SHORT: Final = quorum.SHORT
+_HERE: Final = columns.HERE
 _END: Final = columns.END
 
 
@@ -83,11 +85,17 @@ class Updates:
     """Runs updates: a quorum read, then a write. ``refused`` counts the reads refused for overload."""
 
     def __init__(
-        self, batches: Batches, store: Store, fallback: FallbackCoordinator, refused: CounterChild
+        self,
+        batches: Batches,
+        store: Store,
+        hints: HintStore,
+        fallback: FallbackCoordinator,
+        refused: CounterChild,
     ) -> None:
         self._refused = refused
         self._batches = batches
         self._store = store
+        self._hints = hints
         self._fallback = fallback
 
     def _ask(
@@ -105,7 +113,7 @@ class Updates:
         flight = Flight(batch, [batch.count], _ignore, monotonic_ns(self._store.clock), deadline_ns, options)
         flight.is_internal, flight.are_updates = True, is_update
         batches.route(flight, _READER)
-        uses_hints = self._fallback.is_involved(batch)
+        uses_hints = self._uses_hints(batch)
         flight.done = partial(self._on_read, flight, None if uses_hints else batches.view, then)
         stored = flight.stored = self._fallback.held(batch) if uses_hints else self._store.read(batch)
         if stored.taken < batch.count:
@@ -113,6 +121,13 @@ class Updates:
         replica.look(batch, stored)
         batches.ask(flight, 0)
         return flight.is_far
+
+    def _uses_hints(self, batch: columns.Batch) -> bool:
+        """Whether hints, or keys of which this node is no replica, may affect a routed batch of reads."""
+        for i in range(batch.count):
+            if batch.places[i] != _HERE:
+                return True
+        return self._hints.has_sets and self._hints.may_have_sets(batch.digests[: 16 * batch.count])
 
     def _on_read(
         self,

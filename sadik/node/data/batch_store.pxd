@@ -1,14 +1,19 @@
 cimport cython
 from libc.stdint cimport int64_t, uint64_t
 
+from sadik.causality.clock cimport limit_at
 from sadik.env.clock cimport wall_ms
 from sadik.kernels.native cimport versions
 from sadik.kernels.native.batch cimport Batch
+from sadik.kernels.native.merkle cimport Forest
 from sadik.node.buckets.facts cimport Bucket
 from sadik.node.changes.feed cimport ChangeFeed
 from sadik.node.data.records cimport Record, RecordOwner
+from sadik.node.data.stamps cimport Backdating, StampBound
 from sadik.node.elements.collection_cache cimport CollectionCache
 from sadik.node.memory cimport MemoryLimit
+from sadik.node.repair.trees cimport Trees
+from sadik.storage.losses cimport LossWatch
 
 cdef int64_t _NEVER_MS
 
@@ -21,14 +26,19 @@ cdef class BatchSpan:
 
 
 cdef class BatchStore(RecordOwner):
-    cdef public object engine, backdating, bound, buckets, hybrid, trees, deadlines
+    cdef public object engine, buckets, hybrid, deadlines
     cdef public CollectionCache collection_cache
-    cdef public object applied_at, ticket_last, refusal, _entropy, _losses_known, _value_bytes_max
+    cdef public object applied_at, ticket_last, refusal, _entropy, _value_bytes_max
     cdef public Py_ssize_t read_bytes_max
     cdef public MemoryLimit memory
     cdef dict _by_name
     cdef readonly object clock
     cdef public ChangeFeed changes
+    cdef public LossWatch _losses
+    cdef public StampBound bound
+    cdef public Backdating backdating
+    cdef int64_t _offset_max_ms
+    cdef public Trees trees
 
     @cython.locals(spans=list, bucket=Bucket)
     cpdef lay_out(self, Batch batch, bint merging=*)
@@ -46,10 +56,11 @@ cdef class BatchStore(RecordOwner):
     @cython.locals(span=BatchSpan)
     cpdef apply(self, Batch batch, stored, bint asks=*, bint has_asked=*)
     cpdef merge(self, Batch batch)
-    @cython.locals(done=Py_ssize_t, span=BatchSpan)
+    @cython.locals(done=Py_ssize_t, span=BatchSpan, now_ms=int64_t)
     cpdef _merge(self, Batch batch)
     @cython.locals(span=BatchSpan)
-    cpdef _store(self, Batch batch, uint64_t stamp_last, uint64_t stamp_limit)
-    @cython.locals(span=BatchSpan)
-    cdef _update_trees(self, Batch batch, trees)
+    cpdef _store(self, Batch batch, stamp_last, stamp_limit)
+    @cython.locals(span=BatchSpan, forest=Forest)
+    cdef _update_trees(self, Batch batch, Trees trees)
     cdef _store_merged(self, Batch batch, stamp_last, stamp_limit, int64_t now_ms)
+    cpdef uint64_t stamp_limit(self) except? 0

@@ -12,7 +12,7 @@ from typing import Final
 
 import numpy as np
 
-from sadik.causality.clock import HybridClock
+from sadik.causality.clock import WALL_MS_MAX, HybridClock, limit_at
 from sadik.env.clock import Clock, wall_ms
 from sadik.env.entropy import Entropy
 from sadik.errors import StorageError
@@ -30,6 +30,7 @@ from sadik.node.elements.collection_cache import CollectionCache
 from sadik.node.memory import MemoryLimit, growing
 from sadik.node.repair.trees import Trees
 from sadik.storage.engine import DIGEST_BYTES, ERROR, Engine, ReadBatch
+from sadik.storage.losses import LossWatch
 
 NOT_STORED: Final = 5
 """Status of a version set that the engine did not take. ``replica.merge`` has the other statuses."""
@@ -82,6 +83,7 @@ class BatchStore(RecordOwner):
         self.buckets, self._by_name = buckets, buckets.by_name
         self.clock = clock
         self.hybrid = hybrid
+        self._offset_max_ms = min(clock_offset_max_ms, WALL_MS_MAX)
         self.applied_at = 0
         self.ticket_last = 0
         self.refusal: StorageError | None = None
@@ -95,7 +97,7 @@ class BatchStore(RecordOwner):
             engine, collections_bytes_max, entropy, self._note_unreadable, buckets.hasher, self.memory
         )
         self.changes = ChangeFeed(engine)
-        self._losses_known = engine.losses
+        self._losses = LossWatch(engine)
         RecordOwner.__init__(self, draw_actor(entropy), 0)
 
     def lay_out(self, batch: columns.Batch, merging: bool = False) -> None:
@@ -162,7 +164,7 @@ class BatchStore(RecordOwner):
 
         An actor may mint for a key only while its node holds all that it has minted there.
         """
-        if self.engine.losses != self._losses_known:
+        if self._losses.has_news():
             self.redraw_actor()
 
     def _answerable(self, batch: columns.Batch) -> int:
@@ -187,7 +189,7 @@ class BatchStore(RecordOwner):
             self.trees.note_unreadable(digest)
 
     def redraw_actor(self) -> None:
-        self._losses_known = self.engine.losses
+        self._losses.accept()
         self.actor = draw_actor(self._entropy)
         if self.trees is not None:
             self.trees.rebuild()
@@ -231,6 +233,10 @@ class BatchStore(RecordOwner):
         """
         return self.hybrid.mint(stamp)
 
+    def stamp_limit(self) -> int:
+        """``HybridClock.limit``, for compiled callers."""
+        return limit_at(max(0, wall_ms(self.clock)), self._offset_max_ms)
+
     def batch_of(self, records: Sequence[Record]) -> columns.Batch:
         """Changed records as a batch of finished sets, for ``commit_batch``. Raises like ``lay_out``."""
         items, met = [], []
@@ -254,7 +260,7 @@ class BatchStore(RecordOwner):
         stamp_last: int = self.hybrid.last
         for record in records:
             stamp_last = max(stamp_last, versions.stamp_max(record.stored))
-        ticket = self._store(batch, stamp_last, self.hybrid.limit())
+        ticket = self._store(batch, stamp_last, self.stamp_limit())
         for record in records:
             record.base = record.stored
             record.changed = False
@@ -340,7 +346,8 @@ class BatchStore(RecordOwner):
         if may_be_misplaced:
             self._leave_out_misplaced(batch)
         stored = self.read(batch)
-        stamp_limit, now_ms = self.hybrid.look()
+        now_ms = max(0, wall_ms(self.clock))
+        stamp_limit = limit_at(now_ms, self._offset_max_ms)
         stamp_last, unreadable = replica.merge(batch, stored, stamp_limit, now_ms)
         ticket = self._store_merged(batch, stamp_last, stamp_limit, now_ms) if stamp_last else 0
         # An engine in doubt calls every new key unreadable, and the node compares all of its data anyway.
@@ -420,4 +427,5 @@ class BatchStore(RecordOwner):
             if first:
                 digests = memoryview(digests)[DIGEST_BYTES * first :]
                 before, after = memoryview(before)[8 * first :], memoryview(after)[8 * first :]
-            trees.forests[span.bucket.n].update_many(span.stop - first, digests, before, after)
+            forest = trees.forest(span.bucket.n)
+            forest.update_many(span.stop - first, digests, before, after)

@@ -41,6 +41,7 @@ _KNOWN: Final = replica.KNOWN
 _HINT: Final = items.HINT
 _REFILL: Final = items.REFILL
 _LAST_REASON: Final = items.EXCHANGE
+_DATA: Final = DATA
 _READS_REPLY: Final = Kind.READS | REPLY
 _REPAIRS_REPLY: Final = Kind.REPAIRS | REPLY
 
@@ -61,17 +62,17 @@ class ReplicaService:
     ) -> None:
         self._peers = peers
         self._store = store
-        self._sync = sync
+        self._sync, self._awaits_syncs = sync, sync.is_awaited
         self._hint_sync = hint_sync
         self._hints = hints
         self._received, self._reads_served = instruments.received, instruments.reads_served
-        peers.on_batch(Kind.SETS, partial(self._on_sets, Kind.SETS | REPLY))
-        peers.on_batch(Kind.REPAIRS, partial(self._on_sets, _REPAIRS_REPLY))
+        peers.on_batch(Kind.SETS, self._on_sets)
+        peers.on_batch(Kind.REPAIRS, partial(self._on_sets, kind=_REPAIRS_REPLY))
         peers.on_batch(Kind.READS, self._on_reads)
         peers.on_batch(Kind.HINTED, self._on_hinted)
-        self._relays = Relays(peers, partial(self._on_sets, Kind.SETS | REPLY), view)
+        self._relays = Relays(peers, self._on_sets, view)
 
-    def _on_sets(self, kind: int, messages: Messages) -> None:
+    def _on_sets(self, messages: Messages, kind: int = Kind.SETS | REPLY) -> None:
         """Merge version sets, and send replies of this ``kind``."""
         try:
             batch, stops, reasons, _ = packets.decode_sets([frame.payload for _, frame in messages])
@@ -110,7 +111,7 @@ class ReplicaService:
             self._relays.share_hints([node for node, _ in messages], batch, stops, reasons)
         sync = self._sync
         if replies:
-            self._reply(kind, replies, sync, ticket if sync.is_awaited and sync.pending(ticket) else 0)
+            self._reply(kind, replies, sync, ticket if self._awaits_syncs and sync.pending(ticket) else 0)
         if handed_over:
             self._reply(kind, handed_over, sync, ticket if sync.at_risk(ticket) else 0)
 
@@ -118,7 +119,7 @@ class ReplicaService:
         if len(messages) > 1:
             # The packets of the other nodes may be sound.
             for one in messages:
-                self._on_sets(kind, [one])
+                self._on_sets([one], kind)
             return
         node, frame = messages[0]
         log.warning("node %s sent a malformed packet of version sets: %s", node, error)
@@ -187,7 +188,7 @@ class ReplicaService:
     def _on_synced(self, kind: int, replies: Replies, error: StorageFailed | None) -> None:
         # After a failed sync nobody knows whether the sets are stored. Silence says just that.
         if error is None:
-            lane = BULK if kind == _REPAIRS_REPLY else DATA
+            lane = BULK if kind == _REPAIRS_REPLY else _DATA
             for node, request, payload in replies:
                 # A reply may be lost with its link. The coordinator has a deadline, and hears of the link.
                 self._peers.send(node, kind, request, (payload,), lane)

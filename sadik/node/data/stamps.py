@@ -7,6 +7,8 @@ FLUSHDB hides values whose stamps are not above its own. If the wall clock went 
 stamp may lie below stored ones, and it would answer OK and hide nothing. So it mints above this bound, or
 says why it cannot. The bound is in the engine's system table, and raised a little ahead before the write that
 needs it: in the same log, in the same order.
+
+This module is compiled (``stamps.pxd``).
 """
 
 from __future__ import annotations
@@ -14,12 +16,15 @@ from __future__ import annotations
 from typing import Final
 
 from sadik.causality.clock import STAMP_MAX, HybridClock
-from sadik.ids import STAMP_LOGIC_BITS, stamp_at, stamp_ms
+from sadik.ids import STAMP_LOGIC_BITS, stamp_ms
 from sadik.storage.engine import Engine
 
 GAP: Final = 256
 """The stamps that stay free below each batch of writes, for the backdated updates of other nodes."""
 _NAME = b"stamp-bound"
+# The compiled module holds these copies in C variables, which need no lookup.
+_LOGIC_BITS: Final = STAMP_LOGIC_BITS
+_STAMP_MAX: Final = STAMP_MAX
 
 
 class Backdating:
@@ -40,7 +45,8 @@ class Backdating:
     def earliest(self, now_ms: int, horizon: int, is_cache: bool) -> int:
         """The least stamp of an update that runs now."""
         forgotten = max(horizon, self.evicted) if is_cache else horizon
-        return max(stamp_at(max(0, now_ms - self.reach_ms)), min(forgotten + 1, STAMP_MAX))
+        oldest_ms = max(0, now_ms - self.reach_ms)
+        return max(oldest_ms << _LOGIC_BITS, min(forgotten, _STAMP_MAX - 1) + 1)
 
     def kept_until_ms(self, stamp: int) -> int:
         """The time from which no update can get a stamp below this one. An update may itself be under way."""

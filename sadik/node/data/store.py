@@ -9,7 +9,7 @@ from __future__ import annotations
 from array import array
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 
-from sadik.causality.clock import HybridClock
+from sadik.causality.clock import WALL_MS_MAX, HybridClock
 from sadik.env.clock import Clock
 from sadik.env.entropy import Entropy
 from sadik.errors import LimitReached, StorageError
@@ -67,7 +67,7 @@ class Store(BatchStore):
     ) -> None:
         limits = read_bytes_max, value_bytes_max, clock_offset_max_ms, collections_bytes_max
         super().__init__(engine, buckets, clock, hybrid, entropy, *limits)
-        self.backdating.reach_ms = underway_ms
+        self.backdating.reach_ms = min(underway_ms, WALL_MS_MAX)
         self.horizon = horizon
         self.proven = 0
         self.before_leaving: BeforeRemoval = _do_nothing

@@ -247,10 +247,11 @@ class Transaction(RecordOwner):
             self._stamp = max(self._stamp, stamp) + 1
         else:
             hybrid = self._store.hybrid
-            hybrid.advance(self._stamp)
-            if self.asks and not self._stamp:
+            if self._stamp:
+                hybrid.advance(self._stamp)
+            elif self.asks:
                 hybrid.reserve(GAP)
-            self._stamp, self._stamp_limit = hybrid.mint(stamp), hybrid.limit()
+            self._stamp, self._stamp_limit = hybrid.mint(stamp), self._store.stamp_limit()
         return self._stamp
 
     def overwrite(self) -> None:

@@ -2,6 +2,7 @@ cimport cython
 from libc.stdint cimport uint64_t
 
 from sadik.comms.messages cimport decoded
+from sadik.comms.peers cimport Peers
 from sadik.env.clock cimport monotonic_ns, wall_ms
 from sadik.kernels.native cimport frames, typed
 from sadik.kernels.native.collection_index cimport CollectionIndex
@@ -38,11 +39,12 @@ cdef class CollectionComparison:
 
 
 cdef class CollectionComparer:
-    cdef object _peers, _view
+    cdef object _view
     cdef CollectionCache _cache
     cdef dict _asked, _known
     cdef BatchStore _store
     cdef tuple _last
+    cdef Peers _peers
 
     @cython.locals(owner=Record, cached=CacheEntry, covered=set, by_node=dict, replicas=OtherReplicas, others=tuple, need=Py_ssize_t, asked=list)
     cpdef set compare(self, view, bucket, dict wanted, quorum_sizes, done, fail)

@@ -6,6 +6,8 @@ share a partition for N=3 but not for N=2. One scan builds a partition's trees f
 The trees are in memory only. They are rebuilt in small steps after a start, a change of N, or an unreadable
 record. Leaves are sums, so the keys of a flushed bucket are subtracted. A wrong leaf costs a comparison of
 its keys, which then corrects it (``correct``).
+
+This module is compiled (``trees.pxd``).
 """
 
 from __future__ import annotations
@@ -15,7 +17,6 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from sadik.env.on_demand import OnDemand
 from sadik.kernels import merkle, versions
 from sadik.kernels.buffers import Buffer
 from sadik.members.copies import Copies, in_order
@@ -91,7 +92,7 @@ class Trees:
         self.partition_bits = partition_bits
         self.leaf_bits = leaf_bits_for(partition_bits)
         self.partitions = 1 << partition_bits
-        self.forests: dict[Copies, merkle.Forest] = OnDemand(self._new_forest)
+        self.forests: dict[Copies, merkle.Forest] = {}
         self._built = bytearray(self.partitions)
         # The partition that is being scanned, or -1, and the last digest that the scan has read.
         self._at = -1
@@ -111,7 +112,7 @@ class Trees:
             digests: ``16 * count`` bytes. before, after: Fingerprints, uint64 each; a digest may occur
                 several times.
         """
-        self.forests[n].update_many(count, digests, before, after)
+        self.forest(n).update_many(count, digests, before, after)
 
     def rebuild(self) -> None:
         """Build all trees anew: the data has changed in other ways than by ``update``."""
@@ -178,11 +179,11 @@ class Trees:
 
     def roots(self, n: Copies, partitions: Buffer) -> bytes:
         """The root of each partition (uint32 each) for ``n``, 16 bytes; zeros where it is not built."""
-        return self.forests[n].roots(partitions)
+        return self.forest(n).roots(partitions)
 
     def tree(self, n: Copies, partition: int) -> merkle.Tree:
         """The tree of a built partition. It is read-only, and valid until the event loop's next turn."""
-        return self.forests[n].tree(partition)
+        return self.forest(n).tree(partition)
 
     def sums(self, n: Copies, partition: int) -> memoryview:
         """The leaves of a partition's tree, uint64 each."""
@@ -247,6 +248,13 @@ class Trees:
         if digests:
             self.update(n, len(fingerprints), digests, fingerprints, bytes(8 * len(fingerprints)))
 
+    def forest(self, n: Copies) -> merkle.Forest:
+        """The trees of all buckets with one N."""
+        found = self.forests.get(n)
+        if found is None:
+            found = self.forests[n] = self._new_forest(n)
+        return found
+
     def _new_forest(self, n: Copies) -> merkle.Forest:
         """Make an empty forest for a new N, with the same build progress as the other forests."""
         forest = merkle.Forest(self.partition_bits, self.leaf_bits)
@@ -278,7 +286,7 @@ class Trees:
             self._note_unreadable_in(engine, last)
         for n, page in pages.items():
             if page.taken or n in self.forests:
-                self.forests[n].extend(self._at, last, page.taken, page.digests, fingerprints_of(page))
+                self.forest(n).extend(self._at, last, page.taken, page.digests, fingerprints_of(page))
         self._after = last
         return sum([page.taken for page in pages.values()])
 

@@ -1,12 +1,13 @@
 cimport cython
 
+from sadik.comms.peers cimport Peers
 from sadik.kernels.native.batch cimport Batch
 from sadik.node.buckets.facts cimport Bucket
 from sadik.node.coordinator.batches cimport Batches
 from sadik.node.coordinator.flight cimport Flight
 from sadik.node.coordinator.updates cimport Updates
 from sadik.node.data.records cimport Record
-from sadik.node.data.remote_copies cimport RemoteCopies
+from sadik.node.data.remote_copies cimport RemoteCopies, SentFingerprints
 from sadik.node.data.transaction cimport Transaction
 from sadik.node.replication cimport fingerprints
 
@@ -35,9 +36,10 @@ cdef class QuorumReplication:
     cdef Batches _batches
     cdef Updates _updates
     cdef BucketQuorums _last_facts
-    cdef object _collections, _fallback, _store, _hints, _loans, _hold, _flush
+    cdef object _collections, _fallback, _store, _hints, _loans
     cdef public object set_bytes_max
     cdef object _siblings_max
+    cdef Peers _peers
 
     @cython.locals(facts=BucketQuorums)
     cdef BucketQuorums _facts(self, Bucket bucket)
@@ -52,6 +54,7 @@ cdef class QuorumReplication:
     cpdef state(self, Bucket bucket)
     @cython.locals(batch=Batch)
     cpdef _take_records(self, PendingReads pending, deadline_ns, Flight flight, news)
+    cpdef confirm(self, Transaction transaction, options, SentFingerprints sent)
 
 
 @cython.locals(record=Record)

@@ -92,7 +92,7 @@ class QuorumReplication:
         self._loans = loans
         self.set_bytes_max, self._siblings_max = limits.set_bytes_max, limits.siblings_max
         self._updates = batches.updates
-        self._hold, self._flush = peers.hold, peers.flush
+        self._peers = peers
         self._last_facts: BucketQuorums | None = None
         routes = RouteCache(batches, routing)
         self.route = routes.route
@@ -104,7 +104,7 @@ class QuorumReplication:
         return self._batches.routes, bucket.properties, bucket.is_paused, bucket.is_sealed, bucket.conversion
 
     def is_local(self, bucket: Bucket) -> bool:
-        return self._batches.view.alone
+        return self._batches.is_alone
 
     def commit_group(self, bucket: Bucket, key: bytes) -> Hashable:
         return (
@@ -190,7 +190,7 @@ class QuorumReplication:
     def fingerprints_of(
         self, bucket: Bucket, keys: list[bytes], options: RequestOptions, node: NodeId
     ) -> list[KeyFingerprint]:
-        if self._batches.routes.earlier or self._batches.touched.is_recording:
+        if self._batches.has_earlier or self._batches.touched.is_recording:
             # An update of a key's earlier coordinator may still be on its way.
             return []
         found = fingerprints.fingerprints_of(
@@ -204,7 +204,7 @@ class QuorumReplication:
     def confirm(self, transaction: Transaction, options: RequestOptions, sent: SentFingerprints) -> None:
         if self._hints.has_sets and self._hints.may_have_sets(b"".join(sent.by_digest)):
             return
-        if sent.layout == self._batches.routes.tag:
+        if sent.layout == self._batches.tag:
             fingerprints.confirm(transaction, self._other_replicas(transaction.bucket, options), sent)
 
     def _other_replicas(self, bucket: Bucket, options: RequestOptions) -> OtherReplicas:
@@ -230,7 +230,7 @@ class QuorumReplication:
         if is_update and self._batches.touched.is_recording:
             asked = [*transaction.unasked, *transaction.uncompared.values()]
             self._batches.touched.note(b"".join([record.digest[:8] for record in asked]))
-        self._hold()
+        self._peers.hold()
         try:
             if transaction.uncompared:
                 pending.open += len(transaction.uncompared)
@@ -247,7 +247,7 @@ class QuorumReplication:
                 then = partial(self._take_records, pending, deadline_ns)
                 self._updates.read(pending.records, given, deadline_ns, then, pending.refuse, is_update)
         finally:
-            self._flush()
+            self._peers.flush()
         pending.count()
 
     def _take_records(self, pending: PendingReads, deadline_ns: int, flight: Flight, news: News) -> None:

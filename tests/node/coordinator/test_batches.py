@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 
 from sadik.causality.clock import HybridClock
 from sadik.comms.messages import REPLY, Kind
+from sadik.comms.peers import Peers
 from sadik.comms.transport import Frame
 from sadik.config import NodeConfig
 from sadik.errors import Unavailable
@@ -38,7 +39,7 @@ LAYOUT = layout_of(nodes_of(5), 16)
 ME = LAYOUT.names[0]
 
 
-class Others:
+class Others(Peers):
     """The other nodes: ``sent`` has what they were asked and have not answered."""
 
     def __init__(self) -> None:

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from sadik.comms.messages import REPLY, Kind
+from sadik.comms.peers import Peers
 from sadik.comms.transport import Frame
 from sadik.ids import NodeId
 from sadik.kernels import digest, typed
@@ -22,7 +23,7 @@ from tests.clocks import HandClock
 from tests.node.store import BUCKET, add, record_of, store_of
 
 
-class Wire:
+class Wire(Peers):
     """One node's end: what it sends reaches ``other`` in the next turn, as ``distort`` makes it."""
 
     def __init__(self, name: str) -> None:
@@ -43,7 +44,7 @@ class Wire:
     def next_request(self) -> int:
         return self.sent + 1
 
-    def send(self, node: NodeId, kind: int, request: int, parts: Sequence[bytes]) -> bool:
+    def send(self, node: NodeId, kind: int, request: int, parts: Sequence[bytes], lane: int = 0) -> bool:
         self.sent += 1
         payload = self.distort(b"".join(parts))
         if payload is not None:

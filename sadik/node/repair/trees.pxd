@@ -1,0 +1,6 @@
+cdef class Trees:
+    # Only the attributes that writes use are declared.
+    cdef dict __dict__
+    cdef readonly dict forests
+
+    cpdef forest(self, n)
