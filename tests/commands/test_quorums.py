@@ -101,3 +101,22 @@ def test_write_that_the_disk_refuses_is_seen_by_nobody() -> None:
             del one.engines["n1"].write_batch
 
     run(story())
+
+
+def test_a_silent_replica_does_not_delay_a_collection_that_differs_at_the_other_one() -> None:
+    """The first read waits until the silence is noticed. The second one does not wait at all."""
+
+    async def story() -> None:
+        async with cluster(3) as one:
+            client, keys = (await served(one))["n1"], one.keys_of(["n1"], 2)
+            for key in keys:
+                assert await client.call(b"SADD", key, b"a") == b":1\r\n"
+            await one.wait_until(one.equal)
+            one.cut("n3")
+            for key, within_s in zip(keys, (0.15, 0.03), strict=True):
+                one.lose("n2", key)
+                began_s = one.loop.time()
+                assert await client.call(b"SCARD", key) == b":1\r\n"
+                assert one.loop.time() - began_s < within_s
+
+    run(story())

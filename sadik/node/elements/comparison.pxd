@@ -35,7 +35,8 @@ cdef class CollectionComparison:
     cdef bytes digest
     cdef CacheEntry cached
     cdef Py_ssize_t need, open
-    cdef bint is_same, is_ended
+    cdef bint is_same, is_ended, has_miss
+    cdef tuple nodes
 
 
 cdef class CollectionComparer:
@@ -63,3 +64,5 @@ cdef class CollectionComparer:
     @cython.locals(frame=frames.Frame)
     cpdef _on_questions(self, messages)
     cpdef OtherReplicas replicas(self, view, Bucket bucket, quorum_sizes)
+    cdef _end_if_decided(self, CollectionComparison one)
+    cdef bint _is_stalled(self, CollectionComparison one) except -1

@@ -118,7 +118,7 @@ class CollectionComparison:
         self,
         reference: CollectionRef,
         cached: CacheEntry,
-        nodes: int,
+        nodes: tuple[NodeId, ...],
         need: int,
         done: Done,
         fail: Callable[[CollectionRef], None],
@@ -127,13 +127,13 @@ class CollectionComparison:
         self.digest = reference[0]
         self.cached = cached
         self.need = need
-        self.open = nodes
+        self.nodes, self.open = nodes, len(nodes)
         self.fingerprint, self.record = (
             self.cached.collection.fingerprint,
             self.cached.collection.record_print,
         )
         self.is_same = True
-        self.is_ended = False
+        self.is_ended = self.has_miss = False
         self.done, self.fail = done, fail
 
 
@@ -185,7 +185,7 @@ class CollectionComparer:
                 continue
             if owner.base and not cached.collection.record_print:
                 cached.collection.record = owner.base
-            one = CollectionComparison(reference, cached, len(others), need, done, fail)
+            one = CollectionComparison(reference, cached, others, need, done, fail)
             for node in others:
                 asked = by_node.get(node)
                 if asked is None:
@@ -231,12 +231,20 @@ class CollectionComparer:
         """Count one node's answer, and end the comparison once its result is known."""
         one.open -= 1
         one.need -= is_known
-        if not one.is_ended and (one.need <= 0 or one.open < one.need):
+        one.has_miss |= not is_known
+        self._end_if_decided(one)
+
+    def _end_if_decided(self, one: CollectionComparison) -> None:
+        if not one.is_ended and (one.need <= 0 or one.open < one.need or self._is_stalled(one)):
             one.is_ended = True
             if one.need <= 0 and self._cache.get(one.digest) is not None:
                 one.done(one.reference, one.is_same)
             else:
                 one.fail(one.reference)
+
+    def _is_stalled(self, one: CollectionComparison) -> bool:
+        """Whether a replica is silent, while a comparison by parts could count another one."""
+        return one.has_miss and any(map(self._peers.is_silent, one.nodes))
 
     def _give_up(self, asked: list[CollectionComparison]) -> None:
         for one in asked:
@@ -244,7 +252,9 @@ class CollectionComparer:
 
     def on_tick(self, now_ns: int) -> None:
         extra_ms_to, overdue = self._peers.limits.extra_ms_to, []
-        for request, (node, _, sent_ns) in self._asked.items():
+        for request, (node, asked, sent_ns) in list(self._asked.items()):
+            for one in asked:
+                self._end_if_decided(one)
             late_ns = now_ns - sent_ns - _PATIENCE_NS
             if late_ns >= 0 and late_ns >= extra_ms_to(node) * 1_000_000:
                 overdue.append(request)

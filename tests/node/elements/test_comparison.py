@@ -94,7 +94,7 @@ class Pair:
             def done(whole: object, is_same: bool | None = None) -> None:
                 end.set_result(is_same)
 
-            return CollectionComparison(whole, self.kept(0), 1, need, done, done)
+            return CollectionComparison(whole, self.kept(0), (self.wires[1].name,), need, done, done)
 
         self.comparisons[0].ask(self.wires[1].name, list(map(comparison, ends)))
         return ends
