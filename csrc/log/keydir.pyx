@@ -821,6 +821,7 @@ cdef class Keydir:
         probe.room = segment.size - slot.offset
         probe.salt = &segment.salt
         probe.offset = slot.offset
+        prefetch_record(probe.record, slot)
         return True
 
     def read(self, digest):
@@ -941,7 +942,6 @@ cdef class Keydir:
     cdef inline void aim_plan(self, Plan* plan) noexcept nogil:
         """Point a plan at its slot's record, and prefetch the record."""
         cdef Segment* segment = &self.segments[plan.slot.segment]
-        cdef int64_t length
         plan.status = ERROR
         if plan.slot.meta & SLOT_UNREADABLE or plan.slot.meta >> 16 < self.doubt_below \
                 or plan.slot.offset > segment.size or segment.size - plan.slot.offset < RECORD_HEADER:
@@ -951,11 +951,7 @@ cdef class Keydir:
         plan.room = segment.size - plan.slot.offset
         plan.salt = &segment.salt
         plan.offset = plan.slot.offset
-        length = min(slot_bytes(plan.slot), <int64_t>PREFETCHED_BYTES_MAX)
-        while length > 0:
-            prefetch(plan.record + length - 1)
-            length -= 64
-        prefetch(plan.record)
+        prefetch_record(plan.record, plan.slot)
 
     cdef tuple read_planned(self, Py_ssize_t count, const uint8_t* digests, int64_t bytes_max):
         cdef BatchWork work
@@ -1273,3 +1269,12 @@ cdef bytes digest_of(const Slot* slot):
     halves[0] = byteswap64(slot.high)
     halves[1] = byteswap64(slot.low)
     return (<uint8_t*>halves)[:16]
+
+
+cdef inline void prefetch_record(const uint8_t* record, const Slot* slot) noexcept nogil:
+    """Prefetch the header and the first bytes of a record, so that their cache misses overlap."""
+    cdef size_t line = <size_t>record & ~<size_t>63
+    cdef size_t stop = <size_t>record + min(slot_bytes(slot), <int64_t>PREFETCHED_BYTES_MAX)
+    while line < stop:
+        prefetch(<const void*>line)
+        line += 64

@@ -309,9 +309,13 @@ cpdef name_digests(Py_ssize_t count, data, starts, lengths, out, hasher=None):
         for i in range(count):
             name = <const uint8_t*>data_view.buf + item(<const char*>starts_view.buf, i)
             own = key_bytes(name, item(<const char*>lengths_view.buf, i))
-            if own < 0 or own == item(<const char*>lengths_view.buf, i):
+            if own < 0:
                 continue
-            if last != NULL and own == last_own and memcmp(name, last, own) == 0:
+            if own == item(<const char*>lengths_view.buf, i):
+                # The elements of a key mostly follow the key itself.
+                memcpy(key, digests + 16 * i, 16)
+                last, last_own = name, own
+            elif last != NULL and own == last_own and memcmp(name, last, own) == 0:
                 memcpy(digests + 16 * i + 8, digests + 16 * i, 8)
                 memcpy(digests + 16 * i, key, 8)
             else:

@@ -5,7 +5,7 @@ from sadik.commands.session cimport Session
 from sadik.commands.job cimport Job
 
 
-cdef Py_ssize_t _WORD_BYTES_MAX
+cdef Py_ssize_t _KEY_BYTES_MAX, _WORD_BYTES_MAX
 
 
 @cython.final

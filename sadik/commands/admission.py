@@ -29,6 +29,7 @@ LOADING: Final = "LOADING the node cannot serve data yet"
 QUEUED: Final = Status("QUEUED")
 
 _SUBSCRIBER_COMMANDS: Final = frozenset({"ping", "quit", "reset"})
+_KEY_BYTES_MAX: Final = KEY_BYTES_MAX
 _WORD_BYTES_MAX: Final = 64
 """The longest command name. The limit keeps a huge first word out of ``Admission``'s cache."""
 _ARGUMENT_BYTES: Final = 64
@@ -159,7 +160,7 @@ def job_of(session: Session, command: Command, arguments: list[bytes]) -> Job:
     else:
         keys = []
     for key in keys:
-        if len(key) > KEY_BYTES_MAX:
+        if len(key) > _KEY_BYTES_MAX:
             raise CommandError(f"ERR key must be at most {KEY_BYTES_MAX} bytes")
     job = Job(command, arguments, keys)
     job.need, job.writes = command.need, command.writes

@@ -14,6 +14,8 @@ from sadik.env.clock cimport monotonic_ns, wall_ms
 from sadik.metrics.children cimport CounterChild
 from sadik.node.coordinator.coordinator cimport Coordinator
 
+cdef Py_ssize_t _JOBS_MAX
+
 
 @cython.final
 cdef class Executor:

@@ -43,6 +43,7 @@ from sadik.ids import NodeId
 from sadik.node.quorums.options import DEFAULT
 from sadik.node.replication.interface import COORDINATOR
 
+_JOBS_MAX: Final = JOBS_MAX
 # Knuth's linear congruential generator of 64 bits.
 _MULTIPLIER: Final = 6364136223846793005
 _INCREMENT: Final = 1442695040888963407
@@ -113,7 +114,7 @@ class Executor:
                 self._instruments.rejected(session.last_command.decode(), job.reply, is_sent=bool(session.id))
         else:
             self._prepare(pipeline, job)
-        if len(pipeline.jobs) == JOBS_MAX:
+        if len(pipeline.jobs) == _JOBS_MAX:
             pipeline.is_closed = True
         return True
 
@@ -138,7 +139,7 @@ class Executor:
             watching.prepare(self._server, pipeline, job)
         elif not command.is_for_scripts and command.handler is run_as_one_step:
             transactions.prepare(self._server, pipeline, job)
-        elif len(job.arguments) > JOBS_MAX:
+        elif len(job.arguments) > _JOBS_MAX:
             job.is_awaited = is_long(job)
         if job.is_blind:
             self._order_events(job)

@@ -31,7 +31,7 @@ from sadik.node.coordinator.coordinator import Coordinator
 
 _COMMANDS_MAX: Final = 2048
 """The most commands of all connections in one round. They take about ten milliseconds."""
-_SINGLE_NODE_COMMANDS_MAX: Final = 256
+_SINGLE_NODE_COMMANDS_MAX: Final = 512
 """The most commands in one transaction of a single node.
 
 More would save no messages, and their objects would not fit into the processor's cache.

@@ -420,7 +420,8 @@ class Coordinator(CommandForwarder):
 
     def check_groups(self) -> None:
         """Raise ``Unavailable`` if a member has told of a version without consumer groups."""
-        self._check_told_level(_GROUPS_LEVEL, "consumer groups")
+        if self._is_any_below(_GROUPS_LEVEL):
+            self._check_told_level(_GROUPS_LEVEL, "consumer groups")
 
     def takes_groups(self) -> bool:
         """Whether streams may get state records before they have a group.
