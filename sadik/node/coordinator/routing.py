@@ -88,7 +88,7 @@ class Updaters(NamedTuple):
 
     Attributes:
         chosen: The coordinator, or NOBODY if no node can be reached.
-        waits: The updates must wait, because the coordinator is changing.
+        waits: The updates must wait, because the coordinator is changing or out of reach.
     """
 
     chosen: Numbers
@@ -111,6 +111,7 @@ class Routes:
         tag: A number that is equal at two nodes if they have the same view.
         refilling: The number of nodes that answer, and have lost their data.
         unreached: While there are such nodes, the number of nodes that do not answer.
+        up_elsewhere: The nodes that are down for this node, while a linked node still reaches them.
     """
 
     choice: Choice
@@ -123,6 +124,7 @@ class Routes:
     tag: int = 0
     refilling: int = 0
     unreached: int = 0
+    up_elsewhere: frozenset[NodeId] = frozenset()
     _updaters: dict[object, Updaters] = field(default_factory=dict, compare=False)
     _tables: dict[object, quorum.Table] = field(default_factory=dict, compare=False)
 
@@ -149,6 +151,10 @@ class Routes:
             for one, (then, leading, was_anywhere) in zip(self.earlier, rules[1:], strict=True):
                 is_kept &= (one.coordinators(then, leading) == one.view.me) & (was_anywhere <= is_anywhere)
             waits = (chosen == view.me) & ~is_kept
+            if self.up_elsewhere:
+                # A fallback would miss the updates that such a primary runs for the other nodes.
+                is_fallback = (chosen == view.me) & (targets.primaries != view.me).all(axis=1)
+                waits |= _among(view.nodes, self.up_elsewhere)[targets.primaries].any(axis=1) & is_fallback
             if self.choice.missing:
                 waits |= np.isin(chosen, np.flatnonzero(_among(view.nodes, self.choice.missing)))
                 linked = self.choice._replace(missing=frozenset())

@@ -48,7 +48,7 @@ class BucketRoutes:
         )
         self.shift = 16 - view.partition_bits
         self.nodes: dict[int, NodeId | None] = {}
-        may_wait = bool(routes.earlier or routes.is_leaving or routes.choice.missing)
+        may_wait = bool(routes.earlier or routes.is_leaving or routes.choice.missing or routes.up_elsewhere)
         self.waits: list[bool] = routes.updaters(bucket).waits.tolist() if may_wait else []
         self.single_need = _ONE_NODE if are_updates_anywhere(bucket.properties) else _COORDINATOR
 

@@ -382,6 +382,14 @@ class Takeover:
         passed_over = filter(terms.is_passed_over, [*up, self._me])
         return Choice(view, frozenset(passed_over), frozenset(missing), self._modes)
 
+    def _up_elsewhere(self) -> frozenset[NodeId]:
+        """The nodes that are down, and that a peer reaches. A side of a split ignores them."""
+        peers, told = self._reached(), self._agreement.told
+        down = frozenset(self._others(are_up=False))
+        if not (down and self._is_majority(peers)):
+            return frozenset()
+        return down.intersection([node for one in peers if one in told for node in told[one].reached])
+
     def _degraded(self) -> frozenset[NodeId]:
         """The linked nodes that take no writes or stop. An earlier version says so by gossip."""
         told = self._agreement.told
@@ -481,6 +489,7 @@ class Takeover:
             agreement.terms.epochs,
             agreement.terms.layout if is_mixed else agreement.tag,
             *self._refill_counts(),
+            frozenset() if is_mixed else self._up_elsewhere(),
         )
         health.troubled = degraded
         if choice.passed_over != health.degraded:

@@ -281,3 +281,32 @@ def test_a_node_whose_first_link_is_to_a_fallback_waits_for_its_other_links(is_s
             assert isinstance(reply, int) if is_split else reply == 3
 
     run(story())
+
+
+@pytest.mark.parametrize(
+    ("update", "expected"), [(("SET", "mine", "NX"), None), (("GETSET", "mine"), "theirs")]
+)
+@pytest.mark.parametrize("place", [3, 6])
+def test_no_fallback_updates_a_key_whose_primaries_other_nodes_still_reach(place, update, expected):
+    """The first fallback refuses. A later one forwards to the first, which still has its links."""
+
+    async def story():
+        async with serving(7, "plain") as nodes:
+            order, words = nodes.preference(b"lock"), (update[0], "lock", *update[1:])
+            primaries, client = order[:3], nodes.caller(order[place])
+            assert await nodes.caller(primaries[0])("SET", "lock", "theirs", "NX") is not None
+            await nodes.isolate(order[place], *primaries)
+            await nodes.pass_s(1)
+            reply = await client(*words)
+            if place == 3:
+                assert "nothing was done" in reply.text
+            else:
+                assert reply == expected
+            assert await nodes.caller(order[4])("SET", "lock", "third", "NX") is None
+            # Fallbacks take over once no node reaches a primary.
+            for name in primaries:
+                nodes.crash(name)
+            await nodes.pass_s(1)
+            assert not isinstance(await client(*words), Error)
+
+    run(story())
