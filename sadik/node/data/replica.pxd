@@ -21,6 +21,6 @@ cdef class ReplicaService:
     cpdef _on_sets(self, list messages, int kind=*)
     @cython.locals(stops=list, number=Py_ssize_t, frame=frames.Frame)
     cpdef _on_reads(self, list messages)
-    cdef _reply(self, int kind, list replies, sync, ticket)
+    cpdef _reply(self, int kind, list replies, sync, ticket)
     @cython.locals(lane=int)
     cpdef _on_synced(self, int kind, list replies, error)
