@@ -203,8 +203,7 @@ class LogEngine:
             return self._read_again(digest)
 
     def get_many(self, digests: Sequence[bytes]) -> list[bytes | None]:
-        if type(digests) is not list:
-            several(digests, "digests")
+        several(digests, "digests")
         try:
             return self._keydir.read_many(digests)
         except CorruptRecord:
@@ -475,7 +474,7 @@ class LogEngine:
 
 
 def _appender_of(engine: LogEngine) -> Appender:
-    """Gives the compiler the type, which an ordinary class cannot declare."""
+    """Return the engine's appender with its C type, which an ordinary class cannot declare."""
     return engine._appender
 
 

@@ -380,7 +380,7 @@ class Coordinator(CommandForwarder):
         return True
 
     def _is_any_below(self, level: int) -> bool:
-        """Whether a node has told a lower level. It may have left since."""
+        """Return True if a present or former member has reported a feature level below ``level``."""
         return bool([told for told in self._told_levels.values() if told < level])
 
     def check_field_expiries(self) -> None:

@@ -123,7 +123,7 @@ class Updates:
         return flight.is_far
 
     def _uses_hints(self, batch: columns.Batch) -> bool:
-        """Whether hints, or keys of which this node is no replica, may affect a routed batch of reads."""
+        """Return True if a batch reads a key that may have hints here, or that this node does not hold."""
         for i in range(batch.count):
             if batch.places[i] != _HERE:
                 return True

@@ -243,7 +243,7 @@ class CollectionComparer:
                 one.fail(one.reference)
 
     def _is_stalled(self, one: CollectionComparison) -> bool:
-        """Whether a replica is silent, while a comparison by parts could count another one."""
+        """Return True if an answer has not counted and a replica is silent. Waiting is then in vain."""
         return one.has_miss and any(map(self._peers.is_silent, one.nodes))
 
     def _give_up(self, asked: list[CollectionComparison]) -> None:
