@@ -21,30 +21,30 @@ _ECHOED_MAX: Final = 128
 """Characters that an error repeats of a command's name, and of all its arguments."""
 
 _NAMES_BY_REASON: Final = {
-    "no atomic change of two databases": "swapdb",
-    "no functions; send a script with EVAL": """ fcall fcall_ro function|load function|delete
+    "databases cannot be swapped atomically": "swapdb",
+    "use EVAL instead of functions": """ fcall fcall_ro function|load function|delete
         function|list function|restore function|dump function|kill function|stats""",
     "no replication from or to Redis": """
         replicaof slaveof psync sync replconf failover migrate""",
-    "a node compacts its log by itself": "bgrewriteaof",
-    "with `--sync always` each write waits for the disks, and SAVE syncs them once": "waitaof",
+    "compaction is automatic": "bgrewriteaof",
+    "use `--sync always` to fsync every write, or SAVE to fsync once": "waitaof",
     "`sadik status` shows which nodes are up": "cluster|count-failure-reports",
-    "a node is stopped by a signal": "shutdown",
-    "`sadik user` changes users, ACL LIST shows them": """
+    "stop the node with SIGTERM": "shutdown",
+    "use `sadik user` or ACL LIST": """
         acl|setuser acl|deluser acl|getuser acl|load acl|save acl|genpass acl|dryrun acl|log""",
     "`sadik join`, `leave` and `commit` change the nodes and their slots": """ cluster|addslots
         cluster|addslotsrange cluster|bumpepoch cluster|delslots cluster|delslotsrange cluster|failover
         cluster|flushslots cluster|forget cluster|meet cluster|replicate cluster|reset cluster|saveconfig
         cluster|set-config-epoch cluster|setslot""",
-    "the nodes choose the master by themselves, and `--resp-sentinel-names` names it": """ sentinel|failover
+    "the nodes choose the master automatically; `--resp-sentinel-names` sets its name": """ sentinel|failover
         sentinel|monitor sentinel|remove sentinel|reset sentinel|set sentinel|config sentinel|flushconfig""",
-    "a node works with no Sentinel of Redis": """ sentinel|is-master-down-by-addr sentinel|info-cache
+    "nodes do not peer with Redis Sentinel servers": """ sentinel|is-master-down-by-addr sentinel|info-cache
         sentinel|pending-scripts sentinel|simulate-failure sentinel|debug""",
     "no modules": "module",
-    "no debugging of a running node": "debug lolwut pfdebug pfselftest script|debug",
-    "no notice of maintenance": "client|maint_notifications",
-    "no pausing of others": "client|pause client|unpause",
-    "no figures but those of INFO and the metrics": """
+    "no debugging commands": "debug lolwut pfdebug pfselftest script|debug",
+    "no maintenance notifications": "client|maint_notifications",
+    "clients cannot be paused": "client|pause client|unpause",
+    "use INFO or the Prometheus metrics": """
         memory|stats memory|doctor memory|malloc-stats memory|purge latency|doctor latency|graph""",
 }
 

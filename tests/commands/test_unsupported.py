@@ -16,20 +16,19 @@ from tests.api.resp_harness import Harness, Redis, decode
 @pytest.mark.parametrize(
     ("command", "reply"),
     [
-        (("FCALL", "f", "0"), "FCALL is not supported: no functions; send a script with EVAL"),
-        (("SCRIPT", "debug", "yes"), "SCRIPT DEBUG is not supported: no debugging of a running node"),
+        (("FCALL", "f", "0"), "FCALL is not supported: use EVAL instead of functions"),
+        (("SCRIPT", "debug", "yes"), "SCRIPT DEBUG is not supported: no debugging commands"),
         (
             ("WAITAOF", 0, 0, 0),
-            "unknown command 'WAITAOF': with `--sync always` each write waits for the disks, "
-            "and SAVE syncs them once",
+            "unknown command 'WAITAOF': use `--sync always` to fsync every write, or SAVE to fsync once",
         ),
-        (("CLIENT", "Pause", "1"), "CLIENT PAUSE is not supported: no pausing of others"),
+        (("CLIENT", "Pause", "1"), "CLIENT PAUSE is not supported: clients cannot be paused"),
         (
             ("CLIENT", "MAINT_NOTIFICATIONS", "ON"),
-            "CLIENT MAINT_NOTIFICATIONS is not supported: no notice of maintenance",
+            "CLIENT MAINT_NOTIFICATIONS is not supported: no maintenance notifications",
         ),
         (("CLUSTER", "SLOTS"), "This instance has cluster support disabled"),
-        (("DEBUG", "SLEEP", 1), "DEBUG is not supported: no debugging of a running node"),
+        (("DEBUG", "SLEEP", 1), "DEBUG is not supported: no debugging commands"),
     ],
 )
 def test_what_redis_has_and_sadik_has_not_is_refused_with_its_reason(
