@@ -19,37 +19,34 @@ from tests.mutants.mutant import Mutant
 CONFIGURATION = """\
 # Configuration
 
-`make docs` writes this page from `sadik/config.py`, and `sadik-node --help` shows the same options. Give an
-option in one of three places. If it is in several, the first of these counts:
+`make docs` generates this page from `sadik/config.py`. Options come from three sources, in order of
+precedence:
 
-| place | example |
+| source | example |
 |---|---|
 | flag | `sadik-node --sync-interval-ms 500ms` |
 | environment variable | `SADIK_SYNC_INTERVAL_MS=500ms` |
-| TOML file, named by `--config` or `SADIK_CONFIG` | `sync_interval_ms = "500ms"` |
+| [TOML file](install.md#systemd) named by `--config` or `SADIK_CONFIG` | `sync_interval_ms = "500ms"` |
 
-A node reads its options only when it starts, and refuses misspelt ones. All nodes of a cluster need the same
-limits on data and the same `--horizon-ms`. [Install](install.md#systemd) has a whole file.
+A node reads options only at startup and rejects unknown ones. All nodes need the same data limits and
+`--horizon-ms`.
 
-## How to write values
+## Value syntax
 
-**Sizes and times** take units, such as `64KiB`, `1.5GiB`, `500ms`, `2 hours` or `10d`. A number alone means
-bytes or milliseconds. `MB` is refused, because it has two meanings. Only `--memory-max` also takes `2gb`,
-`2Gi` and `2048m`, which all mean `2GiB`.
+**Sizes and durations** accept units: `64KiB`, `1.5GiB`, `500ms`, `2 hours`, `10d`. Bare numbers are bytes or
+milliseconds. `MB` is rejected as ambiguous, but `--memory-max` reads `2gb`, `2Gi` and `2048m` as `2GiB`.
 
-**An empty variable** counts as not set. Quotes around a value do not count, because Docker keeps the quotes
-of an env file. The node ignores the variables that Kubernetes makes for a service called `sadik`.
+**Environment variables** are ignored if they are empty or injected by Kubernetes for a service named `sadik`.
+Enclosing quotes are stripped, because Docker passes them through from env files.
 
-**Paths** are refused if they have other quotes or blanks around them, begin with `$`, or end with a
-comment. Files of variables often leave these in a value by mistake. If a path really has them, put `./` in
-front or `/` at the end.
+**Paths** with stray quotes or spaces around them, a leading `$` or a trailing comment are rejected as likely
+env file mistakes. To use such a path, prepend `./` or append `/`.
 
-**A secret file** holds 16 to 1024 bytes. Line ends after the secret do not count. Quotes and blanks around
-the secret do count, and the node warns of them in its log.
+**Secrets** are 16 to 1024 bytes long. Enclosing quotes and spaces are part of the secret and cause a warning.
 
-**The TOML file** is in UTF-8, or in UTF-16 with a byte order mark. Headings in it are optional. `[node]` may
-hold any option. `[resp]`, `[http]`, `[tls]`, `[storage]`, `[limits]`, `[cluster]` and `[log]` hold their own
-options, which need no prefix there: `cert` under `[tls]` is `tls_cert`.
+**The TOML file** is UTF-8, or UTF-16 with a byte order mark. Tables are optional. `[node]` accepts any
+option. `[resp]`, `[http]`, `[tls]`, `[storage]`, `[limits]`, `[cluster]` and `[log]` accept their own options
+and need no prefix: `cert` under `[tls]` is `tls_cert`.
 """
 
 

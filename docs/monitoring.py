@@ -45,16 +45,16 @@ ALERTS: Final = (
         "critical",
         "sadik_ready == 0",
         "2m",
-        f"{_NODE} cannot read or write some keys: too few replicas are up, or the node is in trouble",
-        "sadik doctor",
+        f"{_NODE} cannot serve some keys: too few replicas are up, or the node is degraded",
+        "Run sadik doctor",
     ),
     Alert(
         "SadikRequestsFail",
         "critical",
         f"sum by (instance, code) (rate({_FAILURES}[2m])) > 0",
         "5m",
-        f"Requests through {_NODE} keep failing with {_CODE}",
-        "Look for nodes that are down or slow: sadik doctor",
+        f"Requests to {_NODE} keep failing with {_CODE}",
+        "Run sadik doctor to find nodes that are down or slow",
     ),
     Alert(
         "SadikRequestsHaveFailed",
@@ -62,8 +62,8 @@ ALERTS: Final = (
         f"sum by (instance, code) (increase({_FAILURES}[10m])) > 0"
         ' unless on (instance, code) ALERTS{alertname="SadikRequestsFail", alertstate="firing"}',
         "0m",
-        f"Some requests through {_NODE} have failed with {_CODE}",
-        "The dashboard shows when, and which nodes went down. A write that failed may have been applied",
+        f"Some requests to {_NODE} failed with {_CODE}",
+        "The dashboard shows when, and which nodes were down. A failed write may have been applied",
     ),
     Alert(
         "SadikRequestsAreRefused",
@@ -72,16 +72,16 @@ ALERTS: Final = (
         "sum by (instance, code)"
         ' (rate(sadik_client_errors_total{cause="request", code!~"QUOTA|THROTTLED"}[10m])) > 0',
         "30m",
-        f"Clients of {_NODE} have got {_CODE} for half an hour",
-        "Some program sends requests that are wrong or forbidden. Its log has the text of the error",
+        f"{_NODE} has been rejecting requests with {_CODE} for 30 minutes",
+        "An application is sending invalid or unauthorized requests. Check its log for the error",
     ),
     Alert(
         "SadikExactWithoutMajority",
         "critical",
         "sum by (instance) (sadik_exact_partitions_without_majority) > 0",
         "2m",
-        f"{{{{ $value }}}} exact partitions of {_NODE} have no majority, and refuse requests",
-        "Start the nodes that are down, or repair the network: sadik doctor names the partitions",
+        f"{{{{ $value }}}} strongly consistent partitions on {_NODE} have no majority and are unavailable",
+        "Start the nodes that are down, or fix the network. sadik doctor lists the partitions",
     ),
     Alert(
         "SadikExactSalvaged",
@@ -91,23 +91,23 @@ ALERTS: Final = (
         " or (sadik_exact_salvaged_partitions_total > 0"
         " unless sadik_exact_salvaged_partitions_total offset 1h)",
         "0m",
-        f"{_NODE} has salvaged exact partitions, which may lack acknowledged writes",
-        "Most of their replicas have lost data. The node's log names the bucket. Check its keys",
+        f"{_NODE} salvaged strongly consistent partitions, which may have lost acknowledged writes",
+        "A majority of their replicas lost data. Find the bucket in the node's log and check its keys",
     ),
     Alert(
         "SadikRefusesWrites",
         "critical",
         "sadik_storage_writable == 0",
         "0m",
-        f"{_NODE} refuses writes because its disk has failed",
-        "Look at the disk and the node's log, then start the node again",
+        f"{_NODE} is rejecting writes after a disk failure",
+        "Check the disk and the node's log, then restart the node",
     ),
     Alert(
         "SadikMemoryFull",
         "critical",
         "max by (instance) (sadik_memory_full) == 1",
         "1m",
-        f"{_NODE} refuses writes that add data, because its memory is full",
+        f"{_NODE} has reached its memory limit and is rejecting writes that add data",
         "Delete keys, raise --memory-max, or add nodes",
     ),
     Alert(
@@ -116,7 +116,7 @@ ALERTS: Final = (
         f"sum by (instance) (sadik_memory_bytes) > {troubles.MEMORY_SHARE}"
         " * min by (instance) (sadik_memory_max_bytes > 0)",
         "10m",
-        f"{_NODE} has little memory left",
+        f"{_NODE} is close to its memory limit",
         "Delete keys, raise --memory-max, or add nodes",
     ),
     Alert(
@@ -124,48 +124,49 @@ ALERTS: Final = (
         "warning",
         "sadik_members - sadik_members_live > 0",
         "10m",
-        f"{_NODE} does not reach {{{{ $value }}}} of the members",
-        "Start them again, or replace them: sadik members. If only some nodes say so, the network is cut",
+        f"{_NODE} cannot reach {{{{ $value }}}} of the cluster's members",
+        "Find them with sadik members, and restart or replace them. If only some nodes report this, check "
+        "for a network partition",
     ),
     Alert(
         "SadikProcessDown",
         "warning",
         "max by (instance) (sadik_processes - sadik_processes_live) > 0",
         "5m",
-        f"{_NODE} lacks {{{{ $value }}}} of its processes",
-        "The node's log says why they end: sadik members --wide",
+        f"{_NODE} is missing {{{{ $value }}}} of its processes",
+        "Find them with sadik members --wide. The node's log says why they exited",
     ),
     Alert(
         "SadikHintsExpire",
         "warning",
         f"max by (owner) (sadik_hints_age_seconds) > {_half('hint_age_ms', 1000)}",
         "5m",
-        "{{ $labels.owner }} has been down for so long that its hints expire soon",
-        "Start it again, or replace it",
+        "{{ $labels.owner }} has been down for so long that its hints will soon expire",
+        "Restart or replace the node",
     ),
     Alert(
         "SadikHintsFull",
         "warning",
         "sadik_hints_bytes > 0.8 * sadik_hints_bytes_max",
         "5m",
-        f"{_NODE} has little room left for hints",
-        "Start the nodes that they wait for (sadik hints), or raise --hint-bytes-max",
+        f"Hint storage on {_NODE} is nearly full",
+        "Start the nodes that sadik hints lists, or raise --hint-bytes-max",
     ),
     Alert(
         "SadikHearsNobody",
         "warning",
         "sadik_gossip_age_seconds > 60",
         "5m",
-        f"{_NODE} hears nothing from other nodes",
-        "Look at the network: the node must reach the --peer addresses of the others",
+        f"{_NODE} is receiving no gossip",
+        "Check that the node can reach the --peer addresses of the other nodes",
     ),
     Alert(
         "SadikDataDoesNotMove",
         "warning",
         "sadik_move_partitions > 0 and changes(sadik_move_partitions[1h]) == 0",
         "1h",
-        f"{_NODE} does not get the data that the layout gives it",
-        "sadik moves says which node it waits for",
+        f"Rebalancing to {_NODE} has stalled",
+        "Run sadik moves to see which node it is waiting for",
     ),
     Alert(
         "SadikClockAhead",
@@ -180,8 +181,8 @@ ALERTS: Final = (
         "warning",
         f"sadik_certificate_end_timestamp_seconds - time() < {troubles.CERTIFICATE_S}",
         "5m",
-        f"The certificate of {_NODE} or of its CA ends in {{{{ $value | humanizeDuration }}}}",
-        "Replace the files. The node takes them without a restart",
+        f"The certificate of {_NODE} or of its CA expires in {{{{ $value | humanizeDuration }}}}",
+        "Replace the certificate files. The node reloads them without a restart",
     ),
     Alert(
         "SadikLosesRecords",
@@ -190,8 +191,8 @@ ALERTS: Final = (
         " + increase(sadik_exchange_keys_unreadable_total[1h])"
         " + increase(sadik_exchange_keys_given_up_total[1h]) > 0",
         "0m",
-        f"{_NODE} has records that it cannot read",
-        "Other replicas repair them. Check the disk, and replace it if there are more",
+        f"{_NODE} has unreadable records",
+        "Other replicas will repair them. Check the disk, and replace it if the errors continue",
     ),
     Alert(
         "SadikDiskFull",
@@ -199,8 +200,8 @@ ALERTS: Final = (
         f"sadik_disk_free_bytes < {disk.SHARE_MIN} * sadik_disk_size_bytes"
         f" and sadik_disk_free_bytes < {disk.ROOM_BYTES} + sadik_storage_stored_bytes",
         "5m",
-        f"The disk of {_NODE} is nearly full: {{{{ $value | humanize1024 }}}}B are left",
-        "Give it a larger disk, or add nodes: sadik join moves data to them",
+        f"The disk of {_NODE} is nearly full: {{{{ $value | humanize1024 }}}}B free",
+        "Enlarge the disk, or add nodes with sadik join",
     ),
     Alert(
         "SadikDiskFills",
@@ -208,32 +209,32 @@ ALERTS: Final = (
         "predict_linear(sadik_disk_free_bytes[6h], 2 * 86400) < 0"
         " and sadik_disk_free_bytes < 0.5 * sadik_disk_size_bytes",
         "1h",
-        f"The disk of {_NODE} will be full within two days, if it fills as in the last hours",
-        "Look at what grows there. If it is Sadik's data, add nodes: sadik join",
+        f"The disk of {_NODE} will be full within two days at the current rate",
+        "Check what is growing. If it is Sadik's data, add nodes with sadik join",
     ),
     Alert(
         "SadikOverloaded",
         "warning",
         "sadik_flights_bytes > 0.8 * sadik_flights_bytes_max",
         "5m",
-        f"{_NODE} sends more to other replicas than they take",
-        "Look for a slow node or disk: sadik doctor, sadik top",
+        f"{_NODE} is sending requests faster than other replicas can process them",
+        "Use sadik doctor and sadik top to find a slow node or disk",
     ),
     Alert(
         "SadikLimitsReached",
         "warning",
         "sum by (of, limit) (rate(sadik_quota_refusals_total[5m])) > 0",
         "30m",
-        "A {{ $labels.of }} has been at its limit of {{ $labels.limit }} for half an hour",
-        "Find it by sadik user list or sadik bucket show. Raise the limit, or let the clients wait",
+        "A {{ $labels.of }} has been at its {{ $labels.limit }} quota for 30 minutes",
+        "Find it with sadik user list or sadik bucket show. Raise the quota, or reduce the load",
     ),
     Alert(
         "SadikSiblingsGrow",
         "warning",
         "delta(sadik_sibling_keys[1d]) > 1000",
         "1h",
-        f"{_NODE} has more and more keys with siblings",
-        "Some program writes without the context that its read returned",
+        f"The number of keys with siblings on {_NODE} keeps growing",
+        "An application is writing without the causal context returned by its read",
     ),
 )
 
@@ -241,7 +242,7 @@ ALERTS: Final = (
 def alerts() -> str:
     """The rules, as Prometheus reads them. Texts are JSON, which is YAML, too."""
     lines = [
-        "# Made by `make docs`. In prometheus.yml: rule_files: [alerts.yml]",
+        "# Generated by `make docs`. In prometheus.yml: rule_files: [alerts.yml]",
         "groups:",
         "  - name: sadik",
     ]
@@ -302,7 +303,7 @@ ROWS: Final[dict[str, tuple[Panel, ...]]] = {
         Panel("Redis commands", "ops", {"{{instance}}": _rate("sadik_resp_commands_total")}),
         Panel("HTTP requests", "reqps", {"{{instance}}": _rate("sadik_http_requests_total")}),
         Panel(
-            "p99",
+            "p99 latency",
             "s",
             {
                 "{{instance}} Redis": _p99("sadik_resp_request_seconds", "instance"),
@@ -336,49 +337,47 @@ ROWS: Final[dict[str, tuple[Panel, ...]]] = {
         Panel("Evicted keys", "ops", {"{{instance}}": _rate("sadik_evicted_keys_total")}),
         Panel("Longest queue", "none", {"{{instance}}": _of_node("max", "sadik_longest_queue_elements")}),
         Panel(
-            "Greatest lag of a group",
+            "Maximum consumer group lag",
             "none",
             {"{{instance}}": _of_node("max", "sadik_greatest_group_lag_entries")},
         ),
-        Panel("Limits that were hit", "ops", {"{{limit}}": _rate("sadik_limit_hits_total", "limit")}),
+        Panel("Limits reached", "ops", {"{{limit}}": _rate("sadik_limit_hits_total", "limit")}),
     ),
     "Cluster": (
+        Panel("Reachable members", "none", {"{{instance}}": _of_node("min", "sadik_members_live")}),
+        Panel("Pending hints", "none", {"for {{owner}}": f"sum by (owner) (sadik_hints_waiting{_OURS})"}),
         Panel(
-            "Members that each node reaches", "none", {"{{instance}}": _of_node("min", "sadik_members_live")}
-        ),
-        Panel("Hints that wait", "none", {"for {{owner}}": f"sum by (owner) (sadik_hints_waiting{_OURS})"}),
-        Panel(
-            "Partitions yet to be copied", "none", {"{{instance}}": _of_node("sum", "sadik_move_partitions")}
+            "Partitions left to rebalance", "none", {"{{instance}}": _of_node("sum", "sadik_move_partitions")}
         ),
         Panel(
-            "Repaired",
+            "Repairs",
             "ops",
             {
-                "by reads": _rate("sadik_read_repairs_total", "job"),
-                "by exchange": _rate("sadik_exchange_keys_repaired_total", "job"),
+                "read repair": _rate("sadik_read_repairs_total", "job"),
+                "anti-entropy": _rate("sadik_exchange_keys_repaired_total", "job"),
             },
         ),
         Panel(
-            "Exact partitions",
+            "Strongly consistent partitions",
             "none",
             {
-                "{{instance}} owns": _of_node("sum", "sadik_exact_partitions_owned"),
+                "{{instance}} leads": _of_node("sum", "sadik_exact_partitions_owned"),
                 "{{instance}} without majority": _of_node("sum", "sadik_exact_partitions_without_majority"),
             },
         ),
-        Panel("Takeovers of exact partitions", "ops", {"{{instance}}": _rate("sadik_exact_takeovers_total")}),
+        Panel("Leader changes", "ops", {"{{instance}}": _rate("sadik_exact_takeovers_total")}),
         Panel("Keys with siblings", "none", {"{{instance}}": _of_node("sum", "sadik_sibling_keys")}),
         Panel(
-            "Round trip between nodes",
+            "RTT between nodes",
             "s",
             {"{{instance}} to {{peer}}": f"max by (instance, peer) (sadik_link_round_trip_seconds{_DATA})"},
         ),
     ),
     "Nodes": (
         Panel("Records", "none", {"{{instance}}": _of_node("sum", "sadik_storage_keys")}),
-        Panel("Files", "bytes", {"{{instance}}": _of_node("sum", "sadik_storage_stored_bytes")}),
+        Panel("Data on disk", "bytes", {"{{instance}}": _of_node("sum", "sadik_storage_stored_bytes")}),
         Panel(
-            "Disk left",
+            "Free disk space",
             "percentunit",
             {
                 "{{instance}}": " / ".join(
@@ -387,15 +386,15 @@ ROWS: Final[dict[str, tuple[Panel, ...]]] = {
             },
         ),
         Panel("Memory", "bytes", {"{{instance}}": _of_node("sum", "sadik_memory_bytes")}),
-        Panel("Processor", "percentunit", {"{{instance}}": _rate("process_cpu_seconds_total")}),
+        Panel("CPU", "percentunit", {"{{instance}}": _rate("process_cpu_seconds_total")}),
         Panel(
-            "Busiest process",
+            "CPU of the busiest process",
             "percentunit",
             {"{{instance}}": f"max by (instance) (rate(process_cpu_seconds_total{_OURS}[$__rate_interval]))"},
         ),
-        Panel("p99 of syncs to disk", "s", {"{{instance}}": _p99("sadik_storage_sync_seconds", "instance")}),
+        Panel("p99 fsync latency", "s", {"{{instance}}": _p99("sadik_storage_sync_seconds", "instance")}),
         Panel(
-            "Time left to background work",
+            "Time available for background work",
             "percentunit",
             {"{{instance}}": _of_node("min", "sadik_background_share")},
         ),

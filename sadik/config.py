@@ -73,47 +73,46 @@ class RespConfig(Component):
     GROUP: ClassVar[str] = "Redis protocol (RESP)"
 
     listen: Address = setting(
-        Address("127.0.0.1", 7379), "address", "Where this node listens for Redis clients.", name="resp"
+        Address("127.0.0.1", 7379), "address", "Listen address for Redis clients.", name="resp"
     )
     cluster: Address | None = setting(
         None,
         "address",
-        f"Where this node listens for clients of Redis Cluster. Default: {RESP_CLUSTER_DEFAULT} if you do "
-        "not give --resp and that port is free; otherwise the node has no such port.",
+        f"Listen address for Redis Cluster clients. Default: {RESP_CLUSTER_DEFAULT} if that port is free and "
+        "--resp is not set, otherwise none.",
     )
     cluster_advertise: Address | None = setting(
         None,
         "address",
-        "Address at which clients of Redis Cluster reach this node, if a container or a proxy maps the port. "
-        "Default: that of --resp-cluster, with the host of --advertise in the place of 0.0.0.0.",
+        "Address announced to Redis Cluster clients, for use behind a port mapping. Default: "
+        "--resp-cluster, with the --advertise host replacing 0.0.0.0.",
     )
     cluster_is_optional: bool = False
     """True if ``cluster`` is only the default. The node then starts even if that port is taken."""
     sentinel_names: str = setting(
         "mymaster",
         "text",
-        "Names of the master that clients of Redis Sentinel ask for, with commas between them. The nodes "
-        "with a name choose its master among themselves.",
+        "Comma-separated master names for Sentinel clients. The nodes that share a name elect its master.",
         pattern=NAMES_PATTERN,
     )
     sentinel_advertise: Address | None = setting(
         None,
         "address",
-        "Address at which clients of Redis Sentinel reach this node, if a container or a proxy maps the "
-        "port. Default: that of --resp, with the host of --advertise in the place of 0.0.0.0.",
+        "Address announced to Sentinel clients, for use behind a port mapping. Default: --resp, with the "
+        "--advertise host replacing 0.0.0.0.",
     )
     connections_max: int = setting(
         10_000,
         "count",
-        "Maximum number of connections from Redis clients. Further ones are refused with an error. Redis "
-        "has the same default.",
+        "Maximum number of Redis client connections. The default matches Redis.",
         low=1,
         high=1_000_000,
     )
     request_bytes_max: int = setting(
         64 * MIB,
         "bytes",
-        "Largest command, with all its arguments. A larger one is refused, and the connection stays open.",
+        "Maximum command size, including arguments. A larger command is rejected without closing the "
+        "connection.",
         low=128 * KIB,
         high=4 * GIB,
     )
@@ -122,69 +121,65 @@ class RespConfig(Component):
     bulk_bytes_max: int = setting(
         64 * MIB,
         "bytes",
-        "Largest argument of a command. A larger one closes the connection before it takes memory. The "
-        "default rises with --value-bytes-max, and falls with --resp-request-bytes-max.",
+        "Maximum argument size. A larger argument closes the connection before it is buffered. The default "
+        "rises with --value-bytes-max and falls with --resp-request-bytes-max.",
         low=64 * KIB,
         high=512 * MIB,
     )
     arguments_max: int = setting(
         1_048_576,
         "count",
-        "Maximum number of arguments of a command. A command with more is refused, and the connection stays "
-        "open.",
+        "Maximum arguments per command. A longer command is rejected without closing the connection.",
         low=16,
         high=1_048_576,
     )
     pipeline_operations_max: int = setting(
         1024,
         "count",
-        "Maximum number of operations of one connection that run at the same time. At the limit the node "
-        "stops reading from this connection until one of them ends.",
+        "Maximum operations in flight per connection. At the limit, the node pauses reading from the "
+        "connection.",
         low=1,
         high=1_000_000,
     )
     output_bytes_max: int = setting(
         64 * MIB,
         "bytes",
-        "Maximum size of the replies, or of the waiting requests, of a client that does not read its "
-        "replies. Beyond it the client is disconnected. The default rises with --value-bytes-max.",
+        "Disconnect a client that stops reading once its unsent replies or queued requests exceed this "
+        "size. The default rises with --value-bytes-max.",
         low=64 * KIB,
         high=4 * GIB,
     )
     output_soft_bytes_max: int = setting(
         16 * MIB,
         "bytes",
-        "A client with more unsent replies than this is disconnected after --resp-output-soft-ms.",
+        "Soft limit on a client's unsent replies.",
         low=64 * KIB,
         high=4 * GIB,
     )
     output_soft_ms: int = setting(
         10 * SECOND,
         "milliseconds",
-        "How long a client may have more unsent replies than --resp-output-soft-bytes-max.",
+        "Disconnect a client that exceeds --resp-output-soft-bytes-max for this long.",
         low=1,
         high=DAY,
     )
     idle_timeout_ms: int = setting(
         0,
         "milliseconds",
-        "Close a connection on which the client has sent nothing for this long. 0 never closes it, as in "
-        "Redis.",
+        "Disconnect a client that sends nothing for this long. 0 disables the timeout, as in Redis.",
         high=365 * DAY,
     )
     batch_operations_max: int = setting(
         4096,
         "count",
-        "Maximum number of operations that the node runs before it serves other clients. The default takes "
-        "some 4 ms.",
+        "Maximum operations per batch. Other clients wait during a batch, about 4 ms at the default.",
         low=1,
         high=1 << 20,
     )
     batch_bytes_max: int = setting(
         8 * MIB,
         "bytes",
-        "Maximum size of the keys and values that the node handles before it serves other clients. A larger "
-        "value is handled alone, and more slowly.",
+        "Maximum size of a batch's keys and values. A larger value is processed alone, which is slower.",
         low=128 * KIB,
         high=GIB,
     )
@@ -192,16 +187,14 @@ class RespConfig(Component):
     script_max_ms: int = setting(
         2 * SECOND,
         "milliseconds",
-        "Processor time after which a script is stopped. While a script runs, the node serves no other "
-        "client.",
+        "CPU time limit per script. A running script blocks the node's other clients.",
         low=1,
         high=10 * SECOND,
     )
     script_bytes_max: int | None = setting(
         None,
         "bytes",
-        "Maximum memory of a script. A script that needs more is stopped. Default: a fifth of the memory "
-        "that the node has free, from 16 MiB to 1 GiB.",
+        "Memory limit per script. Default: 20% of the node's free memory, between 16 MiB and 1 GiB.",
         low=MIB,
         high=GIB,
     )
@@ -217,40 +210,44 @@ class HttpConfig(Component):
     listen: Address = setting(
         Address("127.0.0.1", 7380),
         "address",
-        "Where this node listens for HTTP clients and Prometheus.",
+        "Listen address for HTTP clients and Prometheus.",
         name="http",
     )
     probe: Address | None = setting(
         None,
         "address",
-        "Another address for /health and /ready, without TLS and without any other route. It is for load "
-        "balancers whose probes have no certificate. --http answers both routes, too. Default: none.",
+        "Additional listen address that serves only /health and /ready, without TLS, for load balancers "
+        "that have no certificate.",
         name="probe",
     )
     connections_max: int = setting(
-        1024, "count", "Maximum number of HTTP connections. Further ones are refused.", low=1, high=1_000_000
+        1024, "count", "Maximum number of HTTP connections.", low=1, high=1_000_000
     )
     line_bytes_max: int = setting(
         256 * KIB,
         "bytes",
-        "Longest request line. The longest bucket and key take 193 KiB when they are percent-encoded.",
+        "Maximum request line length. The longest bucket and key need 193 KiB when percent-encoded.",
         low=8 * KIB,
         high=MIB,
     )
     header_bytes_max: int = setting(
-        16 * KIB, "bytes", "Longest header field. The longest context takes 2 KiB.", low=4 * KIB, high=MIB
+        16 * KIB,
+        "bytes",
+        "Maximum header field length. The longest causal context needs 2 KiB.",
+        low=4 * KIB,
+        high=MIB,
     )
     request_timeout_ms: int = setting(
         30 * SECOND,
         "milliseconds",
-        "Time in which a request must arrive whole. This protects the node from slow senders.",
+        "Timeout for receiving a complete request, which protects against slow senders.",
         low=100,
         high=DAY,
     )
     idle_timeout_ms: int = setting(
         75 * SECOND,
         "milliseconds",
-        "Close a kept-alive connection after this time without a request.",
+        "Idle timeout for keep-alive connections.",
         low=100,
         high=DAY,
     )
@@ -266,27 +263,24 @@ class TlsConfig(Component):
     cert: str | None = setting(
         None,
         "file",
-        "File with the node's certificate in PEM, followed by any certificates between it and the CA. With "
-        "this option all connections use TLS, from clients and between nodes. The node loads a changed file "
-        "while it runs.",
+        "PEM file with the node's certificate, followed by any intermediates. Enables TLS for all client "
+        "and peer connections, and is reloaded when it changes.",
     )
     key: str | None = setting(
         None,
         "file",
-        "File with the private key of the certificate in PEM. Default: the key is in the file of --tls-cert.",
+        "PEM file with the private key. Default: the --tls-cert file.",
     )
     ca: str | None = setting(
         None,
         "file",
-        "File with the certificate of the CA in PEM. The CA must have signed the certificates of all nodes. "
-        "For clients see --tls-clients.",
+        "PEM file with the CA certificate that signed all node certificates.",
     )
     clients: str = setting(
         "no",
         "choice",
-        "Whether clients need a certificate from the CA. no: the node does not ask for one, so browsers do "
-        "not ask their users. allow: clients may send one, and it must be valid. require: every client must "
-        "send one.",
+        "Client certificate policy. no: never request one, so browsers do not prompt. allow: verify one if "
+        "presented. require: demand one signed by the CA.",
         choices=("no", "allow", "require"),
     )
 
@@ -300,63 +294,58 @@ class StorageConfig(Component):
     engine: EngineName = setting(
         "log",
         "text",
-        "Where the data is kept. log: in append-only files. memory: in memory only, so it is lost when the "
-        "node ends. lmdb: in LMDB; needs sadik[lmdb]. Any other name is the engine of an installed package.",
+        "Storage engine: log (append-only files), memory (lost on exit), lmdb (needs sadik[lmdb]) or an "
+        "installed plugin.",
         choices=("log", "memory", "lmdb"),
         pattern=NAME_PATTERN,
     )
     sync: SyncMode = setting(
         "interval",
         "choice",
-        "When a replica acknowledges a write. always: when the write is on disk. A power cut loses nothing. "
-        "interval: when the operating system has the write. A sync to the disk begins every "
-        "--sync-interval-ms. A power cut may lose the writes of one interval, and those during the last "
-        "sync, which may take any time on a disk that hangs. never: when the operating system has the "
-        "write. A power cut may lose more. If only the process dies, no mode loses anything. Exact buckets "
-        "work as with always, unless --exact-without-sync is given.",
+        "When to fsync, which determines what a power failure can lose. always: before acknowledging a "
+        "write. interval: every --sync-interval-ms. never: leave it to the operating system. A process "
+        "crash loses nothing in any mode.",
         choices=get_args(SyncMode),
     )
     sync_interval_ms: int = setting(
         SECOND,
         "milliseconds",
-        "Time from one sync to the next, if --sync is interval. A power cut may lose the writes of this "
-        "time, and those during the last sync. Redis has the same default.",
+        "Time between fsyncs with --sync interval. The default matches Redis. A power failure can lose the "
+        "writes of one interval plus those during the last fsync, which is unbounded if the disk hangs.",
         low=1,
         high=HOUR,
     )
     exact_without_sync: bool = setting(
         False,
         "flag",
-        "Let --sync decide for exact buckets, too. Their writes are then faster, but a power cut may take "
-        "acknowledged ones without a warning, so a lock may get two holders.",
+        "Apply --sync to strongly consistent buckets, which otherwise always fsync. Writes are faster, but "
+        "a power failure can silently lose acknowledged writes, so a lock may get two holders.",
     )
     segment_bytes_max: int = setting(
         128 * MIB,
         "bytes",
-        "Largest file of the log. Larger files are fewer; smaller files are compacted in smaller steps.",
+        "Maximum log segment size. Smaller segments mean more files but shorter compaction steps.",
         low=MIB,
         high=4 * GIB - MIB,
     )
     compaction_bytes_per_second: int = setting(
         32 * MIB,
         "bytes",
-        "Maximum speed of compaction, in bytes a second. The default is about a tenth of the speed of a "
-        "small SSD, and leaves the rest to requests. 0 switches compaction off.",
+        "Compaction rate limit. The default is about 10% of a small SSD's throughput. 0 disables compaction.",
         high=64 * GIB,
     )
     accept_loss: bool = setting(
         False,
         "flag",
-        "Give this option for one start, if files are lost or damaged. The node then gives up the data that "
-        "it cannot read. Keys that may have been in it answer with the data that is left. Without this "
-        "option these keys answer with errors until other nodes have restored them.",
+        "Abandon the data in missing or corrupt files and serve what remains. Otherwise the affected keys "
+        "return errors until peers repair them. Use for one start only.",
     )
     accept_old_copy: bool = setting(
         False,
         "flag",
-        "Give this option for one start, if the data directory is an old copy, such as a snapshot. The node "
-        "gives up its votes in exact buckets, and compares its data with all other nodes. Keys of plain "
-        "buckets that were deleted after the copy may come back on all nodes.",
+        "Start from an outdated data directory, such as a snapshot. The node discards its votes in strongly "
+        "consistent buckets and runs anti-entropy with all peers. Deleted keys of eventually consistent "
+        "buckets may reappear cluster-wide. Use for one start only.",
     )
 
 
@@ -369,31 +358,30 @@ class LimitsConfig(Component):
     value_bytes_max: int = setting(
         16 * MIB,
         "bytes",
-        "Largest value. A value is kept in memory whole, and takes about three times its size while it is "
-        "written.",
+        "Maximum value size. Writing a value takes about three times its size in memory.",
         low=1,
         high=256 * MIB,
     )
     siblings_max: int = setting(
         64,
         "count",
-        "Maximum number of siblings of a key. A client's write that would leave more is refused.",
+        "Maximum siblings per key. Client writes that would exceed it are rejected.",
         low=1,
         high=64,
     )
     set_bytes_max: int = setting(
         64 * MIB,
         "bytes",
-        "Maximum size of all siblings of a key together. A client's write that would leave more is refused. "
-        "The default rises with --value-bytes-max.",
+        "Maximum total size of a key's siblings, enforced on client writes. The default rises with "
+        "--value-bytes-max.",
         low=256 * KIB,
         high=GIB - MIB,
     )
     collections_bytes_max: int = setting(
         256 * MIB,
         "bytes",
-        "Memory for the cache of small collections, and of the long names and values of large ones. It "
-        "limits no collection. The default falls to a quarter of --memory-max.",
+        "Cache size for small collections and for the long names and values of large ones. It does not "
+        "limit collection size. The default is capped at 25% of --memory-max.",
         low=MIB,
         high=1 << 44,
     )
@@ -402,33 +390,33 @@ class LimitsConfig(Component):
     memory_max: int | None = setting(
         None,
         "bytes",
-        "Memory of the node with all its processes, without mapped files, such as 2GiB, 2gb or 512m. At the "
-        "limit the node refuses writes that add data; reads and deletes go on. 0 sets no limit. Default: "
-        "seven tenths of what the machine and the control group allow. A ulimit lowers it.",
+        "Memory limit for all of the node's processes together, excluding mapped files, such as 2GiB. At "
+        "the limit, writes that add data are rejected. 0 means unlimited. Default: 70% of the machine's "
+        "memory or cgroup limit, less under a ulimit.",
         high=1 << 46,
         is_memory=True,
     )
     request_timeout_ms: int = setting(
         5 * SECOND,
         "milliseconds",
-        "Time limit of requests that bring none. The default is longer than a slow disk needs, and shorter "
-        "than clients wait.",
+        "Timeout for requests that specify none. It should be longer than a slow disk needs and shorter "
+        "than client timeouts.",
         low=1,
         high=HOUR,
     )
     clock_offset_max_ms: int = setting(
         500,
         "milliseconds",
-        "How far the time of a write may be ahead of this node's clock. Beyond it the write is refused. NTP "
-        "keeps clocks within a tenth of the default.",
+        "Reject writes timestamped more than this far ahead of the local clock. NTP keeps clock skew within "
+        "a tenth of the default.",
         low=1,
         high=HOUR,
     )
     horizon_ms: int = setting(
         10 * DAY,
         "milliseconds",
-        "The longest time for which nodes remember deletes while all are up; usually it takes minutes. A "
-        "node that was away for longer must rejoin empty.",
+        "Maximum tombstone retention while all nodes are up; most are purged within minutes. A node that "
+        "was down for longer must rejoin empty.",
         low=6 * HOUR,
         high=3650 * DAY,
     )
@@ -443,83 +431,83 @@ class ClusterConfig(Component):
     capacity: int = setting(
         100,
         "count",
-        "This node's share of the data, relative to the capacities of the other nodes.",
+        "Relative weight that determines this node's share of the data.",
         low=1,
         high=1_000_000,
     )
     gossip_interval_ms: int = setting(
         SECOND,
         "milliseconds",
-        "How often this node gossips with another node. Dynamo uses the same interval.",
+        "Time between gossip rounds. The default matches Dynamo.",
         low=10,
         high=HOUR,
     )
     heartbeat_interval_ms: int = setting(
         500,
         "milliseconds",
-        "How often this node sends a sign of life to each connected node. The default falls with "
-        "--peer-timeout-ms.",
+        "Time between heartbeats to each connected peer. The default falls with --peer-timeout-ms.",
         low=10,
         high=HOUR,
     )
     peer_timeout_ms: int = setting(
         2 * SECOND,
         "milliseconds",
-        "A node that has been silent for this long counts as down. The default is longer than the pauses of "
-        "a busy machine, and short enough that clients hardly notice.",
+        "Consider a peer down after this much silence. The default tolerates a busy machine's pauses, yet "
+        "clients barely notice it.",
         low=50,
         high=HOUR,
     )
     takeover_ms: int = setting(
         100,
         "milliseconds",
-        "A node that owes an answer and sends nothing for this long, beyond its usual round trip, is passed "
-        "over: the next replicas coordinate its keys. It gets no commands after a fifth of this time. A node "
-        "whose round trips vary much gets up to five times as long.",
+        "Demote a silent peer whose reply is this much later than its usual RTT, so other replicas "
+        "coordinate its keys. Forwarding to it stops after a fifth of this time. High jitter extends the "
+        "timeout up to fivefold.",
         low=10,
         high=HOUR,
     )
     peer_queue_bytes_max: int = setting(
         64 * MIB,
         "bytes",
-        "Maximum number of unsent bytes to one other node, counted separately for requests and for repair. "
-        "Beyond it the node counts as not reached.",
+        "Send queue limit per peer, applied separately to requests and repair. Above it, the peer counts as "
+        "unreachable.",
         low=MIB,
         high=4 * GIB,
     )
     in_flight_bytes_max: int = setting(
         256 * MIB,
         "bytes",
-        "Maximum size of all requests that wait for other nodes. Beyond it new requests get the error BUSY.",
+        "Maximum total size of requests waiting for peers. Above it, new requests fail with BUSY.",
         low=MIB,
         high=64 * GIB,
     )
     hint_bytes_max: int = setting(
         GIB,
         "bytes",
-        "Maximum size of the hints for nodes that are down. When they are full, writes go on, and an "
-        "exchange refills the node after its return.",
+        "Maximum size of stored hints. Above it, writes continue and anti-entropy repairs the returning "
+        "node.",
         low=MIB,
         high=1 << 44,
     )
     hint_age_ms: int = setting(
         3 * HOUR,
         "milliseconds",
-        "Drop a hint that could not be delivered for this long. Exchange then repairs the replica.",
+        "Discard undelivered hints after this long, leaving the repair to anti-entropy.",
         low=SECOND,
         high=5 * HOUR,
     )
     move_rate_max: int = setting(
         0,
         "bytes",
-        "Maximum speed, in bytes a second, at which this node moves data after a change of the layout. 0 "
-        "sets no limit, so moves use what clients leave.",
+        "Rebalancing rate limit in bytes per second. With 0, rebalancing uses whatever capacity clients "
+        "leave.",
         high=64 * GIB,
     )
     exchange_interval_ms: int = setting(
         60 * SECOND,
         "milliseconds",
-        "How often replicas are compared by their Merkle trees. 0 compares them only on `sadik repair`.",
+        "Time between anti-entropy rounds, which compare Merkle trees. With 0, only `sadik repair` starts "
+        "one.",
         high=DAY,
     )
 
@@ -532,10 +520,10 @@ class LogConfig(Component):
     GROUP: ClassVar[str] = "Logging"
 
     format: str = setting(
-        "text", "choice", "text: lines for people. json: one JSON object a line.", choices=("text", "json")
+        "text", "choice", "Log format: plain text, or one JSON object per line.", choices=("text", "json")
     )
     level: str = setting(
-        "info", "choice", "Lowest severity that is logged.", choices=("debug", "info", "warning", "error")
+        "info", "choice", "Minimum severity to log.", choices=("debug", "info", "warning", "error")
     )
     process: int = 0
     """The number that each line gets on a node of several processes; 0 for none."""
@@ -560,61 +548,54 @@ class NodeConfig(Component):
 
     GROUP: ClassVar[str] = "Node"
 
-    data_directory: str = setting(
-        "./sadik-data", "path", "Directory for everything that the node stores.", name="data"
-    )
+    data_directory: str = setting("./sadik-data", "path", "Data directory.", name="data")
     node_id: NodeId | None = setting(
         None,
         "text",
-        "Name of this node, unique in its cluster. Default: the name in the data directory. A new directory "
-        "gets a random name.",
+        "Node name, unique within the cluster. Default: the name stored in the data directory, or a random "
+        "one.",
         pattern=NAME_PATTERN,
     )
     cluster: str | None = setting(
         None,
         "text",
-        "Name of the cluster. The node refuses a data directory of another cluster. Default: the name in "
-        f"the data directory, or {CLUSTER_DEFAULT} for a new one.",
+        f"Cluster name, which must match the data directory. Default: the stored name, or {CLUSTER_DEFAULT}.",
         pattern=NAME_PATTERN,
     )
     partitions: int | None = setting(
         None,
         "count",
-        "Number of partitions (Q): a power of two, fixed when the cluster is founded. Default: the number "
-        f"in the data directory, or {PARTITIONS_DEFAULT} for a new one.",
+        "Number of partitions (Q), a power of two, fixed at cluster creation. Default: the stored number, "
+        f"or {PARTITIONS_DEFAULT}.",
         low=1,
         high=16_384,
     )
     hash: str | None = setting(
         None,
         "text",
-        "The hash that places the keys, fixed when the cluster is founded: blake3, sha256, or one of an "
-        "installed package. Default: the hash of the data directory or of the seeds, or blake3 for a new "
-        "cluster.",
+        "Key hash function, fixed at cluster creation: blake3, sha256 or an installed plugin. Default: that "
+        "of the data directory or the seeds, otherwise blake3.",
         pattern=NAME_PATTERN,
     )
     placement: str | None = setting(
         None,
         "text",
-        "If this node founds a cluster, the rule that says which nodes hold each partition: balanced, "
-        "tokens, copysets, or the placement of an installed package. `sadik plan --placement` changes it "
-        "later. Default: balanced.",
+        "Replica placement strategy of a new cluster: balanced (the default), tokens, copysets or an "
+        "installed plugin. Change it later with `sadik plan --placement`.",
         pattern=NAME_PATTERN,
     )
     vnodes: int | None = setting(
         None,
         "count",
-        "With --placement: the number of a node's tokens, or of the copysets that it is in. Default: 256 "
-        "tokens, or 3 copysets.",
+        "Tokens or copysets per node, depending on --placement. Default: 256 tokens or 3 copysets.",
         low=1,
         high=VNODES_MAX,
     )
     processes: int | Literal["auto"] | None = setting(
         None,
         "count",
-        "Number of processes that serve this node. Each process uses one core, and auto starts one for each "
-        "core. If the number changes, the data moves between the processes after the start. Default: the "
-        "number in the data directory, or 1 for a new one.",
+        "Number of server processes; auto starts one per core. Changing it rebalances data between the "
+        "processes. Default: the stored number, or 1.",
         low=1,
         high=PROCESSES_MAX,
         choices=("auto",),
@@ -622,8 +603,8 @@ class NodeConfig(Component):
     process_ports: int = setting(
         7600,
         "count",
-        "First of the further ports of a node with several processes. Each process takes four, and other "
-        "nodes and clients must reach them. 0 lets the system choose.",
+        "First port of a multi-process node's port range. Each process uses four ports, which peers and "
+        "clients must reach. 0 picks free ports.",
         high=65_535,
     )
     process: int = 0
@@ -633,54 +614,51 @@ class NodeConfig(Component):
     zone: str = setting(
         "default",
         "text",
-        "The site or rack of this node. Replicas of a key are put into different zones, if there are enough.",
+        "This node's site or rack. Replicas are spread across zones where possible.",
         pattern=NAME_PATTERN,
     )
     host_label: str | None = setting(
         None,
         "text",
-        "Name of the machine, if several nodes run on it. Replicas of a key are put on different machines, "
-        "if there are enough. Default: the node's name.",
+        "Machine name, for nodes that share a machine. Replicas are spread across machines where possible. "
+        "Default: the node name.",
         pattern=NAME_PATTERN,
     )
     peer: Address = setting(
         Address("127.0.0.1", 7381),
         "peer",
-        "Where this node listens for other nodes. SCHEME://HOST:PORT or SCHEME:///PATH chooses the transport "
-        "of an installed package in the place of TCP.",
+        "Listen address for other nodes. SCHEME://HOST:PORT or SCHEME:///PATH selects a transport plugin "
+        "instead of TCP.",
         name="peer",
     )
     advertise: Address | None = setting(
         None,
         "peer",
-        "Address at which other nodes reach this one. Default: that of --peer. If --peer stands for all "
-        "addresses (0.0.0.0), you must give this option.",
+        "Address announced to other nodes. Required if --peer listens on 0.0.0.0. Default: --peer.",
     )
     seed_nodes: tuple[Address, ...] = setting(
         (),
         "peers",
-        "Address of a node of the cluster; repeatable. A node with a new directory joins the cluster of its "
-        "seeds. If none of them has a cluster yet, the first seed founds one as soon as all other seeds "
-        "have answered. All nodes may have the same list, which then includes their own address.",
+        "Peer address through which a new node joins the cluster; repeatable. All nodes can use the same "
+        "list. If no cluster exists, the first seed creates it once all other seeds respond.",
         name="seed_node",
     )
     await_layout: bool = setting(
         False,
         "flag",
-        "If this node founds a cluster, let no node serve data until the first `sadik commit`, which must "
-        "be made at this node. Without this option the founder serves at once and alone, unless other seeds "
-        "have waited for it.",
+        "When creating a cluster, serve no data until the first `sadik commit` on this node. Otherwise the "
+        "node serves alone immediately, unless other seeds were waiting for it.",
     )
     without_slots: bool = setting(
         False,
         "flag",
-        "If this node founds a cluster, do not give the numbered databases the property slots. Clients of "
-        "Redis Cluster then reach the right node only by chance, but versions without slots can join.",
+        "When creating a cluster, omit the slots property from the numbered databases. Versions without "
+        "slots can then join, but Redis Cluster clients cannot route requests directly.",
     )
     secret: bytes | None = setting(
         None,
         "secret",
-        "File with the secret that every client must send. A line end after the secret does not count.",
+        "File with the shared secret that authenticates nodes and clients. Trailing newlines are ignored.",
         low=16,
         high=1024,
         name="secret_file",
@@ -689,8 +667,8 @@ class NodeConfig(Component):
     old_secret: bytes | None = setting(
         None,
         "secret",
-        "File with the secret that --secret-file replaces. Clients and nodes may send either of the two. "
-        "Remove this option when all of them have the new secret.",
+        "File with the previous secret, which is also accepted. Remove this option once all nodes and "
+        "clients use the new one.",
         low=16,
         high=1024,
         name="old_secret_file",
@@ -699,19 +677,17 @@ class NodeConfig(Component):
     insecure: bool = setting(
         False,
         "flag",
-        "Allow other addresses than loopback without a secret. Anyone who reaches the node can then read "
-        "and write.",
+        "Allow non-loopback addresses without a secret. Anyone who can connect can then read and write.",
     )
     slow_links: str | None = setting(
         None,
         "file",
-        "For trials only: a file that delays and cuts the links to other sites. "
-        "`sadik demo --sites` writes it.",
+        "For testing only: a file that delays or cuts inter-site links, written by `sadik demo --sites`.",
     )
     drain_timeout_ms: int = setting(
         10 * SECOND,
         "milliseconds",
-        "How long a stopping node waits for requests that are under way.",
+        "How long shutdown waits for requests in flight.",
         high=HOUR,
     )
     resp: RespConfig = field(default_factory=RespConfig)

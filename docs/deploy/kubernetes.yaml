@@ -1,9 +1,9 @@
-# Three nodes. Make the secret, apply this file, and bring the nodes into the layout once:
+# Three nodes. Create the secret, apply this file, and commit the first layout:
 #   kubectl create secret generic sadik --from-literal=secret="$(openssl rand -hex 24)"
 #   kubectl apply -f kubernetes.yaml
 #   kubectl exec sadik-0 -- sh -c 'sadik join sadik-0 sadik-1 sadik-2 && sadik commit 2 --wait'
 # Clients connect to the service `sadik`, port 7379, with the secret as password.
-# Clients of Redis Cluster in the same namespace take its port 7382.
+# Redis Cluster clients in the same namespace use port 7382.
 apiVersion: v1
 kind: Service
 metadata:
@@ -16,7 +16,7 @@ spec:
     - {name: http, port: 7380}
     - {name: resp-cluster, port: 7382}
 ---
-# Names of the single nodes, by which they find each other before they serve.
+# This headless service lets the nodes find each other before they are ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -87,7 +87,7 @@ spec:
             # Request a core for each process below. Nodes reach the processes at the ports from 7600 on.
             - name: SADIK_PROCESSES
               value: "1"
-            # Probes get their answers here also when clients need certificates.
+            # This port serves probes even when client certificates are required.
             - name: SADIK_PROBE
               value: 0.0.0.0:7383
           ports:
@@ -122,7 +122,7 @@ spec:
                   - until sadik can-stop "$SADIK_NODE_ID"; do sleep 2; done
           resources:
             requests: {cpu: "1", memory: 1Gi}
-            # The node refuses writes that add data at seven tenths of this limit.
+            # The node rejects writes that add data at 70% of this limit.
             limits: {memory: 1Gi}
           securityContext:
             allowPrivilegeEscalation: false
