@@ -39,7 +39,7 @@ TESTS ?=
 MINUTES ?= 10
 PYTEST_OPTIONS ?=
 
-.PHONY: help build kernels only-kernels tools apps run wheels test measure-tests check audit bench results debug test-all torture campaign mutants docs findings clean
+.PHONY: help build kernels only-kernels tools apps run wheels test measure-tests check audit bench results debug test-all test-versions torture campaign mutants docs findings clean
 .DEFAULT_GOAL := help
 
 help:
@@ -48,6 +48,7 @@ help:
 	@echo 'make wheels   wheels of Sadik and its dependencies in dist/wheels, for servers without a compiler (ARGS=directory)'
 	@echo 'make test     the quick tests of every component (TESTS="tests/api -k scan": these, quick or deep)'
 	@echo 'make test-all also comparisons with Redis, seeds, real processes, applications, and more generated examples'
+	@echo 'make test-versions  build and test with the lowest declared versions, and with the newest Python (ARGS=lowest, ARGS=newest)'
 	@echo 'make measure-tests  choose the quick tests anew by their times; takes minutes (TESTS="some files": only these)'
 	@echo 'make check    ruff, mypy, and the rules of the tree'
 	@echo 'make audit    known holes of the packages that are installed here; asks pypi.org'
@@ -79,7 +80,7 @@ $(TOOLS):
 	@if [ "$$($(BIN)/python -c 'import sys; print("%d.%d" % sys.version_info[:2])' 2>/dev/null)" != '$(VERSION)' ]; then \
 	    echo 'making $(VENV) with $(PYTHON) $(VERSION)'; $(PYTHON) -m venv --clear $(VENV); fi
 	@echo 'installing dependencies and building the kernels'
-	$(PIP) --no-compile 'setuptools>=77' 'Cython>=3.1'
+	$(PIP) --no-compile 'setuptools>=77.0.3' 'Cython>=3.3'
 	@touch $@
 
 $(INSTALLED): pyproject.toml | $(TOOLS)
@@ -133,6 +134,9 @@ measure-tests: tools
 
 test-all: apps
 	$(BIN)/python -m pytest -m 'not torture' --hypothesis-profile deep --durations 60 $(PARALLEL) $(PYTEST_OPTIONS) $(TESTS)
+
+test-versions:
+	$(PYTHON) -m tests.version_bounds $(ARGS)
 
 # mypy runs beside the rules of the tree.
 check: tools

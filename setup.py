@@ -58,7 +58,19 @@ BUILT_IN_FUNCTIONS = {"binding": False, "embedsignature": True, "embedsignature.
 # -fno-plt saves a jump in each call of the interpreter's library. The parameter tells GCC that Cython's error
 # checks never fail. Otherwise it expects a tenth of them to fail, and hardly optimises long functions.
 OPTIMISE = ["-O3", "-g0", "-DNDEBUG", "-fno-plt", "--param=builtin-expect-probability=100"]
-COMPILE = ["-O0", "-g", "-UNDEBUG"] if DEBUG else OPTIMISE
+DIAGNOSTICS = [
+    # GCC 14 rejects these, so a build with any other compiler must fail on them too.
+    "-Werror=incompatible-pointer-types",
+    "-Werror=int-conversion",
+    "-Werror=implicit-function-declaration",
+    "-Werror=implicit-int",
+    # Clang would warn about each option that only GCC has.
+    "-Wno-unused-command-line-argument",
+    "-Wno-unknown-warning-option",
+]
+# Cython's code for `X | None`, coroutines and async generators triggers these warnings without a fault.
+MODULE_DIAGNOSTICS = ["-Wno-array-bounds", "-Wno-maybe-uninitialized", "-Wno-unused-function"]
+COMPILE = (["-O0", "-g", "-UNDEBUG"] if DEBUG else OPTIMISE) + DIAGNOSTICS
 # As fast at -O2, which compiles sooner: memory, checksums, objects or the system hold them up.
 FAST_ENOUGH = [] if DEBUG else ["frames", "mapping", "merkle", "segment"]
 
@@ -90,7 +102,7 @@ def extension_of(path):
         # A fused multiplication would round differently from Python's.
         level = [] if DEBUG else ["-O2", "-ffp-contract=off"]
         name = ".".join(path.with_suffix("").parts)
-        return Extension(name, [str(path)], extra_compile_args=COMPILE + level)
+        return Extension(name, [str(path)], extra_compile_args=COMPILE + MODULE_DIAGNOSTICS + level)
     return Extension(
         f"sadik.kernels.native.{path.stem}",
         [str(path)],

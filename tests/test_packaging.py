@@ -16,7 +16,7 @@ import pytest
 
 import sadik
 from sadik import kernels
-from tests import quick_compiler
+from tests import quick_compiler, version_bounds
 
 ROOT = Path(__file__).resolve().parent.parent
 LEFT_OUT = shutil.ignore_patterns(
@@ -150,6 +150,20 @@ def test_installed_command_tells_its_version(python, tmp_path):
     assert run(python.parent / "sadik-node", "--version", cwd=tmp_path) == f"sadik-node {sadik.__version__}\n"
 
 
+def test_programs_run_with_the_lowest_declared_dependencies(tmp_path):
+    """``make test-versions`` also builds with the lowest Cython, and runs the quick tests."""
+    pins = version_bounds.lowest(version_bounds.PYPROJECT["project"]["dependencies"])
+    if f"python{sysconfig.get_python_version()}" != version_bounds.PYTHONS[0]:
+        pytest.skip("the lowest versions have wheels only for older Pythons")
+    run(sys.executable, "-m", "pip", "install", "--no-compile", "--target", "site", *pins, cwd=tmp_path)
+    more = {"PYTHONPATH": str(tmp_path / "site")}
+    program = Path(sys.executable).with_name("sadik")
+    assert "doctor" in run(program, "--help", cwd=tmp_path, more=more)
+    run(program, "sim", "scenario", ROOT / "docs/scenarios/hinted-handoff.txt", cwd=tmp_path, more=more)
+    node = "from sadik.testing import Cluster\nwith Cluster() as cluster: cluster.client.put('k', b'v')"
+    run(sys.executable, "-c", node, cwd=tmp_path, more=more)
+
+
 def test_manual_installs_from_a_repository(tmp_path):
     """The command of the page works with a URL in it, and brings the optional parts that it names."""
     tree = shutil.copytree(ROOT, tmp_path / "tree", ignore=LEFT_OUT)
@@ -202,6 +216,19 @@ def test_build_removes_compiled_modules_without_a_source(tmp_path):
     (tmp_path / "sadik/interpreted.py").touch()
     build_probes(tmp_path, "one")
     assert {path.name.removesuffix(suffix) for path in tmp_path.glob("sadik/**/*.so")} == {"probe", "ring"}
+
+
+def test_incompatible_pointer_types_fail_the_build_with_any_compiler(tmp_path):
+    """GCC 14 rejects them, so an older compiler in CI must not let them pass."""
+    copy_build_files(tmp_path)
+    (tmp_path / "csrc/ring/probe.pyx").write_text(
+        'cdef extern from "Python.h":\n    int PyType_Ready(object kind)\nPyType_Ready(int)\n'
+    )
+    command = [sys.executable, "setup.py", "--quiet", "build_ext"]
+    environment = os.environ | {"SADIK_BUILD": "probe"}
+    build = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True)
+    assert build.returncode
+    assert re.search(r"error: .*incompatible-pointer-types", build.stderr)
 
 
 def test_kernels_are_built_where_processes_are_not_forked(tmp_path):

@@ -244,7 +244,7 @@ class CollectionComparer:
 
     def _is_stalled(self, one: CollectionComparison) -> bool:
         """Return True if an answer has not counted and a replica is silent. Waiting is then in vain."""
-        return one.has_miss and any(map(self._peers.is_silent, one.nodes))
+        return one.has_miss and any(self._peers.is_silent(node) for node in one.nodes)
 
     def _give_up(self, asked: list[CollectionComparison]) -> None:
         for one in asked:
