@@ -15,6 +15,7 @@ from typing import Final
 
 from sadik.env.certificates import Certificates
 from sadik.env.ports import SharedPort, open_port
+from sadik.env.sockets import set_keepalive
 from sadik.env.tls import TlsStream
 from sadik.settings import Address
 
@@ -24,9 +25,6 @@ KEEPALIVE_S: Final = 300
 _ACCEPTS_PER_TURN: Final = 128
 """The most connections that are accepted in one turn. They take about ten milliseconds."""
 _BACKLOG: Final = 1024
-_KEEPALIVE_PROBES: Final = 3
-_IDLE_S_MAX: Final = 32_767
-"""The longest keepalive time that the system accepts."""
 
 Factory = Callable[[], asyncio.BaseProtocol]
 
@@ -77,18 +75,10 @@ class Listener:
         self.keep_alive(self._keep_alive_s)
 
     def keep_alive(self, seconds: int) -> None:
-        """Set TCP keepalive for future connections; 0 turns it off.
-
-        Probes begin after ``seconds`` of silence, and the connection ends after twice that time.
-        """
+        """Set TCP keepalive for future connections; 0 turns it off."""
         self._keep_alive_s = seconds
         for one in self._sockets:
-            one.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, seconds > 0)
-            if seconds:
-                idle = min(seconds, _IDLE_S_MAX)
-                one.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, idle)
-                one.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, max(idle // _KEEPALIVE_PROBES, 1))
-                one.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, _KEEPALIVE_PROBES)
+            set_keepalive(one, seconds)
 
     def close(self) -> None:
         """Take no more connections."""

@@ -1,4 +1,4 @@
-"""Socket options for links between nodes, and a short sleep that input on a link interrupts."""
+"""TCP options, and a short sleep that input on a link interrupts."""
 
 from __future__ import annotations
 
@@ -6,8 +6,32 @@ import select
 import selectors
 import socket
 from contextlib import suppress
+from typing import Final
 
-from sadik.env.platforms import TCP_USER_TIMEOUT
+_KEEPALIVE_PROBES: Final = 3
+_KEEPALIVE_IDLE_S_MAX: Final = 32_767
+"""Linux refuses a longer idle time."""
+
+
+def _set_tcp_options(stream: socket.socket, **options: int) -> None:
+    """Set the named TCP options, skipping those that the platform lacks or the kernel refuses."""
+    for name, value in options.items():
+        if (option := getattr(socket, name, None)) is not None:
+            with suppress(OSError):
+                stream.setsockopt(socket.IPPROTO_TCP, option, value)
+
+
+def set_keepalive(stream: socket.socket, seconds: int) -> None:
+    """Probe a connection after ``seconds`` of silence, and close it after twice that time; 0 disables it."""
+    stream.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, seconds > 0)
+    if idle_s := min(seconds, _KEEPALIVE_IDLE_S_MAX):
+        _set_tcp_options(
+            stream,
+            TCP_KEEPIDLE=idle_s,
+            TCP_KEEPALIVE=idle_s,  # The name of TCP_KEEPIDLE on macOS.
+            TCP_KEEPINTVL=max(idle_s // _KEEPALIVE_PROBES, 1),
+            TCP_KEEPCNT=_KEEPALIVE_PROBES,
+        )
 
 
 def tune_for_links(stream: socket.socket, timeout_ms: int) -> None:
@@ -15,10 +39,8 @@ def tune_for_links(stream: socket.socket, timeout_ms: int) -> None:
     is_inet = stream.family in (socket.AF_INET, socket.AF_INET6)
     if not (is_inet and stream.type == socket.SOCK_STREAM and stream.proto in (0, socket.IPPROTO_TCP)):
         return
-    stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    if TCP_USER_TIMEOUT is not None:
-        # Bytes to a machine that is gone would be sent again for a quarter of an hour.
-        stream.setsockopt(socket.IPPROTO_TCP, TCP_USER_TIMEOUT, timeout_ms)
+    # Without the timeout, Linux retransmits to a dead machine for a quarter of an hour.
+    _set_tcp_options(stream, TCP_NODELAY=1, TCP_USER_TIMEOUT=timeout_ms)
 
 
 class UrgentSockets:

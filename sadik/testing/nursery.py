@@ -19,7 +19,7 @@ import msgspec
 from sadik.env.imports import PYTHON, server_imports
 from sadik.env.platforms import EndWithParent
 
-ORDER_BYTES_MAX: Final = 1 << 16
+_NUMBER_BYTES: Final = 4
 _PROGRAM: Final = "from sadik.testing import nursery; nursery.main()"
 
 
@@ -29,7 +29,8 @@ class Nursery:
     _shared: ClassVar[Nursery | None] = None
 
     def __init__(self) -> None:
-        self._socket, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        # A stream with length prefixes, because macOS has no SOCK_SEQPACKET.
+        self._socket, theirs = socket.socketpair()
         with theirs:
             self._process = subprocess.Popen(
                 [*PYTHON, "-c", _PROGRAM, str(theirs.fileno())],
@@ -45,11 +46,13 @@ class Nursery:
         Raises:
             OSError: The fork server has ended.
         """
-        socket.send_fds(self._socket, [msgspec.json.encode(arguments)], [control.fileno(), log])
-        answer = self._socket.recv(ORDER_BYTES_MAX)
+        order = msgspec.json.encode(arguments)
+        socket.send_fds(self._socket, [len(order).to_bytes(_NUMBER_BYTES)], [control.fileno(), log])
+        self._socket.sendall(order)
+        answer = self._socket.recv(_NUMBER_BYTES, socket.MSG_WAITALL)
         if not answer:
             raise ConnectionResetError("the process that starts nodes has ended")
-        return int(answer)
+        return int.from_bytes(answer)
 
     def close(self) -> None:
         """End the fork server, and all nodes that still run."""
@@ -75,13 +78,14 @@ def serve(orders: socket.socket) -> None:
 
     end_with_parent = EndWithParent()
     while True:
-        order, descriptors, _, _ = socket.recv_fds(orders, ORDER_BYTES_MAX, 2)
-        if not order:
+        length, descriptors, _, _ = socket.recv_fds(orders, _NUMBER_BYTES, 2)
+        if not length:
             return
+        order = orders.recv(int.from_bytes(length), socket.MSG_WAITALL)
         if child := os.fork():
             for descriptor in descriptors:
                 os.close(descriptor)
-            orders.send(b"%d" % child)
+            orders.sendall(child.to_bytes(_NUMBER_BYTES))
             continue
         code = 1
         try:
