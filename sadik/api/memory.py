@@ -133,7 +133,6 @@ class MemoryWatch:
 
     def start(self) -> None:
         """Begin to measure. The less memory is left, the more often the node measures."""
-        platforms.disable_fast_bins()
         if self._budget.process:
             platforms.keep_large_blocks_apart()
         if self._budget.beside(0):

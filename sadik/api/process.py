@@ -49,7 +49,6 @@ from sadik.env.clock import Clock, SystemClock
 from sadik.env.entropy import Entropy, SystemEntropy, random_uint64
 from sadik.env.files import Files, SystemFiles
 from sadik.env.names import HostNames
-from sadik.env.platforms import unmap_startup_code
 from sadik.env.service_manager import notify
 from sadik.env.slow_links import SlowLinks, cut_sites
 from sadik.env.worker import ThreadWorker, Worker
@@ -514,7 +513,6 @@ async def serve(
         gc.collect()
         gc.freeze()
         gc.set_threshold(YOUNG_OBJECTS_MAX)
-        unmap_startup_code()
         watch = memory.MemoryWatch(node, budget, shared)
         cleanup.callback(watch.stop)
         watch.start()

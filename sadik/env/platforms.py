@@ -5,7 +5,6 @@ from __future__ import annotations
 import ctypes
 import errno
 import fcntl
-import mmap
 import os
 import re
 import resource
@@ -13,9 +12,6 @@ import signal
 import sys
 from collections.abc import Iterator
 from typing import Final
-
-TCP_USER_TIMEOUT: Final = 18 if sys.platform == "linux" else None
-"""The socket option that limits how many milliseconds sent bytes may stay unacknowledged."""
 
 _FULL_SYNC: Final[int | None] = getattr(fcntl, "F_FULLFSYNC", None)
 """The sync command of macOS, whose fsync leaves data in the disk's volatile cache."""
@@ -26,10 +22,8 @@ _OPEN_FILES_MACOS: Final = 10_240
 _PR_SET_PDEATHSIG: Final = 1
 _STACK_BYTES: Final = 8 << 20
 _STATUS_SIZE_LINE: Final = re.compile(r"\n(RssAnon|VmSwap|VmData|VmSize):\s*(\d+) kB")
+_INHERITED_LIMIT_LINE: Final = re.compile(r"(?m)^hierarchical_memory_limit (\d+)")
 _MALLOC_TRIM, _MALLOPT = (getattr(ctypes.CDLL(None), name, None) for name in ("malloc_trim", "mallopt"))
-_MADVISE: Final = ctypes.CDLL(None).madvise
-_CODE_MAPPING: Final = re.compile(r"(?m)^(\w+)-(\w+) r-xp .* /.*\n(?:[A-Z].*\n)*?Anonymous:\s*(\d+) kB")
-_M_MXFAST: Final = 1
 _M_MMAP_THRESHOLD: Final = -3
 _peak = [0]
 
@@ -76,18 +70,6 @@ def peak_resident_bytes() -> int:
     return _peak[0] if private_bytes() else resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * _PEAK_UNIT
 
 
-def unmap_startup_code() -> None:
-    """Take the code of libraries out of the resident set. The pages that are used again come back.
-
-    Imports touch many megabytes that a server never runs again, and Linux reclaims unmapped pages first.
-    """
-    for first, stop, private_kib in _CODE_MAPPING.findall(_text_of("/proc/self/smaps")):
-        # A debugger or the linker may have changed a page, and the file would not bring that back.
-        if private_kib == "0":
-            address, length = int(first, 16), int(stop, 16) - int(first, 16)
-            _MADVISE(ctypes.c_void_p(address), ctypes.c_size_t(length), mmap.MADV_DONTNEED)
-
-
 def release_free_memory() -> None:
     """Return the free pages of the heap to the system. Only the allocator of glibc needs this call."""
     if _MALLOC_TRIM is not None:
@@ -100,23 +82,18 @@ def keep_large_blocks_apart() -> None:
         _MALLOPT(_M_MMAP_THRESHOLD, 1 << 20)
 
 
-def disable_fast_bins() -> None:
-    """Let glibc merge small free blocks at once. Commands then take 1 to 2 % less processor time."""
-    if _MALLOPT is not None:
-        _MALLOPT(_M_MXFAST, 0)
-
-
 def allowed_bytes(groups: str = "/sys/fs/cgroup", own: str = "/proc/self/cgroup") -> int:
     """The memory that the machine and the control groups allow, or 0 if it is unknown.
 
     ``count_cores`` describes the arguments.
     """
-    # No limit is "max" in version 2, and a huge number in version 1. Beyond "high" a process hardly runs.
-    texts = [
-        _text_of(f"{directory}/memory.{name}").strip()
-        for directory in _cgroup_directories("memory", groups, own)
-        for name in ("max", "high", "limit_in_bytes")
-    ]
+    texts: list[str] = []
+    for directory in _cgroup_directories("memory", groups, own):
+        # No limit is "max" in version 2, and a huge number in version 1. Beyond "high" a process hardly runs.
+        for name in ("max", "high", "limit_in_bytes"):
+            texts.append(_text_of(f"{directory}/memory.{name}").strip())
+        # A container cannot see its parent groups, but version 1 reports their limit here.
+        texts += _INHERITED_LIMIT_LINE.findall(_text_of(f"{directory}/memory.stat"))
     return min(filter(None, [machine_bytes(), *(int(text) for text in texts if text.isdigit())]), default=0)
 
 

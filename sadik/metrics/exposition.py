@@ -6,8 +6,8 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
-import prometheus_client
 from prometheus_client.core import Metric
+from prometheus_client.exposition import choose_encoder
 from prometheus_client.registry import Collector
 
 from sadik.metrics.registry import Registry
@@ -24,7 +24,7 @@ def expose(registry: Registry, accept: str, labels: Mapping[str, str] | None = N
         labels: Further labels of every sample.
     Cost: around twenty milliseconds per thousand samples, nearly all of it in prometheus_client.
     """
-    encode, content_type = prometheus_client.exposition.choose_encoder(accept)
+    encode, content_type = choose_encoder(accept)
     return encode(_LabellingCollector(registry, labels) if labels else registry.prometheus), content_type
 
 

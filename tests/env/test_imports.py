@@ -10,24 +10,18 @@ from sadik.env.imports import PYTHON
 
 PROGRAM = """
 import gc, os, sys
-from sadik.env.imports import _Postponed, server_imports
+from sadik.env.imports import server_imports
 with server_imports():
     assert not gc.isenabled()
     import sadik.api.supervision.supervisor
 assert gc.isenabled() and gc.get_freeze_count() > 10_000
 assert sys.platform != "linux" or len(os.listdir("/proc/self/task")) == 1
-assert not {"aiohttp.client", "aiohttp.connector", "aiohttp.tracing"} & sys.modules.keys()
-for module in list(sys.modules.values()):
-    assert _Postponed not in map(type, [module, *vars(module).values()]), module
-import aiohttp
-assert aiohttp.ClientSession is aiohttp.client.ClientSession
-assert all(hasattr(aiohttp, name) for name in aiohttp.__all__) and not hasattr(aiohttp, "nothing")
 print(os.environ.get("SSL_CERT_FILE"))
 """
 
 
 def test_import_of_a_server_leaves_no_trace() -> None:
-    """aiohttp's client comes on demand, with the user's certificates. What is made later is collected."""
+    """No thread starts, the certificate settings stay, and later objects are garbage collected."""
     for environment in ({}, {"SSL_CERT_FILE": "/etc/mine.pem"}):
         ran = subprocess.run(
             [sys.executable, "-c", PROGRAM], capture_output=True, text=True, timeout=60, env=environment

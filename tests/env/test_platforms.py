@@ -69,6 +69,7 @@ def test_macos_syncs_down_to_the_disk(monkeypatch, synced, error, expected):
         ("0::/a", {"a/memory.max": "500", "a/memory.high": "400"}, 400),
         ("4:memory:/a", {"memory/a/memory.limit_in_bytes": "9223372036854771712"}, 8000),
         ("4:memory:/docker/x\n1:cpu:/", {"memory/memory.limit_in_bytes": "700"}, 700),
+        ("4:memory:/task/x", {"memory/memory.stat": "rss 1\nhierarchical_memory_limit 600\n"}, 600),
     ],
 )
 def test_memory_is_that_of_the_tightest_control_group(tmp_path, monkeypatch, own, files, expected):
