@@ -123,9 +123,9 @@ def command() -> click.Command:
         params=[*(_option(setting) for setting in SETTINGS.values()), config],
         context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
         help="Run one Sadik node until SIGTERM.\n\n"
-        "Without options the node founds a cluster and serves it alone, on this machine. To add a node, give "
-        "it a directory and addresses of its own, and the --peer address of a running node as --seed-node. "
-        "Then `sadik join` gives it data. `sadik demo` starts three nodes at once.\n\n"
+        "Without options, the node starts a new single-node cluster on this machine. To add a node, give it "
+        "its own directory and addresses, pass the --peer address of a running node as --seed-node, and run "
+        "`sadik join`. `sadik demo` starts a three-node cluster.\n\n"
         "You can also set each option by an environment variable (SADIK_SYNC_INTERVAL_MS for "
         "--sync-interval-ms) or in the TOML file (sync_interval_ms). Flags override variables, and variables "
         "override the file. Sizes may be written as 64KiB, 16MiB, 1GiB; times as 500ms, 10s, 5m, 2h, 10d.",

@@ -12,7 +12,7 @@ import sadik
 from sadik.api.overview.troubles import MIXED_VERSIONS_MS, TroubleLimits, troubles
 from sadik.client import SyncClient
 from tests.system.cluster_harness import Cluster, ClusterNode, HttpProblem, wait_until
-from tests.system.versions import WITH_EXACT_BUCKETS, WITH_GROUPS, built, replace_version
+from tests.system.versions import WITH_EXACT_BUCKETS, WITH_GENERATIONS, WITH_GROUPS, built, replace_version
 
 pytestmark = pytest.mark.deep
 
@@ -159,11 +159,12 @@ def versions_told_later(node: ClusterNode) -> list[str]:
 
 
 @pytest.mark.timeout(1200)
-def test_nodes_of_9273f46f_are_upgraded_one_after_another(tmp_path: Path) -> None:
+@pytest.mark.parametrize(("commit", "version"), [(WITH_GROUPS, "0.3.0"), (WITH_GENERATIONS, "0.4.0")])
+def test_nodes_of_a_release_are_upgraded_one_after_another(commit: str, version: str, tmp_path: Path) -> None:
     """The doctor sees that the upgrade is half done."""
     cluster = Cluster(tmp_path / "cluster", 3, options=["--partitions", "16"])
     for node in cluster.nodes:
-        node.tree = built(WITH_GROUPS)
+        node.tree = built(commit)
     with cluster:
         cluster.start()
         cluster.join(cluster.nodes[1:])
@@ -172,7 +173,7 @@ def test_nodes_of_9273f46f_are_upgraded_one_after_another(tmp_path: Path) -> Non
         for node in cluster.nodes:
             replace_version(cluster, node, None)
             done, jobs = use_all_nodes(cluster, [0, 1], done), work_off_a_job(cluster, jobs)
-            mixed = [f"Nodes run different versions: 0.3.0 and {sadik.__version__}"]
+            mixed = [f"Nodes run different versions: {version} and {sadik.__version__}"]
             assert versions_told_later(node) == ([] if node is cluster.nodes[-1] else mixed)
 
 

@@ -15,7 +15,7 @@ import pytest
 
 from tests.rdb.samples import connect, contents, fill
 from tests.system.cluster_harness import Cluster, ClusterNode, wait_until
-from tests.system.versions import WITH_GROUPS, built
+from tests.system.versions import WITH_GENERATIONS, WITH_GROUPS, built
 
 pytestmark = pytest.mark.deep
 
@@ -70,11 +70,12 @@ def stored_at(node: ClusterNode) -> dict[object, object]:
 
 
 @pytest.mark.timeout(900)
-def test_directories_of_9273f46f_open_whole_and_take_a_fourth_node(tmp_path: Path) -> None:
+@pytest.mark.parametrize("commit", [WITH_GROUPS, WITH_GENERATIONS])
+def test_directories_of_a_release_open_whole_and_take_a_fourth_node(commit: str, tmp_path: Path) -> None:
     """They have all types, groups, fields that expire, a bucket that is together, a cache and a placement."""
     cluster = Cluster(tmp_path / "cluster", 3, options=["--partitions", "16", "--placement", "tokens"])
     for node in cluster.nodes:
-        node.tree = built(WITH_GROUPS)
+        node.tree = built(commit)
     first, _, last = cluster.nodes
     with cluster:
         cluster.start()
@@ -87,6 +88,8 @@ def test_directories_of_9273f46f_open_whole_and_take_a_fourth_node(tmp_path: Pat
                 client.execute_command("SELECT", database)
                 fill(client.execute_command, "redis-7.4")
                 client.execute_command("DEL", "text", "set16")
+        if commit == WITH_GENERATIONS:
+            assert first.document("PATCH", "/v1/buckets/0", {"together": True})["together"]
         before = stored_at(first)
         assert before["placement"] == "tokens"
         assert all(len(before[database][1]) > 20 for database in BUCKETS)

@@ -14,7 +14,13 @@ import pytest
 
 from tests.system.versions import ROOT, UPGRADED_IN_TURN, unpack
 
-ROW = re.compile(r"^\| [^|]*\(commit (\w+)\) \| (.*) \|$", re.MULTILINE)
+ROW = re.compile(r"^\| (0\.[^|]*) \| ([^|]*) \|$", re.MULTILINE)
+RELEASES = {
+    "eb7fda81": "0.4.0",
+    "9273f46f": "0.3.0 (second release)",
+    "f6163924": "0.3.0 (first release)",
+    "f0c3d16": "0.2.0",
+}
 PRINT_OPTIONS = """
 import json
 from sadik.config import SETTINGS
@@ -47,7 +53,7 @@ def test_the_manual_names_the_options_that_a_version_refuses(commit: str, tmp_pa
     named: set[str] = set()
     for row, options in ROW.findall((ROOT / "docs" / "upgrading.md").read_text()):
         named |= set(re.findall(r"`(--[^`]+)`", options))
-        if row == commit:
+        if row == RELEASES[commit]:
             break
     else:
         pytest.fail(f"the table has no row for commit {commit}")

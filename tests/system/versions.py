@@ -17,11 +17,13 @@ from tests import quick_compiler
 from tests.system.cluster_harness import Cluster, ClusterNode, HttpProblem, wait_until
 
 ROOT = Path(__file__).parents[2]
+WITH_GENERATIONS = "eb7fda81"
+"""The first release with takeover, and with conversions that give a bucket a new generation."""
 WITH_GROUPS = "9273f46f"
 """The first release with consumer groups, caches, conversions and placements."""
 WITH_EXACT_BUCKETS = "f6163924"
 """The release before it."""
-UPGRADED_IN_TURN = (WITH_GROUPS, WITH_EXACT_BUCKETS)
+UPGRADED_IN_TURN = (WITH_GENERATIONS, WITH_GROUPS, WITH_EXACT_BUCKETS)
 """The releases whose nodes are upgraded one after another, the latest first."""
 
 
@@ -58,6 +60,8 @@ def built(commit: str) -> Path:
             build = [sys.executable, "setup.py", "--quiet", "build_ext", "--inplace"]
             environment = os.environ | {"SADIK_BUILD": kernels, "PYTHONPATH": str(tree)}
             environment |= quick_compiler.environment()
+            # Version 0.4.0 mixes pointer types, which GCC 14 rejects by default.
+            environment["CC"] += " -Wno-error=incompatible-pointer-types"
             subprocess.run(build, cwd=tree, env=environment, check=True, capture_output=True)
             mark.write(commit)
     return tree
