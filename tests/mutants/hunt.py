@@ -11,7 +11,6 @@ from sadik.sim.cluster import formed_disks
 from sadik.sim.profiles import draw_plan
 from sadik.sim.run import Result, run_plan
 from tests.mutants.catalogue import by_name
-from tests.mutants.claims import broken_claims
 from tests.mutants.mutant import Mutant
 
 SEEDS_MAX = 5000
@@ -77,6 +76,9 @@ def hunt(
     Args:
         on_seed: Called with the number of seeds so far.
     """
+    # Claims need pytest, and ``--scenario`` must work without it.
+    from tests.mutants.claims import broken_claims
+
     began_s = time.process_time()
     alarms: list[FalseAlarm] = []
     claims = broken_claims(mutant)

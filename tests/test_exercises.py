@@ -1,0 +1,64 @@
+"""Each exercise shows its answer after ``make run`` alone: no test packages, and no activated environment."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import sys
+from importlib import metadata
+from pathlib import Path
+
+import pytest
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
+
+ROOT = Path(__file__).resolve().parent.parent
+EXERCISES = re.findall(r"^```sh\n(.*?)^```$", (ROOT / "docs/study/exercises.md").read_text(), re.M | re.S)
+ANSWERS = [
+    r"alice: OK\nhints\s+D keeps 1 hint for B\s+E keeps 1 hint for C"
+    r".*PW 2\n[^\n]*UNAVAILABLE.*kill A.*bob: milk",
+    r"carol: \[A:2 B:1\] milk, bread \| milk, eggs.*lww=True +lost +0\.[45]",
+    r"\(deleted\) \(A:2\) \| milk, bread \(B:1\).*carol: \[A:2 B:1\] milk, bread.*bob: nil",
+    r"\(unknown\).*B > C  SETS cart \[A:2\] bread \(read repair\).*bob: bread",
+    r"(?=.*\n-[^\n]*bob: error: UNAVAILABLE).*\n\+[^\n]*bob: milk",
+]
+"""For each exercise, a pattern for the output that its answer refers to."""
+
+
+def installed_with(name: str, *extras: str) -> set[str]:
+    """The names of a distribution and of all its dependencies."""
+    names = {canonicalize_name(name)}
+    for needed in map(Requirement, metadata.requires(name) or ()):
+        if not needed.marker or any(needed.marker.evaluate({"extra": extra}) for extra in ("", *extras)):
+            names |= installed_with(needed.name, *needed.extras)
+    return names
+
+
+@pytest.fixture(scope="module")
+def clone(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A directory like a clone, whose ``site`` hides every package that ``make run`` does not install."""
+    directory = tmp_path_factory.mktemp("clone")
+    for name, target in {".venv": sys.prefix, "docs": ROOT / "docs", "tests": ROOT / "tests"}.items():
+        (directory / name).symlink_to(target)
+    installed = installed_with("sadik", "lmdb", "lua")
+    hidden = [
+        module
+        for module, distributions in metadata.packages_distributions().items()
+        if installed.isdisjoint(map(canonicalize_name, distributions)) and module != "tests"
+    ]
+    assert {"pytest", "hypothesis"} <= set(hidden)
+    (directory / "site").mkdir()
+    (directory / "site/sitecustomize.py").write_text(f"import sys\nsys.modules |= dict.fromkeys({hidden})\n")
+    return directory
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize(
+    ("commands", "answer"), list(zip(EXERCISES, ANSWERS, strict=True)), ids=range(1, len(ANSWERS) + 1)
+)
+def test_exercise_shows_its_answer(commands: str, answer: str, clone: Path) -> None:
+    environment = {"PATH": os.defpath, "PYTHONPATH": str(clone / "site")}
+    done = subprocess.run(["sh", "-ec", commands], cwd=clone, env=environment, capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert re.search(answer, done.stdout, re.S), done.stdout
