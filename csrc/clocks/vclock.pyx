@@ -16,6 +16,7 @@ from libc.string cimport memcmp, memcpy
 from buffers cimport PyBuffer_Release, acquire
 from clock_walk cimport LEFT_MORE, RIGHT_MORE, compare_clocks, merge_clocks
 
+from collections.abc import KeysView, Mapping, ValuesView
 from typing import Literal
 
 from sadik.arguments import by_key, several
@@ -27,6 +28,12 @@ cdef extern from "Python.h":
     const char* kept_text "PyUnicode_AsUTF8AndSize"(PyObject* text, Py_ssize_t* size) noexcept nogil
     bint PyUnicode_CheckExact(object text)
     object PyUnicode_DecodeUTF8(const char* text, Py_ssize_t size, const char* errors)
+
+cdef extern from *:
+    """
+    #define drop_sequence_item(type) (((PyTypeObject*)(type))->tp_as_sequence->sq_item = NULL)
+    """
+    void drop_sequence_item(object type)
 
 Actor = int | str
 Order = Literal["before", "after", "equal", "concurrent"]
@@ -158,6 +165,7 @@ cdef inline VectorClock new_clock(Py_ssize_t capacity):
 
 @cython.final
 @cython.freelist(64)
+@cython.collection_type("mapping")
 cdef class VectorClock:
     cdef Pair* pairs_at
     cdef Py_ssize_t count
@@ -322,6 +330,18 @@ cdef class VectorClock:
         Py_XDECREF(key.name)
         return self.pairs_at[at].counter if found else 0
 
+    def get(self, key, default=None):
+        try:
+            return self.counter(key) or default
+        except (TypeError, InvalidRequest):
+            return default
+
+    def keys(self):
+        return KeysView(self)
+
+    def values(self):
+        return ValuesView(self)
+
     def items(self):
         cdef Py_ssize_t i
         return tuple([(actor_at(&self.pairs_at[i]), self.pairs_at[i].counter) for i in range(self.count)])
@@ -374,7 +394,16 @@ cdef class VectorClock:
         return self.count
 
     def __contains__(self, actor):
-        return isinstance(actor, (int, str)) and self.counter(actor) > 0
+        return self.get(actor) is not None
+
+    def __getitem__(self, actor):
+        counter = self.get(actor)
+        if counter is None:
+            raise KeyError(actor)
+        return counter
+
+    def __reversed__(self):
+        return reversed(list(self))
 
     def __iter__(self):
         return iter([actor for actor, _ in self.items()])
@@ -418,6 +447,11 @@ cdef class VectorClock:
 
     def __reduce__(self):
         return decode, (self.encode(),)
+
+
+Mapping.register(VectorClock)
+# Cython makes `__getitem__` a sequence slot, too. numpy would then turn a list of clocks into an array of their actors.
+drop_sequence_item(VectorClock)
 
 
 def decode(data):

@@ -9,6 +9,7 @@ from __future__ import annotations
 import hashlib
 import struct
 from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 from typing import Final, Protocol
 
 from sadik import parts
@@ -16,7 +17,7 @@ from sadik.errors import InvalidRequest
 from sadik.hashing.address_hash import address_hash
 from sadik.ids import Token
 from sadik.kernels import digest as kernel
-from sadik.kernels.buffers import Buffer
+from sadik.kernels.buffers import Buffer, Hasher
 
 DIGEST_BYTES: Final = 16
 
@@ -86,6 +87,10 @@ def _blake2b(data: Buffer) -> bytes:
     return hashlib.blake2b(data, digest_size=DIGEST_BYTES).digest()
 
 
+def _truncated(hasher: Hasher, data: Buffer) -> bytes:
+    return hasher(bytes(memoryview(data)))[:DIGEST_BYTES]
+
+
 def _md5(data: Buffer) -> bytes:
     return hashlib.md5(data, usedforsecurity=False).digest()
 
@@ -114,7 +119,7 @@ class _Hashes(Mapping[str, HashFunction]):
         hasher = address_hash(name).hasher
         if hasher is None:
             return BLAKE3
-        return PerCall(name, lambda data: hasher(bytes(memoryview(data)))[:DIGEST_BYTES])
+        return PerCall(name, partial(_truncated, hasher))
 
 
 HASHES: Final[Mapping[str, HashFunction]] = _Hashes()

@@ -16,8 +16,9 @@ and the next exchange put right. Source: Dynamo 4.7.
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
 
+from sadik.arguments import as_bytes
 from sadik.kernels import digest as digest_kernel
 from sadik.kernels import merkle
 from sadik.kernels.buffers import Buffer
@@ -26,8 +27,10 @@ DIGEST_BITS: Final = 128
 _UINT32_BYTES: Final = 4
 
 
-def fingerprint(digest: bytes, value: bytes) -> int:
+def fingerprint(digest: bytes, value: bytes | str) -> int:
     """The number that a key and its value add to their leaf: a hash of both, uint64 and never 0."""
+    if isinstance(value, str):
+        value = as_bytes(value, "a value")
     return int.from_bytes(digest_kernel.digest(digest + value)[:8], "little") or 1
 
 
@@ -36,8 +39,22 @@ class MerkleTree(merkle.Tree):
 
     A leaf is the sum of its keys' fingerprints. So each must be a hash of both key and value, as
     ``fingerprint`` makes it. The tree cannot tell equal fingerprints apart, and small numbers soon give equal
-    sums.
+    sums. Trees can be pickled, and a copy is independent of its original.
     """
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        # The reference kernel keeps its leaves in attributes, which a copy must not share.
+        inherited = vars(MerkleTree(1))
+        added = {name: value for name, value in vars(self).items() if name not in inherited}
+        return type(self)._from_leaves, (self.leaf_bits, self.skip_bits, self.level(self.depth)), added
+
+    @classmethod
+    def _from_leaves(cls, leaf_bits: int, skip_bits: int, leaves: bytes) -> MerkleTree:
+        tree = cls(leaf_bits, skip_bits)
+        for leaf, total in enumerate(memoryview(leaves).cast("Q")):
+            if total:
+                tree.update(tree.leaf_range(leaf)[0], 0, total)
+        return tree
 
     def differences(self, other: MerkleTree) -> list[int]:
         """Leaves in which two local trees differ, ascending. Raises as ``differing_leaves``."""

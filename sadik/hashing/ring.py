@@ -13,14 +13,15 @@ Batches go through ``kernel`` (``sadik.kernels.ring``), which knows nodes as ind
 from __future__ import annotations
 
 import array
-from collections.abc import Container, Hashable, Iterable, Sequence
+from collections.abc import Container, Hashable, Iterable, Iterator, Mapping, Sequence
 from itertools import accumulate
-from typing import Any
+from numbers import Real
+from typing import Any, cast
 
 import numpy as np
 import numpy.typing as npt
 
-from sadik.arguments import several
+from sadik.arguments import as_bytes, several
 from sadik.errors import InvalidRequest
 from sadik.hashing.digest import BLAKE3, HashFunction, token_of
 from sadik.hashing.placement import EqualPartitions, Node, RandomTokens, Strategy, partition_ends
@@ -32,6 +33,9 @@ Integers = Sequence[int] | npt.NDArray[np.integer[Any]]
 
 class Ring:
     """An immutable map from tokens to preference lists. ``sadik.kernels.ring`` defines their order.
+
+    Keys are bytes, or text that stands for its UTF-8. ``len``, ``in`` and iteration are over the node names.
+    Rings compare by value, and can be pickled and copied.
 
     Attributes:
         nodes: In the order of their indexes.
@@ -56,7 +60,7 @@ class Ring:
         """A ring of given tokens.
 
         Args:
-            nodes: Names, or ``Node`` where labels matter.
+            nodes: Names, ``Node`` where labels matter, or a mapping from names to weights.
             tokens: Integers, 0 <= token < 2**64, strictly increasing, at least one.
             owners: For each token the index of its node.
         Raises:
@@ -82,6 +86,38 @@ class Ring:
         self.tokens.flags.writeable = False
         self.owners.flags.writeable = False
 
+    def __len__(self) -> int:
+        return len(self._names)
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._names)
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} of {list(self._names)} with {len(self.tokens)} tokens>"
+
+    def __eq__(self, other: object) -> bool:
+        if not isinstance(other, Ring):
+            return NotImplemented
+        return self is other or self._compared() == other._compared()
+
+    def __hash__(self) -> int:
+        return hash((len(self.tokens), self.tokens[0]))
+
+    def _compared(self) -> tuple[object, ...]:
+        return self.nodes, self.strategy, self.function.name, self.tokens.data, self.owners.data
+
+    def __getstate__(self) -> dict[str, Any]:
+        state: Any = super().__getstate__()
+        attributes, slots = state
+        return {**(attributes or {}), **slots, "kernel": None}
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        for name, value in state.items():
+            setattr(self, name, value)
+        Ring.__init__(
+            self, self.nodes, self.tokens, self.owners, strategy=self.strategy, function=self.function
+        )
+
     @classmethod
     def build(
         cls, nodes: Iterable[str | Node], strategy: Strategy, *, function: HashFunction = BLAKE3
@@ -99,11 +135,11 @@ class Ring:
         nodes: Iterable[str | Node],
         vnodes: int = 256,
         *,
-        seed: bytes = b"",
+        seed: bytes | str = b"",
         function: HashFunction = BLAKE3,
     ) -> Ring:
         """A ring with ``vnodes`` random tokens for each node (Dynamo 6.2, strategy 1)."""
-        return cls.build(nodes, RandomTokens(vnodes, seed=seed), function=function)
+        return cls.build(nodes, RandomTokens(vnodes, seed=_encoded(seed, "a seed")), function=function)
 
     @classmethod
     def partitioned(
@@ -111,11 +147,11 @@ class Ring:
         nodes: Iterable[str | Node],
         partitions: int = 1024,
         *,
-        seed: bytes = b"",
+        seed: bytes | str = b"",
         function: HashFunction = BLAKE3,
     ) -> Ring:
         """A ring of equal partitions, of which each node owns its share (Dynamo 6.2, strategy 3)."""
-        return cls.build(nodes, EqualPartitions(partitions, seed=seed), function=function)
+        return cls.build(nodes, EqualPartitions(partitions, seed=_encoded(seed, "a seed")), function=function)
 
     @classmethod
     def _placed(
@@ -166,15 +202,17 @@ class Ring:
         except KeyError:
             raise InvalidRequest(f"no node {name!r} in the ring") from None
 
-    def token(self, key: bytes) -> int:
+    def token(self, key: bytes | str) -> int:
         """The position of a key on the ring."""
-        return token_of(self.function.digest(key))
+        return token_of(self.function.digest(_encoded(key, "a key")))
 
-    def owner(self, key: bytes) -> str:
+    def owner(self, key: bytes | str) -> str:
         """The node that owns a key: the first of its preference list."""
         return self._names[self.kernel.owner(self.token(key))]
 
-    def preference_list(self, key: bytes, n: int, *, up: Container[str] | None = None) -> tuple[str, ...]:
+    def preference_list(
+        self, key: bytes | str, n: int, *, up: Container[str] | None = None
+    ) -> tuple[str, ...]:
         """The first ``n`` nodes for a key, distinct; fewer when there are not so many.
 
         With an ``n`` above the N primaries, the further nodes are the fallbacks in their order.
@@ -190,11 +228,13 @@ class Ring:
             raise InvalidRequest(f"a preference list has at least 1 node, not {n}")
         alive = None
         if up is not None:
-            several(up, "nodes that are up")
+            if isinstance(several(up, "nodes that are up"), Iterator):
+                # Each test for a name would consume a part of it.
+                up = set(cast("Iterator[str]", up))
             alive = bytes([name in up for name in self._names])
         return tuple([self._names[index] for index in self.kernel.preference(self.token(key), n, alive)])
 
-    def preference_lists(self, keys: Sequence[bytes], n: int) -> npt.NDArray[np.uint32]:
+    def preference_lists(self, keys: Sequence[bytes | str], n: int) -> npt.NDArray[np.uint32]:
         """The preference lists of many keys: uint32 indexes, shape (len(keys), n), padded with ``NO_NODE``.
 
         Cost: 50 ns a key for short keys, and what it takes to join them.
@@ -204,10 +244,15 @@ class Ring:
         if n < 1:
             raise InvalidRequest(f"a preference list has at least 1 node, not {n}")
         count = len(several(keys, "keys"))
+        try:
+            data = b"".join(cast("Sequence[bytes]", keys))
+        except TypeError:
+            keys = encoded = [_encoded(key, "a key") for key in keys]
+            data = b"".join(encoded)
         lengths = np.fromiter(map(len, keys), dtype=np.int64, count=count)
         starts = np.fromiter(accumulate(map(len, keys), initial=0), dtype=np.int64, count=count + 1)
         digests = bytearray(16 * count)
-        self.function.hash_many(count, b"".join(keys), starts.data, lengths.data, digests)
+        self.function.hash_many(count, data, starts.data, lengths.data, digests)
         tokens = bytearray(8 * count)
         digest_kernel.tokens(count, digests, tokens)
         lists = np.empty((count, n), dtype=np.uint32)
@@ -239,6 +284,10 @@ def checked_nodes(nodes: Iterable[str | Node]) -> tuple[Node, ...]:
     """
     if isinstance(nodes, Node):
         raise InvalidRequest("nodes are a list, even of one, not Node")
+    if isinstance(nodes, Ring):
+        return nodes.nodes
+    if isinstance(nodes, Mapping):
+        nodes = [_node_of(name, value) if isinstance(name, str) else name for name, value in nodes.items()]
     checked = tuple(Node(node) if isinstance(node, str) else node for node in several(nodes, "nodes"))
     seen: set[str] = set()
     for node in checked:
@@ -250,6 +299,24 @@ def checked_nodes(nodes: Iterable[str | Node]) -> tuple[Node, ...]:
             raise InvalidRequest(f"node {node.name!r} has a negative weight")
         seen.add(node.name)
     return checked
+
+
+def _node_of(name: str, value: object) -> Node:
+    """The node for an item of a mapping. A value that gives no weight, such as a connection, is ignored."""
+    if isinstance(value, Node):
+        return value._replace(name=name)
+    if isinstance(value, dict):
+        value = value.get("weight", 1)
+    elif isinstance(value, bool) or not isinstance(value, Real):
+        return Node(name)
+    if not isinstance(value, Real) or value % 1:
+        raise InvalidRequest(f"the weight of node {name!r} must be a whole number, not {value!r}")
+    return Node(name, weight=int(float(value)))
+
+
+def _encoded(given: bytes | str, what: str) -> bytes:
+    """Text as UTF-8. Unlike ``as_bytes``, this passes any other buffer through."""
+    return as_bytes(given, what) if isinstance(given, str) else given
 
 
 def _integers(kind: str, numbers: Integers) -> npt.NDArray[np.integer[Any]] | array.array[int]:

@@ -28,11 +28,12 @@ PAIRS_MAX: Final[int]
 """The default size for ``truncate``: 10 pairs, as the Dynamo paper suggests."""
 
 @final
-class VectorClock:
+class VectorClock(Mapping[Actor, int]):
     """An immutable vector clock.
 
     ``a <= b`` reads "b has seen all of a", ``a < b`` "and more"; concurrent clocks are neither way. ``a |
-    b`` is ``a.merge(b)``. Hashable; pickles; ``len``, ``in`` and iteration are over actors in order.
+    b`` is ``a.merge(b)``. A clock is a read-only mapping from actors, in order, to their counters, but
+    never equals a dict. It is hashable, and can be pickled and copied.
 
     Args:
         counters: Counter of each actor, 1 to 2**64 - 1; 0 leaves the actor out.
@@ -96,12 +97,14 @@ class VectorClock:
     def counter(self, actor: Actor) -> int:
         """Events of ``actor`` known here; 0 when none."""
 
-    def items(self) -> tuple[tuple[Actor, int], ...]:
+    def items(self) -> tuple[tuple[Actor, int], ...]:  # type: ignore[override]
         """(actor, counter), by actor."""
 
     def pairs(self) -> tuple[tuple[Actor, int, int], ...]:
         """(actor, counter, time_ms), by actor."""
 
+    def __getitem__(self, actor: Actor) -> int: ...
+    def __reversed__(self) -> Iterator[Actor]: ...
     def __len__(self) -> int: ...
     def __contains__(self, actor: object) -> bool: ...
     def __iter__(self) -> Iterator[Actor]: ...

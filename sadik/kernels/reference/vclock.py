@@ -46,7 +46,7 @@ def rank(actor: Actor) -> tuple[bool, Any]:
 
 
 @final
-class VectorClock:
+class VectorClock(Mapping[Actor, int]):
     def __init__(self, counters: Mapping[Any, int] | tuple[()] = (), now_ms: int = 0) -> None:
         if hasattr(self, "_pairs"):
             raise TypeError("a VectorClock is immutable")
@@ -121,7 +121,7 @@ class VectorClock:
     def counter(self, actor: Actor) -> int:
         return self._pairs.get(checked_actor(actor), (0, 0))[0]
 
-    def items(self) -> tuple[tuple[Actor, int], ...]:
+    def items(self) -> tuple[tuple[Actor, int], ...]:  # type: ignore[override]
         return tuple((actor, counter) for actor, counter, _ in self.pairs())
 
     def pairs(self) -> tuple[tuple[Actor, int, int], ...]:
@@ -130,8 +130,13 @@ class VectorClock:
     def __len__(self) -> int:
         return len(self._pairs)
 
-    def __contains__(self, actor: object) -> bool:
-        return isinstance(actor, int | str) and self.counter(actor) > 0
+    def __getitem__(self, actor: object) -> int:
+        if not isinstance(actor, int | str):
+            raise KeyError(actor)
+        return self._pairs[actor][0]
+
+    def __reversed__(self) -> Iterator[Actor]:
+        return reversed(list(self))
 
     def __iter__(self) -> Iterator[Actor]:
         return iter([actor for actor, _ in self.items()])
