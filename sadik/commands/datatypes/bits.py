@@ -10,7 +10,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from functools import partial, reduce
-from itertools import chain
 from operator import and_, or_, xor
 from typing import Final
 
@@ -39,11 +38,23 @@ _SHORT_BYTES: Final = 2048
 
 _Bytes = NDArray[np.uint8]
 
-_OPERATIONS: Final[dict[bytes, Callable[[_Bytes, _Bytes], _Bytes]]] = {
-    b"AND": and_,
-    b"OR": or_,
-    b"XOR": xor,
-    b"NOT": xor,
+
+def _in_exactly_one(first: _Bytes, others: Iterable[_Bytes]) -> _Bytes:
+    seen, repeated = first, np.zeros_like(first)
+    for operand in others:
+        seen, repeated = seen | operand, repeated | (seen & operand)
+    return seen & ~repeated
+
+
+_OPERATIONS: Final[dict[bytes, Callable[[_Bytes, Iterable[_Bytes]], _Bytes]]] = {
+    b"AND": lambda first, others: reduce(and_, others, first),
+    b"OR": lambda first, others: reduce(or_, others, first),
+    b"XOR": lambda first, others: reduce(xor, others, first),
+    b"NOT": lambda first, others: ~first,
+    b"DIFF": lambda first, others: first & ~reduce(or_, others),
+    b"DIFF1": lambda first, others: ~first & reduce(or_, others),
+    b"ANDOR": lambda first, others: first & reduce(or_, others),
+    b"ONE": _in_exactly_one,
 }
 
 
@@ -163,7 +174,7 @@ def _padded(length: int, source: Record) -> _Bytes:
 
 
 def bitop(call: Call) -> Reply:
-    """BITOP AND | OR | XOR | NOT destkey key [key ...]: the length of the result.
+    """BITOP operation destkey key [key ...]: the length of the result.
 
     Shorter strings count as followed by zeros. A result without bytes deletes the destination.
     """
@@ -173,16 +184,15 @@ def bitop(call: Call) -> Reply:
         raise CommandError(SYNTAX_ERROR)
     if word == b"NOT" and len(sources) != 1:
         raise CommandError("ERR BITOP NOT must be called with a single source key.")
+    if word in (b"DIFF", b"DIFF1", b"ANDOR") and len(sources) < 2:
+        raise CommandError(f"ERR BITOP {word.decode()} must be called with at least two source keys.")
     length = max([len(source.payload) for source in sources])
     if not length:
         if destination.exists:
             destination.delete()
         return 0
-    operands: Iterable[_Bytes] = map(partial(_padded, length), sources)
-    # One operation for all: NOT is XOR with ones.
-    if word == b"NOT":
-        operands = chain(operands, [np.full(1, 0xFF, np.uint8)])
-    result = reduce(_OPERATIONS[word], operands)
+    operands = map(partial(_padded, length), sources)
+    result = _OPERATIONS[word](next(operands), operands)
     check_string_bytes(call, length)
     destination.put(result.tobytes(), default_expiry_ms(call))
     return length

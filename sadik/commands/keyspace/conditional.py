@@ -11,21 +11,24 @@ from typing import Final
 from sadik.commands.arguments import SYNTAX_ERROR, option_word
 from sadik.commands.call import Call
 from sadik.commands.command import Command
+from sadik.commands.keyspace.keys import delete
 from sadik.commands.session import CommandError
 from sadik.commands.values import Reply
 
 
 def delete_if(call: Call) -> Reply:
-    """DELEX key [IFEQ value | IFNE value]: 1 if the key was deleted."""
+    """DELEX key [IFEQ value | IFNE value]: 1 if the key was deleted. Without a condition it is DEL."""
     options = call.arguments[2:]
-    word = option_word(options[0]) if options else b""
+    if not options:
+        return delete(call)
+    word = option_word(options[0])
     if word in (b"IFDEQ", b"IFDNE"):
         raise CommandError("ERR DELEX compares values (IFEQ, IFNE), no digests of them")
-    if options and (len(options) != 2 or word not in (b"IFEQ", b"IFNE")):
+    if len(options) != 2 or word not in (b"IFEQ", b"IFNE"):
         raise CommandError(SYNTAX_ERROR)
     record = call.record
     value = record.shown
-    if value is None or (options and (value == options[1]) != (word == b"IFEQ")):
+    if value is None or (value == options[1]) != (word == b"IFEQ"):
         return 0
     record.delete()
     return 1

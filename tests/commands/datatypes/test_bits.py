@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from contextlib import closing
+from pathlib import Path
+
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from tests.api.resp_harness import REDIS_SERVER, Harness, Redis
+from tests.api.resp_harness import REDIS_SERVER, SERVERS, Harness, Redis, running_redis
 
 NUMBERS = [b"01", b"+1", b"-0", b"1.5", b"", b"x", b"9223372036854775807", b"9223372036854775808"]
 KEYS = st.sampled_from([b"a", b"b", b"c"])
@@ -160,3 +163,15 @@ def test_a_changed_bit_leaves_expiry_and_metadata(sadik, command):
     sadik(*command.split())
     value = sadik.record(b"k").value
     assert value[-3:] == (1_900_000_000_000, b"type", b"\x80a")
+
+
+def test_bitop_has_the_operations_of_redis_8(sadik: Harness, tmp_path: Path) -> None:
+    if SERVERS.get("redis-8") is None:
+        pytest.skip("Redis 8 is not installed")
+    lines = ["MSET a Uzi b 3 c fO!?"]
+    for operation in "DIFF", "diff1", "ANDOR", "ONE":
+        for sources in "a", "a b", "b a c", "a a a", "none c", "none none":
+            lines += [f"BITOP {operation} result {sources}", "GET result"]
+    with running_redis(str(tmp_path), SERVERS["redis-8"]) as port, closing(Redis(port)) as redis:
+        for line in lines:
+            assert sadik(*line.split()) == redis(*line.split()), line

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.api.resp_harness import Harness
 
 
@@ -47,3 +49,11 @@ def test_set_takes_one_condition(sadik: Harness) -> None:
         assert sadik("SET", "k", "v", *options.split()) == b"-ERR syntax error\r\n"
     assert b"compares values" in sadik("SET", "k", "v", "IFDEQ", "0" * 16)
     assert sadik("EXISTS", "k") == b":0\r\n"
+
+
+@pytest.mark.parametrize("creation", ["HSET k f v", "SADD k m", "ZADD k 1 m", "RPUSH k m", "XADD k 1 f v"])
+def test_only_a_condition_needs_a_string(sadik: Harness, creation: str) -> None:
+    created = sadik(*creation.split())
+    assert sadik("DELEX", "k", "IFNE", "v").startswith(b"-WRONGTYPE")
+    assert [sadik(name, "k") for name in ("DELEX", "EXISTS", "DELEX")] == [b":1\r\n", b":0\r\n", b":0\r\n"]
+    assert sadik(*creation.split()) == created

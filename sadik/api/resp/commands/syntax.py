@@ -48,7 +48,7 @@ SYNTAX: Final = {
         " {SET {encoding offset value} | INCRBY {encoding offset increment}}}]..."
     ),
     "bitfield_ro": "key [GET {encoding offset}]...",
-    "bitop": "{AND | OR | XOR | NOT} destkey key...",
+    "bitop": "{AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE} destkey key...",
     "bitpos": "key bit [start [end [BYTE | BIT]]]",
     "blmove": "source destination {LEFT | RIGHT} {LEFT | RIGHT} timeout",
     "blmpop": "timeout numkeys key... {LEFT | RIGHT} [COUNT count]",
