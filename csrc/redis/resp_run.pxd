@@ -273,7 +273,8 @@ cdef inline Py_ssize_t write_run(
         out += put_reply(batch, row, i, behind, out)
         counts.commands[row] += 1
         if not FAST_ROWS[row].kind & WRITE_BITS:
-            for j in range(i + leading_of(row), behind):
+            # A read of elements is one lookup of their key.
+            for j in range(i, i + 1 if FAST_ROWS[row].element else behind):
                 counts.hits += batch.status[j] == OK_STATUS
                 counts.misses += batch.status[j] != OK_STATUS
         commands += 1

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 from sadik.commands.command import NeedsAnswer, NeedsNode, Partial
 from sadik.commands.error_replies import refusal
 from sadik.commands.job import Job, Pipeline
+from sadik.commands.lookups import COUNTED_KEYS
 from sadik.commands.session import CommandError, Session
 from sadik.commands.values import Reply
 from sadik.errors import Misrouted, SadikError
@@ -182,13 +183,21 @@ def _run_part(call: Call, own: Job) -> Reply:
             _check_node(call, call.record)
     if own.handler is not None:
         return own.handler(call)
-    reply: Reply = command.handler(call)  # type: ignore[misc]
-    # The pages of a transfer are no lookups of a client.
-    if command.reads and call.record is not None and command.name != "sadik.dump":
-        _count_lookup(transaction, call.record)
-        for record in call.others:
-            _count_lookup(transaction, record)
-    return reply
+    origin = call.pipeline.session.origin
+    if not own.is_blind and own.earlier is None and (origin is None or origin.event != ""):
+        choice = COUNTED_KEYS.get(command.name)
+        if choice is None and command.reads and call.record is not None:
+            try:
+                return command.handler(call)  # type: ignore[misc]
+            finally:
+                # Only now is it known whether a collection has elements.
+                _count_lookup(transaction, call.record)
+                for record in call.others:
+                    _count_lookup(transaction, record)
+        if choice is not None or command.reads or command.name == "xreadgroup":
+            for key in own.keys if choice is None else choice(own.arguments):
+                _count_lookup(transaction, transaction.key(key))
+    return command.handler(call)  # type: ignore[misc]
 
 
 def _count_lookup(transaction: Transaction, record: Record) -> None:

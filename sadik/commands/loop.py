@@ -230,6 +230,7 @@ class TransactionLoop:
             job.events = JobEvents(self._coordinator.events, job)
         if pipeline.session.origin is not None and pipeline.session.origin.client:
             self._has_authors = True
+        hits, misses = transaction.hits, transaction.misses
         try:
             job.result = run_command(self._server, pipeline, pipeline.session, transaction, job, job)
             if transaction.copies.refused and (failure := transaction.refusal_of(mark)) is not None:
@@ -240,6 +241,7 @@ class TransactionLoop:
                     check_growth(job, transaction.log[mark:], memory)
         except Exception as error:  # noqa: BLE001  One command must not fail the others.
             transaction.undo(mark)
+            transaction.hits, transaction.misses = hits, misses
             job.later = None
             if isinstance(error, Unread):
                 job.result = refusal(error.failure)

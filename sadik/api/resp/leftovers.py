@@ -80,7 +80,9 @@ class Leftovers:
                 steps = [range(steps[0].start, steps[-1].stop)]
             for step in steps:
                 if (error := self._error(step)) or is_done:
-                    yield error or self._reply(step)
+                    yield error or self._reply(
+                        step, is_lookup=not is_on_elements or step.start == command.start
+                    )
                 else:
                     self._leave_to_handler(step)
                     yield NOT_RUN
@@ -114,11 +116,11 @@ class Leftovers:
         done = [i for i in operations if batch.status[i] == columns.OK]
         return doubted(reply) if any(batch.kinds[i] & columns.WRITES for i in done) else reply
 
-    def _reply(self, step: range) -> Reply:
+    def _reply(self, step: range, *, is_lookup: bool) -> Reply:
         batch = self._batch
-        if not any(batch.kinds[i] & columns.WRITES for i in step):
-            self.hits += batch.status[step[-1]] == columns.OK
-            self.misses += batch.status[step[-1]] != columns.OK
+        if is_lookup and not any(batch.kinds[i] & columns.WRITES for i in step):
+            self.hits += batch.status[step.start] == columns.OK
+            self.misses += batch.status[step.start] != columns.OK
         return Encoded(resp.encode_run(batch, step.start, step.stop, self._resp3, self._now_ms))
 
     def _leave_to_handler(self, operations: range) -> None:

@@ -30,6 +30,7 @@ from sadik.api.resp.tracking import TrackingTable
 from sadik.client.replies import ErrorReply
 from sadik.commands.executor import Executor
 from sadik.commands.instruments import RespInstruments
+from sadik.commands.lookups import uncounted
 from sadik.commands.lua.script_store import ScriptStore
 from sadik.commands.replies import error
 from sadik.commands.session import Session
@@ -274,6 +275,8 @@ class RespServer:
             is_gone: Tells whether the client has gone. Only with it do commands wait for elements.
         """
         session = Session.of_http(bucket)
+        if all(command and command.reads for command in map(self.executor.admission.find, commands)):
+            session = uncounted(session)
         session.is_gone = is_gone
         return [unwrapped(reply) for reply in await self.executor.execute(session, commands)]
 

@@ -16,6 +16,7 @@ from typing import Final
 
 from sadik.commands.call import Call
 from sadik.commands.datatypes.whole_collections import PART_BYTES, PART_ELEMENTS, stored_payload
+from sadik.commands.lookups import uncounted
 from sadik.errors import SadikError
 from sadik.ids import stamp_at
 from sadik.kernels import collection_index as kernel
@@ -140,7 +141,7 @@ async def _are_hints_delivered(call: Call, view: View) -> bool:
 
 
 async def _are_replicas_compared(call: Call, kind: int) -> bool:
-    executor, session = call.server.executor, call.session.for_parts()
+    executor, session = call.server.executor, uncounted(call.session)
     session.bucket = call.pipeline.bucket
     job = executor.admit(session, [_LENGTHS[kind], call.arguments[1]])
     count = call.server.coordinator.effective_n(session.bucket)

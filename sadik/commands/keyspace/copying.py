@@ -25,6 +25,7 @@ from sadik.commands.error_replies import UNKNOWN, raise_if_error
 from sadik.commands.keyspace.dumps import ADD
 from sadik.commands.keyspace.keys import selected_bucket
 from sadik.commands.keyspace.transfers import BOTH_KEYS_MAY_EXIST, TransferEnd
+from sadik.commands.lookups import uncounted
 from sadik.commands.session import CommandError, Session
 from sadik.commands.values import OK, Reply, unwrapped
 from sadik.kernels import versions
@@ -220,9 +221,16 @@ async def run(call: Call, *arguments: bytes) -> Any:
     return unwrapped(await reply_to(call, *arguments))
 
 
-async def reply_to(call: Call, *arguments: bytes) -> Reply:
-    """Run one command at its key's coordinator, and return the reply unchanged. Raises its error."""
-    (reply,) = await call.server.executor.execute(call.session.for_parts(), [list(arguments)], is_part=True)
+async def reply_to(call: Call, *arguments: bytes, is_lookup: bool = False) -> Reply:
+    """Run one command at its key's coordinator, and return the reply unchanged. Raises its error.
+
+    A read counts as a hit or a miss only with ``is_lookup``.
+    """
+    executor, session = call.server.executor, call.session.for_parts()
+    command = executor.admission.find(arguments)
+    if command is not None and command.reads and not is_lookup:
+        session = uncounted(session)
+    (reply,) = await executor.execute(session, [list(arguments)], is_part=True)
     return raise_if_error(reply)
 
 

@@ -522,7 +522,7 @@ async def wait_for_entries(call: Call) -> Reply:
 
     async def newer(*keys: bytes) -> list[tuple[bytes, Reply]]:
         ranges = [(key, b"(" + id_text(seen[key]), b"+", *counted) for key in keys if seen[key] < ID_MAX]
-        found = [(words[0], await reply_to(call, b"XRANGE", *words)) for words in ranges]
+        found = [(words[0], await reply_to(call, b"XRANGE", *words, is_lookup=True)) for words in ranges]
         return [pair for pair in found if pair[1] not in _NO_ENTRIES]
 
     found: Sequence[tuple[bytes, Reply]] = await newer(*seen)

@@ -294,7 +294,8 @@ def lookups(batch: Batch, first: int, stop: int) -> tuple[int, int]:
     found = [
         batch.status[i] == OK
         for i in range(first, stop)
-        if not ROWS[FORMS[item(batch.commands, "i", i) & 255]].kind & WRITES and batch.kinds[i] != KEY
+        if not (row := ROWS[FORMS[item(batch.commands, "i", i) & 255]]).kind & WRITES
+        and (batch.kinds[i] == KEY or not row.element)
     ]
     return found.count(True), found.count(False)
 

@@ -57,7 +57,7 @@ class CallOrigin(Packed, array_like=True, frozen=True):
     Attributes:
         client: The id of a connection that wants no invalidations for its own writes, or 0.
         event: The commands are parts of another one, and this is the keyspace event of its SADIK.TAKE. If it
-            is empty, the parts have no events.
+            is empty, the parts have no events, and count as neither hits nor misses.
     """
 
     client: Annotated[int, msgspec.Meta(ge=0)] = 0

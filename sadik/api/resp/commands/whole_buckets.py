@@ -20,6 +20,7 @@ from sadik.commands.command import BY_FLAGS, AwaitedHandler, Command
 from sadik.commands.error_replies import raise_if_error
 from sadik.commands.glob import matcher
 from sadik.commands.keyspace.keys import SCAN_COUNT_DEFAULT, SCAN_COUNT_MAX, TYPE, parse_cursor
+from sadik.commands.lookups import uncounted
 from sadik.commands.session import CommandError, Session
 from sadik.commands.values import OK, Encoded, Reply, unwrapped
 from sadik.kernels import resp
@@ -85,7 +86,7 @@ async def scan(call: Call) -> Reply:
     found = [key for key in page.keys if matches(key)]
     if kind and found:
         types = await call.server.executor.run_jobs(
-            call.session, [job_of(call.session, TYPE, [b"TYPE", key]) for key in found]
+            uncounted(call.session), [job_of(call.session, TYPE, [b"TYPE", key]) for key in found]
         )
         names = [unwrapped(raise_if_error(reply)) for reply in types]
         found = [key for key, name in zip(found, names, strict=True) if name == kind.lower()]
