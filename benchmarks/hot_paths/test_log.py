@@ -1,7 +1,7 @@
 """Hot path 4: the log, with its checksums and its index in memory.
 
-A store has 100,000 keys of 16 bytes, with values of 100 bytes. Each round writes 1,000 random keys in one
-batch, and reads 1,000 others. Nothing is synced, and all files are in the system's cache.
+A store has 100,000 keys of 16 bytes, with values of 100 bytes. Each round writes 1,000 random keys and reads
+1,000 others, key by key or in two batches. Nothing is synced, and all files are in the page cache.
 ``benchmarks/compare/engines.py`` compares more stores, sizes and loads.
 """
 
@@ -20,7 +20,10 @@ import pytest
 
 from sadik.storage.log_engine import LogEngine
 
-pytestmark = pytest.mark.benchmark(group="4. the log: 1,000 writes and 1,000 reads")
+pytestmark = [
+    pytest.mark.benchmark(group="4. the log: 1,000 writes and 1,000 reads"),
+    pytest.mark.parametrize("calls", ["single", "batch"]),
+]
 
 COUNT, ROUNDS = 1000, 100
 VALUE = bytes(range(100))
@@ -46,18 +49,27 @@ def measure(
     assert benchmark.pedantic(one_round, setup=choose, rounds=ROUNDS) == [VALUE] * COUNT
 
 
-def test_sadik(benchmark: Any, tmp_path: Path) -> None:
+def measure_single(benchmark: Any, put: Callable[[bytes], object], get: Callable[[bytes], Any]) -> None:
+    measure(benchmark, lambda keys: [*map(put, keys)], lambda keys: [*map(get, keys)])
+
+
+def test_sadik(benchmark: Any, tmp_path: Path, calls: str) -> None:
     with closing(LogEngine.open(str(tmp_path / "log"))) as log:
-        measure(benchmark, lambda keys: log.put_many([(key, key, VALUE) for key in keys]), log.get_many)
+        if calls == "single":
+            measure_single(benchmark, lambda key: log.put(key, key, VALUE), log.get)
+        else:
+            measure(benchmark, lambda keys: log.put_many([(key, key, VALUE) for key in keys]), log.get_many)
 
 
-def test_plain_python(benchmark: Any, tmp_path: Path) -> None:
+def test_plain_python(benchmark: Any, tmp_path: Path, calls: str) -> None:
     """One file that grows, and a dict of the places of its records."""
     places: dict[bytes, tuple[int, int]] = {}
+    at = 0
     with (tmp_path / "log").open("a+b", buffering=0) as file:
 
         def write(keys: list[bytes]) -> None:
-            records, at = [], file.tell()
+            nonlocal at
+            records = []
             for key in keys:
                 body = key + VALUE
                 records.append(HEADER.pack(zlib.crc32(body), len(key), len(VALUE)) + body)
@@ -71,10 +83,13 @@ def test_plain_python(benchmark: Any, tmp_path: Path) -> None:
             assert zlib.crc32(record[HEADER.size :]) == checksum
             return record[HEADER.size + key_bytes :]
 
-        measure(benchmark, write, lambda keys: [get(key) for key in keys])
+        if calls == "single":
+            measure_single(benchmark, lambda key: write([key]), get)
+        else:
+            measure(benchmark, write, lambda keys: [get(key) for key in keys])
 
 
-def test_rocksdb(benchmark: Any, tmp_path: Path) -> None:
+def test_rocksdb(benchmark: Any, tmp_path: Path, calls: str) -> None:
     rocksdict = pytest.importorskip("rocksdict")
     with closing(rocksdict.Rdict(str(tmp_path / "rocks"), rocksdict.Options(raw_mode=True))) as store:
 
@@ -84,4 +99,7 @@ def test_rocksdb(benchmark: Any, tmp_path: Path) -> None:
                 batch.put(key, VALUE)
             store.write(batch)
 
-        measure(benchmark, write, store.get)
+        if calls == "single":
+            measure_single(benchmark, lambda key: store.put(key, VALUE), store.get)
+        else:
+            measure(benchmark, write, store.get)

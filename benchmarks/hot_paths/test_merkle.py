@@ -1,48 +1,69 @@
-"""Hot path 3: Merkle hashing, from the digests and fingerprints of 16,384 keys to the root of their tree.
+"""Hot path 3: Merkle hashing, from 16,384 entries of 24 bytes to the root of their tree.
 
-Sadik and its plain twin make the same tree, with a leaf for each key on average. Their leaves are sums, and
-their inner nodes have 32 children. pymerkle hashes each key into a leaf, and makes a binary tree by SHA-256.
-So it computes some 60 times as many hashes.
+Every contender hashes each entry. Sadik and its plain twin make the same tree, whose leaves are sums and
+whose inner nodes have 32 children. pymerkle makes a binary tree by SHA-256, which has 31 times as many inner
+nodes, and supports proofs of inclusion.
 """
 
 from __future__ import annotations
 
 import random
+from collections.abc import Callable
 from typing import Any
 
 import pytest
+from blake3 import blake3
 
 from sadik.kernels.native import merkle as native
+from sadik.kernels.native.digest import digest as native_digest
 from sadik.kernels.reference import merkle as reference
 
 pytestmark = pytest.mark.benchmark(group="3. Merkle hashing: a tree of 16,384 keys")
 
 LEAF_BITS = 14
 COUNT = 1 << LEAF_BITS
-DIGESTS, FINGERPRINTS = random.Random(3).randbytes(16 * COUNT), random.Random(4).randbytes(8 * COUNT)
+_RNG = random.Random(3)
+ENTRIES = [_RNG.randbytes(24) for _ in range(COUNT)]
+
+CALLS = pytest.mark.parametrize("calls", ["single", "batch"])
 
 
-def root_by(kernel: Any) -> bytes:
-    tree = kernel.Tree(LEAF_BITS)
-    tree.update_many(COUNT, DIGESTS, None, FINGERPRINTS)
+def root_by(calls: str, kernel: Any, digest: Callable[[bytes], bytes]) -> bytes:
+    """Hash each entry once. The digest chooses the leaf, and its first half is the fingerprint."""
+    tree, digests = kernel.Tree(LEAF_BITS), [digest(entry) for entry in ENTRIES]
+    if calls == "batch":
+        tree.update_many(COUNT, b"".join(digests), None, b"".join([hashed[:8] for hashed in digests]))
+    else:
+        for hashed in digests:
+            tree.update(hashed, 0, int.from_bytes(hashed[:8], "little"))
     return tree.root()
 
 
-def test_sadik(benchmark: Any) -> None:
-    assert benchmark(root_by, native) == root_by(reference)
+def plain_digest(entry: bytes) -> bytes:
+    return blake3(entry).digest(16)
 
 
-def test_plain_python(benchmark: Any) -> None:
-    assert benchmark(root_by, reference) == root_by(native)
+@CALLS
+def test_sadik(benchmark: Any, calls: str) -> None:
+    assert benchmark(root_by, calls, native, native_digest) == root_by("single", reference, plain_digest)
 
 
-def test_pymerkle(benchmark: Any) -> None:
+@CALLS
+def test_plain_python(benchmark: Any, calls: str) -> None:
+    assert benchmark(root_by, calls, reference, plain_digest) == root_by("single", native, native_digest)
+
+
+@CALLS
+def test_pymerkle(benchmark: Any, calls: str) -> None:
     pymerkle = pytest.importorskip("pymerkle")
-    entries = [DIGESTS[16 * i : 16 * i + 16] + FINGERPRINTS[8 * i : 8 * i + 8] for i in range(COUNT)]
 
     def root() -> bytes:
         tree = pymerkle.InmemoryTree()
-        tree.append_entries(entries)
+        if calls == "batch":
+            tree.append_entries(ENTRIES)
+        else:
+            for entry in ENTRIES:
+                tree.append_entry(entry)
         return tree.get_root()
 
     assert len(benchmark(root)) == 32

@@ -1,7 +1,7 @@
 """Hot path 1: from a key to its three nodes, by a search in sorted tokens.
 
-Each round hashes 1,000 keys, and finds their nodes on a ring of 100 nodes with 256 tokens each. Sadik gets
-the keys packed, as its parsers give them, and writes node numbers. The others take one key at a time.
+Each round hashes 1,000 keys, and finds their nodes on a ring of 100 nodes with 256 tokens each. Only Sadik
+has a batch call, which returns node numbers instead of names. All contenders get a list of Python objects.
 """
 
 from __future__ import annotations
@@ -12,7 +12,6 @@ from typing import Any
 import pytest
 from blake3 import blake3
 
-from benchmarks.ring_lookup import packed_lookup
 from sadik.hashing import Ring
 
 pytestmark = pytest.mark.benchmark(group="1. ring lookup in sorted tokens: 1,000 keys")
@@ -27,10 +26,14 @@ def ring() -> Ring:
     return Ring.from_nodes(NODES, VNODES)
 
 
-def test_sadik(benchmark: Any, ring: Ring) -> None:
-    look_up, lists = packed_lookup(ring, KEYS, N)
-    benchmark(look_up)
-    assert lists.tolist() == plain_lists(ring.tokens.tolist(), ring.owners.tolist())
+@pytest.mark.parametrize("calls", ["single", "batch"])
+def test_sadik(benchmark: Any, ring: Ring, calls: str) -> None:
+    if calls == "batch":
+        lists = benchmark(ring.preference_lists, KEYS, N).tolist()
+    else:
+        found = benchmark(lambda: [ring.preference_list(key, N) for key in KEYS])
+        lists = [[*map(ring.index_of, names)] for names in found]
+    assert lists == plain_lists(ring.tokens.tolist(), ring.owners.tolist())
 
 
 def plain_lists(tokens: list[int], owners: list[int]) -> list[list[int]]:

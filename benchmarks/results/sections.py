@@ -72,7 +72,7 @@ def rate_rows(rates: plot.Rates) -> list[list[str]]:
 
 def get_and_set(effort: Effort) -> Section:
     panels: dict[str, plot.Rates] = {}
-    parts = ["![Requests a second of Sadik and the other servers, as in the tables below](get-and-set.svg)"]
+    parts = ["![Requests per second of Sadik and the other servers, as in the tables below](get-and-set.svg)"]
     for title, nodes in CLUSTERS.items():
         with TemporaryDirectory() as directory, ExitStack() as stack:
             loads, lone = Loads(directory, effort.seconds), Loads(directory, effort.seconds / 4, 1)
@@ -92,7 +92,7 @@ def get_and_set(effort: Effort) -> Section:
                 )
                 for load in LOADS
             }
-            parts.append(table([f"{title}, requests a second", *LOADS], rate_rows(rates)))
+            parts.append(table([f"{title}, requests per second", *LOADS], rate_rows(rates)))
             if nodes > 1:
                 parts.append(confirmed_writes(effort, servers, loads, lone, rates))
     parts.append(f"An empty node of the three takes {idle_mib} MiB of memory.")
@@ -119,7 +119,7 @@ def confirmed_writes(
     ours = partial(effort.run, lone, servers["Sadik"], "set", 1, "p50")
     times_ms = effort.medians({"Sadik": ours} | runs(lone, 1, "p50"))
     rows = [[*row, f"{times_ms[row[0]]:.2f} ms"] for row in rate_rows(confirmed)]
-    return table(["writes a second that two nodes confirm", *confirmed, "time of a lone SET"], rows)
+    return table(["writes per second that two nodes confirm", *confirmed, "time of a lone SET"], rows)
 
 
 def title_of(example: Example) -> str:
@@ -142,7 +142,7 @@ def one_by_one(effort: Effort) -> Section:
             )
         ]
         ratio = f"ratio to {next(iter(machine.other_servers()))}"
-        tables.append(table([title, "time", ratio, "processor time", ratio], rows))
+        tables.append(table([title, "time", ratio, "CPU time", ratio], rows))
     return Section("\n\n".join(tables))
 
 
@@ -182,9 +182,9 @@ def exact_buckets(effort: Effort) -> Section:
             with exact.ports_for("cluster", ports, directory) as targets:
                 fill(loads, targets, effort.keys)
         cases = {
-            "plain bucket, ordinary clients": (plain_ports, "plain"),
-            "exact bucket, ordinary clients": (exact_ports, "plain"),
-            "exact bucket, clients of Redis Cluster": (exact_ports, "cluster"),
+            "eventually consistent bucket, ordinary clients": (plain_ports, "plain"),
+            "strongly consistent bucket, ordinary clients": (exact_ports, "plain"),
+            "strongly consistent bucket, Redis Cluster clients": (exact_ports, "cluster"),
         }
         rates = {
             load: effort.medians({name: partial(run, *case, load) for name, case in cases.items()})
@@ -194,9 +194,10 @@ def exact_buckets(effort: Effort) -> Section:
         pause_s = exact.pause_s(loads, exact_ports, processes[-1])
     plain, *others = cases
     rows = [[name, *(f"{rates[load][name] / rates[load][plain]:.2f}" for load in LOADS)] for name in others]
+    heading = "rate, as a ratio to an eventually consistent bucket with ordinary clients"
     return Section(
-        f"{table(['rate, as a ratio to a plain bucket with ordinary clients', *LOADS], rows)}\n\n"
-        f"Fifty clients of one exact key get {increments:,.0f} increments a second.\n"
+        f"{table([heading, *LOADS], rows)}\n\n"
+        f"Fifty clients of one strongly consistent key get {increments:,.0f} increments per second.\n"
         f"After `kill -9` of a node, a client waits {pause_s:.2f} s at most."
     )
 
@@ -232,18 +233,29 @@ def hot_paths(effort: Effort) -> Section:
         command += [f"--benchmark-max-time={effort.seconds}", f"--benchmark-min-rounds={effort.rounds}"]
         subprocess.run(command, cwd=machine.ROOT, check=True)
         tests = json.loads(report.read_text())["benchmarks"]
-    times = {Path(one["fullname"]).name: f"{rounded(one['stats']['median'] * 1e3):,g} ms" for one in tests}
+    times = {
+        Path(test["fullname"]).name.removesuffix(
+            "[single]"
+        ): f"{rounded(test['stats']['median'] * 1e3):,g} ms"
+        for test in tests
+    }
     rows = []
     for path, (work, library) in HOT_PATHS.items():
-        names = (f"test_{path}.py::test_{name}" for name in ("sadik", "plain_python", library.lower()))
-        rows.append([work, *(times.get(name, "not installed") for name in names), library])
-    return Section(table(["work", "Sadik", "plain Python", "library", "its name"], rows))
+        names = [f"test_{path}.py::test_{name}" for name in ("sadik", "plain_python", library.lower())]
+        for calls, suffix in ("one by one", ""), ("batch", "[batch]"):
+            if names[0] + suffix in times:
+                cells = [
+                    times.get(name + suffix, "no batch call") if name in times else "not installed"
+                    for name in names
+                ]
+                rows.append([work, calls, *cells, library])
+    return Section(table(["work", "calls", "Sadik", "plain Python", "library", "its name"], rows))
 
 
 def import_and_export(effort: Effort) -> Section:
     keys = 10 * effort.keys
     rows = [row[:3] for row in import_export.measure_steps(keys)]
-    return Section(table([f"{keys:,} keys", "keys a second", "seconds"], rows))
+    return Section(table([f"{keys:,} keys", "keys per second", "seconds"], rows))
 
 
 SECTIONS = {
