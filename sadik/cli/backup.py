@@ -269,26 +269,26 @@ def _device_of(path: str, size: int, salt: bytes) -> int | None:
         return None
 
 
-@click.command(cls=RemoteCommand, short_help="Copy the cluster into DIR while clients use it.")
+@click.command(cls=RemoteCommand, short_help="Take an online backup of the cluster.")
 @click.argument("directory", metavar="DIR", type=click.Path(file_okay=False))
 @click.option(
     "--since",
     metavar="BACKUP",
     type=BackupDirectory(),
-    help="An earlier backup: read only newer data from the nodes. Both backups are complete, so you may "
-    "delete either.",
+    help="Take an incremental backup: transfer only data newer than this earlier backup. Both backups are "
+    "self-contained, so either can be deleted.",
 )
 @click.option(
     "--partial",
     is_flag=True,
-    help="Make a backup although nodes are down. Data that only they have is missing.",
+    help="Proceed even if nodes are down. Data held only by those nodes is omitted.",
 )
 @click.pass_obj
 def backup(session: CliSession, directory: str, since: str | None, partial: bool) -> None:
-    """Copy the cluster into the new directory DIR, on this machine, while clients read and write.
+    """Back up the running cluster into DIR, a new directory on this machine.
 
-    The backup has every write that was acknowledged before. Files on the same disk are not copied, but get a
-    second name (a hard link), so copy such a backup to another disk.
+    The backup contains every write acknowledged before it started. Files on the same file system are
+    hard-linked rather than copied, so copy such a backup to another disk afterwards.
     """
     began_ms = SystemClock().wall_ms()
     with reporting_errors(directory):
@@ -414,14 +414,14 @@ def _copy(
     return copier
 
 
-@click.command(cls=RemoteCommand, short_help="Check a backup for damage.")
+@click.command(cls=RemoteCommand, short_help="Check a backup for corruption.")
 @click.argument("directory", metavar="DIR", type=BackupDirectory())
 @click.pass_obj
 def verify(session: CliSession, directory: str) -> int:
-    """Read all of a backup, or of a stopped node's data directory, and name damaged files.
+    """Check a backup, or a stopped node's data directory, and list corrupt files.
 
-    The command changes nothing and asks no node. The exit code is 1 if anything is damaged, or if the backup
-    has no sound copy of an exact partition.
+    The command reads all data, changes nothing and contacts no node. It exits with 1 if it finds corruption,
+    or if the backup has no intact copy of a strongly consistent partition.
     """
     with reporting_errors(directory):
         report = read_whole(SystemFiles(), directory.rstrip("/") or "/", partial(note_reading, session))

@@ -47,118 +47,116 @@ _PROPERTIES: Final = (
         ["-n"],
         type=_CopiesParameter(),
         metavar="N",
-        help="Number of replicas, or of those in each site: ams=2,fra=1.",
+        help="Replication factor, in total or per site: 3, or ams=2,fra=1.",
     ),
-    click.Option(
-        ["-r"], type=_QUORUM, metavar="N", help="Replicas that a read waits for: a number, local or each."
-    ),
-    click.Option(
-        ["-w"], type=_QUORUM, metavar="N", help="Replicas that a write waits for: a number, local or each."
-    ),
+    click.Option(["-r"], type=_QUORUM, metavar="N", help="Read quorum: a number, local or each."),
+    click.Option(["-w"], type=_QUORUM, metavar="N", help="Write quorum: a number, local or each."),
     click.Option(
         ["--pr"],
         type=_PRIMARIES,
         metavar="N",
-        help="How many of the replicas that answer a read must be primaries.",
+        help="Minimum number of primary replicas in a read quorum.",
     ),
     click.Option(
         ["--pw"],
         type=_PRIMARIES,
         metavar="N",
-        help="How many of the replicas that take a write must be primaries.",
+        help="Minimum number of primary replicas in a write quorum.",
     ),
     click.Option(
-        ["--lww/--no-lww"], default=None, help="Keep only the newest value. Concurrent writes are lost."
+        ["--lww/--no-lww"],
+        default=None,
+        help="Last write wins: keep only the newest value and discard concurrent writes.",
     ),
     click.Option(
         ["--resolver"],
         metavar="NAME",
         callback=lambda context, parameter, value: 0 if value == _DEFAULT else value,
-        help="Makes one value of siblings, for GET and the Python client: newest, oldest, greatest, or one "
-        "that a package has installed on the nodes.",
+        help="Sibling resolver for GET and the Python client: newest, oldest, greatest, or a plugin "
+        "installed on the nodes.",
     ),
     click.Option(
         ["--ttl-ms"],
         type=OptionalNumber(_TIME),
         metavar="MS",
-        help="Time to live of values that are written without one: 10m, 1d.",
+        help="Default TTL for values written without one, such as 10m or 1d.",
     ),
     click.Option(
         ["--siblings-max"],
         type=click.IntRange(1, _SIBLINGS_MAX),
         metavar="N",
-        help="Refuse writes that would leave more siblings.",
+        help="Reject writes that would leave more than N siblings.",
     ),
     click.Option(
         ["--tags/--no-tags"],
         default=None,
-        help="Keep keys together whose part in braces is the same: {cart:7}:a.",
+        help="Colocate keys with the same hash tag, such as {cart:7}:a and {cart:7}:b.",
     ),
     click.Option(
         ["--slots/--no-slots"],
         default=None,
-        help="Place keys by their slots, so that clients of Redis Cluster find the right node.",
+        help="Place keys by hash slot, so that Redis Cluster clients route to the right node.",
     ),
     click.Option(
         ["--together/--no-together"],
         default=None,
-        help="Keep all keys in one partition, so that scripts and transactions may use any of them.",
+        help="Store all keys in one partition, so that scripts and transactions can use any of them.",
     ),
     click.Option(
         ["--partition"],
         type=click.IntRange(0),
         metavar="N",
-        help="Move a bucket that is together to this partition, and so to its nodes.",
+        help="Move a --together bucket to this partition and its nodes.",
     ),
     click.Option(
         ["--consistent/--no-consistent"],
         default=None,
-        help="Make the bucket exact. A majority then confirms every answer.",
+        help="Make the bucket strongly consistent: a majority of replicas confirms every reply.",
     ),
     click.Option(
         ["--updates"],
         type=click.Choice(["one", "spread", "anywhere", _DEFAULT]),
         callback=lambda context, parameter, value: 0 if value == _DEFAULT else value,
-        help="Coordinators of updates. 'one' for all keys, 'spread' over the nodes, or 'anywhere': faster, "
-        "but two clients may be told the same number by INCR.",
+        help="Where read-modify-write commands are coordinated: on 'one' node for all keys, 'spread' across "
+        "nodes by key, or 'anywhere', which is faster but lets INCR return the same number to two clients.",
     ),
     click.Option(
         ["--requests-per-second"],
         type=LIMIT_TYPES["requests_per_second"],
         metavar="LIMIT",
-        help="Limit of all clients together, in the whole cluster.",
+        help="Cluster-wide rate limit, shared by all clients.",
     ),
     click.Option(
         ["--bytes", "bytes_max"],
         type=LIMIT_TYPES["bytes_max"],
         metavar="LIMIT",
-        help="Limit of the stored data, such as 10GiB.",
+        help="Storage quota, such as 10GiB.",
     ),
     click.Option(
         ["--evict/--no-evict"],
         default=None,
-        help="Make the bucket a cache. It drops cold keys at --bytes, and when memory gets short.",
+        help="Make the bucket a cache, which evicts keys when it reaches --bytes or memory runs low.",
     ),
     click.Option(
         ["--eviction"],
         metavar="POLICY",
-        help="The keys that a cache drops, as maxmemory-policy of Redis names them. Default: allkeys-lru.",
+        help="Eviction policy of a cache, named as in Redis's maxmemory-policy. Default: allkeys-lru.",
     ),
 )
 
 
 @click.group(cls=OrderedGroup)
 def bucket() -> None:
-    """Buckets: replicas, quorums, expiry and limits.
+    """Manage buckets: replication, quorums, TTLs and quotas.
 
-    A bucket exists from its first write on.
+    A bucket is created by its first write.
     """
 
 
 @bucket.command("list", cls=RemoteCommand)
 @click.pass_obj
 def list_(session: CliSession) -> None:
-    """Names of the buckets."""
+    """List all buckets."""
     document = session.remote.get("/v1/buckets")
     names = [Text(tables.printable(unquote_to_bytes(name))) for name in document["buckets"]]
     session.show(document, *names)
@@ -168,7 +166,7 @@ def list_(session: CliSession) -> None:
 @click.argument("name")
 @click.pass_obj
 def show(session: CliSession, name: str) -> None:
-    """The properties of bucket NAME, its limits and their use."""
+    """Show the properties, limits and usage of bucket NAME."""
     document = session.remote.get(_path(name))
     session.show(document, *tables.status(document))
 
@@ -224,11 +222,11 @@ bucket.add_command(
         "set",
         params=[click.Argument(["name"], metavar="NAME [PROPERTY=VALUE]..."), *_PROPERTIES],
         callback=click.pass_obj(_change),
-        short_help="Change a bucket.",
-        help="Change properties of bucket NAME, and show all of them. Properties that you do not give stay "
-        f"as they are. '{_DEFAULT}' resets a quorum. '{NO_LIMIT}' removes a limit or the time to live.\n\n"
-        "A change of tags, slots, together, partition or consistent needs all nodes. It copies the keys "
-        "while clients go on. `sadik moves` shows the progress.",
+        short_help="Change a bucket's properties.",
+        help="Change properties of bucket NAME and print the result. Omitted properties keep their values. "
+        f"'{_DEFAULT}' resets a quorum, and '{NO_LIMIT}' removes a limit or the TTL.\n\nChanging tags, "
+        "slots, together, partition or consistent starts an online conversion, which copies the keys and "
+        "requires all nodes to be up. `sadik moves` shows its progress.",
     )
 )
 
@@ -237,7 +235,7 @@ bucket.add_command(
 @click.argument("name")
 @click.pass_obj
 def cancel(session: CliSession, name: str) -> None:
-    """Call off the conversion of bucket NAME."""
+    """Cancel the conversion of bucket NAME."""
     session.remote.ask("DELETE", _path(name).replace("/buckets/", "/conversions/", 1))
     session.show({"cancelled": name}, Text(f"{tables.shown(name)} stays as it was"))
 
@@ -246,7 +244,7 @@ def cancel(session: CliSession, name: str) -> None:
 @click.argument("name")
 @click.pass_obj
 def remove(session: CliSession, name: str) -> None:
-    """Remove bucket NAME with its keys and properties. All nodes must be up."""
+    """Delete bucket NAME with its keys and properties. All nodes must be up."""
     session.remote.ask("DELETE", _path(name))
     session.show({"removed": name}, Text(f"{tables.shown(name)} is removed"))
 

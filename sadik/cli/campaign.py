@@ -46,17 +46,27 @@ class PassedSeeds(msgspec.Struct):
 
 
 @click.command()
-@click.option("--minutes", type=click.FloatRange(0, 10**6), help="How long.  [default: 10, without --seeds]")
-@click.option("--seeds", type=click.IntRange(1), metavar="N", help="How many at most.")
-@click.option("--first-seed", type=click.IntRange(0), metavar="SEED", help="[default: a random one]")
+@click.option(
+    "--minutes",
+    type=click.FloatRange(0, 10**6),
+    help="Duration of the campaign.  [default: 10, without --seeds]",
+)
+@click.option("--seeds", type=click.IntRange(1), metavar="N", help="Maximum number of seeds.")
+@click.option(
+    "--first-seed", type=click.IntRange(0), metavar="SEED", help="Seed to start from.  [default: random]"
+)
 @click.option(
     "--passed",
     "passed_file",
     metavar="FILE",
-    help="Go on after the seeds that this file names. A clean campaign writes its own seeds there.",
+    help="Resume after the seeds recorded in this file. A passing campaign records its seeds there.",
 )
 @click.option(
-    "--jobs", type=click.IntRange(1, JOBS_MAX), default=1, metavar="N", help="Processes.  [default: 1]"
+    "--jobs",
+    type=click.IntRange(1, JOBS_MAX),
+    default=1,
+    metavar="N",
+    help="Number of worker processes.  [default: 1]",
 )
 @click.option("--fail-fast", is_flag=True, help="Stop at the first violation.")
 @JSON_OPTION
@@ -72,10 +82,11 @@ def campaign(
     fail_fast: bool,
     as_json: bool,
 ) -> int:
-    """Check the six laws with new seeds.
+    """Test the six consistency laws with new seeds.
 
-    Each seed draws a cluster, some applications, faults, and the work of operators. Fails (1) if a seed
-    breaks law 1, 2, 3, 4 or 6. Breaches of law 5 are counted, and so are those of law 4 in a split.
+    Each seed generates a cluster, application workloads, faults and operator actions. Exits with 1 if a seed
+    violates law 1, 2, 3, 4 or 6. Violations of law 5, and of law 4 during a network partition, are only
+    counted.
     """
     from sadik.sim.laws.campaign import Summary, verdicts
 
@@ -159,11 +170,9 @@ def _report(summary: Summary, first_seed: int) -> str:
 
 @click.command()
 @click.argument("seed", type=click.IntRange(0), required=False)
-@click.option(
-    "--plan", "plan_file", metavar="FILE", help="A plan that --shrink has written, instead of a seed."
-)
-@click.option("--shrink", "output", metavar="FILE", help="First make the plan smaller, and write it here.")
-@click.option("--messages", is_flag=True, help="Messages and operations on disks too.")
+@click.option("--plan", "plan_file", metavar="FILE", help="Run a plan saved by --shrink instead of a seed.")
+@click.option("--shrink", "output", metavar="FILE", help="Minimize the plan first and save it to this file.")
+@click.option("--messages", is_flag=True, help="Include messages and disk operations.")
 @JSON_OPTION
 @click.pass_context
 def trial(
@@ -175,9 +184,9 @@ def trial(
     messages: bool,
     as_json: bool,
 ) -> int:
-    """Run SEED of the campaign, and tell its story.
+    """Run one SEED of the campaign and print its timeline.
 
-    The story has the requests of clients, the acts of the nemesis, and the logs of nodes.
+    The timeline shows client requests, injected faults and node logs.
     """
     from sadik.sim.laws.campaign import shrink
     from sadik.sim.laws.simulated import simulate

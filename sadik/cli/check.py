@@ -22,7 +22,7 @@ _LINES_SHOWN: Final = 12
 
 @click.group(short_help="Check a history against consistency models.")
 def check() -> None:
-    """Check what a run has done. No node is asked."""
+    """Check a recorded run offline, without contacting a node."""
 
 
 @check.command()
@@ -32,7 +32,7 @@ def check() -> None:
     type=click.IntRange(0),
     default=1,
     metavar="K",
-    help="Writes that a read may miss.  [default: 1]",
+    help="Staleness bound: number of writes a read may miss.  [default: 1]",
 )
 @click.option(
     "--ms",
@@ -40,17 +40,20 @@ def check() -> None:
     type=click.FloatRange(0),
     default=100.0,
     metavar="T",
-    help="For how long a read may miss a write.  [default: 100]",
+    help="Staleness bound in milliseconds.  [default: 100]",
 )
 @click.option(
-    "--require", multiple=True, metavar="MODEL", help="Fail (1) unless this model is kept, such as causal."
+    "--require",
+    multiple=True,
+    metavar="MODEL",
+    help="Exit with 1 unless the history satisfies this model, such as causal.",
 )
 @click.option(
     "--out",
     metavar="DIR",
-    help="Write each counter-example of a run file there, as a run file and a scenario.",
+    help="Save each counterexample from a run file here, as a run file and a scenario.",
 )
-@click.option("--json", "as_json", is_flag=True, help="Answer in JSON, for programs.")
+@click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
 @click.pass_context
 def history(
     context: click.Context,
@@ -62,9 +65,10 @@ def history(
     out: str | None,
     as_json: bool,
 ) -> int:
-    """Say which models the history in FILE keeps, with a counter-example for each other one.
+    """Report which consistency models the history in FILE satisfies.
 
-    FILE is a run file of Sadik, or a history of Jepsen or Porcupine.
+    A counterexample is shown for each violated model. FILE is a Sadik run file, or a Jepsen or Porcupine
+    history.
     """
     from sadik.sim.recording import encode_run
     from sadik.study.histories import exact

@@ -39,7 +39,7 @@ _COMMIT_TIMEOUT_S: Final = 60.0
 @click.command(cls=RemoteCommand)
 @click.pass_obj
 def status(session: CliSession) -> None:
-    """Figures of one node."""
+    """Show the status and statistics of one node."""
     document = session.remote.get("/v1/status")
     session.show(document, *tables.status(document))
 
@@ -47,37 +47,37 @@ def status(session: CliSession) -> None:
 @click.command(cls=RemoteCommand)
 @click.pass_obj
 def members(session: CliSession) -> None:
-    """The members of the cluster, and which of them are up.
+    """List the cluster's members and their states.
 
-    The state says whether the asked node reaches a member: alive, suspect (silent for a moment), dead (silent
-    for 30 seconds) or left. A dead node stays a member until you remove it. A node that lacks some of its
-    processes is suspect, and --wide shows each process. A line below the table names each node that is up
-    and passed over as a coordinator, with the reason.
+    States are as seen by the contacted node: alive, suspect (briefly unreachable), dead (unreachable for 30
+    seconds) or left. A dead node remains a member until you remove it. A node with some processes down is
+    suspect; --wide lists each process. Live nodes that are demoted as coordinators are listed below the
+    table, with the reason.
     """
     document = session.remote.get("/v1/members")
     session.show(document, *tables.members(document, SystemClock().wall_ms(), wide=session.wide))
 
 
-@click.command(cls=RemoteCommand, short_help="What is wrong with the cluster, and what to do.")
+@click.command(cls=RemoteCommand, short_help="Diagnose cluster problems and suggest fixes.")
 @click.option(
     "--redis",
     "url",
     metavar="URL",
-    help="Check a Redis instead: redis://[USER:PASSWORD@]HOST[:PORT], or rediss:// for TLS. REDISCLI_AUTH "
-    "may hold the password.",
+    help="Check a Redis server for compatibility instead: redis://[USER:PASSWORD@]HOST[:PORT], or rediss:// "
+    "for TLS. The password can also be set in REDISCLI_AUTH.",
 )
-@click.option("--without-data", is_flag=True, help="With --redis: do not read the keys.")
+@click.option("--without-data", is_flag=True, help="With --redis, skip the scan of the keys.")
 @click.pass_obj
 def doctor(session: CliSession, url: str | None, without_data: bool) -> int:
-    """What is wrong with the cluster, and what to do about it.
+    """Diagnose cluster problems and suggest fixes.
 
-    An error makes requests fail now. A warning may make them fail later. The exit code is 1 if there is
-    either. The asked node looks at the reports of all nodes.
+    The contacted node examines status reports from all nodes. An error means that requests are failing now,
+    and a warning that they may fail later. Exits with 1 on any error or warning.
 
-    With --redis, the command compares the statistics, settings and keys of a running Redis with Sadik. It
-    changes nothing, and needs no Sadik node. The statistics begin at the start of Redis or at its last CONFIG
-    RESETSTAT, and do not show the options of commands. The exit code is 1 if Sadik lacks something that
-    applications use, or if Redis cannot be asked.
+    With --redis, check the command statistics, configuration and keys of a running Redis server for
+    compatibility with Sadik. This check is read-only and needs no Sadik node. The statistics cover the time
+    since Redis started or last ran CONFIG RESETSTAT, and do not include command options. Exits with 1 if
+    applications use a feature that Sadik does not support, or if Redis cannot be queried.
     """
     if url is not None:
         # The import is late, because it loads the server's command table.
@@ -92,14 +92,14 @@ def doctor(session: CliSession, url: str | None, without_data: bool) -> int:
     return 1 if found else 0
 
 
-@click.command(cls=RemoteCommand, short_help="Whether a node may be stopped now.")
+@click.command(cls=RemoteCommand, short_help="Check whether a node can be stopped safely.")
 @click.argument("node", metavar="NODE")
 @click.pass_obj
 def can_stop(session: CliSession, node: str) -> None:
-    """Whether every bucket keeps its quorums if NODE stops now.
+    """Check whether every bucket keeps its quorums if NODE stops now.
 
-    Nodes that are down, or that are still getting the writes that they missed, do not count. Nor do replicas
-    whose data is still moving. If NODE must not stop, the command says why, and the exit code is 1.
+    A replica does not count towards a quorum while it is down, catching up on missed writes, or being
+    rebalanced. If stopping NODE is unsafe, the command prints the reason and exits with 1.
     """
     document = session.remote.get(f"/v1/can-stop?{urlencode({'node': node})}")
     session.show(document, f"{node} can be stopped")
@@ -107,15 +107,16 @@ def can_stop(session: CliSession, node: str) -> None:
 
 @click.command(cls=RemoteCommand)
 @click.option(
-    "--partition", type=click.IntRange(0), metavar="P", help="Show the nodes of this partition, in order."
+    "--partition", type=click.IntRange(0), metavar="P", help="Show the preference list of this partition."
 )
-@click.option("--tokens", is_flag=True, help="List all tokens clockwise, if the placement is tokens.")
+@click.option("--tokens", is_flag=True, help="List all tokens in ring order (tokens placement only).")
 @click.pass_obj
 def ring(session: CliSession, partition: int | None, tokens: bool) -> None:
-    """How much of the data each node holds.
+    """Show how data is distributed across the nodes.
 
-    "replicas" counts the partitions that a node has a copy of, and "first" those for which it is the first
-    choice. "share" is its part of all copies, and "asked" the part that its capacity asks for.
+    "replicas" is the number of partitions a node stores, and "first" the number for which it heads the
+    preference list. "share" is its fraction of all replicas, and "asked" is its target share based on
+    capacity.
     """
     if tokens and partition is not None:
         raise click.UsageError("give either --partition or --tokens")
@@ -130,29 +131,30 @@ def ring(session: CliSession, partition: int | None, tokens: bool) -> None:
     session.show(document, *parts)
 
 
-@click.command(cls=RemoteCommand, short_help="Show the planned changes, or drop them.")
+@click.command(cls=RemoteCommand, short_help="Show or discard the planned layout changes.")
 @click.option(
     "--revert",
     is_flag=True,
-    help="Drop the planned changes. If there are none, and the last commit is still copying data, return to "
-    "the layout before it. Nothing is lost.",
+    help="Discard the planned changes. If there are none and the last commit is still copying data, revert "
+    "to the previous layout. No data is lost.",
 )
 @click.option(
     "--placement",
     metavar="NAME",
-    help="Plan to change the placement: balanced, tokens, copysets, or one that a package has added.",
+    help="Plan a new placement strategy: balanced, tokens, copysets, or an installed plugin.",
 )
 @click.option(
     "--vnodes",
     type=click.IntRange(1),
     metavar="T",
-    help="Plan to give each node T tokens, or to put it into T copysets.",
+    help="Plan for T tokens or T copysets per node.",
 )
 @click.pass_obj
 def plan(session: CliSession, revert: bool, placement: str | None, vnodes: int | None) -> None:
-    """Show what the planned changes would move, and which wishes cannot be met.
+    """Show the data that the planned changes would move, and any unmet placement constraints.
 
-    The chance of loss says how often some nodes, chosen at random, hold all copies of some key.
+    The chance of loss is the probability that the stated number of randomly failing nodes hold all replicas
+    of some key.
     """
     wanted = {name: it for name, it in (("placement", placement), ("vnodes", vnodes)) if it is not None}
     if wanted:
@@ -179,25 +181,25 @@ class PlanName(click.ParamType[tuple[int, str]]):
         return int(version), value if mark else ""
 
 
-@click.command(cls=RemoteCommand, short_help="Carry out the plan.")
+@click.command(cls=RemoteCommand, short_help="Commit the planned changes and start rebalancing.")
 @click.argument("planned", metavar="PLAN", type=PlanName())
 @click.option(
     "--force",
     is_flag=True,
-    help="Commit without a majority of the nodes in the current layout. Writes that the missing nodes "
-    "acknowledge before they hear of it may be lost. If they commit another layout, one of the two wins. "
-    "Also commit if a node seems to have no room for its new data, or if a bucket needs together=true.",
+    help="Commit without a majority of the current layout's nodes. Writes that the unreachable nodes "
+    "acknowledge before they learn of the commit may be lost, and if they commit a different layout, only "
+    "one of the two survives. Also overrides the checks for nodes without enough space and for buckets that "
+    "need together=true.",
 )
-@click.option(
-    "--wait", is_flag=True, help="Return when all data has moved. The exit code is 1 if the move stops."
-)
+@click.option("--wait", is_flag=True, help="Wait until rebalancing completes. Exits with 1 if it stalls.")
 @click.pass_obj
 def commit(session: CliSession, planned: tuple[int, str], force: bool, wait: bool) -> int:
-    """Carry out the plan. PLAN is the name that `sadik plan` shows, such as 3-5f2c1a.
+    """Commit the planned layout changes and start rebalancing.
 
-    If somebody has changed the plan since, the command refuses. The number alone, 3, commits the plan as it
-    is now. A majority of the nodes in the current layout must be up. The data moves afterwards, while clients
-    read and write, and `sadik moves` shows how far it is.
+    PLAN is the name shown by `sadik plan`, such as 3-5f2c1a. The commit is rejected if the plan has changed
+    since then; the number alone (3) commits whatever is planned now. A majority of the current layout's nodes
+    must be up. Rebalancing runs in the background while the cluster serves requests, and `sadik moves` shows
+    its progress.
     """
     if force:
         session.note("warning: committing without asking for a majority", style="yellow")
@@ -217,12 +219,12 @@ _NODE = click.argument("node", metavar="NODE")
     "--capacity",
     type=click.IntRange(1),
     metavar="N",
-    help="Capacity of each NODE. Others have 100 by default.",
+    help="Relative capacity of each NODE. Nodes have 100 by default.",
 )
-@click.option("--replaces", metavar="OLD", help="The same as `sadik replace OLD NODE`.")
+@click.option("--replaces", metavar="OLD", help="Equivalent to `sadik replace OLD NODE`.")
 @click.pass_obj
 def join(session: CliSession, nodes: Sequence[str], capacity: int | None, replaces: str | None) -> None:
-    """Plan to give each NODE a share of the data."""
+    """Plan to add each NODE to the layout."""
     if replaces is not None:
         if capacity is not None:
             raise click.UsageError("--capacity does not go with --replaces: NODE gets the capacity of OLD")
@@ -239,9 +241,10 @@ def join(session: CliSession, nodes: Sequence[str], capacity: int | None, replac
 @click.argument("new", metavar="NEW")
 @click.pass_obj
 def replace(session: CliSession, old: str, new: str) -> None:
-    """Plan to give all data of the node OLD to the node NEW.
+    """Plan to replace node OLD with node NEW.
 
-    OLD may be dead, because other replicas have its data. NEW must be a member already.
+    NEW takes over all of OLD's partitions and must already be a member. OLD may be dead, because its data can
+    be copied from other replicas.
     """
     _replace(session, old, new)
 
@@ -255,13 +258,15 @@ def _replace(session: CliSession, old: str, new: str) -> None:
 @click.option(
     "--final",
     is_flag=True,
-    help="Without NODE: end the membership of the asked node for good. It must hold no data any more.",
+    help="Permanently remove the contacted node from the cluster. Takes no NODE argument, and the node must "
+    "no longer hold data.",
 )
 @click.pass_obj
 def leave(session: CliSession, nodes: Sequence[str], final: bool) -> None:
-    """Plan to take all data from each NODE.
+    """Plan to decommission each NODE.
 
-    When the data has moved, run `sadik --node ITS-ADDRESS leave --final`, then stop the process.
+    The commit moves its data to other nodes. When rebalancing completes, run `sadik --node ITS-ADDRESS leave
+    --final`, then stop the process.
     """
     if final == bool(nodes):
         raise click.UsageError("give either NODE or --final")
@@ -274,12 +279,12 @@ def leave(session: CliSession, nodes: Sequence[str], final: bool) -> None:
     session.show(document, *tables.members(document, SystemClock().wall_ms()))
 
 
-@click.command(cls=RemoteCommand, short_help="Plan to give NODE more or less data.")
+@click.command(cls=RemoteCommand, short_help="Plan to change a node's share of the data.")
 @_NODE
 @click.argument("capacity", type=click.IntRange(1))
 @click.pass_obj
 def weight(session: CliSession, node: str, capacity: int) -> None:
-    """Plan to give NODE more or less data. Other nodes have a CAPACITY of 100 by default."""
+    """Plan to change NODE's share of the data. CAPACITY is relative; nodes have 100 by default."""
     _stage(session, {"action": "weight", "node": node, "capacity": capacity})
 
 
@@ -287,10 +292,10 @@ def weight(session: CliSession, node: str, capacity: int) -> None:
 @_NODE
 @click.pass_obj
 def remove(session: CliSession, node: str) -> None:
-    """End the membership of a dead NODE that will not come back.
+    """Permanently remove a dead NODE from the cluster.
 
-    First take it out of the layout, with `sadik leave NODE` or `sadik replace NODE NEW`, and a commit. For a
-    node that is up, use `sadik leave --final`.
+    First take it out of the layout with `sadik leave NODE` or `sadik replace NODE NEW`, and commit. For a
+    live node, use `sadik leave --final`.
     """
     document = session.remote.post("/v1/members/remove", {"node": node})
     session.show(document, *tables.members(document, SystemClock().wall_ms()))
@@ -310,25 +315,26 @@ def _stage(session: CliSession, *changes: Document) -> None:
     session.show(document, *tables.plan(document))
 
 
-_ALL = click.option("--all", "everywhere", is_flag=True, help="Ask every live node, not only one.")
+_ALL = click.option("--all", "everywhere", is_flag=True, help="Run on every live node.")
 
 
 @click.command(cls=RemoteCommand)
-@click.option("--wait", is_flag=True, help="Return when all present hints are delivered.")
+@click.option("--wait", is_flag=True, help="Wait until all currently pending hints are delivered.")
 @click.option(
     "--timeout-ms",
     type=click.IntRange(1),
     default=60_000,
     metavar="MS",
-    help="How long --wait waits for each node.  [default: 60000]",
+    help="Timeout per node for --wait.  [default: 60000]",
 )
 @_ALL
 @click.pass_obj
 def hints(session: CliSession, wait: bool, timeout_ms: int, everywhere: bool) -> int:
-    """Writes that the asked node keeps for nodes that are down.
+    """Show the writes queued for hinted handoff.
 
-    With --wait the exit code is 1 if some hints were dropped meanwhile, because they were too old or
-    unreadable. Then run `sadik repair`, which brings their writes.
+    Lists the hints that the contacted node stores for unreachable replicas. With --wait, exits with 1 if any
+    hints were dropped during the wait because they expired or were unreadable. In that case, run `sadik
+    repair` to sync the missed writes.
     """
     lost = 0
 
@@ -357,15 +363,15 @@ def _lost_hints(document: Document) -> int:
     return int(document["expired"]) + int(document["dropped"])
 
 
-@click.command(cls=RemoteCommand, short_help="Compare replicas now, and repair differences.")
-@click.option("--partition", type=click.IntRange(0), metavar="P", help="Compare only this partition.")
+@click.command(cls=RemoteCommand, short_help="Run anti-entropy repair now.")
+@click.option("--partition", type=click.IntRange(0), metavar="P", help="Repair only this partition.")
 @_ALL
 @click.pass_obj
 def repair(session: CliSession, partition: int | None, everywhere: bool) -> int:
-    """Compare the replicas of the asked node with those of the others now, and repair differences.
+    """Run anti-entropy now: compare the contacted node's replicas with its peers and repair differences.
 
-    --all compares the replicas of all nodes. After its start a node must read all of its keys before it can
-    compare them; the command waits for that. The exit code is 1 if some replicas could not be compared.
+    --all repairs every node. After startup a node must build its Merkle trees, and the command waits until
+    they are ready. Exits with 1 if some replicas could not be compared.
     """
     documents = _show_each(
         session, everywhere, lambda remote: asyncio.run(_repair(session, remote, partition)), tables.repair

@@ -64,13 +64,13 @@ def _server_version(
     return int(found[1]), int(found[2])
 
 
-@click.command(cls=RemoteCommand, short_help="Print the keys of BUCKET as lines of JSON, or for Redis.")
+@click.command(cls=RemoteCommand, short_help="Export buckets as JSON Lines, RDB or Redis commands.")
 @click.argument("buckets", metavar="BUCKET...", nargs=-1, required=True)
 @click.option(
     "--format",
     "form",
     type=click.Choice(("json", "rdb", "resp"), case_sensitive=False),
-    help="rdb is a file that Redis loads at its start, and resp has commands for `redis-cli --pipe`. "
+    help="rdb is a snapshot that Redis loads at startup; resp is a command stream for `redis-cli --pipe`. "
     "Default: the extension of --output, or json.",
 )
 @click.option(
@@ -79,14 +79,15 @@ def _server_version(
     metavar="FILE",
     type=click.Path(dir_okay=False, allow_dash=True),
     default="-",
-    help="Write this file instead of standard output. It gets its name only when it is complete.",
+    help="Write to this file instead of standard output. It is renamed into place once complete.",
 )
-@click.option("--valkey", is_flag=True, help="Write the expiries of fields into an RDB file as Valkey does.")
+@click.option("--valkey", is_flag=True, help="Encode hash field TTLs in Valkey's RDB format.")
 @click.option(
     "--server-version",
     metavar="X.Y",
     callback=_server_version,
-    help="The version of the Redis or Valkey that will load the RDB file. The export says when it matters.",
+    help="Version of the Redis or Valkey server that will load the RDB file. The export tells you when this "
+    "is needed.",
 )
 @click.pass_obj
 def export(
@@ -97,14 +98,14 @@ def export(
     valkey: bool,
     server_version: ServerVersion | None,
 ) -> None:
-    """Print all keys of each BUCKET, each as a line of JSON.
+    """Export all keys of each BUCKET, by default as JSON Lines.
 
-    A line has the values of a key, with siblings, expiry and metadata. Values may be any bytes. A large
-    collection takes several lines. The export may miss writes that happen while it runs. If a key cannot be
-    read, the export stops with exit code 1. The exit code is also 1 if there is no such bucket.
+    Each line holds one key with its siblings, expiry and metadata, and a large collection spans several
+    lines. Values are binary-safe. An export is not a snapshot, so it may miss concurrent writes. It stops
+    with exit code 1 if a key cannot be read or a bucket does not exist.
 
-    For Redis, the buckets 0 to 15 become the databases with these numbers, and another bucket becomes
-    database 0. Redis gets the newest sibling of a key, and no metadata.
+    In the Redis formats, buckets 0 to 15 map to the databases with those numbers, and any other bucket to
+    database 0. Only the newest sibling of each key is exported, without metadata.
     """
     if not all(buckets):
         raise click.UsageError("a bucket needs at least one byte")
@@ -152,30 +153,30 @@ def _explain_empty(session: CliSession, buckets: list[bytes]) -> None:
         raise RemoteError({"code": "NOTFOUND", "detail": "; ".join(unknown), "outcome": "refused"})
 
 
-@click.command(
-    "import", cls=RemoteCommand, short_help="Write the keys of an export or of a Redis into the cluster."
-)
+@click.command("import", cls=RemoteCommand, short_help="Import keys from an export, an RDB file or Redis.")
 @click.argument("source", default="-")
 @click.option(
     "--bucket",
     metavar="BUCKET",
-    help="Write all keys into this bucket. Default: the bucket that each line names, or the number of the "
-    "database. From a Redis the bucket takes only one database.",
+    help="Import all keys into this bucket. A Redis source is then limited to one database. Default: the "
+    "bucket named in each line, or the database number.",
 )
 @click.option(
     "--database",
     metavar="NUMBER",
     type=click.IntRange(0),
-    help="Import only this database of a Redis or an RDB file. Default: the one in the URL, or all.",
+    help="Import only this database of a Redis server or RDB file. Default: the one in the URL, or all.",
 )
 @click.option(
     "--dry-run",
     is_flag=True,
-    help="Write nothing. Name the keys of a Redis or an RDB file that would be left out, the nodes without "
-    "room for the others, and the buckets that need together=true.",
+    help="Check a Redis server or RDB file without importing it. Lists keys that would be skipped, nodes "
+    "without enough space, and buckets that need together=true.",
 )
 @click.option(
-    "--force", is_flag=True, help="Import a Redis or an RDB file even if a node seems to lack room."
+    "--force",
+    is_flag=True,
+    help="Import from Redis or an RDB file even if a node appears to be short of space.",
 )
 @click.pass_context
 def import_(
@@ -186,17 +187,18 @@ def import_(
     dry_run: bool,
     force: bool = False,
 ) -> None:
-    """Write the keys from SOURCE, or from standard input, into the cluster. You may repeat an import.
+    """Import keys from SOURCE or standard input. An import is safe to repeat.
 
-    SOURCE is a file, which may be packed by gzip, or a running Redis or Redis Cluster:
-    redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE], or rediss:// for TLS. REDISCLI_AUTH may hold the password.
+    SOURCE is a file, optionally gzip-compressed, or a running Redis server or Redis Cluster:
+    redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE], or rediss:// for TLS. The password can also be set in
+    REDISCLI_AUTH.
 
-    A key of a Redis or of an RDB file replaces the key in Sadik. The import leaves out functions, values of
-    modules and keys past a limit. It then names them, and its exit code is 1.
+    Keys from Redis or an RDB file overwrite existing keys. Functions, module values and keys that exceed a
+    limit are skipped; the import lists them and exits with 1.
 
-    Any other file has the lines that `sadik export` prints. A line replaces the values of its key, or adds
-    elements to a collection. The import stops at the first line that is wrong or refused. All lines before it
-    are written.
+    Any other file must contain JSON Lines from `sadik export`. Each line replaces a key's values or adds
+    elements to a collection. The import stops at the first invalid or rejected line, after writing all
+    earlier lines.
     """
     session, name = context.obj, os.fsencode(bucket) if bucket else None
     run: Callable[[RedisImport], bool] = (

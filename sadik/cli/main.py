@@ -77,10 +77,10 @@ def command() -> click.Group:
         invoke_without_command=True,
         params=options(first=True),
         context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
-        help="Operate a Sadik cluster, and read and write keys. Any node answers for the whole cluster.\n\n"
-        "`sadik demo` runs a cluster on this machine. Then try `sadik put greeting hello`, "
-        "`sadik get greeting` and `sadik members` in another terminal. For a cluster of your own, start "
-        "`sadik-node` on each machine.",
+        help="Manage a Sadik cluster, and read and write keys. You can connect to any node.\n\nTo get "
+        "started, run a local cluster with `sadik demo`, then try `sadik put greeting hello`, `sadik get "
+        "greeting` and `sadik members` in another terminal. To deploy a cluster, start `sadik-node` on each "
+        "machine.",
         epilog=EXIT_CODES,
     )
     for command in campaign.COMMANDS:

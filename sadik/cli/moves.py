@@ -46,22 +46,22 @@ def _rate(context: click.Context, parameter: click.Parameter, text: str | None) 
 
 
 @click.command(cls=RemoteCommand)
-@click.option("--watch", is_flag=True, help="Keep showing the progress until all data has moved.")
+@click.option("--watch", is_flag=True, help="Keep showing progress until rebalancing completes.")
 @click.option(
     "--rate-max",
     callback=_rate,
     metavar="BYTES",
-    help="First limit how much each node sends and receives in a second, such as 50MiB; 0 removes the limit. "
-    "A node that restarts takes its limit from --move-rate-max.",
+    help="Limit the bytes per second that each node sends and receives, such as 50MiB; 0 means unlimited. A "
+    "restarted node reverts to its --move-rate-max.",
 )
 @click.pass_obj
 def moves(session: CliSession, watch: bool, rate_max: int | None) -> int:
-    """How far the move of the last commit is.
+    """Show the progress of rebalancing.
 
-    Conversions, refills, repairs and the building of Merkle trees follow below the move.
+    Bucket conversions, node rebuilds, repairs and Merkle tree builds are also listed.
 
-    "surplus" counts partitions that a node still has, but no longer holds by the layout. The node deletes
-    them when their new replicas are complete.
+    "surplus" counts partitions that a node still stores but is no longer assigned. The node deletes them once
+    their new replicas are complete.
     """
     remote = session.remote
     if rate_max is not None:
@@ -81,7 +81,7 @@ def follow(session: CliSession, version: int | None = None) -> int:
     try:
         return asyncio.run(_follow(session, version))
     except KeyboardInterrupt:
-        session.note("the move goes on; `sadik moves --watch` shows it again")
+        session.note("rebalancing continues; monitor it with `sadik moves --watch`")
         raise
 
 
@@ -99,9 +99,9 @@ async def _follow(session: CliSession, version: int | None) -> int:
         while document["running"] and version in (None, document["version"]):
             now_ns = clock.monotonic_ns()
             if now_ns - changed_ns > _PATIENCE_S * 1e9:
-                why = reason or "no node says why"
+                why = reason or "no node reports a reason"
                 session.note(
-                    f"nothing has moved for five minutes: {why}. The move goes on by itself when it can.",
+                    f"no progress for five minutes: {why}. Rebalancing resumes automatically when it can.",
                     "red",
                 )
                 return 1

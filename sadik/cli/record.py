@@ -56,27 +56,26 @@ class _ProcessTrace:
             self.remote.ask("DELETE", _PATH, query={"trace": self.state["trace"]}, timeout_s=_ANSWER_S)
 
 
-@click.command(
-    cls=RemoteCommand, short_help="Write the requests of all nodes into a trace, with hashed keys."
-)
+@click.command(cls=RemoteCommand, short_help="Record a request trace, with hashed keys.")
 @click.argument("file")
-@click.option("--time", "time_text", default="60s", metavar="TIME", help="Longest time.  [default: 60s]")
+@click.option("--time", "time_text", default="60s", metavar="TIME", help="Maximum duration.  [default: 60s]")
 @click.option(
-    "--bytes", "bytes_text", default="64MiB", metavar="SIZE", help="Largest trace.  [default: 64MiB]"
+    "--bytes", "bytes_text", default="64MiB", metavar="SIZE", help="Maximum trace size.  [default: 64MiB]"
 )
 @click.option(
     "--processor-time",
     "processor_text",
     default="5s",
     metavar="TIME",
-    help="Most time that each process of a node spends on the trace.  [default: 5s]",
+    help="Maximum CPU time that each node process spends on tracing.  [default: 5s]",
 )
 @click.pass_obj
 def record(session: CliSession, file: str, time_text: str, bytes_text: str, processor_text: str) -> None:
-    """Record the requests that the nodes get, and write them into the new FILE as CSV.
+    """Record the requests to all nodes as a CSV trace in FILE, which must not exist.
 
-    The trace has times, sizes and hashes of keys, and no values. It ends at its first limit, or with Ctrl-C.
-    A FILE that ends in .gz is packed. `sadik study replay FILE` compares quorums under these requests.
+    The trace contains timestamps, sizes and key hashes, but no values. Recording stops when a limit is
+    reached or on Ctrl-C. A FILE ending in .gz is compressed. Use `sadik study replay FILE` to compare quorum
+    settings under the recorded workload.
     """
     order = TraceOrder(
         # Nobody keeps the salt, so nobody can try keys against the hashes.

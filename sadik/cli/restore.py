@@ -157,17 +157,21 @@ class RestoreRun:
     "--all",
     "takes_all",
     is_flag=True,
-    help="Also merge old records that the cluster may have deleted. Deleted keys may come back.",
+    help="Also merge old records that the cluster may have deleted. Deleted keys may reappear.",
 )
 @click.pass_obj
 def restore(session: CliSession, directory: str, takes_all: bool = False) -> int:
-    """Merge the backup DIR into the cluster, while clients use it.
+    """Merge the backup in DIR into the running cluster.
 
-    DIR may also be the data directory of a stopped node. The cluster may have more, fewer or other nodes than
-    the old one. Newer data stays, and keys that were deleted or flushed after the backup do not come back.
-    An exact bucket keeps the keys that it has, and gets all others, deleted ones too. Where deleted keys may
-    come back, the command says so first. You may repeat it. The exit code is 1 if the backup is damaged or
-    something was refused; all readable data is merged even then.
+    DIR can also be a stopped node's data directory. The cluster does not need the same nodes, or the same
+    number of nodes, as the original.
+
+    Newer data is kept, and keys deleted or flushed after the backup stay deleted. A strongly consistent
+    bucket keeps its existing keys and receives all others, including deleted ones. The command warns you
+    first whenever deleted keys may reappear.
+
+    A restore is safe to repeat. It exits with 1 if the backup is corrupt or any data was rejected, but still
+    merges all readable data.
     """
     with reporting_errors(directory), ExitStack() as stack:
         places = copies_in(SystemFiles(), directory)

@@ -24,7 +24,7 @@ from sadik.settings import Address, unquoted
 PROGRAM: Final = "sadik"
 NODE_DEFAULT: Final = "127.0.0.1:7380"
 EXIT_CODES: Final = (
-    "Exit codes: 0 done, 1 refused or failed, 2 wrong usage, 3 unknown (a change may have been made)."
+    "Exit codes: 0 success, 1 rejected or failed, 2 usage error, 3 unknown (a change may have been applied)."
 )
 _TLS: Final = ("tls_ca", "tls_cert", "tls_key")
 _SHARED_OPTIONS: Final = ("address", "user", "secret_file", *_TLS, "as_json", "wide")
@@ -146,8 +146,8 @@ def options(*, first: bool) -> list[click.Parameter]:
             ["--node", "address"],
             metavar="HOST:PORT",
             envvar="SADIK_NODE" if first else None,
-            help="HTTP address of the node to ask. You may give several, separated by commas: if one is "
-            f"down, the next one is asked.  [SADIK_NODE; default: {NODE_DEFAULT}]",
+            help="HTTP address of the node to contact, or a comma-separated list to try in order.  "
+            f"[SADIK_NODE; default: {NODE_DEFAULT}]",
         ),
         _SharedOption(
             ["--user"],
@@ -159,33 +159,33 @@ def options(*, first: bool) -> list[click.Parameter]:
             ["--secret-file"],
             metavar="FILE",
             envvar="SADIK_SECRET_FILE" if first else None,
-            help="File with the secret of the nodes, or with the password of --user.  [SADIK_SECRET_FILE]",
+            help="File containing the cluster secret, or the password of --user.  [SADIK_SECRET_FILE]",
         ),
         _SharedOption(
             ["--tls-ca"],
             metavar="FILE",
             envvar="SADIK_TLS_CA" if first else None,
-            help="File with the CA's certificate, for nodes that use TLS.  [SADIK_TLS_CA; default with "
-            "https:// in --node: the CAs of the system]",
+            help="CA certificate for verifying nodes that use TLS.  [SADIK_TLS_CA; default with https:// in "
+            "--node: the system's CAs]",
         ),
         _SharedOption(
             ["--tls-cert"],
             metavar="FILE",
             envvar="SADIK_TLS_CERT" if first else None,
-            help="File with a client certificate, for nodes that require one.  [SADIK_TLS_CERT]",
+            help="Client certificate for mutual TLS.  [SADIK_TLS_CERT]",
         ),
         _SharedOption(
             ["--tls-key"],
             metavar="FILE",
             envvar="SADIK_TLS_KEY" if first else None,
-            help="File with the private key of --tls-cert.  [SADIK_TLS_KEY]",
+            help="Private key for --tls-cert.  [SADIK_TLS_KEY]",
         ),
-        click.Option(["--json", "as_json"], is_flag=True, default=False, help="Print the answer as JSON."),
+        click.Option(["--json", "as_json"], is_flag=True, default=False, help="Print the result as JSON."),
         click.Option(
             ["--wide"],
             is_flag=True,
             default=False,
-            help="Show all columns of a table, even if its lines are too long for the terminal.",
+            help="Show all table columns, even if they exceed the terminal width.",
         ),
     ]
 

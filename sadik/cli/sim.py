@@ -53,34 +53,40 @@ _RUN_OPTIONS: Final = ("profile", "nodes", "operations", "faults", "engine", "ha
 def _run_options(function: _Decorated) -> _Decorated:
     """Add the options that define a run together with its seed."""
     for option in (
-        click.option("--hash", default="blake3", metavar="NAME", help="The hash of keys.  [default: blake3]"),
-        click.option("--engine", default="log", metavar="NAME", help="The storage engine.  [default: log]"),
-        click.option("--vnodes", type=click.IntRange(1), metavar="T", help="As the option of a node."),
         click.option(
-            "--placement", metavar="NAME", help="As the option of a node.  [default: the profile's]"
+            "--hash", default="blake3", metavar="NAME", help="Hash function for keys.  [default: blake3]"
         ),
+        click.option("--engine", default="log", metavar="NAME", help="Storage engine.  [default: log]"),
+        click.option("--vnodes", type=click.IntRange(1), metavar="T", help="Tokens or copysets per node."),
         click.option(
-            "--faults/--no-faults", default=True, help="Whether anything goes wrong.  [default: yes]"
+            "--placement", metavar="NAME", help="Placement strategy.  [default: set by the profile]"
         ),
+        click.option("--faults/--no-faults", default=True, help="Inject faults.  [default: yes]"),
         click.option(
             "--operations",
             type=click.IntRange(1),
             default=100,
             metavar="N",
-            help="Of all clients together.  [default: 100]",
+            help="Total number of client operations.  [default: 100]",
         ),
         click.option(
-            "--nodes", type=click.IntRange(2, 250), metavar="N", help="[default: the profile's, five of most]"
+            "--nodes",
+            type=click.IntRange(2, 250),
+            metavar="N",
+            help="Number of nodes.  [default: set by the profile, usually 5]",
         ),
         click.option(
-            "--profile", default="default", metavar="NAME", help="Which faults and workloads; see `profiles`."
+            "--profile",
+            default="default",
+            metavar="NAME",
+            help="Fault and workload profile; see `sadik sim profiles`.",
         ),
     ):
         function = option(function)
     return function
 
 
-JSON_OPTION: Final = click.option("--json", "as_json", is_flag=True, help="Answer in JSON, for programs.")
+JSON_OPTION: Final = click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
 
 
 class _Simulator(click.Group):
@@ -90,32 +96,36 @@ class _Simulator(click.Group):
         return list(self.commands)
 
 
-@click.group(cls=_Simulator, short_help="The simulated world: clusters in virtual time, with faults.")
+@click.group(cls=_Simulator, short_help="Run deterministic simulations with fault injection.")
 def sim() -> None:
-    """The simulated world: whole clusters in virtual time, with faults, and checkers of what clients saw.
+    """Simulate whole clusters in virtual time, inject faults, and check the client histories.
 
-    A seed is one run: it draws sizes, delays, what clients do and what goes wrong, and is the same each time.
+    A seed determines a run's sizes, delays, workload and faults, so every run is reproducible.
     """
 
 
 @sim.command()
-@click.option("--seeds", type=click.IntRange(1), default=1000, metavar="N", help="How many.  [default: 1000]")
-@click.option("--first-seed", type=click.IntRange(0), default=1, metavar="SEED", help="[default: 1]")
+@click.option(
+    "--seeds", type=click.IntRange(1), default=1000, metavar="N", help="Number of seeds.  [default: 1000]"
+)
+@click.option(
+    "--first-seed", type=click.IntRange(0), default=1, metavar="SEED", help="First seed.  [default: 1]"
+)
 @_run_options
 @click.option(
-    "--jobs", type=click.IntRange(1, JOBS_MAX), default=1, metavar="N", help="Processes.  [default: 1]"
+    "--jobs", type=click.IntRange(1, JOBS_MAX), default=1, metavar="N", help="Parallel jobs.  [default: 1]"
 )
 @click.option(
     "--coverage/--no-coverage",
     default=None,
-    help="Whether a fault or a rare state that never came is a failure.  [default: from 1,000 seeds on, of a "
-    "profile as it is]",
+    help="Fail if a fault or rare state never occurred.  [default: on for 1,000 or more seeds of an "
+    "unmodified profile]",
 )
 @click.option(
     "--shrink/--no-shrink",
     "shrinks",
     default=None,
-    help="Whether the first seed that fails is made smaller.  [default: yes, but with --json]",
+    help="Minimize the first failing seed.  [default: yes, except with --json]",
 )
 @click.option("--fail-fast", is_flag=True, help="Stop at the first violation.")
 @JSON_OPTION
@@ -132,10 +142,10 @@ def run(
     as_json: bool,
     **world: Any,
 ) -> int:
-    """Run many seeds, and sum them up.
+    """Run many seeds and summarize the results.
 
-    Fails (1) on a violation, on a seed whose second run differs (the first and every hundredth run twice),
-    and on what never came, where --coverage says so.
+    Exits with 1 on a violation, on nondeterminism (the first seed and every hundredth run twice), or, with
+    --coverage, if a fault or rare state never occurred.
     """
     from sadik.sim.campaign import COVERAGE_SEEDS, run_campaign
     from sadik.sim.profiles import PROFILES
@@ -198,13 +208,11 @@ def run(
 @sim.command()
 @click.argument("seed", type=click.IntRange(0), required=False)
 @_run_options
-@click.option(
-    "--plan", "plan_file", metavar="FILE", help="A plan that `shrink` has written, instead of a seed."
-)
-@click.option("--disk", is_flag=True, help="Operations on disks too.")
-@click.option("--noise", is_flag=True, help="Heartbeats, gossip and handshakes too.")
-@click.option("--history", metavar="FILE", help="Write down what clients saw, a line of JSON each.")
-@click.option("--record", metavar="FILE", help="Write a run file: the history, with messages and versions.")
+@click.option("--plan", "plan_file", metavar="FILE", help="Use a plan saved by `shrink` instead of a seed.")
+@click.option("--disk", is_flag=True, help="Include disk operations.")
+@click.option("--noise", is_flag=True, help="Include heartbeats, gossip and handshakes.")
+@click.option("--history", metavar="FILE", help="Save the client history as JSON Lines.")
+@click.option("--record", metavar="FILE", help="Save a run file: the history with messages and versions.")
 @JSON_OPTION
 @click.pass_context
 def replay(
@@ -219,10 +227,10 @@ def replay(
     as_json: bool,
     **world: Any,
 ) -> int:
-    """Run SEED once more, and tell all of it.
+    """Replay SEED and print its timeline.
 
-    Who sent what to whom, which faults struck, what clients asked and heard, what nodes logged. Times are
-    virtual seconds since the start. The verdict and the hash of all events are at the end.
+    The timeline shows messages, faults, client requests and replies, and node logs, in virtual seconds since
+    the start. It ends with the verdict and a hash of all events.
     """
     from sadik.sim.history import encode_line
     from sadik.sim.inner_records import Holding, Message
@@ -262,13 +270,11 @@ def replay(
 @sim.command()
 @click.argument("seed", type=click.IntRange(0), required=False)
 @_run_options
+@click.option("--plan", "plan_file", metavar="FILE", help="Use a plan saved by `shrink` instead of a seed.")
 @click.option(
-    "--plan", "plan_file", metavar="FILE", help="A plan that `shrink` has written, instead of a seed."
+    "--runs", type=click.IntRange(1), default=300, metavar="N", help="Maximum attempts.  [default: 300]"
 )
-@click.option(
-    "--runs", type=click.IntRange(1), default=300, metavar="N", help="Most that may be tried.  [default: 300]"
-)
-@click.option("--output", metavar="FILE", help="Write the smaller plan here.  [default: sim-SEED.json]")
+@click.option("--output", metavar="FILE", help="File for the minimized plan.  [default: sim-SEED.json]")
 @JSON_OPTION
 @click.pass_context
 def shrink(
@@ -281,9 +287,9 @@ def shrink(
     as_json: bool,
     **world: Any,
 ) -> int:
-    """Make SEED, which fails, smaller.
+    """Minimize a failing SEED.
 
-    Fewer faults, nodes and operations, as long as it breaks what it broke before.
+    Removes faults, nodes and operations as long as the same violation still occurs.
     """
     plan = _plan(seed, plan_file, world)
     if not _shrink(plan, runs, output, as_json or asked_for_json(context)):
@@ -319,9 +325,11 @@ def _shrink(plan: Plan, runs: int, output: str | None, as_json: bool) -> bool:
 
 @sim.command()
 @click.argument("paths", nargs=-1, required=True, metavar="FILE...")
-@click.option("--show", is_flag=True, help="Tell each story as it goes, too.")
-@click.option("--update", is_flag=True, help="Write what happens into the files, as what is expected.")
-@click.option("--record", metavar="FILE", help="Write a run file of one scenario, for `view`.")
+@click.option("--show", is_flag=True, help="Also print each scenario as it runs.")
+@click.option(
+    "--update", is_flag=True, help="Overwrite the expected output in the files with the actual output."
+)
+@click.option("--record", metavar="FILE", help="Save a run file of one scenario, for `view`.")
 @JSON_OPTION
 @click.pass_context
 def scenario(
@@ -333,10 +341,10 @@ def scenario(
     record: str | None,
     as_json: bool,
 ) -> int:
-    """Play scenarios: stories as text.
+    """Run scenario files and check their output.
 
-    Below each command stands what is expected to happen. A directory stands for its .txt files. Fails (1)
-    where something else happens, and shows the difference.
+    A scenario is a text file of commands, each followed by its expected output. For a directory, all of its
+    .txt files are run. On a mismatch, prints the difference and exits with 1.
     """
     as_json = as_json or asked_for_json(context)
     document: list[sim_tables.Document] = []
@@ -391,13 +399,13 @@ def play_file(path: str, record: str | None, bug: str = "") -> tuple[Scenario, l
 
 @sim.command()
 @click.argument("path", metavar="FILE")
-@click.option("--key", "keys", multiple=True, metavar="KEY", help="Only this key.  [default: all]")
-@click.option("--output", metavar="FILE", help="Write the page here.  [default: FILE as .html]")
+@click.option("--key", "keys", multiple=True, metavar="KEY", help="Show only this key.  [default: all]")
+@click.option("--output", metavar="FILE", help="Output file.  [default: FILE with the extension .html]")
 def view(path: str, keys: tuple[str, ...], output: str | None) -> None:
-    """Make a page to scrub through a run file.
+    """Render a run file as an interactive timeline.
 
-    The page is one HTML file, and needs no network.
-    `replay` and `scenario` write a run file with --record.
+    The result is a single HTML file that works offline. To create a run file, pass --record to `replay` or
+    `scenario`.
     """
     from sadik.study.histories.accesses import is_cut_short, read_run
     from sadik.study.timeline import page_of
@@ -420,7 +428,7 @@ def view(path: str, keys: tuple[str, ...], output: str | None) -> None:
 @JSON_OPTION
 @click.pass_context
 def profiles(context: click.Context, /, as_json: bool) -> None:
-    """Which profiles there are, and what each may draw."""
+    """List the fault and workload profiles."""
     from sadik.sim.profiles import PROFILES
 
     document = sim_tables.profiles_document(PROFILES)

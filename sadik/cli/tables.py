@@ -86,10 +86,10 @@ def members(document: Document, now_ms: int, *, wide: bool = False) -> list[Rend
         if member.get("state") == "dead":
             node = shown(member.get("node"))
             command = f"replace {node} NEW" if member.get("in_layout") else f"remove {node}"
-            text = f"{node} is dead: start it again, or, if it is lost, `sadik {command}`"
+            text = f"{node} is dead: restart it or, if it is lost, run `sadik {command}`"
             advice.append(Text(text, style="yellow"))
         elif reason := member.get("passed_over"):
-            text = f"{shown(member.get('node'))} is passed over, so others coordinate its keys: {reason}"
+            text = f"{shown(member.get('node'))} is demoted, so other nodes coordinate its keys: {reason}"
             advice.append(Text(text, style="yellow"))
     return [rows, *advice]
 
@@ -112,7 +112,7 @@ def _processes(node: Document) -> str:
 def troubles(found: Sequence[Mapping[str, str]], nodes: int) -> list[RenderableType]:
     """The problems of the cluster, each with its advice."""
     if not found:
-        return [Text(f"nothing is wrong with {counted(nodes, 'node')}", style="green")]
+        return [Text(f"no problems found on {counted(nodes, 'node')}", style="green")]
     styles = {"error": "red", "warning": "yellow"}
     return [
         Text.assemble(
@@ -223,7 +223,7 @@ def plan(document: Document) -> list[RenderableType]:
     """The effects of a commit, or the reason why it is refused."""
     changes = document.get("changes") or []
     going = document.get("under_way")
-    under_way = [Text(f"under way: {going}", style="yellow")] if going else []
+    under_way = [Text(f"in progress: {going}", style="yellow")] if going else []
     if not changes:
         nothing = Text("Nothing is planned. `sadik join NODE` plans to give data to a member of the cluster.")
         return [*under_way, nothing, *_loss(document)]
@@ -435,17 +435,19 @@ def _ownership(document: Document) -> list[RenderableType]:
         at = f"{_ballot(position['ballot'])} at {position['stamp']}"
         rows.add_row(
             replica["node"],
-            state["role"],
+            "leader" if state["role"] == "owner" else state["role"],
             colored(state["condition"]),
             shown(state["is_voter"]),
             _ballot(state["promised"]),
             at if position["ballot"]["number"] else _EMPTY_CELL,
         )
-    owner = Text(f"owner {exact['owner']}") if exact["owner"] else Text("no owner", style="red")
+    owner = Text(f"leader {exact['owner']}") if exact["owner"] else Text("no leader", style="red")
     voters = " changing to ".join(", ".join(one) for one in exact["voters"]) or _EMPTY_CELL
     return [
         Text(),
-        Text.assemble("exact: ", owner, f"; ballot {_ballot(exact['ballot'])}; voters {voters}"),
+        Text.assemble(
+            "strongly consistent: ", owner, f"; ballot {_ballot(exact['ballot'])}; voters {voters}"
+        ),
         rows,
     ]
 

@@ -94,19 +94,21 @@ _OPTIONAL_COLUMNS: Final = ("version", "clock ahead", "disk left", "memory", "CP
 _TITLES: Final = tuple(column.title for column in _COLUMNS)
 
 
-@click.command(cls=RemoteCommand, short_help="All nodes at a glance, refreshed each second.")
+@click.command(cls=RemoteCommand, short_help="Show live statistics for all nodes.")
 @click.option(
-    "--sort", type=click.Choice(_TITLES, case_sensitive=False), default="node", help="The column to sort by."
+    "--sort", type=click.Choice(_TITLES, case_sensitive=False), default="node", help="Column to sort by."
 )
 @click.pass_obj
 def top(session: CliSession, sort: str) -> None:
-    """All nodes at a glance, refreshed each second until q or Ctrl-C.
+    """Show statistics for all nodes, refreshed every second.
 
-    Requests and their p99 are those of the last ten seconds, the curves those of the last hour. "writes
-    missed" counts the hints that other nodes keep for a node. "moved" says how many partitions a node has
-    got, and how many it will get. "keys" are those that a node holds, and the first line counts each of them
-    once. Press s to sort by the next column, and r to turn the order round. In a pipe, and with --json, there
-    is one picture. A row adds up the processes of its node, and --wide shows each process.
+    Request rates and p99 latency cover the last 10 seconds, and the graphs up to an hour. "writes missed" is
+    the number of hints that other nodes hold for a node. "moved" shows partitions received and expected
+    during rebalancing. "keys" counts the keys stored on a node, while the header line counts distinct keys.
+    Each row sums a node's processes; --wide lists them separately.
+
+    Press s to sort by the next column, r to reverse the order, and q or Ctrl-C to quit. With --json or piped
+    output, the command prints one snapshot.
     """
     document = session.remote.get("/v1/overview")
     console = people(wide=session.wide)
@@ -125,7 +127,7 @@ def top(session: CliSession, sort: str) -> None:
         while True:
             whole = picture(document, order, wide=session.wide)
             parts = [whole[-1], *failure] if failure else [*past, *whole]
-            keys = f"\nsorted by {_TITLES[order.column]}: s sorts by the next column, r turns round, q quits"
+            keys = f"\nsorted by {_TITLES[order.column]}: s sorts by the next column, r reverses, q quits"
             live.update(Group(*parts, Text(keys, style="dim")), refresh=True)
             key = pressed(_EVERY_S)
             if key in _QUIT:

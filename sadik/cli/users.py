@@ -21,23 +21,18 @@ _Decorated = TypeVar("_Decorated", bound=Callable[..., Any])
 _LEVELS: Final = {
     "read": "Buckets that the user may read.",
     "write": "Buckets that the user may read and write.",
-    "admin": "Buckets that the user may read, write and configure. With '*' the user may do everything.",
+    "admin": "Buckets that the user may read, write and configure. '*' grants full access.",
 }
 _LIMIT_MAX: Final = 1 << 60
 LIMITS: Final = {
-    "requests_per_second": Setting(
-        "count", "Limit of requests a second, in the whole cluster.", 1, _LIMIT_MAX
-    ),
+    "requests_per_second": Setting("count", "Cluster-wide limit on requests per second.", 1, _LIMIT_MAX),
     "bytes_max": Setting(
-        "bytes", "Limit of all data in the buckets that the user may write, such as 10GiB.", 1, _LIMIT_MAX
+        "bytes", "Storage quota across all buckets that the user may write, such as 10GiB.", 1, _LIMIT_MAX
     ),
 }
 _HEADS: Final = {"requests_per_second": "requests/s", "bytes_max": "bytes"}
 NO_LIMIT: Final = "none"
-_PATTERNS: Final = (
-    "PATTERN is the name of a bucket. shop* stands for all buckets whose names begin with shop, and '*' for "
-    "all buckets."
-)
+_PATTERNS: Final = "PATTERN is a bucket name, a prefix such as shop*, or '*' for all buckets."
 
 
 class OptionalNumber(click.ParamType[int | str]):
@@ -80,9 +75,9 @@ class OrderedGroup(click.Group):
 
 @click.group(cls=OrderedGroup)
 def user() -> None:
-    """Users, and their rights on buckets.
+    """Manage users and their bucket permissions.
 
-    Users need nodes with a secret. Whoever knows the secret may do everything.
+    User accounts require a cluster secret. The secret itself grants full access.
     """
 
 
@@ -95,10 +90,12 @@ def _rights_options(function: _Decorated) -> _Decorated:
     for name, text in reversed(_LEVELS.items()):
         function = click.option(f"--{name}", multiple=True, metavar="PATTERN", help=text)(function)
     password = click.option(
-        "--password-file", metavar="FILE", help="File with the user's password, at least 8 bytes."
+        "--password-file", metavar="FILE", help="File containing the user's password (at least 8 bytes)."
     )
     token = click.option(
-        "--new-token", is_flag=True, help="Make a token for HTTP, and show it. It replaces an earlier one."
+        "--new-token",
+        is_flag=True,
+        help="Generate and print an HTTP bearer token, replacing any earlier one.",
     )
     return password(token(function))
 
@@ -108,7 +105,7 @@ def _rights_options(function: _Decorated) -> _Decorated:
 @_rights_options
 @click.pass_obj
 def add(session: CliSession, /, name: str, password_file: str | None, new_token: bool, **rights: Any) -> None:
-    """Add a user. If no password is given, the node makes one."""
+    """Add a user. If no password is given, one is generated."""
     _post_user(session, "add", name, password_file, {"new_token": new_token}, rights)
 
 
@@ -116,12 +113,12 @@ def add(session: CliSession, /, name: str, password_file: str | None, new_token:
     "set",
     cls=RemoteCommand,
     short_help="Change a user.",
-    help="Change a user. Options that you do not give change nothing. --read replaces all earlier --read "
-    f"rights, and --read '' removes them; --write and --admin do the same.\n\n{_PATTERNS}",
+    help="Change a user. Omitted settings keep their values. --read replaces all existing read permissions, "
+    f"and --read '' removes them; --write and --admin work the same way.\n\n{_PATTERNS}",
 )
 @click.argument("name")
 @_rights_options
-@click.option("--new-password", is_flag=True, help="Make a new password, and show it.")
+@click.option("--new-password", is_flag=True, help="Generate and print a new password.")
 @click.pass_obj
 def change(
     session: CliSession,
@@ -146,7 +143,7 @@ def change(
 @click.argument("name")
 @click.pass_obj
 def remove(session: CliSession, name: str) -> None:
-    """Remove a user, and close the user's connections."""
+    """Remove a user and close their connections."""
     document = session.remote.post("/v1/users", {"action": "remove", "name": name})
     session.show(document, Text(f"{tables.shown(name)} is removed"))
 
@@ -154,7 +151,7 @@ def remove(session: CliSession, name: str) -> None:
 @user.command("list", cls=RemoteCommand)
 @click.pass_obj
 def list_(session: CliSession) -> None:
-    """All users and their rights."""
+    """List all users and their permissions."""
     document = session.remote.get("/v1/users")
     session.show(document, _table(document["users"]))
 

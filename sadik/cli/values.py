@@ -35,7 +35,7 @@ def _key_arguments(function: _Decorated) -> _Decorated:
         "--bucket",
         default=_BUCKET_DEFAULT,
         metavar="NAME",
-        help=f"[default: {_BUCKET_DEFAULT}, the first Redis database]",
+        help=f"Bucket name.  [default: {_BUCKET_DEFAULT}, the first Redis database]",
     )
     return bucket(click.argument("key")(function))
 
@@ -55,35 +55,34 @@ def _numbers(**helps: str) -> Callable[[_Decorated], _Decorated]:
 
 
 _READ = _numbers(
-    r="How many replicas must answer.",
-    pr="How many primaries must answer.",
-    timeout_ms="Give up after this time.",
+    r="Read quorum: number of replicas that must reply.",
+    pr="Number of primary replicas that must reply.",
+    timeout_ms="Request timeout.",
 )
 _WRITE = _numbers(
-    w="How many replicas must have the write.",
-    pw="How many primaries must have the write.",
-    timeout_ms="Give up after this time. The write may have happened.",
+    w="Write quorum: number of replicas that must acknowledge.",
+    pw="Number of primary replicas that must acknowledge.",
+    timeout_ms="Request timeout. A write that times out may have been applied.",
 )
-_TTL = _numbers(ttl_ms="Time to live of the value.")
+_TTL = _numbers(ttl_ms="TTL of the value.")
 _ALSO_PRINTABLE: Final = "\n\t\xa0\u202f\u200c\u200d"
 """Characters of ordinary text that Python calls unprintable, such as no-break spaces and joiners."""
 _CONTEXT = click.option(
     "-c",
     "--context",
     metavar="CONTEXT",
-    help="Context that an earlier read or write has printed. Exactly the values that it has seen are "
-    "replaced.",
+    help="Causal context printed by an earlier read or write. Only the values it covers are replaced.",
 )
 
 
 @click.command(cls=RemoteCommand, short_help="Read the value of KEY.")
 @_key_arguments
-@click.option("--file", metavar="FILE", help="Write the value to a file. - is standard output.")
+@click.option("--file", metavar="FILE", help="Write the value to a file, or - for standard output.")
 @click.option(
     "--sibling",
     type=click.IntRange(1),
     metavar="N",
-    help="Print only the Nth of several siblings. 1 is the newest, or the only value.",
+    help="Print only the Nth sibling; 1 is the newest or only value.",
 )
 @_READ
 @click.pass_obj
@@ -96,17 +95,17 @@ def get(
     sibling: int | None,
     **numbers: int | None,
 ) -> int:
-    """Print the value of KEY, and its context on standard error.
+    """Print the value of KEY. Its causal context goes to standard error.
 
-    Files and programs get the value unchanged. A terminal shows unprintable characters as escapes, unless
-    you give --file -.
+    Files and pipes receive the raw value. On a terminal, unprintable characters are escaped unless you pass
+    --file -.
 
-    Concurrent writes may leave several values, called siblings. A terminal shows them as a table. Files and
-    programs get a single value: choose it with --sibling, or the exit code is 1. --json prints all siblings,
-    in base64.
+    Concurrent writes can leave several values, called siblings, which a terminal shows as a table. For a file
+    or pipe, select one with --sibling; otherwise the command exits with 1. --json prints all siblings in
+    base64.
 
-    A collection is printed with one element on each line: an element of a set or list, a field and its value,
-    or a member and its score, separated by a tab. --json prints the first thousand elements, in base64.
+    Collections are printed one element per line, with a tab between a field and its value or a member and its
+    score. --json prints the first 1,000 elements in base64.
     """
     if sibling is not None and session.as_json:
         raise click.UsageError("--sibling cannot be used with --json, which prints all siblings")
@@ -146,7 +145,7 @@ def get(
 @click.command(cls=RemoteCommand)
 @_key_arguments
 @click.argument("value", required=False)
-@click.option("--file", metavar="FILE", help="Read the value from a file. - is standard input.")
+@click.option("--file", metavar="FILE", help="Read the value from a file, or - for standard input.")
 @click.option("--type", "content_type", metavar="TYPE", help="Content type of the value.")
 @_CONTEXT
 @_WRITE
@@ -163,11 +162,11 @@ def put(
     context: str | None,
     **numbers: int | None,
 ) -> None:
-    """Store VALUE under KEY, and print the new context.
+    """Store VALUE under KEY and print the new causal context.
 
-    Without --context, VALUE does not replace existing values. It becomes a sibling of them. While KEY has
-    siblings that this write has not seen, no context is printed. In an exact bucket VALUE always replaces
-    the value.
+    Without --context, VALUE becomes a sibling of any existing values instead of replacing them. No context is
+    printed if KEY has siblings that this write did not cover. In a strongly consistent bucket, VALUE always
+    replaces the current value.
     """
     if (value is None) == (file is None):
         raise click.UsageError("give either a VALUE or --file")
@@ -190,16 +189,16 @@ def put(
         )
 
 
-@click.command(cls=RemoteCommand, short_help="Delete the values of KEY that --context has seen.")
+@click.command(cls=RemoteCommand, short_help="Delete the values of KEY covered by --context.")
 @_key_arguments
 @_CONTEXT
 @_WRITE
 @click.pass_obj
 def delete(session: CliSession, /, key: str, bucket: str, context: str | None, **numbers: int | None) -> int:
-    """Delete the values of KEY that --context has seen. Later writes of other clients stay.
+    """Delete the values of KEY covered by --context. Concurrent writes are kept.
 
-    Without --context no existing value is deleted, and the exit code is 1. Counters and collections
-    need no --context, and neither do the keys of an exact bucket.
+    Without --context, existing values are not deleted and the command exits with 1. Counters, collections and
+    keys in strongly consistent buckets need no context.
     """
     if _write(session, "DELETE", _path(bucket, key), context, numbers):
         return 0
@@ -217,9 +216,10 @@ def delete(session: CliSession, /, key: str, bucket: str, context: str | None, *
 @_key_arguments
 @click.pass_obj
 def explain(session: CliSession, key: str, bucket: str) -> None:
-    """Show which nodes hold KEY, which version each of them has, and which are up.
+    """Show the replicas of KEY, their states and their versions.
 
-    In an exact bucket, show the owner, the ballot, the voters, and the position of each replica, too.
+    For a strongly consistent bucket, also show the leader, the ballot, the voters and each replica's
+    position.
     """
     remote = session.remote
     document = remote.parsed(remote.ask("GET", _path(bucket, key), query={"explain": 1}))

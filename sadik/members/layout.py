@@ -52,9 +52,9 @@ STEP_NAMES: Final = ("copying", "switching", "settled")
 """The names of the steps in JSON documents."""
 
 STEP_DESCRIPTIONS: Final = (
-    "new replicas get their data",
-    "reads go to the new replicas",
-    "all data is in its place",
+    "copying data to new replicas",
+    "switching reads to new replicas",
+    "rebalancing complete",
 )
 """A description of each step, for the log."""
 

@@ -106,12 +106,12 @@ def waits_for(
     found = {node: reports.get(node) for node in sorted(members)}
     acting = {node: report for node, report in found.items() if report and report.mark >= layout.mark}
     if not acting:
-        return "no node acts by it yet"
+        return "no node has applied the layout yet"
     if not (late := [node for node in found if node not in acting]):
         return ""
     away = _connected_to(late, acting)
     if len(away) == len(found):
-        return f"node {late[0]} does not act by layout {layout.version} yet"
+        return f"node {late[0]} has not applied layout {layout.version} yet"
     return missing_majority(layout, away, changes)
 
 

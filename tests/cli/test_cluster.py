@@ -43,7 +43,7 @@ def test_members_shows_state_and_addresses(sadik, scripted):
     assert head[:3] == ["node", "state", "layout"]
     assert lines[1][:6] == ["n2", "alive", "yes", "default", "n2", "127.0.0.1:7389"]
     assert lines[1][6:10] == ["/", "7390", "/", "7391"]
-    assert " ".join(lines[3]) == "n3 is dead: start it again, or, if it is lost, `sadik remove n3`"
+    assert " ".join(lines[3]) == "n3 is dead: restart it or, if it is lost, run `sadik remove n3`"
     # Addresses on several hosts are given one by one.
     assert lines[2][:3] == ["n3", "dead", "no"]
     assert "10.0.0.3:7379" in lines[2]
@@ -54,7 +54,7 @@ def test_doctor_tells_what_to_do(sadik, scripted):
     trouble = {"level": "warning", "text": "Node n2 is down", "advice": "Start it again"}
     well = {"troubles": [], "nodes": [{}, {}, {}]}
     scripted.on("GET", "/v1/overview", well, {**well, "troubles": [trouble]})
-    assert sadik("doctor") == (0, "nothing is wrong with 3 nodes\n", "")
+    assert sadik("doctor") == (0, "no problems found on 3 nodes\n", "")
     assert sadik("doctor") == (1, "warning: Node n2 is down\n  Start it again\n", "")
     ran = sadik("--json", "doctor")
     assert (ran.code, json.loads(ran.out)) == (1, {"troubles": [trouble]})
@@ -156,10 +156,10 @@ def test_plan_says_how_long_it_may_take_and_what_is_under_way(sadik, scripted):
     )
     lines = sadik("plan").out.splitlines()
     assert (lines[0], lines[-1]) == (
-        f"under way: {going}",
+        f"in progress: {going}",
         "4 replicas to move, 3.0 MiB, about 1m 1s. Commit it: sadik commit 3",
     )
-    assert sadik("plan").out.splitlines()[0] == f"under way: {going}"
+    assert sadik("plan").out.splitlines()[0] == f"in progress: {going}"
 
 
 def test_revert_forgets_what_is_staged(sadik, scripted):

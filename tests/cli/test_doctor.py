@@ -54,7 +54,7 @@ def test_config_may_be_denied(sadik, tmp_path):
         url = url_of(call)
         call("ACL", "SETUSER", "default", "-config")
         ran = sadik("doctor", "--redis", url)
-    assert (ran.code, "refuses CONFIG GET" in ran.out, "allkeys-lfu" in ran.out) == (0, True, True)
+    assert (ran.code, "rejects CONFIG GET" in ran.out, "allkeys-lfu" in ran.out) == (0, True, True)
 
 
 def test_the_advice_names_pages_and_options_that_exist():

@@ -100,7 +100,7 @@ def test_node_that_is_away_for_a_moment_does_not_end_the_wait(sadik, scripted):
     ("answer", "reason"),
     [
         ({**MOVES, "waits_for": "node n3 is down"}, "node n3 is down"),
-        (MOVES, "no node says why"),
+        (MOVES, "no node reports a reason"),
         (problem(503, "UNAVAILABLE", "nobody answers"), "nobody answers"),
     ],
 )
@@ -111,8 +111,8 @@ def test_move_that_stands_still_ends_the_wait(sadik, scripted, monkeypatch, answ
     scripted.on("GET", "/v1/moves", MOVES, answer)
     ran = sadik("commit", "3", "--wait")
     assert ran.code == 1
-    rest = "The move goes on by itself when it can."
-    assert ran.err == f"nothing has moved for five minutes: {reason}. {rest}\n"
+    rest = "Rebalancing resumes automatically when it can."
+    assert ran.err == f"no progress for five minutes: {reason}. {rest}\n"
 
 
 def test_layout_that_was_taken_back_is_not_called_done(sadik, scripted):
@@ -154,5 +154,5 @@ def test_terminal_shows_a_bar_and_interrupting_it_says_that_the_move_goes_on(scr
             seen += os.read(ours, 1 << 16)
         assert process.wait() == 130
     os.close(ours)
-    assert b"the move goes on" in seen
+    assert b"rebalancing continues" in seen
     assert [asked.method for asked in scripted.asked] == ["GET"] * len(scripted.asked)

@@ -138,7 +138,7 @@ def test_an_update_whose_coordinator_dies_is_in_the_overview_of_every_node() -> 
                     {"code": "UNAVAILABLE", "cause": "cluster", "count": failed},
                     {"code": "ERR", "cause": "request", "count": 1},
                 ]
-                text = f"{failed} requests of the last minute failed at n2, with UNAVAILABLE"
+                text = f"{failed} requests failed in the last minute on n2, with UNAVAILABLE"
                 assert document["troubles"][0]["text"] == text
                 assert sum(filter(None, one.history.document()["failed"])) == failed
             await nodes.pass_s(60)

@@ -42,7 +42,7 @@ def reports_of(layout: Layout, *nodes: NodeId, unlinked: tuple[NodeId, ...] = ()
 
 def test_step_waits_for_every_node_that_is_there() -> None:
     layout = joined()
-    assert waits_for(layout, MoveReports(), layout.everybody, THREE) == "no node acts by it yet"
+    assert waits_for(layout, MoveReports(), layout.everybody, THREE) == "no node has applied the layout yet"
     assert "n002" in waits_for(layout, reports_of(layout, N0, N1, N9), layout.everybody, THREE)
     assert waits_for(layout, reports_of(layout, N0, N1, N2, N9), layout.everybody, THREE) == ""
     assert "no node" in waits_for(

@@ -59,7 +59,7 @@ def test_a_script_that_spends_its_time_in_libraries_is_stopped_in_time(tmp_path,
         with pytest.raises(redis.ResponseError, match="longer than 500 ms"):
             client.eval(script, 0)
         assert client.info("cpu")["used_cpu_user"] - before < 1.5
-        assert "a script that ran too long" in troubles(node)
+        assert "a script that timed out" in troubles(node)
 
 
 def test_subscribers_that_do_not_read_leave_room_for_writes(tmp_path):
@@ -72,7 +72,7 @@ def test_subscribers_that_do_not_read_leave_room_for_writes(tmp_path):
             client.publish(str(number % 40), bytes(100_000))
             assert client.set("k", number)
         assert client.info("stats")["evicted_clients"] > 20
-        assert "cut off clients" in troubles(node)
+        assert "disconnected clients" in troubles(node)
 
 
 def test_the_largest_value_can_be_read(tmp_path):

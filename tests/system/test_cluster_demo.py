@@ -164,13 +164,13 @@ def test_sites_are_far_apart_and_the_dashboard_splits_them(tmp_path: Path) -> No
             assert all(first.set("k", number) for number in range(5))
             assert 1 <= time.monotonic() - began_s < 2
             page.open(f"http://127.0.0.1:{demo.base_port + 1}/")
-            says(page, "Cut off site3")
-            click(page, "Cut off site3")
+            says(page, "Isolate site3")
+            click(page, "Isolate site3")
             says(page, "Node n3 is down.")
             assert first.set("k", "new")
             with pytest.raises(redis.ResponseError, match="UNAVAILABLE"):
                 third.get("k")
-            click(page, "Heal site3")
+            click(page, "Reconnect site3")
             says(page, "All 3 nodes are up")
             assert third.get("k") == b"new"
     finally:

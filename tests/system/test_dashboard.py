@@ -53,20 +53,20 @@ def page(tmp_path: Path, servers: ExitStack) -> Iterator[Browser]:
 def test_any_node_shows_all_and_names_the_one_that_is_down(cluster: Cluster, page: Browser) -> None:
     """The page begins with the problem, and drops it when the node is back."""
     page.open(address(cluster[1]))
-    says(page, "All is well.")
-    assert page.text("#source") == "seen by n2"
+    says(page, "The cluster is healthy.")
+    assert page.text("#source") == "connected to n2"
     for node in cluster.nodes:
         assert cluster[0].command(b"SET", node.name.encode(), b"x") == b"+OK"
         assert node.name in page.text(".nodes")
-    assert "no hints wait" in page.text(".figures")
+    assert "none pending" in page.text(".figures")
     page.wait("Number(document.querySelector('.requests dd').innerText) > 0")
     cluster[2].kill()
     says(page, "Node n3 is down.")
     assert page.text("main").startswith("Node n3 is down.")
-    assert "2 of 3 nodes are up, and every key has its quorum." in page.text(".verdict")
+    assert "2 of 3 nodes are up, and every key has a quorum." in page.text(".verdict")
     assert cluster[0].command(b"SET", b"missed", b"x") == b"+OK"
     says(page, "1 hint for n3")
-    assert "1 waits for its node" in " ".join(page.text(".figures").split())
+    assert "1 awaiting handoff" in " ".join(page.text(".figures").split())
     says(page, "Every key has 2 of its 3 replicas.", ".health")
     assert " ".join(page.text(".blocks").split()) == "n1 all keys n2 all keys n3 down"
     page.run("location.hash = '#/layout'")
@@ -74,7 +74,7 @@ def test_any_node_shows_all_and_names_the_one_that_is_down(cluster: Cluster, pag
     assert "n2 up" in page.text(".layout table")
     page.run("location.hash = '#/'")
     cluster[2].start()
-    says(page, "All is well.")
+    says(page, "The cluster is healthy.")
     says(page, "1 hint for node n3 is delivered", ".events")
     assert "/v1/" not in page.text(".events")
 
@@ -83,7 +83,7 @@ def test_errors_of_clients_are_shown_with_their_cause(cluster: Cluster, page: Br
     page.open(address(cluster[1]))
     assert cluster[0].pipeline([(b"SET", b"text", b"x"), (b"LPOP", b"text")])[1].startswith(b"-WRONGTYPE")
     says(page, "WRONGTYPE", ".errors")
-    assert "WRONGTYPE 1 the request was refused n1" in " ".join(page.text(".errors").split())
+    assert "WRONGTYPE 1 request rejected n1" in " ".join(page.text(".errors").split())
     assert cluster[0].command(b"DEL", b"text") == b":1"
 
 
@@ -91,13 +91,13 @@ def test_last_hour_outlives_the_page_and_the_node_that_it_is_of(cluster: Cluster
     """Another node shows it, with what happened; and its figures can be read by keyboard."""
     wait_until(lambda: "down" in json.dumps(cluster[0].document("GET", "/v1/history")["marks"]), 60, "a mark")
     page.open(address(cluster[1]))
-    says(page, "The last ten minutes")
+    says(page, "Last 10 minutes")
     page.wait("document.querySelectorAll('.hour polyline').length > 2")
     says(page, "n3 down", ".hour")
     page.run("document.querySelector('.hour input').focus()")
     page.press("ArrowLeft", 37)
     page.wait("document.querySelector('.hour line.cursor')")
-    assert "requests a second" in page.run("document.querySelector('.hour input').ariaValueText")
+    assert "requests per second" in page.run("document.querySelector('.hour input').ariaValueText")
 
 
 # Gives the page an hour with many events and a wide range of latencies, and a total of 1 for each figure.
@@ -162,13 +162,13 @@ def test_siblings_are_shown_as_text_and_resolved_by_keyboard(cluster: Cluster, p
     assert cluster[1].request("PUT", key, body=b"late")[0] == 204
     page.run("document.querySelectorAll('.siblings button')[1].focus()")
     page.press("Enter", 13)
-    says(page, "another value has come meanwhile")
+    says(page, "a concurrent write added a sibling")
     found = cluster[2].request("GET", key, headers={"Accept": "application/json"})[2]
     assert sorted(one["value"] for one in json.loads(found)["siblings"]) == ["b25l", "bGF0ZQ=="]
     page.run("document.querySelector('textarea').select()")
     page.type("one, and late")
     click(page, "Write merged value")
-    says(page, "Written: the key has one value.")
+    says(page, "Saved. The key has one value.")
     status, _, body = cluster[2].request("GET", key)
     assert (status, body) == (200, b"one, and late")
     assert page.run("document.title") != "caught"
@@ -192,7 +192,7 @@ def test_keys_are_shown_as_what_they_are(cluster: Cluster, page: Browser) -> Non
         ("tags", ["Set of 1 member", "ff 00"]),
         ("scores", ["Sorted set of 1 member", "bob", "2.5"]),
         ("%FE%FF", ["%FE%FF", "89 50 4e 47", "as hexadecimal bytes"]),
-        ("nothing", ["No replica has it.", "The key has no value."]),
+        ("nothing", ["No replica has this key.", "The key has no value."]),
     ):
         page.open(address(cluster[0], f"#/keys/0/{key}"))
         for text in expected:
@@ -210,7 +210,7 @@ def test_keys_are_found_and_changed(cluster: Cluster, page: Browser) -> None:
     assert cluster[0].command(b"ZADD", b"best", *scores) == b":30"
     assert cluster[0].command(b"HSET", b"bob", b"city", b"Ulm") == b":1"
     page.open(address(cluster[0], "#/find/0/shop"))
-    says(page, "Keys that begin with shop")
+    says(page, "Keys with prefix shop")
     found = set()
     for number in range(1, 9):
         rows = "[...document.querySelectorAll('main tbody a')].map((one) => one.innerText)"
@@ -236,11 +236,11 @@ def test_keys_are_found_and_changed(cluster: Cluster, page: Browser) -> None:
     page.run("document.querySelector('.row [name=value]').select()")
     page.type("Graz")
     page.press("Enter", 13)
-    says(page, "city is set.")
+    says(page, "Saved city.")
     assert cluster[1].command(b"HGET", b"bob", b"city") == b"Graz"
-    click(page, "Delete the key")
-    click(page, "Delete it for good")
-    says(page, "The key is deleted.")
+    click(page, "Delete key")
+    click(page, "Delete permanently")
+    says(page, "Key deleted.")
     assert cluster[1].command(b"EXISTS", b"bob") == b":0"
     # The read of a deleted key is an error of the browser's log, and none of the page.
     assert all("404" in one for one in page.complaints)
@@ -259,7 +259,7 @@ def test_layout_is_changed_with_its_plan_in_view(cluster: Cluster, page: Browser
     click(page, "Plan")
     says(page, "Plan for layout 3")
     assert "48 replicas to move" in page.text(".plan")
-    click(page, "Drop the planned changes")
+    click(page, "Discard plan")
     says(page, "Nothing is planned.")
     click(page, "Plan")
     click(page, "Commit layout 3")
@@ -274,7 +274,7 @@ def test_tokens_are_planned_and_drawn(page: Browser, tmp_path: Path, servers: Ex
     own[0].document("POST", "/v1/layout/stage", {"action": "placement", "placement": "tokens", "vnodes": 5})
     page.open(address(own[0], "#/layout"))
     says(page, "Change the placement to tokens with 5 vnodes")
-    says(page, "Chance of loss with 2 dead nodes: 100 %")
+    says(page, "Probability of data loss with 2 dead nodes: 100 %")
     click(page, "Commit layout 3")
     page.wait("document.querySelector('.tokens text')?.textContent === '5 tokens of n1'")
     paths = page.run("[...document.querySelectorAll('.tokens path')].map((one) => one.getAttribute('d'))")
@@ -305,12 +305,12 @@ def test_sites_are_told_apart(tmp_path: Path, page: Browser, servers: ExitStack)
     assert sites[0].request("PUT", "/v1/buckets/carts", body=wanted)[0] == 200
     assert sites[0].request("PUT", "/v1/kv/carts/ann", body=b"tea")[0] == 204
     page.open(address(sites[0]))
-    says(page, "round trip to fra", ".nodes")
+    says(page, "RTT to fra", ".nodes")
     rows = page.run("[...document.querySelectorAll('.nodes tbody th')].map((one) => one.innerText)")
     assert [row.split()[0] for row in rows] == ["ams", "n1", "n3", "fra", "n2", "n4"]
     page.open(address(sites[0], "#/keys/carts/"))
     says(page, "Each key has replicas in ams (2) and fra (1).")
-    says(page, "A read waits for a majority of those in one site, a write for a majority in each site.")
+    says(page, "Read quorum: a majority in the local site. Write quorum: a majority in each site.")
     page.open(address(sites[0], "#/keys/carts/ann"))
     says(page, "has 3 replicas")
     found = page.run("[...document.querySelectorAll('.versions tr')].map((one) => one.innerText)")
@@ -328,7 +328,8 @@ def test_page_obeys_its_policy(cluster: Cluster, page: Browser) -> None:
         " document.head.append(one) })()"
     )
     assert page.run("getComputedStyle(document.body).opacity") == "1"
-    assert page.run("fetch('http://localhost:1/').then(() => 'sent', (error) => String(error))") != "sent"
+    elsewhere = f"fetch('{address(cluster[1])}', {{ mode: 'no-cors' }})"
+    assert page.run(f"{elsewhere}.then(() => 'sent', (error) => String(error))") != "sent"
     page.run("0")
     assert len(page.complaints) >= 2
     page.complaints.clear()
@@ -349,11 +350,11 @@ def test_log_in_is_asked_for_once_and_kept_for_the_tab(
         page.type(given)
         page.press("Enter", 13)
         page.wait(then)
-    says(page, "All is well.")
+    says(page, "The cluster is healthy.")
     page.open("about:blank")
     page.wait("document.URL === 'about:blank'")
     page.open(address(alone[0]))
-    says(page, "All is well.")
+    says(page, "The cluster is healthy.")
     assert not page.run("document.getElementById('secret').open")
     assert page.run("localStorage.length + document.cookie.length") == 0
 
@@ -392,7 +393,7 @@ def test_buckets_shows_a_cache_and_the_queues(tmp_path: Path, page: Browser, ser
     ):
         nodes[0].command(*line.encode().split())
     page.open(address(nodes[1], "#/buckets"))
-    for text in ("cache, allkeys-lfu", "% of 1", "mailers: lag 3, 2 pending", "<b>jobs", "% of 4"):
+    for text in ("cache, allkeys-lfu", "% of 1", "mailers: lag 3, 2 pending", "<b>jobs", "% of 5"):
         says(page, text)
     page.size(360, 700, phone=True)
     assert page.run("document.documentElement.scrollWidth") <= 360

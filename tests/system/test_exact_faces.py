@@ -90,9 +90,9 @@ def test_dashboard_and_doctor_show_the_loss_of_a_majority(cluster, tmp_path, cap
         page.open(address(first))
         says(page, "stock has a majority in every partition.", ".health")
         page.open(address(first, "#/keys/stock"))
-        says(page, "The bucket is exact")
+        says(page, "The bucket is strongly consistent")
         page.open(address(first, "#/keys/stock/apples"))
-        says(page, "owns the partition, with ballot")
+        says(page, "is the partition's leader, with ballot")
         assert page.text(".versions").count("sound") == 3
         click(page, "Edit")
         first.request("PUT", "/v1/kv/stock/apples", body=b"4")
@@ -103,7 +103,7 @@ def test_dashboard_and_doctor_show_the_loss_of_a_majority(cluster, tmp_path, cap
         page.wait("document.querySelector('pre')?.innerText === '4'")
         click(page, "Edit")
         click(page, "Write")
-        says(page, "Written: the key has one value.")
+        says(page, "Saved. The key has one value.")
 
         cluster[1].kill()
         cluster[2].kill()
@@ -115,7 +115,7 @@ def test_dashboard_and_doctor_show_the_loss_of_a_majority(cluster, tmp_path, cap
         # The page is loaded anew. A reload could come before the change of the address.
         page.open("about:blank")
         page.open(address(first, "#/keys/stock/apples"))
-        says(page, "The partition has no owner.")
+        says(page, "The partition has no leader.")
         ranges = "import('./dashboard/exact.js').then((it) => JSON.stringify(it.buckets(%s, 16)))"
         assert "1, 4–6 and 9" in page.run(ranges % "[{bucket: 'b', without_majority: [1, 4, 5, 6, 9]}]")
         assert [one for one in page.complaints if "status of 412" not in one and "of 503" not in one] == []

@@ -62,7 +62,7 @@ def test_every_client_finds_its_way(
     assert sadik("--node", http, "--tls-ca", ca, "get", "greeting") == 0
     assert capsys.readouterr().out.strip() == "hello"
     sadik("--node", http, "--tls-ca", ca, "doctor")
-    assert "ends within a day" in capsys.readouterr().out
+    assert "expires within a day" in capsys.readouterr().out
 
     # Clients without TLS are told why they fail.
     assert "this node speaks TLS" in output("redis-cli", "-p", resp, "get", "greeting")

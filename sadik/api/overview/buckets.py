@@ -11,7 +11,7 @@ from sadik.ids import NodeId, node_of
 from sadik.node.conversions.driver import ConversionProgress
 from sadik.node.node import Node
 from sadik.node.whole_buckets.scattering import at_risk, is_scattered, together_command
-from sadik.plurals import counted, duration, plural
+from sadik.plurals import counted, duration
 
 LARGE_BYTES: Final = 1 << 30
 """A smaller bucket never counts as too large, however little the other nodes hold."""
@@ -62,14 +62,14 @@ def _outgrows(shares: Mapping[NodeId, BucketShare], reports: Mapping[NodeId, Nod
     for node, share in shares.items():
         free = reports[node].disk_free_bytes
         if free is not None and share.size > free:
-            return f"it takes more of the disk of node {node_of(node)} than is left"
+            return f"it is larger than the free disk space on node {node_of(node)}"
     size, holders = max(one.size for one in shares.values()), {*map(node_of, shares)}
     others: dict[str, int] = {}
     for node, report in reports.items():
         if node_of(node) not in holders:
             others[node_of(node)] = others.get(node_of(node), 0) + report.status["stored_bytes"]
     if size >= LARGE_BYTES and others and size > 2 * sum(others.values()) / len(others):
-        return "it is more than twice as large as all data of an average other node"
+        return "it is more than twice the average data size of the other nodes"
     return ""
 
 
@@ -79,9 +79,9 @@ def findings(node: Node, together: list[TogetherUsage]) -> Findings:
         if one.outgrows:
             yield (
                 "warning",
-                f"Bucket {_shown(one.share.bucket)} outgrows its nodes: {one.outgrows}",
-                "More nodes do not help a bucket that is together. Divide its keys among several buckets, or "
-                "give its nodes larger disks",
+                f"Bucket {_shown(one.share.bucket)} is outgrowing its nodes: {one.outgrows}",
+                "Adding nodes does not help a bucket with together=true. Split its keys across several "
+                "buckets, or give its nodes larger disks",
             )
     layout = node.members.state.layout
     scattered = [one.name for one in at_risk(node.buckets) if is_scattered(one, layout)]
@@ -89,10 +89,10 @@ def findings(node: Node, together: list[TogetherUsage]) -> Findings:
         more = len(scattered) - number if number == _NAMED_MAX else 0
         yield (
             "warning",
-            f"Bucket {_shown(name)} has scripts or transactions on keys of several partitions, which are "
-            "refused with CROSSSLOT or not isolated"
-            + (f". So {plural(more, 'has', 'have')} {counted(more, 'more bucket')}" if more else ""),
-            f"Run `{together_command(name)}`. If its programs need no isolation, set updates=spread",
+            f"Bucket {_shown(name)} receives cross-partition scripts or transactions, which fail with "
+            "CROSSSLOT or run without isolation"
+            + (f". The same applies to {counted(more, 'more bucket')}" if more else ""),
+            f"Run `{together_command(name)}`. If its applications need no isolation, set updates=spread",
         )
 
 
@@ -106,10 +106,10 @@ def conversion_findings(node: Node, reports: Mapping[NodeId, NodeReport]) -> Fin
         if reason and bucket.stops_writes:
             yield (
                 "error",
-                f"Bucket {_shown(name)} takes no {'requests' if bucket.stops_reads else 'writes'}, because "
-                f"node {driver} converts it. That waits: {reason}",
-                "The conversion ends by itself while all nodes are up. Start a node that is down, or "
-                "use `sadik replace` and `sadik remove`",
+                f"Bucket {_shown(name)} is rejecting {'requests' if bucket.stops_reads else 'writes'} "
+                f"because its conversion by node {driver} is blocked: {reason}",
+                "The conversion completes automatically once all nodes are up. Start any node that is down, "
+                "or use `sadik replace` and `sadik remove`",
             )
         else:
             left = f", about {duration(progress.work.left_ms)} left" if progress.work.left_ms else ""
@@ -117,7 +117,7 @@ def conversion_findings(node: Node, reports: Mapping[NodeId, NodeReport]) -> Fin
                 "warning",
                 f"Bucket {_shown(name)} is being converted by node {driver}"
                 + f": {progress.work.percent} %{left}" * (name in told),
-                "Keep all nodes up until the end, or call it off with `sadik bucket cancel`",
+                "Keep all nodes up until it completes, or cancel it with `sadik bucket cancel`",
             )
 
 
@@ -127,9 +127,10 @@ def oversized_findings(reports: Mapping[NodeId, NodeReport]) -> Findings:
         for one in report.oversized:
             yield (
                 "warning",
-                f"Key {_shown(one.key)} of bucket {_shown(one.bucket)} has {one.size / (1 << 20):.0f} MiB of "
-                f"siblings on node {node_of(node)}, which fit into no message. It is not repaired or moved",
-                f"Replace the siblings with a SET at node {node_of(node)}. To keep them, start all nodes "
+                f"Key {_shown(one.key)} in bucket {_shown(one.bucket)} has {one.size / (1 << 20):.0f} MiB "
+                f"of siblings on node {node_of(node)}. This exceeds the message size limit, so the key "
+                "cannot be repaired or rebalanced",
+                f"Overwrite the siblings with a SET on node {node_of(node)}. To keep them, start all nodes "
                 f"with a --set-bytes-max above {one.size // 2}",
             )
 

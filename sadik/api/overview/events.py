@@ -36,13 +36,13 @@ _CHANGES: Final = {
     "POST /v1/layout/commit": "",
     "POST /v1/hints/wait": "",
     "DELETE /v1/checkpoints": "",
-    "POST /v1/checkpoints": "a backup reads the files of this node",
+    "POST /v1/checkpoints": "a backup started on this node",
     "POST /v1/members/remove": "node {node} was removed from the cluster",
     "POST /v1/links": "the links between sites were changed",
     "POST /v1/leave": "this node left the cluster",
-    "POST /v1/repair": "a comparison of replicas was asked for",
-    "POST /v1/moves": "moves of data were limited to {bytes_per_second_max} bytes a second",
-    "FLUSHALL": "all databases were emptied",
+    "POST /v1/repair": "an anti-entropy repair was requested",
+    "POST /v1/moves": "the rebalancing rate limit was set to {bytes_per_second_max} bytes per second",
+    "FLUSHALL": "all databases were flushed",
     "CONFIG SET": "settings were changed",
 }
 _ONE_IN_PLURAL: Final = re.compile(r"(?<!\S)(1 (?:hint|key|own record|partition|process|set))e?s\b")
@@ -63,7 +63,7 @@ def in_words(line: str) -> str:
             given = json.loads(audit["given"])
         text = _change(audit["change"].partition("?")[0], given)
         by = f" by {audit['user']}" if audit["user"] not in (None, "default") else ""
-        return f"{text}{by}{', perhaps' * (audit['outcome'] == 'unknown')}" if text else ""
+        return f"{text}{by}{' (outcome unknown)' * (audit['outcome'] == 'unknown')}" if text else ""
     return _in_singular(line)
 
 
@@ -81,12 +81,12 @@ def _in_singular(line: str) -> str:
 
 def _change(change: str, given: Mapping[str, Any]) -> str:
     if change.startswith(("PUT /v1/buckets/", "PATCH /v1/buckets/")):
-        return f"bucket {unquote(change.rpartition('/')[2])} has new properties"
+        return f"bucket {unquote(change.rpartition('/')[2])} was reconfigured"
     if change == "POST /v1/users":
         user = f"user {given['name']}" if "name" in given else "a user"
         return f"{user} was {_USERS.get(given.get('action', ''), 'changed')}"
     if change == "FLUSHDB":
-        return f"bucket {', '.join(given.get('buckets', []))} was emptied"
+        return f"bucket {', '.join(given.get('buckets', []))} was flushed"
     try:
         return _CHANGES.get(change, change).format_map(given)
     except KeyError:

@@ -28,20 +28,20 @@ CERTIFICATE_S: Final = 14 * 86_400
 """A certificate that expires within this time causes a warning."""
 _LIMITS: Final = {
     "client_buffers": (
-        "cut off clients, because their unread replies took too much memory",
-        "The log names the clients. Let them read faster, or raise maxmemory-clients",
+        "disconnected clients whose output buffers used too much memory",
+        "The log names the clients. Make them read replies faster, or raise maxmemory-clients",
     ),
     "script_memory": (
-        "stopped a script that took too much memory",
-        "Let the script take fewer elements at once, or raise --resp-script-bytes-max",
+        "aborted a script that exceeded its memory limit",
+        "Process fewer elements per script call, or raise --resp-script-bytes-max",
     ),
     "script_time": (
-        "stopped a script that ran too long",
-        "Let the script take fewer elements at once, or raise --resp-script-max-ms",
+        "aborted a script that timed out",
+        "Process fewer elements per script call, or raise --resp-script-max-ms",
     ),
     "tracked_keys": (
-        "invalidated unchanged keys in the caches of clients, because it tracks too many",
-        "Make those caches smaller, or raise tracking-table-max-keys and --memory-max",
+        "invalidated unchanged keys in client-side caches because its tracking table was full",
+        "Shrink the client-side caches, or raise tracking-table-max-keys and --memory-max",
     ),
 }
 _PARTITIONS_SHOWN: Final = 8
@@ -101,9 +101,13 @@ def troubles(
         *_certificates(reports, now_ms),
     ]
     if moves["waits_for"]:
-        text = f"The move of data is waiting: {moves['waits_for']}"
+        text = f"Rebalancing is blocked: {moves['waits_for']}"
         found.append(
-            ("warning", text, "The move goes on by itself once that is over. `sadik moves` shows it")
+            (
+                "warning",
+                text,
+                "Rebalancing resumes automatically once this is resolved. Monitor it with `sadik moves`",
+            )
         )
     found.sort(key=lambda one: one[0])
     return [{"level": level, "text": text, "advice": advice} for level, text, advice in found]
@@ -118,25 +122,25 @@ def _missing_majorities(exact: Sequence[Mapping[str, Any]]) -> Findings:
     for partitions, buckets in names.items():
         yield (
             "error",
-            f"The exact {plural(len(buckets), 'bucket', 'buckets')} {_listed(buckets)} "
+            f"Strongly consistent {plural(len(buckets), 'bucket', 'buckets')} {_listed(buckets)} "
             f"{plural(len(buckets), 'has', 'have')} no majority in {_partitions(partitions)}",
-            "Start the nodes that are down, or repair the network between nodes. A partition that is new, or "
-            "has lost most of its disks, waits for all nodes. `sadik explain` shows the voters of a key",
+            "Start the nodes that are down, or restore network connectivity. A partition that is new or has "
+            "lost most of its disks needs all nodes. `sadik explain` shows a key's voters",
         )
 
 
 def _losses(exact: Sequence[Mapping[str, Any]]) -> Findings:
     for one in exact:
         for kind, what in (
-            ("emptied", "has lost all keys of {}, because no replica had a copy"),
-            ("salvaged", "may have lost acknowledged writes in {}, because most replicas had lost data"),
+            ("emptied", "has lost all keys in {} because no replica had a copy"),
+            ("salvaged", "may have lost acknowledged writes in {} because a majority of replicas lost data"),
         ):
             if kind in one:
                 yield (
                     "warning",
-                    f"The exact bucket {one['bucket']} {what.format(_partitions(one[kind]))}",
-                    "Locks may have had two holders, and counters may give numbers again. Set such counters "
-                    "higher, and get other keys back with `sadik restore`. This warning ends after a day",
+                    f"Strongly consistent bucket {one['bucket']} {what.format(_partitions(one[kind]))}",
+                    "Locks may have been granted twice, and counters may repeat values. Advance those "
+                    "counters, and recover other keys with `sadik restore`. This warning clears after a day",
                 )
 
 
@@ -157,43 +161,43 @@ def _missing_quorums(nodes: Sequence[Mapping[str, Any]], reports: Mapping[str, A
         yield (
             "error",
             f"{_refusal_sentence(reads, writes)}{through}: too few replicas are up",
-            "Start the nodes that are down, or repair the network between nodes. `sadik members` shows both",
+            "Start the nodes that are down, or restore network connectivity. See `sadik members`",
         )
     failed = [name for name, one in reports.items() if not one["status"]["writable"]]
     if failed:
         yield (
             "error",
-            f"{_nodes(failed)} {plural(len(failed), 'takes', 'take')} no writes, because a disk has failed",
-            "Look at the disk and the node's log, then start the node again",
+            f"{_nodes(failed)} {plural(len(failed), 'is', 'are')} rejecting writes after a disk failure",
+            "Check the disk and the node's log, then restart the node",
         )
     for name, one in reports.items():
         if (trouble := one["status"].get("trouble")) == STOPS:
-            yield "warning", f"Node {name} is stopping", "It ends when its clients have their last replies"
+            yield "warning", f"Node {name} is shutting down", "It exits after in-flight requests complete"
         elif trouble and name not in failed and not trouble.startswith(FULL):
             yield (
                 "warning",
-                f"Node {name} has others coordinate its writes: {trouble.partition('; ')[0]}",
-                "Make room on its disk, or set its clock by NTP. Then it coordinates again by itself",
+                f"Node {name} is forwarding writes to other coordinators: {trouble.partition('; ')[0]}",
+                "Free disk space, or synchronize its clock with NTP. It resumes coordinating automatically",
             )
 
 
 def _memory(reports: Mapping[str, Any]) -> Findings:
-    advice = "Delete keys, raise --memory-max, or add nodes: `sadik join` moves data to them"
+    advice = "Delete keys, raise --memory-max, or add nodes with `sadik join`"
     for name, one in reports.items():
         trouble, most = one["status"].get("trouble") or "", one["status"].get("memory_max_bytes")
         if trouble.startswith(FULL):
-            text = f"Node {name} refuses writes that add data, because {trouble.partition('; ')[0]}"
+            text = f"Node {name} is rejecting writes that add data because {trouble.partition('; ')[0]}"
             yield "error", text, advice
         elif most and one["memory_bytes"] > MEMORY_SHARE * most:
             used = f"{one['memory_bytes'] >> 20} of {most >> 20} MiB"
-            yield "warning", f"The memory of node {name} is nearly full: {used} are used", advice
+            yield "warning", f"Node {name} is low on memory: {used} used", advice
 
 
 def _limits(reports: Mapping[str, Any]) -> Findings:
     for name, one in reports.items():
         for limit, (what, advice) in _LIMITS.items():
             if limit in one.get("limits_hit", ()):
-                yield "warning", f"In the last ten minutes node {name} has {what}", advice
+                yield "warning", f"In the last 10 minutes, node {name} {what}", advice
 
 
 def _refills(reports: Mapping[str, Any]) -> Findings:
@@ -202,9 +206,9 @@ def _refills(reports: Mapping[str, Any]) -> Findings:
         if not repair.get("complete", True) and repair["running"] and repair["keys_repaired"]:
             yield (
                 "warning",
-                f"Node {name} has lost data, and is being refilled: {repair['partitions_done']} of "
+                f"Node {name} lost data and is rebuilding from its peers: {repair['partitions_done']} of "
                 f"{repair['partitions_total']} partitions and {counted(repair['keys_repaired'], 'key')}",
-                "That ends by itself. Stop no other node before `sadik can-stop` allows it",
+                "The rebuild is automatic. Check `sadik can-stop` before stopping another node",
             )
 
 
@@ -218,13 +222,13 @@ def _failures(reports: Mapping[str, Any]) -> Findings:
             if one["cause"] == CLUSTER and one["code"] != "LOADING":
                 codes[one["code"]] += one["count"]
                 through[name] = None
-    advice = "Look for nodes that are down or slow, and read the logs. The clients got errors"
+    advice = "Clients received errors. Check for nodes that are down or slow, and read their logs"
     missed = sum(one["quorums"]["missed"] + one["quorums"]["refused"] for one in reports.values())
     if failed := codes.total():
-        text = f"{counted(failed, 'request')} of the last minute failed at {_listed([*through])}"
+        text = f"{counted(failed, 'request')} failed in the last minute on {_listed([*through])}"
         yield "error", f"{text}, with {_listed([code for code, _ in codes.most_common()])}", advice
     elif missed:
-        yield "error", f"{counted(missed, 'request')} of the last minute got no quorum", advice
+        yield "error", f"{counted(missed, 'request')} failed to reach a quorum in the last minute", advice
 
 
 def _refused_shares(report: Mapping[str, Any]) -> tuple[float, float]:
@@ -252,22 +256,22 @@ def _down_nodes(nodes: Sequence[Mapping[str, Any]], horizon_ms: int, now_ms: int
         yield (
             "warning",
             f"{_nodes(down)} {plural(len(down), 'is', 'are')} down",
-            f"Start {plural(len(down), 'it', 'them')} again. For a lost node, use `sadik replace`",
+            f"Restart {plural(len(down), 'it', 'them')}. If a node is permanently lost, use `sadik replace`",
         )
     for one in nodes:
         if one["state"] == "alive" and one["missing"]:
             yield (
                 "warning",
-                f"Node {one['node']} gives no report: {one['missing']}",
-                "Look at its log: it may be overloaded, or of another version",
+                f"Node {one['node']} is not reporting its status: {one['missing']}",
+                "Check its log. It may be overloaded or running a different version",
             )
         away_ms = now_ms - one["since_ms"]
         if one["state"] == "dead" and away_ms > horizon_ms / 2:
             yield (
                 "warning",
                 f"Node {one['node']} has been down for {counted(away_ms // _DAY_MS, 'day')}. After "
-                f"{counted(horizon_ms // _DAY_MS, 'day')} it cannot come back with its data",
-                "Start it now. Later it must start with an empty directory",
+                f"{counted(horizon_ms // _DAY_MS, 'day')} it cannot rejoin with its data",
+                "Restart it now. After that deadline it must start with an empty data directory",
             )
 
 
@@ -284,16 +288,16 @@ def _processes(nodes: Sequence[Mapping[str, Any]], reports: Mapping[str, Any]) -
             count = len(one["processes"])
             yield (
                 "warning",
-                f"Node {one['node']} lacks {len(down)} of its {count} processes: {_listed(down)}",
-                "The node starts its processes again by itself, and its log says why they end. A node with "
-                f"a new directory needs --processes {count}",
+                f"Node {one['node']} is missing {len(down)} of its {count} processes: {_listed(down)}",
+                "The node restarts its processes automatically and logs why they exited. A node with a new "
+                f"data directory needs --processes {count}",
             )
     for name, report in reports.items():
         if reason := report.get("processes_wait"):
             yield (
                 "warning",
-                f"Node {name} waits to change its number of processes: {reason}",
-                "The node serves with its present processes, and goes on by itself once that is over",
+                f"Node {name} is waiting to change its process count: {reason}",
+                "The node keeps serving with its current processes and continues once this is resolved",
             )
 
 
@@ -309,7 +313,7 @@ def _shared_hosts(nodes: Sequence[Mapping[str, Any]], replicas: int) -> Findings
         yield (
             "warning",
             f"Replicas of the same keys share a host: {'; '.join(shared)}",
-            "Add nodes on other machines. If the nodes are on different machines, say so with --host-label",
+            "Add nodes on other machines. If these nodes are already on separate machines, set --host-label",
         )
 
 
@@ -321,8 +325,8 @@ def _network_splits(nodes: Sequence[Mapping[str, Any]], reports: Mapping[str, An
             missed = alive - one["status"]["live_members"]
             yield (
                 "warning",
-                f"Node {name} does not reach {missed} of the nodes that are up: the network is cut",
-                "Compare `sadik members` of both sides. All nodes must reach each other's --peer address",
+                f"Network partition: node {name} cannot reach {missed} of the live nodes",
+                "Compare `sadik members` on both sides. All nodes must reach each other's --peer address",
             )
 
 
@@ -333,8 +337,9 @@ def _cluster_ports(nodes: Sequence[Mapping[str, Any]], reports: Mapping[str, Any
     if local and len(machines) > 1:
         yield (
             "warning",
-            f"Other machines cannot reach the cluster port of {_listed(local)}: it is on loopback",
-            "Give --resp-cluster an address that clients reach. A node with --resp alone has no such port",
+            f"The Redis Cluster port of {_listed(local)} is bound to loopback, so other machines cannot "
+            "reach it",
+            "Set --resp-cluster to an address that clients can reach. Setting only --resp disables this port",
         )
     by_address: dict[str, list[str]] = {}
     for name, one in reports.items():
@@ -344,8 +349,8 @@ def _cluster_ports(nodes: Sequence[Mapping[str, Any]], reports: Mapping[str, Any
         if len(names) > 1:
             yield (
                 "warning",
-                f"{_nodes(names)} tell clients of Redis Cluster the same address, {address}",
-                "Give each node an address of its own, by --resp-cluster or --resp-cluster-advertise",
+                f"{_nodes(names)} advertise the same address to Redis Cluster clients: {address}",
+                "Give each node a unique address with --resp-cluster or --resp-cluster-advertise",
             )
 
 
@@ -355,8 +360,8 @@ def _clocks(reports: Mapping[str, Any], offset_max_ms: int) -> Findings:
         level = "error" if apart_ms > offset_max_ms else "warning"
         yield (
             level,
-            f"The clock of {offsets[-1][1]} is {apart_ms} ms ahead of that of {offsets[0][1]}: "
-            f"beyond {offset_max_ms} ms nodes refuse each other's writes",
+            f"Clock skew: {offsets[-1][1]} is {apart_ms} ms ahead of {offsets[0][1]}. Above {offset_max_ms} "
+            "ms, nodes reject each other's writes",
             "Run NTP on all machines",
         )
 
@@ -367,15 +372,15 @@ def _disks(reports: Mapping[str, Any]) -> Findings:
         if size and Disk(free, size).is_nearly_full(one["status"]["stored_bytes"]):
             yield (
                 "warning",
-                f"The disk of node {name} is nearly full: {free / 1e9:.1f} GB are left",
-                "Give it a larger disk, or add nodes: `sadik join` moves data to them",
+                f"Node {name} is low on disk space: {free / 1000000000.0:.1f} GB free",
+                "Enlarge the disk, or add nodes with `sadik join`",
             )
         if damaged := one["status"]["corrupt_records"]:
-            records = counted(damaged, "damaged record")
+            records = counted(damaged, "corrupt record")
             yield (
                 "warning",
                 f"Node {name} has found {records}: its disk may be failing",
-                "Other replicas repair them. Check the disk, and replace it if there are more",
+                "They are repaired from other replicas. Check the disk, and replace it if the count grows",
             )
 
 
@@ -389,14 +394,14 @@ def _hints(reports: Mapping[str, Any], age_max_ms: int, now_ms: int) -> Findings
             waited, most = ((now_ms - oldest_ms) // _MINUTE_MS, age_max_ms // _MINUTE_MS)
             yield (
                 "warning",
-                f"Hints for node {owner} have waited {waited} min, and are dropped after {most} min",
-                f"Start {owner}. If hints were dropped, run `sadik repair --all`, which brings their writes",
+                f"Hints for node {owner} have been pending for {waited} min and expire after {most} min",
+                f"Start {owner}. If hints have expired, run `sadik repair --all` to sync the missed writes",
             )
         elif owner in reports and now_ms - max(oldest_ms, reports[owner]["started_ms"]) > UNDELIVERED_MS:
             yield (
                 "warning",
-                f"Node {owner} is up, but does not take its hints",
-                "Its log says why, for example a full disk or a wrong clock",
+                f"Node {owner} is up but is not accepting its hints",
+                "Check its log for the cause, such as a full disk or clock skew",
             )
 
 
@@ -408,7 +413,7 @@ def _versions(reports: Mapping[str, Any], now_ms: int) -> Findings:
         yield (
             "warning",
             f"Nodes run different versions: {_listed(versions)}",
-            "Finish the upgrade. `sadik can-stop` says whether a node may be stopped",
+            "Finish the rolling upgrade. Check `sadik can-stop` before stopping each node",
         )
 
 
@@ -418,8 +423,8 @@ def _open_files(reports: Mapping[str, Any]) -> Findings:
         if most and (most < OPEN_FILES_MIN or used > OPEN_FILES_SHARE * most):
             yield (
                 "warning",
-                f"Node {name} has {used} files and connections open, of at most {most}",
-                "Raise its limit (LimitNOFILE= of systemd, ulimit -n), and start it again",
+                f"Node {name} is using {used} of its {most} file descriptors",
+                "Raise the limit (LimitNOFILE= in systemd, or ulimit -n) and restart the node",
             )
 
 
@@ -428,8 +433,8 @@ def _missing_secrets(reports: Mapping[str, Any]) -> Findings:
     if names:
         yield (
             "warning",
-            f"Anybody who reaches {_listed(names)} may read and write: there is no secret",
-            "Start all nodes with the same --secret-file, without --insecure. Give clients the secret, too",
+            f"Authentication is disabled on {_listed(names)}: anyone who can connect can read and write",
+            "Start all nodes with the same --secret-file and without --insecure, and give clients the secret",
         )
 
 
@@ -439,13 +444,13 @@ def _certificates(reports: Mapping[str, Any], now_ms: int) -> Findings:
         for name, one in reports.items()
         if one.get("certificate_ends_ms") is not None
     }
-    advice = "Replace the files. A node takes them without a restart"
+    advice = "Replace the certificate files. Nodes reload them without a restart"
     if ended := [name for name, left in left_ms.items() if left <= 0]:
-        yield "error", f"The certificate of {_listed(ended)} has ended: clients and nodes refuse it", advice
+        yield "error", f"The certificate of {_listed(ended)} has expired: clients and peers reject it", advice
     if ending := [name for name, left in left_ms.items() if 0 < left < CERTIFICATE_S * 1000]:
         days = min(left_ms[name] for name in ending) // _DAY_MS
         when = f"in {counted(days, 'day')}" if days else "within a day"
-        yield "warning", f"The certificate of {_listed(ending)} ends {when}", advice
+        yield "warning", f"The certificate of {_listed(ending)} expires {when}", advice
 
 
 def _nodes(names: Sequence[str]) -> str:

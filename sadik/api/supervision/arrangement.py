@@ -143,7 +143,7 @@ class Arrangement:
         needed = int(_COPY_COST * share * live) + reserve
         if free < needed:
             raise StorageFull(
-                f"the move needs {(needed >> 20) + 1} MiB of free disk, and {free >> 20} MiB are free; "
+                f"rebalancing needs {(needed >> 20) + 1} MiB of free disk, and {free >> 20} MiB are free; "
                 f"make room, or start with --processes {count}"
             )
 

@@ -41,52 +41,53 @@ class Diagnosis(NamedTuple):
 
 
 _HEADINGS: Final = {
-    "missing": ("Sadik lacks these:", "red"),
-    "different": ("Sadik treats these otherwise:", "yellow"),
-    "operations": ("Sadik lacks these commands of operators and replicas:", ""),
-    "unchecked": ("These could not be checked:", "yellow"),
+    "missing": ("Not supported by Sadik:", "red"),
+    "different": ("Different in Sadik:", "yellow"),
+    "operations": ("Unsupported administration and replication commands:", ""),
+    "unchecked": ("Not checked:", "yellow"),
 }
 _DIFFERENCES: Final[dict[str, Callable[[Command], bool]]] = {
-    "only the cluster port has them (docs/clients.md)": lambda row: (
+    "available only on the Redis Cluster port (docs/clients.md)": lambda row: (
         row.word.partition(b"|")[0] in CLUSTER_COMMANDS
     ),
-    "the keys of a script must be together (docs/transactions.md)": lambda row: row.is_script,
-    "a transaction isolates only keys of one coordinator (docs/transactions.md#multi)": lambda row: (
+    "a script's keys must be colocated (docs/transactions.md)": lambda row: row.is_script,
+    "only keys that share a coordinator are isolated (docs/transactions.md#multi)": lambda row: (
         row.group == "transactions"
     ),
-    "in a split two clients may get the same element (docs/consistency.md)": lambda row: (
+    "two clients may pop the same element during a network partition (docs/consistency.md)": lambda row: (
         row.writes and (row.blocks or "pop" in row.name)
     ),
-    "a change of several keys is not always one step (docs/redis.md#several-keys)": lambda row: (
+    "multi-key writes are not always atomic (docs/redis.md#several-keys)": lambda row: (
         row.writes and row.uses_data and (not row.has_one_key or row.count_at > 0)
     ),
-    "in a split both sides may win a lock with NX, unless the bucket is exact (docs/consistency.md)": (
+    "both sides of a network partition may acquire an NX lock, unless the bucket is strongly consistent "
+    "(docs/consistency.md)": (
         lambda row: row.name == "set" or row.name.endswith("nx")
     ),
-    "in a split two clients may get the same number (docs/consistency.md)": lambda row: (
+    "two clients may get the same number during a network partition (docs/consistency.md)": lambda row: (
         "incr" in row.name or "decr" in row.name
     ),
-    "they ask one replica of each key (docs/redis.md#the-whole-keyspace)": lambda row: (
+    "only one replica of each key is read (docs/redis.md#the-whole-keyspace)": lambda row: (
         row.name in ("scan", "keys", "dbsize", "randomkey")
     ),
-    "the quorum W replaces the wait (docs/redis.md#other-commands)": lambda row: row.name.startswith("wait"),
+    "use the write quorum W instead (docs/redis.md#other-commands)": lambda row: row.name.startswith("wait"),
 }
 """Differences from Redis, each with a test of a command's row. A command gets the first that fits."""
 
 _COUNTERPARTS: Final[dict[str, tuple[tuple[str, ...], str]]] = {
     "appendfsync": (("everysec", "no"), "start the nodes with --sync always"),
     "maxclients": (("10000",), "start the nodes with --resp-connections-max {}"),
-    "maxmemory": (("0",), "CONFIG SET maxmemory limits one bucket, and --memory-max a node"),
-    "maxmemory-policy": (("noeviction",), "CONFIG SET makes one bucket a cache (docs/security.md#caches)"),
-    "min-replicas-to-write": (("0",), "the quorum W of a bucket does this (docs/consistency.md)"),
-    "notify-keyspace-events": (("",), "send the same CONFIG SET to one node"),
+    "maxmemory": (("0",), "CONFIG SET maxmemory limits one bucket; --memory-max limits a node"),
+    "maxmemory-policy": (("noeviction",), "CONFIG SET turns one bucket into a cache (docs/caches.md)"),
+    "min-replicas-to-write": (("0",), "use the bucket's write quorum W instead (docs/consistency.md)"),
+    "notify-keyspace-events": (("",), "send the same CONFIG SET to any node"),
     "timeout": (("0",), "start the nodes with --resp-idle-timeout-ms {}000"),
     "tls-port": (("0",), "start the nodes with --tls-cert and --tls-key (docs/security.md)"),
-    "unixsocket": (("",), "clients reach Sadik only by TCP"),
-    "lua-time-limit": (("5000",), "--resp-script-max-ms stops a script (docs/transactions.md)"),
+    "unixsocket": (("",), "Sadik accepts only TCP connections"),
+    "lua-time-limit": (("5000",), "--resp-script-max-ms sets the script timeout (docs/transactions.md)"),
     "proto-max-bulk-len": (
         (str(512 << 20),),
-        f"a value has at most {tables.size(SETTINGS['value_bytes_max'].default)} (--value-bytes-max)",
+        f"values are limited to {tables.size(SETTINGS['value_bytes_max'].default)} (--value-bytes-max)",
     ),
 }
 """For each setting the values that need no action, and the action for other values."""
@@ -158,14 +159,14 @@ def _is_for_operators(redis: RedisSource, name: str) -> bool:
 
 def _content_findings(facts: Mapping[str, str]) -> Iterator[Diagnosis]:
     if beyond := [f"database {number}" for number in key_counts({**facts}) if number >= len(DATABASES)]:
-        detail = f"SELECT ends at {len(DATABASES) - 1}; use a bucket with a name (docs/buckets.md)"
+        detail = f"SELECT accepts 0 to {len(DATABASES) - 1}; use a named bucket (docs/buckets.md)"
         yield Diagnosis("missing", beyond, detail)
     if facts.get("number_of_functions", "0") != "0":
-        yield Diagnosis("missing", ["functions"], "an import leaves them out; send scripts with EVAL")
+        yield Diagnosis("missing", ["functions"], "skipped on import; send scripts with EVAL")
     if facts.get("cluster_enabled") == "1":
-        yield Diagnosis("different", ["Redis Cluster"], "it has a port of its own (docs/clients.md)")
+        yield Diagnosis("different", ["Redis Cluster"], "served on a separate port (docs/clients.md)")
     if facts.get("role") == "slave":
-        yield Diagnosis("unchecked", ["the primary"], "this is a replica, whose clients send other commands")
+        yield Diagnosis("unchecked", ["the primary"], "this server is a replica, so its workload differs")
 
 
 def _data_findings(url: RedisUrl) -> Iterator[Diagnosis]:
@@ -183,7 +184,7 @@ def _data_findings(url: RedisUrl) -> Iterator[Diagnosis]:
     except RedisSourceError as error:
         yield Diagnosis("unchecked", ["keys"], str(error))
     if refused > _KEYS_NAMED:
-        yield Diagnosis("missing", [counted(refused - _KEYS_NAMED, "more key")], "an import leaves them out")
+        yield Diagnosis("missing", [counted(refused - _KEYS_NAMED, "more key")], "skipped on import")
     for database, queue in survey.queues.items():
         yield Diagnosis("different", [f"{queue} in database {database.decode()}"], TOGETHER_ADVICE)
 
@@ -193,7 +194,7 @@ def _setting_findings(redis: RedisSource, facts: Mapping[str, str]) -> Iterator[
     names = sorted(name for name in {*SETTABLE, *_COUNTERPARTS} if not name.startswith(_IGNORED_SETTINGS))
     replies = list(redis.pipeline([[b"CONFIG", b"GET", name.encode()] for name in names]))
     if isinstance(replies[0], ErrorReply):
-        yield Diagnosis("unchecked", ["settings"], "Redis refuses CONFIG GET, and INFO shows only a few")
+        yield Diagnosis("unchecked", ["settings"], "Redis rejects CONFIG GET, and INFO shows only a few")
     inert = []
     for name, reply in zip(names, replies, strict=True):
         match reply:
@@ -212,7 +213,7 @@ def _setting_findings(redis: RedisSource, facts: Mapping[str, str]) -> Iterator[
         elif setting is not None and setting.apply is None and value != setting.default:
             inert.append(shown)
     if inert:
-        yield Diagnosis("different", inert, "without effect in Sadik")
+        yield Diagnosis("different", inert, "no effect in Sadik")
 
 
 def _why_refused(name: str, value: str) -> str:
@@ -228,9 +229,9 @@ def _why_refused(name: str, value: str) -> str:
 def _print(server: str, calls: Counter[str], found: list[Diagnosis]) -> None:
     console = people()
     total = f"{counted(calls.total(), 'call')} of {counted(len(calls), 'command')}"
-    console.print(f"{tables.printable(server.encode())} has counted {total}.")
+    console.print(f"{tables.printable(server.encode())} reports {total}.")
     if not any(one.verdict == "missing" for one in found):
-        console.print(Text("Sadik has all commands that its applications have sent.", style="green"))
+        console.print(Text("Sadik supports every command that its applications have used.", style="green"))
     for verdict, (heading, style) in _HEADINGS.items():
         if listed := [one for one in found if one.verdict == verdict]:
             console.print(Text(f"\n{heading}", style=f"bold {style}"))

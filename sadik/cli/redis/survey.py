@@ -22,8 +22,8 @@ _QUEUES: Final = re.compile(
 )
 """The default keys of job queues that use unrelated keys in one script or transaction."""
 TOGETHER_ADVICE: Final = (
-    "it uses unrelated keys in one step. With more nodes than replicas, or with several processes, give the "
-    "bucket together=true before the move (docs/transactions.md)"
+    "it accesses unrelated keys atomically. If the cluster has more nodes than replicas, or multi-process "
+    "nodes, set together=true on the bucket before migrating (docs/transactions.md)"
 )
 
 

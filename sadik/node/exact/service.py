@@ -218,7 +218,7 @@ class ExactService:
         for name, bucket in self.buckets.items():
             if (partition := bucket.lacks()) is not None:
                 shown = name.decode(errors="replace")
-                return f"partition {partition} of the exact bucket {shown} has not reached its new replicas"
+                return f"partition {partition} of bucket {shown} has not reached its new replicas"
         return ""
 
     def collect(self, entries: Sequence[Entry], now_ms: int) -> int:

@@ -151,11 +151,11 @@ class MoveService(BackgroundWorker):
             )
             return pause_s
         if self._oldest_view() < self._since:
-            self.waits = f"requests of node {self._members.me} that began before are under way"
+            self.waits = f"node {self._members.me} still has earlier requests in flight"
             return _POLL_S
         if any(bucket.staged.is_prepared for bucket in self._buckets.converted.values()):
             # The staged copy lies on the old replicas, and may become the bucket.
-            self.waits = "the conversion of a bucket is not decided, as `sadik doctor` shows"
+            self.waits = "a bucket conversion is still undecided; see `sadik doctor`"
             return _POLL_S
         # Other nodes rely on the report, so the layout must be on disk first.
         await self._sync_layout()
@@ -307,7 +307,7 @@ class MoveService(BackgroundWorker):
                     self.on_loss()
                 if len(known.get(partition, ())) < min(needed, left):
                     old_ones = ", ".join(nodes)
-                    why = f"partition {partition} is not compared yet with enough of {old_ones}"
+                    why = f"partition {partition} has not yet been synced with enough of {old_ones}"
                     why += self._advice(layout, [node for node in nodes if node in present])
                     self._incomplete_reasons = {layout.mark: why}
                     return
@@ -323,9 +323,9 @@ class MoveService(BackgroundWorker):
         if not down:
             return ""
         if staying := [node for node in down if node_of(node) in layout.names]:
-            return f": start {' and '.join(staying)}, or go back with `sadik plan --revert`"
+            return f": start {' and '.join(staying)}, or roll back with `sadik plan --revert`"
         removals = " and ".join(f"`sadik remove {node_of(node)}`" for node in down)
-        return f": start {' and '.join(down)}, or give up what nobody else has with {removals}"
+        return f": start {' and '.join(down)}, or abandon data that has no other replica with {removals}"
 
     def _sources_needed(self, n: Copies, count: int) -> int:
         """The number of old replicas, out of ``count``, that together have every acknowledged write."""

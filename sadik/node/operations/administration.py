@@ -139,7 +139,7 @@ class Administration:
         if layout.is_settled:
             return ""
         reason = (await self.moves())["waits_for"]
-        return f"the data of layout {layout.version} is still moving{reason and f'. It waits: {reason}'}"
+        return f"the data of layout {layout.version} is still moving{reason and f'. Blocked: {reason}'}"
 
     async def stage(self, change: Mapping[str, Any]) -> dict[str, Any]:
         """Stage a change for the next commit.

@@ -336,7 +336,9 @@ class Exchanges(BackgroundWorker):
         )
         await self._guard(node, comparison.run())
         if self._round.keys_repaired > repaired:
-            log.info("exchange with node %s: %d keys repaired", node, self._round.keys_repaired - repaired)
+            log.info(
+                "anti-entropy with node %s: %d keys repaired", node, self._round.keys_repaired - repaired
+            )
 
     def _check_layout(self, mark: int) -> None:
         if self._view is None or self._view.layout.mark != mark:
@@ -393,7 +395,7 @@ class Exchanges(BackgroundWorker):
             self._failures += 1
             self._note_error(node, str(error))
             bug = None if isinstance(error, SadikError) else error
-            log.warning("the exchange with node %s broke off: %s", node, error, exc_info=bug)
+            log.warning("anti-entropy with node %s failed: %s", node, error, exc_info=bug)
 
     def _note_error(self, node: NodeId, reason: str) -> None:
         if len(self._errors) < ERRORS_KEPT:

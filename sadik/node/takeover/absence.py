@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import Final
 
-STARTS: Final = "it has started, and catches up"
-SUSPECTED: Final = "another node had no answer from it"
+STARTS: Final = "it is catching up after startup"
+SUSPECTED: Final = "it did not respond to another node"
 OVERLOADED: Final = "too many of its requests wait for other nodes"
 
 _FIRST_PATIENCES: Final = 10

@@ -141,7 +141,7 @@ class Takeover:
             if agreement.terms.is_passed_over(node):
                 told = self._told if node == self._me else agreement.told.get(node)
                 answer = told.reason if told is not None and node not in self._overdue else ""
-                reasons[node] = (answer or "it does not answer") if is_up else "it is down"
+                reasons[node] = (answer or "it is not responding") if is_up else "it is down"
         return reasons
 
     def hold(self, resume: Callable[[], None], deadline_ns: int, node: NodeId | None = None) -> None:
@@ -305,7 +305,7 @@ class Takeover:
             self._store(EPOCHS, encode(Terms(terms.epochs, 0, 0)))
         for node in terms.epochs:
             if terms.is_passed_over(node) != before.is_passed_over(node):
-                text = "is passed over" if terms.is_passed_over(node) else "coordinates its keys again"
+                text = "is demoted" if terms.is_passed_over(node) else "coordinates its keys again"
                 log.info("node %s %s", node, text, extra={"subject": node})
         if self.is_passed_over and not before.is_passed_over(self._me):
             self._absence.begin(self._own_reason or SUSPECTED, now_ns)

@@ -42,8 +42,9 @@ def test_explanation_follows_the_owner():
                 name: state | {"role": "owner" if name == first else "follower"} for name in replicas
             }
             at = f"{stand.ballot.number} of {first}"
-            assert f"exact: owner {first}; ballot {at}; voters {', '.join(sorted(replicas))}" in printed(
-                found
+            assert (
+                f"strongly consistent: leader {first}; ballot {at}; voters {', '.join(sorted(replicas))}"
+                in printed(found)
             )
             assert f"{second} follower sound yes {at} {at} at {stand.stamp:016x}" in printed(found)
 
@@ -59,7 +60,7 @@ def test_explanation_follows_the_owner():
             await one.wait_until(one.is_agreed)
             found = await explained(one, third)
             assert (found["exact"]["owner"], found["exact"]["ballot"]["node"]) == (None, second)
-            assert "exact: no owner" in printed(found)
+            assert "strongly consistent: no leader" in printed(found)
 
             plain = await explained(one, third, "plain")
             assert not any("exact" in it for it in (plain, *plain["replicas"]))

@@ -27,7 +27,7 @@ async def looked_at(overview):
 
 @pytest.mark.parametrize(
     ("free", "large", "reason"),
-    [(1 << 40, 1 << 30, ""), (100_000, 1 << 30, "than is left"), (1 << 40, 100_000, "an average other node")],
+    [(1 << 40, 1 << 30, ""), (100_000, 1 << 30, "free disk space"), (1 << 40, 100_000, "average data size")],
 )
 def test_a_bucket_that_outgrows_its_nodes_is_shown(monkeypatch, free, large, reason):
     monkeypatch.setattr(buckets, "LARGE_BYTES", large)
@@ -47,7 +47,7 @@ def test_a_bucket_that_outgrows_its_nodes_is_shown(monkeypatch, free, large, rea
             )
             assert 200_000 < shown["bytes"] < 250_000
             assert (bool(shown["outgrows"]), len(troubles)) == (bool(reason), bool(reason))
-            assert all(one["text"].endswith(reason) for one in troubles)
+            assert all(reason in one["text"] for one in troubles)
 
     run(story())
 

@@ -13,7 +13,7 @@ HOUR_MS = 3_600_000
 DAY_MS = 24 * HOUR_MS
 LIMITS = TroubleLimits(clock_offset_max_ms=500, hint_age_ms=3 * HOUR_MS, horizon_ms=240 * HOUR_MS)
 NOW_MS = 1_700_000_000_000
-REFUSED = "beyond 500 ms nodes refuse each other's writes"
+REFUSED = "Above 500 ms, nodes reject each other's writes"
 Nodes = dict[str, dict[str, Any]]
 
 
@@ -68,81 +68,82 @@ def test_nothing_is_said_where_all_is_well() -> None:
 @pytest.mark.parametrize(
     ("path", "value", "expected"),
     [
-        (("status", "writable"), False, "error: Node n2 takes no writes, because a disk has failed"),
-        (("quorums", "missed"), 1, "error: 1 request of the last minute got no quorum"),
-        (("quorums", "refused"), 7, "error: 7 requests of the last minute got no quorum"),
+        (("status", "writable"), False, "error: Node n2 is rejecting writes after a disk failure"),
+        (("quorums", "missed"), 1, "error: 1 request failed to reach a quorum in the last minute"),
+        (("quorums", "refused"), 7, "error: 7 requests failed to reach a quorum in the last minute"),
         (
             ("errors",),
             errors_of([{"OOM": 1, "UNAVAILABLE": 2, "WRONGTYPE": 9, "MOVED": 9, "LOADING": 9}]),
-            "error: 3 requests of the last minute failed at n2, with UNAVAILABLE and OOM",
+            "error: 3 requests failed in the last minute on n2, with UNAVAILABLE and OOM",
         ),
         (
             ("status", "live_members"),
             1,
-            "warning: Node n2 does not reach 2 of the nodes that are up: the network is cut",
+            "warning: Network partition: node n2 cannot reach 2 of the live nodes",
         ),
         (
             ("clock_offset_ms",),
             303,
-            f"warning: The clock of n2 is 300 ms ahead of that of n1: {REFUSED}",
+            f"warning: Clock skew: n2 is 300 ms ahead of n1. {REFUSED}",
         ),
         (
             ("clock_offset_ms",),
             -600,
-            f"error: The clock of n3 is 603 ms ahead of that of n2: {REFUSED}",
+            f"error: Clock skew: n3 is 603 ms ahead of n2. {REFUSED}",
         ),
-        (("disk_free_bytes",), 100_000_000, "warning: The disk of node n2 is nearly full: 0.1 GB are left"),
+        (("disk_free_bytes",), 100_000_000, "warning: Node n2 is low on disk space: 0.1 GB free"),
         (
             ("status", "corrupt_records"),
             2,
-            "warning: Node n2 has found 2 damaged records: its disk may be failing",
+            "warning: Node n2 has found 2 corrupt records: its disk may be failing",
         ),
         (
             ("hints", "owners"),
             [{"owner": "n3", "oldest_ms": NOW_MS - 2 * HOUR_MS}],
-            "warning: Hints for node n3 have waited 120 min, and are dropped after 180 min",
+            "warning: Hints for node n3 have been pending for 120 min and expire after 180 min",
         ),
         (
             ("hints", "owners"),
             [{"owner": "n3", "oldest_ms": NOW_MS - HOUR_MS // 2}],
-            "warning: Node n3 is up, but does not take its hints",
+            "warning: Node n3 is up but is not accepting its hints",
         ),
         (
             ("open_files",),
             8100,
-            "warning: Node n2 has 8100 files and connections open, of at most 10000",
+            "warning: Node n2 is using 8100 of its 10000 file descriptors",
         ),
         (
             ("open_files_max",),
             1024,
-            "warning: Node n2 has 100 files and connections open, of at most 1024",
+            "warning: Node n2 is using 100 of its 1024 file descriptors",
         ),
         (
             ("is_open",),
             True,
-            "warning: Anybody who reaches n2 may read and write: there is no secret",
+            "warning: Authentication is disabled on n2: anyone who can connect can read and write",
         ),
         (
             ("certificate_ends_ms",),
             NOW_MS + 14 * DAY_MS - 1,
-            "warning: The certificate of n2 ends in 13 days",
+            "warning: The certificate of n2 expires in 13 days",
         ),
         (
             ("certificate_ends_ms",),
             NOW_MS + HOUR_MS,
-            "warning: The certificate of n2 ends within a day",
+            "warning: The certificate of n2 expires within a day",
         ),
         (
             ("certificate_ends_ms",),
             NOW_MS,
-            "error: The certificate of n2 has ended: clients and nodes refuse it",
+            "error: The certificate of n2 has expired: clients and peers reject it",
         ),
         (("version",), "1.1", "warning: Nodes run different versions: 1.0 and 1.1"),
         (("build",), "bbbb", "warning: Nodes run different versions: 1.0 (build aaaa) and 1.0 (build bbbb)"),
         (
             ("status", "trouble"),
             "the disk is full: /data has 5 bytes; nothing was done",
-            "warning: Node n2 has others coordinate its writes: the disk is full: /data has 5 bytes",
+            "warning: Node n2 is forwarding writes to other coordinators: "
+            "the disk is full: /data has 5 bytes",
         ),
         (
             ("status", "ready"),
@@ -197,7 +198,7 @@ def test_a_node_that_is_away_for_long_is_told_in_time() -> None:
         nodes[name]["report"]["status"]["live_members"] = 2
     assert told(nodes) == [
         ("warning", "Node n3 is down"),
-        ("warning", "Node n3 has been down for 5 days. After 10 days it cannot come back with its data"),
+        ("warning", "Node n3 has been down for 5 days. After 10 days it cannot rejoin with its data"),
     ]
 
 
@@ -210,7 +211,7 @@ def test_what_keeps_requests_from_being_served_comes_first() -> None:
     assert told(nodes, "node n2 is down") == [
         ("error", "Some keys cannot be read or written: too few replicas are up"),
         ("warning", "Nodes n2 and n3 are down"),
-        ("warning", "The move of data is waiting: node n2 is down"),
+        ("warning", "Rebalancing is blocked: node n2 is down"),
     ]
 
 
@@ -218,7 +219,7 @@ def test_node_that_is_up_and_gives_no_report_is_named() -> None:
     nodes = well()
     nodes["n3"] |= {"missing": "node n3 did not answer within 1000 ms", "report": None}
     assert told(nodes) == [
-        ("warning", "Node n3 gives no report: node n3 did not answer within 1000 ms"),
+        ("warning", "Node n3 is not reporting its status: node n3 did not answer within 1000 ms"),
     ]
 
 
@@ -263,12 +264,12 @@ def test_keys_that_are_refused_are_named_exactly(reads: float, writes: float, ex
         (
             "a b c",
             "127.0.0.1:1 127.0.0.1:1 c:1",
-            ["Other machines cannot reach the cluster port of n1 and n2: it is on loopback"],
+            ["The Redis Cluster port of n1 and n2 is bound to loopback, so other machines cannot reach it"],
         ),
         (
             "a b c",
             "proxy:1 b:1 proxy:1",
-            ["Nodes n1 and n3 tell clients of Redis Cluster the same address, proxy:1"],
+            ["Nodes n1 and n3 advertise the same address to Redis Cluster clients: proxy:1"],
         ),
     ],
 )
@@ -285,4 +286,4 @@ def test_addresses_that_clients_of_redis_cluster_cannot_use(
 def test_node_that_stops_is_not_taken_for_a_sick_one() -> None:
     nodes = well()
     nodes["n2"]["report"]["status"]["trouble"] = "the node stops"
-    assert told(nodes) == [("warning", "Node n2 is stopping")]
+    assert told(nodes) == [("warning", "Node n2 is shutting down")]

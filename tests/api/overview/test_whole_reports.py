@@ -39,8 +39,8 @@ def test_a_node_has_one_entry_whose_report_adds_up_its_processes() -> None:
             one.crash("n1~3")
             await one.pass_s(2)
             assert texts(await asked.overview()) == [
-                "Node n1 lacks 1 of its 3 processes: n1~3",
-                "Node n2 waits to change its number of processes: n4 cannot be reached",
+                "Node n1 is missing 1 of its 3 processes: n1~3",
+                "Node n2 is waiting to change its process count: n4 cannot be reached",
             ]
             assert (await asked.can_stop("n1"))["can_stop"]
             with pytest.raises(Unavailable, match=r"1 live replica in 5 of 16 partitions .*; n1~3 is down"):

@@ -78,9 +78,9 @@ def test_the_doctor_names_the_partitions_that_have_lost_data():
             (bucket,) = document["exact"]
             assert bucket["emptied"] == [number for number, nodes in enumerate(wanted) if "n1" not in nodes]
             assert bucket["salvaged"] == [number for number, nodes in enumerate(wanted) if "n1" in nodes]
-            lost, doubted = (it["text"] for it in document["troubles"] if "exact bucket 0" in it["text"])
+            lost, doubted = (it["text"] for it in document["troubles"] if "consistent bucket 0" in it["text"])
             assert lost.startswith(
-                f"The exact bucket 0 has lost all keys of partitions {bucket['emptied'][0]}"
+                f"Strongly consistent bucket 0 has lost all keys in partitions {bucket['emptied'][0]}"
             )
             assert "may have lost acknowledged writes in partitions" in doubted
             for overview in made:

@@ -94,7 +94,9 @@ def test_overview_names_the_partitions_without_a_majority():
             assert [it["without_majority"] for it in document["exact"]] == [lost, lost]
             worst = document["troubles"][0]
             assert worst["level"] == "error"
-            assert worst["text"].startswith("The exact buckets 0 and a%20b have no majority in partition")
+            assert worst["text"].startswith(
+                "Strongly consistent buckets 0 and a%20b have no majority in partition"
+            )
             assert worst["text"].endswith(f" {lost[-1]}")
             health = by_name(document)["n1"]["report"]["health"]
             assert health["reads_refused"] == health["writes_refused"] == len(lost) / 16

@@ -92,7 +92,7 @@ def test_a_move_that_waits_for_a_dead_node_names_the_command_that_ends_it(w: int
             one.crash("n3")
             await one.wait_until(lambda: not one.sees("n1", "n3"))
             await change_layout(one, {"action": "replace", "node": "n3", "with": "n4"})
-            text = "start n3, or give up what nobody else has with `sadik remove n3`"
+            text = "start n3, or abandon data that has no other replica with `sadik remove n3`"
             moves = one.node("n4").moves
             await one.wait_until(lambda: moves.waits.endswith(text), within_s=60)
             for _ in range(50):
@@ -120,7 +120,7 @@ def test_a_move_that_waits_for_a_dead_node_of_the_layout_says_how_to_go_back() -
             one.crash("n3")
             await one.wait_until(lambda: not one.sees("n1", "n3"))
             await change_layout(one, {"action": "join", "node": "n4"})
-            text = "start n3, or go back with `sadik plan --revert`"
+            text = "start n3, or roll back with `sadik plan --revert`"
             await one.wait_until(lambda: one.node("n4").moves.waits.endswith(text), within_s=60)
             await one.node("n1").administration.revert()
             await one.wait_until(one.is_settled, within_s=60)

@@ -69,7 +69,8 @@ def test_a_refill_shows_its_progress_and_goes_on_after_a_restart():
             assert 0 < node.coordinator.keys_here(BUCKET) < 2 * COUNT
             texts = [one["text"] for one in (await overview_of(nodes, "n3").document())["troubles"]]
             assert any(
-                text.startswith("Node n3 has lost data, and is being refilled: 0 of 16") for text in texts
+                text.startswith("Node n3 lost data and is rebuilding from its peers: 0 of 16")
+                for text in texts
             )
             await nodes.kill("n3")
             node = await nodes.restart("n3", agreed=False)

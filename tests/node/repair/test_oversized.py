@@ -42,8 +42,8 @@ async def findings(overview):
 async def follow_the_advice(one, name):
     overview = {it: overview_of(one, it) for it in one.lives}["n2"]
     (finding,) = await findings(overview)
-    assert finding["text"].startswith(f"Key big of bucket 0 has 2 MiB of siblings on node {name}")
-    assert f"SET at node {name}" in finding["advice"]
+    assert finding["text"].startswith(f"Key big in bucket 0 has 2 MiB of siblings on node {name}")
+    assert f"SET on node {name}" in finding["advice"]
     assert await one.connect(name).call(b"SET", b"big", b"small") == b"+OK\r\n"
     await one.pass_s(2)
     assert await findings(overview) == []

@@ -63,9 +63,9 @@ def test_a_request_for_a_silent_coordinator_waits_a_tenth_of_a_second(bucket, si
             begun = nodes.loop.time()
             assert await client("INCR", second) == 2
             assert nodes.loop.time() - begun < (0.12 if bucket == "plain" else 0.15)
-            assert nodes.node("n2").coordinator.status()["passed_over"] == {"n1": "it does not answer"}
+            assert nodes.node("n2").coordinator.status()["passed_over"] == {"n1": "it is not responding"}
             shown = nodes.node("n2").administration.members()["members"]
-            assert [one.get("passed_over") for one in shown[:2]] == ["it does not answer", None]
+            assert [one.get("passed_over") for one in shown[:2]] == ["it is not responding", None]
             assert "may have been applied" in (await unlucky.take())[0].text
 
     run(story())

@@ -7,11 +7,11 @@ import { bytes, count, counted, share } from "./units.js";
 
 const BUCKETS = [
   ["Bucket", "", ({ bucket }) => h("a", { class: "given", href: `#/keys/${bucket}` }, readable(bucket))],
-  ["Kind", "", kind],
+  ["Type", "", kind],
   ["Keys", "number", (one) => count(one.keys)],
   ["Size", "number", (one) => bytes(one.bytes)],
   ["Limit", "number", limit],
-  ["Hits", "number", ({ hits, misses }) => (hits + misses ? `${share(hits / (hits + misses))} of ${count(hits + misses)}` : "no reads")],
+  ["Hit ratio", "number", ({ hits, misses }) => (hits + misses ? `${share(hits / (hits + misses))} of ${count(hits + misses)}` : "no reads")],
   ["Evicted keys", "number", (one) => count(one.evicted)],
 ];
 const QUEUES = [
@@ -23,10 +23,10 @@ const QUEUES = [
 ];
 
 export function bucketsView({ overview: { refused, buckets, queues } }) {
-  if (refused) return h("p", { class: "empty" }, `This page is for others: ${refused}.`);
+  if (refused) return h("p", { class: "empty" }, `Permission denied: ${refused}.`);
   return [
-    section("Largest buckets", BUCKETS, buckets, "Hits and evictions count since the nodes started."),
-    section("Longest lists and streams", QUEUES, queues, "A list or stream shows once a node has it in memory."),
+    section("Largest buckets", BUCKETS, buckets, "Hits and evictions are counted since the nodes started."),
+    section("Longest lists and streams", QUEUES, queues, "A list or stream appears once a node has loaded it into memory."),
   ];
 }
 
@@ -42,7 +42,8 @@ function section(title, columns, found, note) {
 }
 
 function kind(one) {
-  return [one.kind, one.kind === "cache" && one.policy, one.together && "together"].filter(Boolean).join(", ");
+  const name = { plain: "eventually consistent", exact: "strongly consistent" }[one.kind] ?? one.kind;
+  return [name, one.kind === "cache" && one.policy, one.together && "together"].filter(Boolean).join(", ");
 }
 
 function limit({ bytes: used, bytes_max: most }) {

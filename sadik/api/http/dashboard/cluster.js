@@ -14,7 +14,7 @@ export function clusterView(cluster) {
   const { overview, layout } = cluster;
   if (overview.refused) {
     return [
-      h("p", { class: "empty" }, `There is more to see for others: ${overview.refused}.`),
+      h("p", { class: "empty" }, `The full view requires more permissions: ${overview.refused}.`),
       health(overview, layout),
     ];
   }
@@ -46,9 +46,9 @@ function verdict({ troubles, nodes, exact = [] }) {
   return h(
     "section",
     { class: `verdict ${worst ? troubles[0].level : "well"}`, role: "status" },
-    h("h2", {}, worst ? `${worst.text}.` : "All is well."),
+    h("h2", {}, worst ? `${worst.text}.` : "The cluster is healthy."),
     worst?.advice && h("p", {}, withCode(worst.advice), "."),
-    h("p", {}, `${all} ${plural(up, "is", "are")} up${isServed ? ", and every key has its quorum" : ""}.`),
+    h("p", {}, `${all} ${plural(up, "is", "are")} up${isServed ? ", and every key has a quorum" : ""}.`),
     others.length > 0 &&
       h(
         "ul",
@@ -88,25 +88,25 @@ function figures(total) {
       { class: "requests" },
       h("dt", {}, "Requests/s"),
       h("dd", {}, rate(requests.per_second)),
-      h("dd", { class: "note" }, `up to ${rate(Math.max(0, ...seconds))} in the last minute`),
+      h("dd", { class: "note" }, `peak ${rate(Math.max(0, ...seconds))} in the last minute`),
       lastMinute(seconds),
     ),
-    figure("p50", milliseconds(requests.p50_ms), "half are slower"),
-    figure("p99", milliseconds(requests.p99_ms), "1 in 100 is slower"),
-    figure("p99.9", milliseconds(requests.p999_ms), "1 in 1000 is slower"),
+    figure("p50", milliseconds(requests.p50_ms), "median latency"),
+    figure("p99", milliseconds(requests.p99_ms), "99th percentile"),
+    figure("p99.9", milliseconds(requests.p999_ms), "99.9th percentile"),
     figure(
       "Failed",
       count(failed),
-      failed ? `${plural(failed, "request")} in the last minute` : "none in a minute",
+      failed ? `${plural(failed, "request")} in the last minute` : "none in the last minute",
       failed && "error",
     ),
-    figure("Hints", count(hints), hints ? plural(hints, "waits for its node", "wait for their nodes") : "no hints wait"),
+    figure("Hints", count(hints), hints ? "awaiting handoff" : "none pending"),
     figure(
       "Siblings",
       count(siblings.keys),
       siblings.keys
         ? `${plural(siblings.keys, "key with", "keys with up to")} ${counted(siblings.most, "value")}`
-        : "none when last counted",
+        : "none at the last count",
     ),
     figure(
       total.keys_are_all ? "Keys" : "Keys, at least",
@@ -134,9 +134,9 @@ function lastMinute(seconds) {
 }
 
 const CAUSES = {
-  cluster: "the cluster could not serve it",
-  request: "the request was refused",
-  protocol: "clients expect it",
+  cluster: "cluster failure",
+  request: "request rejected",
+  protocol: "normal protocol reply",
 };
 
 /** Every error that a client got in the last minute; nothing if there is none. */
@@ -148,10 +148,10 @@ function errors({ total, nodes }) {
     ["Error", "", ({ code, cause }) => h("span", { class: cause === "cluster" ? "error" : null }, code)],
     ["Requests", "number", (one) => count(one.count)],
     ["Cause", "", ({ cause }) => CAUSES[cause]],
-    ["Clients of", "", (one) => listed(at(one))],
+    ["Nodes", "", (one) => listed(at(one))],
   ];
   const rows = total.errors.map((one) => ({ ...one, name: one.code }));
-  return h("section", { class: "errors" }, h("h2", {}, "Errors of the last minute"), table(columns, rows));
+  return h("section", { class: "errors" }, h("h2", {}, "Errors in the last minute"), table(columns, rows));
 }
 
 /** A node's memory, with its limit once half of that is used. */
@@ -169,7 +169,7 @@ function nodes(overview) {
     ["CPU", "number", ({ report }) => `${Math.round(100 * report.cpu)} %`],
     ["Memory", "number", ({ report }) => memory(report)],
     ["Data", "number", ({ report }) => bytes(report.status.stored_bytes)],
-    ["Disk left", "number", ({ report }) => diskLeft(report)],
+    ["Disk free", "number", ({ report }) => diskLeft(report)],
     [
       "Clock",
       "number",
@@ -203,16 +203,16 @@ function nodes(overview) {
     h(
       "p",
       { class: "note" },
-      `Clocks are compared with that of ${overview.node}. Rates and percentiles cover the last ten seconds.`,
+      `Clock offsets are relative to ${overview.node}. Rates and percentiles cover the last 10 seconds.`,
     ),
   );
 }
 
 function nameOf(one) {
   return [
-    one.http ? h("a", { href: pageOf(one), title: "The cluster as this node sees it" }, one.node) : one.node,
+    one.http ? h("a", { href: pageOf(one), title: "Open this node's dashboard" }, one.node) : one.node,
     stateLabel(one, one.in_layout ? "" : ", spare"),
-    one.passed_over ? h("div", { class: "note" }, `passed over: ${one.passed_over}`) : null,
+    one.passed_over ? h("div", { class: "note" }, `demoted: ${one.passed_over}`) : null,
   ];
 }
 
@@ -228,7 +228,7 @@ function siteOf({ site, round_trips_ms }) {
   );
   return [
     site || "No zone",
-    times.length > 0 && h("span", { class: "note" }, ` round trip to ${listed(times)}`),
+    times.length > 0 && h("span", { class: "note" }, ` RTT to ${listed(times)}`),
   ];
 }
 
@@ -249,14 +249,14 @@ function underWay(overview) {
         "li",
         {},
         h("b", {}, `${counted(hints, "hint")} for ${owner}`),
-        ` ${plural(hints, "waits", "wait")}, the oldest for ${duration(overview.time_ms - oldest_ms)}`,
+        ` pending, the oldest for ${duration(overview.time_ms - oldest_ms)}`,
       ),
     ),
     ...repairs.map(({ node, report: { repair } }) =>
       h(
         "li",
         {},
-        h("b", {}, `${node} compares its data`),
+        h("b", {}, `${node} is running anti-entropy`),
         repair.peer ? ` with ${repair.peer}` : "",
         h("progress", { max: repair.partitions_total || 1, value: repair.partitions_done }),
         `${count(repair.partitions_done)} of ${counted(repair.partitions_total, "partition")}, ` +
@@ -267,13 +267,13 @@ function underWay(overview) {
   return h(
     "section",
     {},
-    h("h2", {}, "Under way"),
+    h("h2", {}, "Background activity"),
     found.length
       ? h("ul", { class: "work" }, found)
       : h(
           "p",
           { class: "empty" },
-          "Nothing: no data moves, no hints wait, and no replicas are being compared.",
+          "No rebalancing, hinted handoff or anti-entropy in progress.",
         ),
   );
 }
@@ -291,14 +291,14 @@ function staleness({ total, exact }) {
       "p",
       {},
       observed === null
-        ? "Nothing has been read yet."
-        : `${share(observed)} of ${counted(reads, "read")} missed a write that had begun before.`,
+        ? "No reads yet."
+        : `${share(observed)} of ${counted(reads, "read")} missed a write that started earlier.`,
     ),
     most > 1 && [
       h(
         "p",
         { class: "note", id: "predicted" },
-        "Predicted share of stale reads right after a write, by R and W.",
+        "Predicted probability of a stale read immediately after a write, by R and W.",
       ),
       h(
         "table",
@@ -319,7 +319,7 @@ function staleness({ total, exact }) {
         ),
       ),
     ],
-    exact && h("p", { class: "note" }, "A read of an exact bucket misses no write, unless it asks for R=1."),
+    exact && h("p", { class: "note" }, "Strongly consistent buckets return stale reads only with R=1."),
   );
 }
 
@@ -327,7 +327,7 @@ function events({ events: found, time_ms }) {
   return h(
     "section",
     { class: "events" },
-    h("h2", {}, "What happened"),
+    h("h2", {}, "Events"),
     found.length
       ? h(
           "ol",

@@ -59,9 +59,9 @@ export function items(found, { go, post, isBusy }) {
     event.preventDefault();
     const { name, value } = event.target.elements;
     const key = given(name.value);
-    if (holds === "set") post({ add: [key] }, `${name.value} is a member.`);
-    else if (holds === "list") post({ push_right: [key] }, `${name.value} is the last element.`);
-    else if (holds === "hash") post({ set: { [key]: given(value.value) } }, `${name.value} is set.`);
+    if (holds === "set") post({ add: [key] }, `Added ${name.value}.`);
+    else if (holds === "list") post({ push_right: [key] }, `Appended ${name.value}.`);
+    else if (holds === "hash") post({ set: { [key]: given(value.value) } }, `Saved ${name.value}.`);
     else post({ add: { [key]: Number(value.value) } }, `${name.value} has score ${value.value}.`);
     event.target.reset();
   };
@@ -124,7 +124,7 @@ export function items(found, { go, post, isBusy }) {
                   class: "quiet",
                   disabled: isBusy,
                   "aria-label": `Remove ${shown(row.name)}`,
-                  onclick: () => post({ remove: [row.name] }, `${shown(row.name)} is removed.`),
+                  onclick: () => post({ remove: [row.name] }, `Removed ${shown(row.name)}.`),
                 },
                 "Remove",
               ),

@@ -8,13 +8,13 @@ export const copies = (n) =>
     ? counted(n, "replica")
     : `replicas in ${listed(Object.entries(n).map(([site, count]) => `${site} (${count})`))}`;
 
-const QUORUMS = { local: "a majority of those in one site", each: "a majority in each site" };
+const QUORUMS = { local: "a majority in the local site", each: "a majority in each site" };
 
 /** Property `r` or `w`: a number, one of the words above, or null for the default. */
-const quorum = (wanted) => QUORUMS[wanted] ?? (wanted === null ? "a majority" : `${wanted} of them`);
+const quorum = (wanted) => QUORUMS[wanted] ?? (wanted === null ? "a majority" : counted(wanted, "replica"));
 
 /** The replicas that requests wait for, as a sentence. */
 export const waits = (r, w, isExact) =>
   isExact
-    ? "The bucket is exact, so a majority confirms every answer."
-    : `A read waits for ${quorum(r)}, a write for ${quorum(w)}.`;
+    ? "The bucket is strongly consistent, so a majority confirms every reply."
+    : `Read quorum: ${quorum(r)}. Write quorum: ${quorum(w)}.`;

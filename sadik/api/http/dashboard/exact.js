@@ -8,7 +8,7 @@ const RANGES_MAX = 40;
 
 /** Each exact bucket of the overview, with its partitions that have no majority. */
 export const buckets = (exact, all) => [
-  h("h3", {}, "Exact buckets"),
+  h("h3", {}, "Strongly consistent buckets"),
   h(
     "ul",
     { class: "exact" },
@@ -52,10 +52,10 @@ export function ownership({ owner, ballot, voters }) {
     "p",
     {},
     owner
-      ? `${owner} owns the partition, with ballot ${ballot.number}.`
-      : h("span", { class: "error" }, "The partition has no owner."),
+      ? `${owner} is the partition's leader, with ballot ${ballot.number}.`
+      : h("span", { class: "error" }, "The partition has no leader."),
     !owner && ballot.number > 0 && ` The last ballot is ${ballotOf(ballot)}.`,
-    now && ` The voters are ${now}${next ? `, and change to ${next}` : ""}.`,
+    now && ` The voters are ${now}${next ? `, changing to ${next}` : ""}.`,
   );
 }
 
@@ -63,9 +63,9 @@ export function ownership({ owner, ballot, voters }) {
 export function stateRows(row, at) {
   const of = (cell) => (one) => (one.exact ? cell(one.exact) : "–");
   const position = ({ ballot, stamp }) =>
-    h("span", { title: `stamp ${stamp}` }, `ballot ${ballotOf(ballot)}, ${at(stamp)}`);
+    h("span", { title: `timestamp ${stamp}` }, `ballot ${ballotOf(ballot)}, ${at(stamp)}`);
   const cells = {
-    Part: (one) => `${one.role}${one.is_voter ? "" : ", no voter"}`,
+    Consensus: (one) => `${one.role === "owner" ? "leader" : one.role}${one.is_voter ? "" : ", non-voting"}`,
     Condition: (one) => h("span", { class: one.condition !== "sound" && "warning" }, one.condition),
     Position: (one) => (one.position.ballot.number ? position(one.position) : "none"),
     Promised: (one) => ballotOf(one.promised),

@@ -8,8 +8,8 @@ import { count, counted } from "./units.js";
 
 /** A field of a report's `health`, its colour, its words for some partitions, and its sentence for all. */
 const PARTITIONS = [
-  ["with_all", "well", "with all replicas", "All replicas of every key are up."],
-  ["with_quorum", "warning", "with a quorum of replicas", "Some replicas are down. Every key has a quorum."],
+  ["with_all", "well", "fully replicated", "All replicas of every key are up."],
+  ["with_quorum", "warning", "degraded, with a quorum", "Some replicas are down. Every key has a quorum."],
   ["without_quorum", "error", "without a quorum", "Too few replicas are up for a quorum."],
 ];
 

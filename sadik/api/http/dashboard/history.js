@@ -7,10 +7,10 @@ import { count, milliseconds, rate, time } from "./units.js";
 const EVERY_MS = 10_000;
 /** Numbers of steps to show, with their titles. The shortest span that has all known steps is used. */
 const SPANS = [
-  [60, "The last ten minutes"],
-  [180, "The last half hour"],
-  [270, "The last 45 minutes"],
-  [360, "The last hour"],
+  [60, "Last 10 minutes"],
+  [180, "Last 30 minutes"],
+  [270, "Last 45 minutes"],
+  [360, "Last hour"],
 ];
 const TICK_MS = { 60: 120_000, 180: 300_000, 270: 600_000, 360: 600_000 };
 /** Pixels between two labels of events. Events that are nearer share a label. */
@@ -64,15 +64,15 @@ export function history(cluster) {
   ].map(cut);
   const most = (values) => Math.max(0, ...values);
   const told = (values, shown) => {
-    if (at === null) return most(values) ? `up to ${shown(most(values))}` : "none";
+    if (at === null) return most(values) ? `peak ${shown(most(values))}` : "none";
     return values[at] === null ? "–" : shown(values[at]);
   };
   const times = at === null ? "" : `${milliseconds(p50[at])}, ${milliseconds(p99[at])}`;
   const plots = [
-    ["Requests a second", told(requests, rate), 56, area(requests, most(requests))],
+    ["Requests per second", told(requests, rate), 56, area(requests, most(requests))],
     [LEGEND, times, 66, latencies(p50, p99)],
     ["Failed requests", told(failed, count), 26, area(failed, most(failed), "failed")],
-    ["Hints that wait", told(hints, count), 26, area(hints, most(hints), "hints")],
+    ["Pending hints", told(hints, count), 26, area(hints, most(hints), "hints")],
   ];
   let top = HEAD;
   const drawn = plots.map(([name, value, height, content]) => {
@@ -99,7 +99,7 @@ export function history(cluster) {
       {
         height: top + 14,
         role: "img",
-        "aria-label": `Requests, response times, failed requests and hints. ${title}`,
+        "aria-label": `Requests, latency, failed requests and hints. ${title}`,
         onpointermove: (event) => {
           const { left, width } = event.currentTarget.getBoundingClientRect();
           look(steps - 1 - Math.floor((steps * (event.clientX - left)) / width));
@@ -123,8 +123,8 @@ export function history(cluster) {
       min: 0,
       max: steps - 1,
       value: steps - 1,
-      "aria-label": "Time to look at",
-      "aria-valuetext": `${shownAt}: ${told(requests, rate)} requests a second`,
+      "aria-label": "Selected time",
+      "aria-valuetext": `${shownAt}: ${told(requests, rate)} requests per second`,
       oninput: (event) => look(steps - 1 - Number(event.target.value)),
       onblur: () => look(null),
     }),
@@ -227,7 +227,7 @@ function marks(found, start_ms, end_ms, place, bottom) {
 }
 
 const inWords = ({ kind, name }) =>
-  ({ down: `${name} down`, up: `${name} back`, layout: `layout ${name}` })[kind];
+  ({ down: `${name} down`, up: `${name} up`, layout: `layout ${name}` })[kind];
 
 function ticks(start_ms, end_ms, every_ms, place, y) {
   // A label at the left edge would be cut off.

@@ -29,7 +29,7 @@ export function keyView(cluster, bucket, key) {
     h("h2", { class: "name" }, readable(key)),
     state.failure && h("p", { class: "error", role: "alert" }, state.failure),
     h("p", { class: "well", role: "status" }, state.done),
-    state.busy && !state.found && h("p", { class: "empty" }, "Asking …"),
+    state.busy && !state.found && h("p", { class: "empty" }, "Loading …"),
     state.found && [
       state.found.unread
         ? h("p", { class: "error", role: "alert" }, state.found.unread)
@@ -51,7 +51,7 @@ const change = (cluster, bucket, key, done, doing) =>
 /** Fetch the replicas' states and the key's value. For a collection, fetch the page behind `cursor`. */
 async function find(bucket, key, cursor = "0") {
   if ([".", ".."].includes(textOf(key))) {
-    throw new Refused({ detail: "Browsers cannot ask for this key; `curl --path-as-is` can" });
+    throw new Refused({ detail: "Browsers cannot request this key; use `curl --path-as-is`" });
   }
   const explained = await read(`v1/kv/${bucket}/${key}?explain=1`);
   try {
@@ -122,15 +122,15 @@ function replicas({ overview }, { replicas: all, partition, n, r, w, exact }) {
           shown.map((one) => h("th", { scope: "col" }, one.node)),
         ),
         sites.length > 0 && row("Site", (one) => siteOf.get(one.node) || "–"),
-        row("Role", (one) => (one.role === "next" ? "gets the data" : one.role)),
+        row("Role", (one) => (one.role === "next" ? "receiving data" : one.role)),
         row("State", (one) => (one.up ? one.state : h("span", { class: "error" }, "down"))),
         exact && stateRows(row, at),
         [...newest].map(([actor, stamp]) =>
-          row(`Write of ${at(stamp)}${writers.has(actor) ? ` by ${writers.get(actor)}` : ""}`, (one) => {
+          row(`Write at ${at(stamp)}${writers.has(actor) ? ` by ${writers.get(actor)}` : ""}`, (one) => {
             const known = has(one, actor);
             if (!one.up) return "–";
-            if (known === stamp) return "has it";
-            return h("span", { class: "warning" }, known ? `behind: ${at(known)}` : "misses it");
+            if (known === stamp) return "present";
+            return h("span", { class: "warning" }, known ? `stale: ${at(known)}` : "missing");
           }),
         ),
         // A collection's elements have records of their own.
@@ -143,13 +143,13 @@ function replicas({ overview }, { replicas: all, partition, n, r, w, exact }) {
 }
 
 function summary(newest, behind, shown) {
-  if (!newest.size) return "No replica has it.";
-  const miss = behind.length > 1 ? "miss" : "misses";
+  if (!newest.size) return "No replica has this key.";
+  const are = behind.length > 1 ? "are" : "is";
   if (behind.length)
-    return `${listed(behind)} ${miss} a write; the read that has just been made repairs that.`;
+    return `${listed(behind)} ${are} missing a write. Loading this page has triggered read repair.`;
   return shown.every((one) => one.up)
     ? "All replicas have the same version."
-    : "All replicas that are up have the same version.";
+    : "All live replicas have the same version.";
 }
 
 function held(cluster, bucket, key, found) {
@@ -164,7 +164,7 @@ function held(cluster, bucket, key, found) {
     !page && holds === "counter" && !isGone && counter(bucket, key, siblings[0], act),
     !page && (holds !== "counter" || isGone) && values(cluster, bucket, key, found, act),
     page &&
-      h("p", { class: "note" }, `Concurrent changes merge, so it has no siblings. ${expiry(page, seen_ms)}`),
+      h("p", { class: "note" }, `Concurrent updates merge without creating siblings. ${expiry(page, seen_ms)}`),
     !isGone && ending(cluster, bucket, key, found, act),
   );
 }
@@ -181,7 +181,7 @@ function counter(bucket, key, one, act) {
   const submit = (event) => {
     event.preventDefault();
     const amount = Number(event.target.elements.amount.value);
-    act(`${amount} is added.`, () => order("POST", `v1/counters/${bucket}/${key}`, { add: amount }));
+    act(`Added ${amount}.`, () => order("POST", `v1/counters/${bucket}/${key}`, { add: amount }));
   };
   return [
     h("h3", {}, "Counter"),
@@ -200,13 +200,13 @@ function counter(bucket, key, one, act) {
     h(
       "p",
       { class: "note" },
-      `Increments of all nodes add up, so it has no siblings. ${expiry(one, Date.now())}`,
+      `Concurrent increments are summed without creating siblings. ${expiry(one, Date.now())}`,
     ),
   ];
 }
 
 const written = ({ siblings }) =>
-  siblings?.length > 1 ? "Written; another value has come meanwhile." : "Written: the key has one value.";
+  siblings?.length > 1 ? "Saved, but a concurrent write added a sibling." : "Saved. The key has one value.";
 
 /** One value or several, and a form that replaces all of them. */
 function values(cluster, bucket, key, found, act) {
@@ -223,7 +223,7 @@ function values(cluster, bucket, key, found, act) {
       h(
         "p",
         {},
-        "They were written at the same time, and none has seen another. Keep one, or write what they come to.",
+        "These values were written concurrently. To resolve the conflict, keep one or write a merged value.",
       ),
     newest &&
       h(
@@ -315,7 +315,7 @@ function ending(cluster, bucket, key, found, act) {
       return cluster.draw();
     }
     const headers = seen(found);
-    return act("The key is deleted.", async () =>
+    return act("Key deleted.", async () =>
       documentOf(await ask("DELETE", `v1/kv/${bucket}/${key}`, { headers })),
     );
   };
@@ -325,7 +325,7 @@ function ending(cluster, bucket, key, found, act) {
     h(
       "button",
       { type: "button", disabled: state.busy, onclick: press },
-      state.isEnding ? "Delete it for good" : "Delete the key",
+      state.isEnding ? "Delete permanently" : "Delete key",
     ),
     state.isEnding &&
       h(
@@ -338,13 +338,13 @@ function ending(cluster, bucket, key, found, act) {
             cluster.draw();
           },
         },
-        "Keep it",
+        "Cancel",
       ),
   );
 }
 
 const expiry = ({ expires_at_ms }, now_ms) =>
-  expires_at_ms === null || expires_at_ms === undefined ? "" : `Ends in ${duration(expires_at_ms - now_ms)}.`;
+  expires_at_ms === null || expires_at_ms === undefined ? "" : `Expires in ${duration(expires_at_ms - now_ms)}.`;
 
 function value(one, now_ms) {
   const raw = bytesOf(one.value);

@@ -38,7 +38,7 @@ export function keysView(cluster, [named, ...rest], how) {
   return [
     form(bucket, name),
     state.failure && h("p", { class: "error", role: "alert" }, state.failure),
-    state.busy && !state.page && h("p", { class: "empty" }, "Asking …"),
+    state.busy && !state.page && h("p", { class: "empty" }, "Loading …"),
     state.page && page(cluster, bucket, name, state.page),
   ];
 }
@@ -72,7 +72,7 @@ function form(bucket, name) {
     try {
       wanted = [inBucket.value, ofKey.value].map(segment);
     } catch {
-      return ofKey.setCustomValidity("This is no text: a character is cut in half.");
+      return ofKey.setCustomValidity("Invalid text: it contains an incomplete character.");
     }
     // Only text can be searched for: other bytes are the name of a key.
     const how = wanted[1] && textOf(wanted[1]) !== null ? "find" : "keys";
@@ -94,7 +94,7 @@ function form(bucket, name) {
     h(
       "label",
       { class: "wide" },
-      "Key, or how it begins",
+      "Key or prefix",
       h("input", {
         name: "name",
         value: isText ? readable(name) : name,
@@ -118,7 +118,7 @@ function page(cluster, bucket, prefix, { found, cursor, number, buckets, propert
   const { n, r, w, consistent } = properties;
   const now_ms = cluster.overview.time_ms;
   const others = buckets.filter((one) => one !== bucket);
-  const of = prefix ? `that begin with ${readable(prefix)}` : `of bucket ${readable(bucket)}`;
+  const of = prefix ? `with prefix ${readable(prefix)}` : `in bucket ${readable(bucket)}`;
   const go = (from, to) => () => list(cluster, bucket, prefix, from, to);
   const none =
     cursor === null ? `There are no ${number > 1 ? "more " : ""}keys ${of}.` : "None found so far.";
@@ -130,10 +130,10 @@ function page(cluster, bucket, prefix, { found, cursor, number, buckets, propert
       ? table(
           [
             ["Key", "", ({ name }) => h("a", { href: `#/keys/${bucket}/${name}` }, readable(name))],
-            ["Holds", "", ({ type, size }) => HELD[type](size)[0]],
+            ["Type", "", ({ type, size }) => HELD[type](size)[0]],
             ["Size", "number", ({ type, size }) => HELD[type](size)[1]],
             [
-              "Ends",
+              "Expires",
               "number",
               ({ expires_at_ms: ms }) => (ms === null ? "never" : `in ${duration(ms - now_ms)}`),
             ],
@@ -149,7 +149,7 @@ function page(cluster, bucket, prefix, { found, cursor, number, buckets, propert
         h(
           "button",
           { type: "button", disabled: state.busy, onclick: go(cursor, number + 1) },
-          found.length ? "Next page" : "Search on",
+          found.length ? "Next page" : "Continue search",
         ),
     ),
     h(

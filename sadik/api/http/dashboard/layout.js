@@ -40,7 +40,7 @@ export function layoutView(cluster) {
         h(
           "button",
           { type: "button", disabled: state.busy, onclick: () => revert(cluster) },
-          `Go back to layout ${overview.moves.base_version}`,
+          `Revert to layout ${overview.moves.base_version}`,
         ),
       holders(cluster),
       ring(cluster),
@@ -48,7 +48,7 @@ export function layoutView(cluster) {
     h(
       "section",
       {},
-      h("h2", {}, "Change it"),
+      h("h2", {}, "Change the layout"),
       change(cluster),
       state.failure && h("p", { class: "error", role: "alert" }, state.failure),
       h("p", { class: "well", role: "status" }, state.done),
@@ -59,7 +59,7 @@ export function layoutView(cluster) {
             h(
               "p",
               { class: "empty" },
-              "Nothing is planned. A change takes effect when you commit its plan.",
+              "Nothing is planned. Changes take effect when you commit the plan.",
             )),
     ),
   ];
@@ -76,7 +76,7 @@ const revert = (cluster) =>
 const commit = (cluster, { version, name: plan, bytes: size }) =>
   work(cluster, async () => {
     const layout = await order("POST", "v1/layout/commit", { version, plan });
-    const done = `Layout ${version} is committed.${size ? ` ${bytes(size)} of data move to their new places.` : ""}`;
+    const done = `Layout ${version} is committed.${size ? ` Rebalancing will transfer ${bytes(size)}.` : ""}`;
     cluster.adopt(layout);
     cluster.look();
     return { plan: await read("v1/layout/plan"), done };
@@ -139,17 +139,17 @@ function change(cluster) {
       ? h(
           "p",
           { class: "empty" },
-          "Every member has a part of the data. Start another node with a seed to see it here.",
+          "All members are already in the layout. Start another node with a seed address to list it here.",
         )
       : [
           h("label", { key: `node ${action}` }, "Node", h("select", { name: "node" }, options(choices))),
           action === "replace" &&
-            h("label", { key: "other" }, "by", h("select", { name: "other" }, options(spare))),
+            h("label", { key: "other" }, "with", h("select", { name: "other" }, options(spare))),
           (action === "join" || action === "weight") &&
             h(
               "label",
               { key: `capacity ${action}` },
-              action === "join" ? "Capacity (its own if empty)" : "to",
+              action === "join" ? "Capacity (default: the node's own)" : "to",
               h("input", {
                 name: "capacity",
                 type: "number",
@@ -167,14 +167,14 @@ const placement = ({ placement: name, vnodes }) => (vnodes ? `${name} with ${cou
 
 function loss({ before, after }) {
   const now = before.dead === after.dead ? ` (now ${share(before.chance)})` : "";
-  return `Chance of loss with ${counted(after.dead, "dead node")}: ${share(after.chance)}${now}.`;
+  return `Probability of data loss with ${counted(after.dead, "dead node")}: ${share(after.chance)}${now}.`;
 }
 
 function inWords(change) {
   const { action, node, with: other, capacity } = change;
   if (action === "placement") return `Change the placement to ${placement(change)}`;
-  if (action === "replace") return `Replace ${node} by ${other}`;
-  if (action === "weight") return `Give ${node} capacity ${capacity}`;
+  if (action === "replace") return `Replace ${node} with ${other}`;
+  if (action === "weight") return `Set the capacity of ${node} to ${capacity}`;
   return `${ACTIONS[action]} ${node}${capacity ? ` with capacity ${capacity}` : ""}`;
 }
 
@@ -200,16 +200,16 @@ function planned(cluster, plan) {
       plan.changes.map((one) => h("li", {}, inWords(one))),
     ),
     plan.refusal && h("p", { class: "error" }, `This cannot be committed: ${plan.refusal}.`),
-    plan.under_way && h("p", { class: "warning" }, `A commit has to wait: ${plan.under_way}.`),
+    plan.under_way && h("p", { class: "warning" }, `Cannot commit yet: ${plan.under_way}.`),
     !plan.refusal && [
       table(
         [
           nodeColumn(cluster.overview),
           ["Partitions now", "number", ({ before }) => count(before)],
-          ["Then", "number", ({ after }) => count(after)],
-          ["To get", "number", ({ receives }) => count(receives)],
+          ["After commit", "number", ({ after }) => count(after)],
+          ["Incoming", "number", ({ receives }) => count(receives)],
           ["Size", "number", (one) => bytes(one.bytes)],
-          [h("span", { class: "hidden" }, "Then, as a bar"), "bar", (one) => bar(one, most)],
+          [h("span", { class: "hidden" }, "Before and after"), "bar", (one) => bar(one, most)],
         ],
         plan.nodes,
       ),
@@ -235,7 +235,7 @@ function planned(cluster, plan) {
       h(
         "button",
         { type: "button", disabled: state.busy, onclick: () => revert(cluster) },
-        "Drop the planned changes",
+        "Discard plan",
       ),
     ),
   );

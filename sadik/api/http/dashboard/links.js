@@ -19,12 +19,12 @@ export function links(cluster) {
     const isCut = cut.includes(site);
     const next = isCut ? cut.filter((one) => one !== site) : [...cut, site];
     const onclick = () => work(cluster, change(next));
-    return [h("button", { type: "button", onclick }, `${isCut ? "Heal" : "Cut off"} ${site}`), " "];
+    return [h("button", { type: "button", onclick }, `${isCut ? "Reconnect" : "Isolate"} ${site}`), " "];
   };
   return h(
     "section",
     {},
-    h("h2", {}, `Links between sites: ${milliseconds(far_ms)} there and back`),
+    h("h2", {}, `Links between sites: ${milliseconds(far_ms)} RTT`),
     h("p", {}, [...new Set(Object.values(sites))].flatMap(button)),
     state.failure && h("p", { class: "error", role: "alert" }, state.failure),
   );

@@ -59,12 +59,12 @@ function draw() {
   show(document.getElementById("title"), overview ? overview.cluster : "Sadik");
   show(
     document.getElementById("source"),
-    overview && ["seen by ", h("b", {}, overview.node)],
+    overview && ["connected to ", h("b", {}, overview.node)],
     isLoggedIn() && h("button", { type: "button", class: "quiet", onclick: logOut }, "Log out"),
   );
   show(
     main,
-    state.failure ? silence(overview) : !overview && h("p", { class: "empty" }, "Asking the node …"),
+    state.failure ? silence(overview) : !overview && h("p", { class: "empty" }, "Loading …"),
     overview && h("div", { key: known, class: `view ${known || "cluster"}` }, view(cluster, rest, name)),
   );
 }
@@ -77,14 +77,14 @@ function silence(overview) {
   return h(
     "section",
     { key: "silence", class: "verdict error", role: "alert" },
-    h("h2", {}, `${overview ? `Node ${overview.node}` : "This node"} does not answer.`),
+    h("h2", {}, `${overview ? `Node ${overview.node}` : "This node"} is not responding.`),
     h(
       "p",
       {},
       state.failure,
-      overview && ` The figures below are from ${time(state.seen_ms, Date.now())}.`,
+      overview && ` The data below is from ${time(state.seen_ms, Date.now())}.`,
       others.length > 0 && [
-        " Look from ",
+        " Try another node: ",
         others.map((one) => [" ", h("a", { href: pageOf(one) }, one.node)]),
       ],
     ),

@@ -4,9 +4,9 @@ import { h } from "./elements.js";
 import { bytes, count, counted, duration } from "./units.js";
 
 const STEPS = {
-  copying: "New replicas get their data",
-  switching: "Reads go to the new replicas",
-  settled: "Old replicas give back their data",
+  copying: "Copying data to new replicas",
+  switching: "Switching reads to new replicas",
+  settled: "Cleaning up old replicas",
 };
 
 export function moves(one) {
@@ -21,7 +21,7 @@ export function moves(one) {
     h("progress", { max: one.partitions_total || 1, value: one.partitions_done }),
     `${count(one.partitions_done)} of ${counted(one.partitions_total, "replica")}, `,
     `${bytes(one.bytes)}${pace}${left}`,
-    one.waits_for && h("p", { class: "warning" }, `Waits: ${one.waits_for}`),
+    one.waits_for && h("p", { class: "warning" }, `Blocked: ${one.waits_for}`),
   );
 }
 

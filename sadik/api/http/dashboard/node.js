@@ -12,7 +12,7 @@ export class Refused extends Error {
 
 /** The message for a failed request. */
 export const failure = (error) =>
-  error instanceof Refused ? `${error.message}.` : `The node does not answer: ${error.message}`;
+  error instanceof Refused ? `${error.message}.` : `The node is not responding: ${error.message}`;
 
 /** The dashboard of a member. */
 export const pageOf = ({ http }) => `${location.protocol}//${http}/`;

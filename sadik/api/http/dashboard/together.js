@@ -7,7 +7,7 @@ import { bytes, count, listed } from "./units.js";
 
 const size = (one) =>
   one.outgrows
-    ? h("span", { class: "warning", title: one.outgrows }, `${bytes(one.bytes)}, outgrows its nodes`)
+    ? h("span", { class: "warning", title: one.outgrows }, `${bytes(one.bytes)}, outgrowing its nodes`)
     : bytes(one.bytes);
 
 const COLUMNS = [
@@ -19,7 +19,7 @@ const COLUMNS = [
 
 /** The member `together` of the overview. */
 export const togetherBuckets = (together) => [
-  h("h3", {}, "Largest buckets that are together"),
+  h("h3", {}, "Largest single-partition buckets (together)"),
   table(
     COLUMNS,
     together.map((one) => ({ ...one, name: one.bucket })),
