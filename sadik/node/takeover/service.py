@@ -306,7 +306,7 @@ class Takeover:
         for node in terms.epochs:
             if terms.is_passed_over(node) != before.is_passed_over(node):
                 text = "is demoted" if terms.is_passed_over(node) else "coordinates its keys again"
-                log.info("node %s %s", node, text, extra={"subject": node})
+                log.info("node %s %s", node, text, extra={"subject": f"role of {node}"})
         if self.is_passed_over and not before.is_passed_over(self._me):
             self._absence.begin(self._own_reason or SUSPECTED, now_ns)
 
