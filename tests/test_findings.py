@@ -56,7 +56,7 @@ def test_vnodes(tmp_path):
     assert default["repair_minutes"] == min(table.column("repair_minutes"))
 
     least, fullest = said(
-        "take # vnodes or more,** because the fullest node then holds less than # times the mean"
+        "use # vnodes or more,** because the fullest node then holds less than # times the mean"
     )
     tokens = table.select(placement="tokens")
     by_vnodes = dict(zip(tokens.column("vnodes"), tokens.column("fullest"), strict=True))
@@ -81,9 +81,9 @@ def test_vnodes(tmp_path):
 @pytest.mark.deep
 def test_slow_links(tmp_path):
     table = measured(findings.LINKS, 0.4, tmp_path)
-    said("it costs no more than that, no read is stale, and no request fails even at 1,500 ms")
+    said("They need only one, no read is stale, and no request fails even at")
     (near_ms,) = said("both take # ms at any distance")
-    assert said("it then stays at # ms while the other kind waits") == [near_ms]
+    assert said("stay at # ms while the others wait") == [near_ms]
     for far_ms in (2, 20, 200, 1500):
         for r, w in ((1, 1), (1, 2), (2, 1), (2, 2)):
             row = row_of(table, far_ms=far_ms, r=r, w=w)
@@ -99,10 +99,8 @@ def test_slow_links(tmp_path):
 @pytest.mark.deep
 def test_staleness(tmp_path):
     table = measured(findings.STALENESS, 0.1, tmp_path)
-    ssd_ms, disk_ms = said(
-        "see a write after # ms with solid-state disks, and after about # ms with spinning"
-    )
-    tail_s, far_ms = said("stretches this time to # s, and far replicas to # ms")
+    ssd_ms, disk_ms = said("see a write after # ms with SSDs, and after about # ms with spinning")
+    tail_s, far_ms = said("stretches this time to # s, and remote replicas to # ms")
     ours = [
         row_of(table, model=model, r=1, w=1)["t_visibility_999_ms"]
         for model in ("SSD", "DISK", "YMMR", "WAN")
@@ -123,25 +121,31 @@ def test_exactness(tmp_path):
     writes_ms = [row_of(table, sites=1, bucket=bucket)["write_mean_ms"] for bucket in ("exact", "plain")]
     assert writes_ms == approx(said("a write takes # ms instead of # ms"), rel=0.25)
     exact, plain = (row_of(table, sites=3, bucket=bucket) for bucket in ("exact", "plain"))
-    said("takes about twice as long as in a plain bucket")
+    said("takes about twice as long as in an eventually consistent bucket")
     for name in ("read_mean_ms", "write_mean_ms"):
         assert exact[name] / plain[name] == approx(2, rel=0.3)
-    said("fails every exact request and no plain one, but half of its plain reads are stale")
+    said(
+        "every strongly consistent request and no eventually consistent one, but half of its reads are stale"
+    )
     assert (exact["cut_failed"], plain["cut_failed"]) == (1, 0)
     assert plain["cut_stale"] == approx(0.5, abs=0.15)
 
 
 @pytest.mark.deep
-def test_notebook_runs_and_its_answer_holds():
-    from matplotlib import pyplot
-
-    pyplot.switch_backend("svg")
-    names = {}
-    for cell in json.loads((DOCS / "studies" / "own-question.ipynb").read_text())["cells"]:
-        if cell["cell_type"] == "code":
-            exec("".join(cell["source"]).replace("repetitions=3", "repetitions=2, effort=0.5"), names)
-    pyplot.close(names["figure"])
-    one, two = (names["table"].select(r=r) for r in (1, 2))
+@pytest.mark.timeout(300)
+def test_notebook_runs_in_a_jupyter_kernel_and_its_answer_holds(tmp_path, monkeypatch):
+    nbclient, nbformat = pytest.importorskip("nbclient"), pytest.importorskip("nbformat")
+    for name in ("IPYTHONDIR", "JUPYTER_DATA_DIR"):
+        monkeypatch.setenv(name, str(tmp_path))
+    notebook = nbformat.read(DOCS / "studies" / "own-question.ipynb", as_version=4)
+    results = "import json; print(json.dumps([table.columns, table.rows, policies.column('mean_ms')]))"
+    notebook.cells.append(nbformat.v4.new_code_cell(results))
+    nbclient.execute(notebook, cwd=str(tmp_path))
+    columns, rows, (default_ms, first_ms) = json.loads(
+        "".join(out.text for out in notebook.cells[-1].outputs)
+    )
+    assert first_ms > 1.5 * default_ms
+    one, two = (Table(columns, rows).select(r=r) for r in (1, 2))
     assert one.column("slow_reads") == [0, 0, 0]
     assert max(two.column("stale")) < 0.02
     assert one.column("stale")[0] < one.column("stale")[1] < one.column("stale")[2]

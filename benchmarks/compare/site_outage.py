@@ -11,10 +11,9 @@ from __future__ import annotations
 import argparse
 from typing import Final
 
-from sadik.kernels import digest
 from sadik.sim.latency import Exponential, Shifted
 from sadik.sim.load import Mixed
-from sadik.sim.testbed import BUCKET, Testbed, measure, steady
+from sadik.sim.testbed import Testbed, measure, steady
 
 ROUND_TRIPS_MS: Final = ((0.5, 40, 80), (40, 0.5, 60), (80, 60, 0.5))
 JITTER: Final = Exponential(0.05)
@@ -58,7 +57,7 @@ def missing(bed: Testbed, keys: list[bytes], n: int | str) -> int:
     view, lacking = bed.nodes[0].node.members.view, 0
     held = {node.name: node.node for node in bed.nodes}
     for key in keys:
-        place = digest.address_digest(BUCKET, key)
+        place = bed.cluster.shape.digest(key)
         owners = view.owners(view.partition_of(place), n)
         lacking += not all(held[str(owner)].store.sets([place])[0] for owner in owners)
     return lacking

@@ -1,7 +1,7 @@
 """Does it pay to ask the fastest replica, when one node is slow?
 
 Five nodes have three copies of each key. From the third second on, each message of one node takes 20 ms
-longer.
+longer. By default, the client sends reads to the fastest replica and writes to the first one.
 """
 
 from sadik.sim.policy import Policy
@@ -12,7 +12,7 @@ PLOTS = experiment.PLOTS
 
 
 class Fastest(Policy):
-    """Asks the replica whose last answers came soonest."""
+    """Sends both reads and writes to the replica with the lowest recent latency."""
 
     def __init__(self):
         self.times_ms = {}
@@ -31,4 +31,4 @@ async def slow_node(bed):
 
 def run(options):
     base = Setting(nodes=5, through="layout", clients=5, per_s=100, faults=slow_node)
-    return Experiment(base, policy={"first": Policy(), "fastest": Fastest()}).run(options)
+    return Experiment(base, policy={"default": Policy(), "fastest": Fastest()}).run(options)

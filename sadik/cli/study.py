@@ -31,50 +31,52 @@ ALL: Final = "all"
 REPORT: Final = "report.html"
 
 
-@click.command(short_help="What papers measured of such stores, measured on this one.")
+@click.command(short_help="Run studies and experiments on simulated clusters.")
 @click.argument("name", required=False)
 @click.argument("trace", required=False)
-@click.option(
-    "--out", metavar="DIR", help="Write a report there: one HTML page, tables as CSV, plots as SVG and PDF."
-)
-@click.option("--record", metavar="DIR", help="Write a run file there for each simulated cluster.")
+@click.option("--out", metavar="DIR", help="Write an HTML report, CSV tables, and SVG and PDF plots to DIR.")
+@click.option("--record", metavar="DIR", help="Write a run file for each simulated cluster to DIR.")
 @click.option(
     "--vary",
     multiple=True,
     metavar="NAME=A,B",
-    help="For `compare`, `replay` and `vnodes`: the values of a setting. One value fixes it.",
+    help="Values of a setting, for `compare`, `replay` and `vnodes`. A single value fixes it. Repeatable.",
 )
-@click.option("--seed", type=click.IntRange(0), default=1, metavar="N", help="[default: 1]")
+@click.option("--seed", type=click.IntRange(0), default=1, metavar="N", help="Random seed.  [default: 1]")
 @click.option(
     "--effort",
     type=click.FloatRange(0, min_open=True),
     default=1.0,
     metavar="X",
-    help="Part of the usual trials: 0.1 is faster, and noisier.  [default: 1]",
+    help="Scale the number of trials: 0.1 is faster but noisier.  [default: 1]",
 )
 @click.option(
     "--repetitions",
     type=click.IntRange(1, 10_000),
     default=5,
     metavar="N",
-    help="Independent runs that share the trials, and give the intervals.  [default: 5]",
+    help="Independent runs, from which the confidence intervals are computed.  [default: 5]",
 )
-@click.option("--jobs", type=click.IntRange(1, 256), metavar="N", help="Processes.  [default: one a core]")
-@click.option("--input", "input_file", metavar="FILE", help="A file that the study reads, such as a CSV.")
-@click.option("--rtt", metavar="FILE", help="Round trips between sites in ms, as CSV. The same as --input.")
+@click.option(
+    "--jobs", type=click.IntRange(1, 256), metavar="N", help="Worker processes.  [default: one per CPU]"
+)
+@click.option("--input", "input_file", metavar="FILE", help="Input file, for studies that read one.")
+@click.option(
+    "--rtt", metavar="FILE", help="CSV file of round-trip times between sites, in ms. Alias of --input."
+)
 @click.option(
     "--sample",
     type=click.FloatRange(0, 1, min_open=True),
     metavar="X",
-    help="For `replay`: the share of the keys that are played.  [default: 1]",
+    help="Fraction of the trace's keys that `replay` uses.  [default: 1]",
 )
 @click.option(
     "--from",
     "address",
     metavar="HOST:PORT",
-    help="HTTP address of a node: study this cluster, by what its nodes have measured.",
+    help="HTTP address of a node. `staleness` then uses the latencies measured in its cluster.",
 )
-@click.option("--json", "as_json", is_flag=True, help="Answer in JSON, for programs.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_context
 def study(
     context: click.Context,
@@ -94,14 +96,18 @@ def study(
     address: str | None,
     as_json: bool,
 ) -> None:
-    """Run the study NAME, `all` of them, or one of your own (./mine.py); without a name, list them.
+    """Run the study NAME, or list the built-in studies if no name is given.
 
-    `compare` runs settings of your choice: sadik study compare --vary r=1,2 --vary w=1,2
+    Studies measure latency, staleness, availability and load balance, mostly by running Sadik's own code in a
+    deterministic simulator. The same seed gives the same results. NAME is a built-in study, `all`, or one of:
 
-    `replay` runs the requests of a TRACE under each quorum: sadik study replay trace.csv --rtt sites.csv
-
-    A study runs the shipped code: its ring, its quorums, or whole simulated clusters. The same seed gives
-    the same figures.
+    \b
+    compare   Compare all combinations of the given settings:
+                sadik study compare --vary r=1,2 --vary w=1,2
+    replay    Replay the requests in TRACE with different quorums:
+                sadik study replay trace.csv --rtt sites.csv
+    FILE.py   Run a study of your own:
+                sadik study ./mine.py
     """
     from sadik.study.catalogue import COMPARE, REPLAY, STUDIES, VNODES, find_study
     from sadik.study.interface import Options
@@ -125,6 +131,8 @@ def study(
         raise click.UsageError("--rtt: " + ("--input is the same" if input_file else f"{name} has no sites"))
     given = _read_input(input_file, studies) if rtt is None else _read_input(rtt, studies, "--rtt")
     if address is not None:
+        if given is not None:
+            raise click.UsageError("--from replaces --input; give only one of them")
         given = _ask_nodes(address, studies, context.find_root().params)
     if out is not None:
         _check_out(out)
@@ -200,7 +208,7 @@ def _show(result: Result) -> None:
     published = result.study.published
     compared = beside_published(result.study, result.table)
     if published is not None and compared is not None:
-        console.print(f"\nBeside {published.source}:")
+        console.print(f"\nCompared with {published.source}:")
         _show_table(compared, len(published.keys))
     for note in result.table.notes:
         console.print(Text(note))
@@ -235,6 +243,7 @@ def _document(result: Result) -> dict[str, object]:
         "study": result.study.name,
         "columns": list(result.table.columns),
         "rows": [list(row) for row in result.table.rows],
+        "notes": list(result.table.notes),
         **{
             name: {"columns": list(part.columns), "rows": part.rows}
             for name, part in result.table.parts.items()

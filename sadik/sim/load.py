@@ -18,12 +18,11 @@ from typing import Final, NamedTuple
 import numpy as np
 
 from sadik.api.resp.commands.table import COMMANDS
+from sadik.causality.context import decode_hint
 from sadik.client.answers import Reply, read_reply
 from sadik.client.connection import Connection, Greeting, Lost, NotReached
 from sadik.client.limits import Limits
 from sadik.client.replies import ErrorReply, encode
-from sadik.client.routes import Routes
-from sadik.errors import InvalidRequest
 from sadik.kernels import digest
 from sadik.settings import Address
 from sadik.sim.history import History, Kind, Operation, Seen
@@ -32,6 +31,7 @@ from sadik.sim.outside import true_ms
 from sadik.sim.policy import Policy
 from sadik.sim.recording import key_in
 from sadik.sim.replies import outcome_of, wait_for_reply
+from sadik.sim.routed_client import RoutedClient, RoutedRequest
 from sadik.sim.write_ledger import Ledger as Ledger
 
 PATIENCE_S: Final = 10.0
@@ -56,6 +56,8 @@ class Sample(NamedTuple):
         time_ms: The latency; None if the request failed.
         behind: The number of acknowledged writes that a stale read missed; otherwise 0.
         age_ms: The time since the first missed write was acknowledged.
+        is_judged: False for a successful read whose staleness is unknown.
+        cause: The error of a failed request.
     """
 
     due_s: float
@@ -63,6 +65,8 @@ class Sample(NamedTuple):
     time_ms: float | None
     behind: int = 0
     age_ms: float = 0.0
+    is_judged: bool = True
+    cause: str = ""
 
 
 @dataclass(slots=True)
@@ -129,11 +133,16 @@ class Answers:
 
     @property
     def failed_share(self) -> float:
-        return self.failed / max(1, self.count)
+        return self.failed / self.count if self.count else float("nan")
+
+    @property
+    def is_judged(self) -> bool:
+        """Whether the staleness of every read is known. A share of only some reads would be biased."""
+        return all(sample.is_judged for sample in self.samples)
 
     @property
     def stale_share(self) -> float:
-        return self.stale / max(1, len(self.times_ms))
+        return self.stale / len(self.times_ms) if self.times_ms and self.is_judged else float("nan")
 
 
 @dataclass(slots=True)
@@ -201,9 +210,9 @@ class Client:
 
     Args:
         addresses: The addresses of the nodes, the nearest first.
-        routed: Whether the client knows the layout, and asks the first replica of each key.
+        routed: Routes and retries the requests, if the client knows the layout.
         nodes: Names of nodes by their hosts.
-        policy: Chooses the replica of a routed client, and when to resolve siblings.
+        policy: Decides when to resolve siblings.
         journal: Gets each read and write, if the run is recorded.
     """
 
@@ -215,7 +224,7 @@ class Client:
         ledger: Ledger,
         told: Load,
         *,
-        routed: bool = False,
+        routed: RoutedClient | None = None,
         nodes: Mapping[str, str] | None = None,
         policy: Policy | None = None,
         journal: Journal | None = None,
@@ -231,7 +240,6 @@ class Client:
         self._policy = policy
         self._last_node = ""
         self._began_s = loop.now_s
-        self._routes: Routes | None = None
         self._connections: dict[Address, Connection] = {}
 
     @property
@@ -240,7 +248,7 @@ class Client:
         return self._addresses[0]
 
     def twin(self) -> Client:
-        """Copy this client. The copy shares its policy, and has no connections yet."""
+        """Copy this client. The copy shares its policy and routing, and has no connections of its own yet."""
         twin = copy(self)
         twin._addresses, twin._connections = list(self._addresses), {}
         twin._journal = None if self._journal is None else self._journal.another()
@@ -290,7 +298,9 @@ class Client:
         self._record_sample(self._measured.reads, reply, began_s, self._lag(key, values, latest_s, began_s))
         return values[0] if values else None
 
-    def _lag(self, key: bytes, values: Sequence[bytes], latest_s: float, sent_s: float) -> tuple[int, float]:
+    def _lag(self, key: bytes, values: Sequence[bytes], latest_s: float, sent_s: float) -> Lag | None:
+        if key in self._ledger.untracked:
+            return None
         values = values or self._ledger.deletes(key)
         return self._ledger.lag(key, values, sent_s) if self._ledger.is_stale(values, latest_s) else (0, 0.0)
 
@@ -326,7 +336,7 @@ class Client:
         """Send SADIK.GET. Returns the siblings and their context for ``put``; None on failure."""
         latest_s, began_s = self._ledger.latest_s(key), self._loop.now_s
 
-        def lag(reply: object) -> Lag:
+        def lag(reply: object) -> Lag | None:
             return self._lag(key, [one.value for one in read_reply(reply).siblings], latest_s, began_s)
 
         if isinstance(reply := await self.ask(key, b"SADIK.GET", key, lag=lag), ErrorReply | Lost):
@@ -352,27 +362,28 @@ class Client:
             self._ledger.acknowledge(number, key, began_s, self._loop.now_s)
         return done
 
-    def _record_sample(
-        self, answers: Answers, reply: object, began_s: float, lag: tuple[int, float] = (0, 0.0)
-    ) -> bool:
+    def _record_sample(self, answers: Answers, reply: object, began_s: float, lag: Lag | None = None) -> bool:
         """Count a request; returns whether it was done."""
+        due_s, time_ms = began_s - self._began_s, (self._loop.now_s - began_s) * 1000
         if isinstance(reply, ErrorReply | Lost):
-            answers.note(Sample(began_s - self._began_s, self._last_node, None))
+            answers.note(Sample(due_s, self._last_node, None, cause=outcome_of(reply)[1]))
             return False
-        answers.note(
-            Sample(began_s - self._began_s, self._last_node, (self._loop.now_s - began_s) * 1000, *lag)
-        )
+        is_judged = lag is not None or answers is self._measured.writes
+        answers.note(Sample(due_s, self._last_node, time_ms, *(lag or (0, 0.0)), is_judged))
         return True
 
-    async def ask(self, key: bytes, *words: bytes, lag: Callable[[object], Lag] | None = None) -> object:
+    async def ask(
+        self, key: bytes, *words: bytes, lag: Callable[[object], Lag | None] | None = None
+    ) -> object:
         """Send any command about a key, and measure it. Returns its reply, an ``ErrorReply``, or ``Lost``.
 
         Args:
-            lag: Judges whether a reply is stale.
+            lag: Judges whether a reply is stale. Without it, staleness is not measured.
         """
+        answers = self._begin_commands([words])
         began_s, reply = self._loop.now_s, await self._exchange(key, *words)
-        answers, is_done = self._answers_of([words]), not isinstance(reply, ErrorReply | Lost)
-        self._record_sample(answers, reply, began_s, lag(reply) if lag and is_done else (0, 0.0))
+        is_done = not isinstance(reply, ErrorReply | Lost)
+        self._record_sample(answers, reply, began_s, lag(reply) if lag and is_done else None)
         if is_done and words[0] == b"SADIK.GET":
             seen = len(read_reply(reply).siblings)
             answers.siblings[seen] = answers.siblings.get(seen, 0) + 1
@@ -380,29 +391,43 @@ class Client:
 
     async def transact(self, key: bytes, commands: Sequence[Sequence[bytes]]) -> object:
         """Send commands between MULTI and EXEC, and measure them as one request. Returns as ``ask``."""
+        answers = self._begin_commands(commands)
         began_s, reply = self._loop.now_s, await self._exchange(key, b"EXEC", after=[[b"MULTI"], *commands])
-        self._record_sample(self._answers_of(commands), reply, began_s)
+        self._record_sample(answers, reply, began_s)
         return reply
 
-    def _answers_of(self, commands: Sequence[Sequence[bytes]]) -> Answers:
-        rows = [COMMANDS.get(words[0].lower()) for words in commands]
-        return self._measured.reads if all(row and row.reads for row in rows) else self._measured.writes
+    def _begin_commands(self, commands: Sequence[Sequence[bytes]]) -> Answers:
+        """Mark the keys that arbitrary commands write as untracked. Returns the side that counts them."""
+        writes = [words for words in commands if not _is_read(words)]
+        for words in writes:
+            if (command := COMMANDS.get(words[0].lower())) and command.arity_fits(len(words)):
+                self._ledger.untracked.update(command.keys_in(list(words)))
+        return self._measured.writes if writes else self._measured.reads
 
     async def _exchange(self, key: bytes, *words: bytes, after: Sequence[Sequence[bytes]] = ()) -> object:
-        if self._routed and self._routes is None:
-            await self.open()
-        address = self._addresses[0] if self._routes is None else self._replica_address(self._routes, key)
-        node, sent_s = self._nodes.get(address.host, address.host), self._loop.now_s
+        address, sent_s = self.address, self._loop.now_s
+        node = self._nodes.get(address.host, address.host)
         operations = self._record_operations(node, words)
-        reply = await self._send(address, *words, after=after)
+        if self._routed is None:
+            reply = await self._send(address, *words, after=after)
+            if self._policy is not None:
+                self._policy.answered(node, (self._loop.now_s - sent_s) * 1000)
+            if isinstance(reply, Lost):
+                self._addresses.append(self._addresses.pop(0))
+        else:
+            place = digest.address_digest(self._bucket, key)
+            request = RoutedRequest(place, encode(words), writes=not _is_read(words), key=key)
+            if words[0] == b"SADIK.PUT" and words[2]:
+                request.hint = decode_hint(words[2])
+            if after:
+                request.send = lambda replica: self._send(replica, *words, after=after)
+            address, reply = await self._routed.exchange(request)
+            node = self._nodes[address.host]
         self._last_node = node
-        if self._policy is not None:
-            self._policy.answered(node, (self._loop.now_s - sent_s) * 1000)
         if self._journal is not None:
             for operation in operations:
+                operation.node = node
                 self._journal.answered(operation, reply, true_ms(self._loop))
-        if isinstance(reply, Lost):
-            self._addresses.append(self._addresses.pop(0))
         return reply
 
     def _record_operations(self, node: str, words: Sequence[bytes]) -> list[Operation]:
@@ -432,21 +457,7 @@ class Client:
 
     async def open(self) -> None:
         """Connect to the nodes that will be asked, where that is possible."""
-        if not self._routed:
-            await self._connect(self._addresses[0])
-            return
-        if self._routes is None:
-            self._routes = Routes.decode(await self._send(self._addresses[0], b"SADIK.LAYOUT"))
-        await asyncio.gather(*(self._connect(one.address) for one in self._routes.places if one.address))
-
-    def _replica_address(self, routes: Routes, key: bytes) -> Address:
-        primaries = routes.primaries_of(self._bucket, key, digest.address_digest(self._bucket, key))
-        places = [routes.places[one] for one in primaries]
-        replicas = {str(place.node): place.address for place in places}
-        chosen = next(iter(replicas)) if self._policy is None else self._policy.choose(list(replicas))
-        if chosen not in replicas:
-            raise InvalidRequest(f"the policy chose {chosen!r}, which is none of {', '.join(replicas)}")
-        return replicas[chosen] or self._addresses[0]
+        await (self._connect(self.address) if self._routed is None else self._routed.connect())
 
     async def _send(self, address: Address, *words: bytes, after: Sequence[Sequence[bytes]] = ()) -> object:
         connection = await self._connect(address)
@@ -466,6 +477,11 @@ class Client:
                 return Lost(str(error), sent=False)
             self._connections[address] = found
         return found
+
+
+def _is_read(words: Sequence[bytes]) -> bool:
+    command = COMMANDS.get(words[0].lower())
+    return command is not None and command.reads
 
 
 class Pool:

@@ -16,7 +16,6 @@ import socket
 import threading
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import contextmanager
-from functools import partial
 from typing import Any, Final, NoReturn, Protocol, TypeVar
 
 from sadik.sim.scheduler import PROCESS, START_S, Process, Scheduler, SimulationError, TimerHandle
@@ -192,7 +191,7 @@ class VirtualLoop(Scheduler, asyncio.BaseEventLoop):  # type: ignore[misc]
         """Do nothing, because the loop has no selector."""
 
 
-def _refuse(what: str, *args: Any, **named: Any) -> NoReturn:
+def _refuse(what: str) -> NoReturn:
     raise SimulationError(f"{what} in a simulated world")
 
 
@@ -207,15 +206,50 @@ def _unwind(work: Any) -> None:
 
 @contextmanager
 def _forbid_threads_and_sockets() -> Iterator[None]:
-    """Make new threads and sockets raise ``SimulationError`` within the block."""
+    """Make new threads and sockets raise ``SimulationError`` within the block.
+
+    Other threads, such as those of a Jupyter kernel, are not affected.
+    """
+    simulating = threading.get_ident()
+
+    def guarded(original: Callable[..., None], what: str) -> Any:
+        def call(*args: Any, **named: Any) -> None:
+            if threading.get_ident() == simulating:
+                _refuse(what)
+            original(*args, **named)
+
+        return call
+
     start, make = threading.Thread.start, socket.socket.__init__
-    threading.Thread.start = partial(_refuse, "a thread")  # type: ignore[method-assign]
-    socket.socket.__init__ = partial(_refuse, "a real socket")  # type: ignore[method-assign]
+    threading.Thread.start = guarded(start, "a thread")  # type: ignore[method-assign]
+    socket.socket.__init__ = guarded(make, "a real socket")  # type: ignore[method-assign]
     try:
         yield
     finally:
         threading.Thread.start = start  # type: ignore[method-assign]
         socket.socket.__init__ = make  # type: ignore[method-assign]
+
+
+@contextmanager
+def _as_current(loop: VirtualLoop) -> Iterator[None]:
+    """Make a loop the thread's event loop. A loop that is running, as in Jupyter, is suspended meanwhile.
+
+    A second thread would avoid asyncio's low-level hooks, but Ctrl-C could not interrupt it.
+    """
+    outer = asyncio._get_running_loop()
+    task = None if outer is None else asyncio.current_task()
+    if task is not None:
+        # From Python 3.14 on, the current task belongs to the thread and not to the loop.
+        asyncio._leave_task(task.get_loop(), task)
+    asyncio._set_running_loop(None)
+    asyncio.set_event_loop(loop)
+    try:
+        yield
+    finally:
+        asyncio.set_event_loop(outer)
+        asyncio._set_running_loop(outer)
+        if task is not None:
+            asyncio._enter_task(task.get_loop(), task)
 
 
 @contextmanager
@@ -225,18 +259,17 @@ def in_steps(factory: Callable[[], VirtualLoop] = VirtualLoop) -> Iterator[Calla
     Time stands still between its calls. Tasks that remain after the block are abandoned.
     """
     loop = factory()
-    asyncio.set_event_loop(loop)
 
     def step(work: Awaitable[Any]) -> Any:
         with _forbid_threads_and_sockets():
             return loop.run_until_complete(work)
 
-    try:
-        yield step
-    finally:
-        loop.abandon()
-        asyncio.set_event_loop(None)
-        loop.close()
+    with _as_current(loop):
+        try:
+            yield step
+        finally:
+            loop.abandon()
+            loop.close()
 
 
 def run(story: Coroutine[Any, Any, T], factory: Callable[[], VirtualLoop] = VirtualLoop) -> T:

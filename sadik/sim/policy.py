@@ -21,9 +21,9 @@ class Policy:
     Each client and each run of a node gets its own copy, so a policy may keep state.
     """
 
-    def choose(self, replicas: Sequence[str]) -> str:
-        """Choose the replica that a routed client asks."""
-        return replicas[0]
+    def choose(self, replicas: Sequence[str]) -> str | None:
+        """Choose the replica that a routed client asks first. None leaves the choice to the client."""
+        return None
 
     def answered(self, node: str, time_ms: float) -> None:
         """Called when a client gets a node's reply, or gives up on it."""

@@ -6,7 +6,7 @@ begin with copies of those disks.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cache
 
 from sadik.config import (
@@ -54,6 +54,7 @@ class Shape:
         hash: The name of the hash that places the keys.
         secret: The secret of the nodes, which users need.
         sync: Durability mode; ``sync_interval_ms`` is its interval.
+        small_limits: Whether batches, values, segments and draining have limits that a short run reaches.
     """
 
     nodes: int = 5
@@ -82,6 +83,7 @@ class Shape:
     vnodes: int = 0
     secret: bytes | None = None
     takeover_ms: int = ClusterConfig().takeover_ms
+    small_limits: bool = True
 
     @property
     def chosen_placement(self) -> Placement:
@@ -123,7 +125,7 @@ class Shape:
         """
         host = host_of(number)
         seeds = range(len(self.names)) if everybody else range(1)
-        return NodeConfig(
+        config = NodeConfig(
             node_id=NodeId(f"n{number + 1}"),
             cluster=CLUSTER,
             partitions=self.partitions,
@@ -137,20 +139,14 @@ class Shape:
             without_slots=not self.slots,
             secret=self.secret,
             insecure=True,
-            drain_timeout_ms=200,
-            resp=RespConfig(
-                listen=Address(host, RESP_PORT), batch_operations_max=256, batch_bytes_max=MIB // 4
-            ),
+            resp=RespConfig(listen=Address(host, RESP_PORT)),
             http=HttpConfig(listen=Address(host, HTTP_PORT)),
             storage=StorageConfig(
                 engine=self.engine,
                 sync=self.sync,
                 sync_interval_ms=self.sync_interval_ms,
-                segment_bytes_max=MIB,
             ),
             limits=LimitsConfig(
-                value_bytes_max=64 << 10,
-                set_bytes_max=MIB // 2,
                 request_timeout_ms=self.request_timeout_ms,
                 horizon_ms=self.horizon_ms,
                 clock_offset_max_ms=self.clock_offset_max_ms,
@@ -164,6 +160,15 @@ class Shape:
                 takeover_ms=self.takeover_ms,
             ),
             log=LogConfig(level="error"),
+        )
+        if not self.small_limits:
+            return config
+        return replace(
+            config,
+            drain_timeout_ms=200,
+            resp=replace(config.resp, batch_operations_max=256, batch_bytes_max=MIB // 4),
+            storage=replace(config.storage, segment_bytes_max=MIB),
+            limits=replace(config.limits, value_bytes_max=64 << 10, set_bytes_max=MIB // 2),
         )
 
 

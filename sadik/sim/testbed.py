@@ -40,10 +40,11 @@ from sadik.sim.latency import Draws, Exponential, Latency
 from sadik.sim.load import Act, Client, Journal, Ledger, Load, Pool, Rate
 from sadik.sim.loop import Process, VirtualLoop, run
 from sadik.sim.node import RESP_PORT, SimNode
-from sadik.sim.outside import true_ms
+from sadik.sim.outside import SeededEntropy, true_ms
 from sadik.sim.path import Weather
 from sadik.sim.policy import Policy, install
 from sadik.sim.recording import FaultLog, Recorder, record_recovery
+from sadik.sim.routed_client import RoutedClient
 from sadik.sim.shape import Shape, shipped
 from sadik.sim.stream import SimulatedStream
 from sadik.sim.trace import EventLog
@@ -60,7 +61,7 @@ LINK: Final = Exponential(0.5)
 SYNC: Final = Exponential(2)
 """The default time of a disk's sync."""
 Through = Literal["node", "balancer", "layout"]
-"""The route of requests: to the client's own node, through a load balancer, or to the key's first replica."""
+"""The route of requests: to the client's own node, through a load balancer, or to a replica of the key."""
 
 _READY_S: Final = 60.0
 _COMMIT_S: Final = 600.0
@@ -83,12 +84,12 @@ def recording() -> Iterator[list[History]]:
 
 
 def steady(**fields: Any) -> Shape:
-    """A shape with 64 partitions, and the default intervals and timeouts of real nodes.
+    """A shape with the defaults of real nodes, except for 64 partitions and ``sync="always"``.
 
     Args:
         fields: Fields of ``Shape`` to change. A zone is a site.
     """
-    return replace(shipped(), **{"partitions": 64, **fields})
+    return replace(shipped(), **{"partitions": 64, "slots": True, "small_limits": False, **fields})
 
 
 def measure(
@@ -345,7 +346,11 @@ class Testbed:
         ledger = self._ledgers.setdefault(bucket, Ledger())
         history, free = self._history, self._client_numbers
         journal = None if history is None else Journal(history, next(free), free)
-        routed = through == "layout"
+        policy, names, routed = deepcopy(self._policy), self.cluster.network.names, None
+        if through == "layout":
+            routed = RoutedClient(
+                addresses, bucket, SeededEntropy(f"{self._seed}/client {number}"), names, policy
+            )
         return Client(
             self._loop,
             addresses,
@@ -353,8 +358,8 @@ class Testbed:
             ledger,
             told or Load(),
             routed=routed,
-            nodes=self.cluster.network.names,
-            policy=deepcopy(self._policy),
+            nodes=names,
+            policy=policy,
             journal=journal,
         )
 
@@ -401,8 +406,12 @@ class Testbed:
             self.client(told, bucket=bucket, site=site, through=through, nodes=nodes) for _ in range(clients)
         ]
         processes = [Process(f"client {number}", _CLIENTS_HOST % (site or 0)) for number in range(clients)]
-        addresses = dict.fromkeys(one.address for one in crowd)
-        pools = {address: Pool(one for one in crowd if one.address == address) for address in addresses}
+        # Clients of one node share a pool. A routed client has its own connections to every node.
+        groups = [one if through == "layout" else one.address for one in crowd]
+        members: dict[object, list[Client]] = {}
+        for group, one in zip(groups, crowd, strict=True):
+            members.setdefault(group, []).append(one)
+        pools = {group: Pool(alike) for group, alike in members.items()}
         await self.together(
             *(self.at_site(site or 0, one.open(per_s / len(pools))) for one in pools.values())
         )
@@ -410,7 +419,7 @@ class Testbed:
         works = []
         for number, (process, one) in enumerate(zip(processes, crowd, strict=True)):
             rng = random.Random(f"{self._seed}/{site}/{bucket!r}/{name or self.now_s}/{number}")
-            acts = one.run(act, per_s / clients, until_s, rng, rate, pools[one.address])
+            acts = one.run(act, per_s / clients, until_s, rng, rate, pools[groups[number]])
             works.append(self._loop.spawn(process, acts))
         await self.together(*works)
         for work in self._background_tasks:

@@ -17,9 +17,13 @@ class Ledger:
 
     A write replaces the writes that were acknowledged at least a clock tick before it began. A read is stale
     if a write that was acknowledged before the read replaces all values that the read shows.
+
+    Attributes:
+        untracked: The keys that other commands have written. Their reads cannot be judged.
     """
 
     def __init__(self) -> None:
+        self.untracked: set[bytes] = set()
         self._ended_s: list[float] = []
         self._latest_s: dict[bytes, float] = {}
         self._acknowledged: dict[bytes, list[tuple[float, float]]] = {}

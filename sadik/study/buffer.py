@@ -23,6 +23,7 @@ from sadik.sim.load import Answers, Chances, Client, Load, Mixed
 from sadik.sim.testbed import Testbed, measure, steady
 from sadik.study.interface import Options, Plot, Published, Table, random_of
 from sadik.study.intervals import Estimate, factor_of, mean_of, quantile_of, share_of
+from sadik.study.load_figures import failure_notes
 from sadik.study.staleness import MODELS
 
 SECONDS: Final = 75
@@ -66,8 +67,9 @@ def run(options: Options) -> Table:
         mean = mean_of([one.writes.times_ms for one in runs])
         lost = share_of([one.lost for one in runs], [one.last for one in runs])
         rows.append((synced, per_s, mean, _p999(runs), lost, factor_of(_p999, runs, found["all", per_s])))
+    notes = failure_notes(Load(writes=run.writes) for runs in found.values() for run in runs)
     return Table(
-        ("synced", "writes_per_s", "write_mean_ms", "write_p999_ms", "lost_share", "p999_part"), rows
+        ("synced", "writes_per_s", "write_mean_ms", "write_p999_ms", "lost_share", "p999_part"), rows, notes
     )
 
 

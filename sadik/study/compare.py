@@ -24,7 +24,7 @@ from sadik.study.interface import Options, Table
 from sadik.study.monitor_logs import read_monitor_log
 from sadik.study.round_trips import read_round_trips, skipped_lines
 from sadik.study.setting import Setting
-from sadik.study.workloads import MONITOR, is_used
+from sadik.study.workloads import MONITOR
 
 INPUT: Final = "round trips between sites in ms, as CSV"
 PLOTS: Final = experiment.PLOTS
@@ -76,25 +76,7 @@ def experiment_of(given: Mapping[str, Sequence[Any]], round_trips: bytes | None)
             raise InvalidRequest(f"--input gives the sites and their links, so --vary cannot set {clash[0]}")
         first["sites"] = read_round_trips(round_trips)
         first.setdefault("nodes", 2 * len(first["sites"].names))
-    made = experiment.Experiment(Setting(**first), **varied)
-    for name in varied:
-        if all(reasons := [_why_without_effect(name, one) for one in made.settings.values()]):
-            raise InvalidRequest(f"--vary: {name} has no effect {reasons[0]}")
-    return made
-
-
-def _why_without_effect(name: str, setting: Setting) -> str:
-    """The reason why a field changes nothing in a setting; empty if it may."""
-    match name:
-        case "far_ms" if setting.site_count == 1:
-            return "with one site; add --vary sites=3"
-        case "bandwidth" | "loss" | "link" | "takeover_ms" if setting.nodes + setting.joins == 1:
-            return "with one node"
-        case "vnodes" if setting.placement == "balanced":
-            return "with the placement balanced"
-        case "keys" | "distribution" | "value_bytes" if not is_used(name, str(setting.workload)):
-            return f"on the workload {setting.workload!r}"
-    return ""
+    return experiment.Experiment(Setting(**first), **varied)
 
 
 def _parse_value(name: str, text: str) -> object:

@@ -2,7 +2,7 @@
 
 Any node takes a request, and forwards it if it has no copy of the key. So clients may connect to a load
 balancer ("balancer"), or each to one node ("node"). They may also learn the layout, and send each request to
-the key's first replica ("layout"). That saves the balancer and the extra hop.
+a replica, as Sadik's Python client does ("layout"). That saves the balancer and the extra hop.
 
 Twelve simulated nodes keep three copies of each key. Half of the requests are reads, and quorums are
 majorities. Links are as measured at LinkedIn (PBS, Table 3). The paper gives no absolute load, so all times
@@ -19,7 +19,7 @@ from sadik.sim.load import Load, Mixed
 from sadik.sim.testbed import Testbed, Through, measure, steady
 from sadik.study.interface import Options, Plot, Published, Table
 from sadik.study.intervals import factor_of
-from sadik.study.load_figures import latency_ms
+from sadik.study.load_figures import failure_notes, latency_ms
 from sadik.study.staleness import MODELS
 
 SECONDS: Final = 75
@@ -63,7 +63,10 @@ def run(options: Options) -> Table:
         for way, loads in zip(WAYS, found, strict=True)
     ]
     columns = [f"{side}_{figure}" for side in ("read", "write") for figure in ("mean", "p999")]
-    return Table(("clients", *(f"{one}_ms" for one in columns), *(f"{one}_part" for one in columns)), rows)
+    notes = failure_notes(load for loads in found for load in loads)
+    return Table(
+        ("clients", *(f"{one}_ms" for one in columns), *(f"{one}_part" for one in columns)), rows, notes
+    )
 
 
 def _load(seed: str, item: tuple[Through, float]) -> Load:

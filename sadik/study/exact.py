@@ -23,7 +23,7 @@ from sadik.sim.testbed import Testbed, measure, steady
 from sadik.study import sites
 from sadik.study.interface import Cell, Options, Plot, Table
 from sadik.study.intervals import Estimate
-from sadik.study.load_figures import failed_share, latencies_ms, stale_share
+from sadik.study.load_figures import failed_share, failure_notes, latencies_ms, stale_share
 from sadik.study.round_trips import RoundTrips, read_round_trips, skipped_lines
 
 SECONDS: Final = 90
@@ -76,7 +76,8 @@ def run(options: Options) -> Table:
         cases = [read_round_trips(options.input)]
     points = [(case, bucket, options.trials_each(REQUESTS)) for case in cases for bucket in BUCKETS]
     rows: list[Sequence[Cell | Estimate]] = []
-    for (case, bucket, _), runs in zip(points, options.repeat(_measure, points), strict=True):
+    found = options.repeat(_measure, points)
+    for (case, bucket, _), runs in zip(points, found, strict=True):
         before, cut, first, others = zip(*runs, strict=True)
         row: list[Cell | Estimate] = [len(case.names), bucket, *latencies_ms(before, None, 0.99)]
         rows.append(
@@ -89,7 +90,9 @@ def run(options: Options) -> Table:
                 failed_share(others),
             ]
         )
-    return Table(_COLUMNS, rows, skipped_lines(options.input))
+    failures = failure_notes((run.before for runs in found for run in runs), "before the cut")
+    failures += failure_notes((load for runs in found for run in runs for load in run[1:]), "during the cut")
+    return Table(_COLUMNS, rows, [*failures, *skipped_lines(options.input)])
 
 
 def _measure(seed: str, item: tuple[RoundTrips, str, int]) -> _FaultMeasurement:

@@ -20,7 +20,7 @@ from sadik.study.intervals import (
     ratio_of,
     share_of,
 )
-from sadik.study.load_figures import failed_share, latency_ms, request_counts, stale_share
+from sadik.study.load_figures import failed_share, failure_notes, latency_ms, request_counts, stale_share
 from sadik.study.setting import Outcome, Setting, run_setting
 
 Figure = Callable[[Sequence[Outcome]], Estimate]
@@ -30,7 +30,6 @@ _TIME_STEPS: Final = 10
 """The number of intervals in the table ``over_time``."""
 _MARGIN: Final = 1.05
 """Two figures count as equal if they differ by at most this factor."""
-_UNKNOWN: Final = share_of([0], [0])
 _RANKED_FIGURES: Final = ("read_mean_ms", "write_mean_ms", "stale", "failed", "sent_bytes", "lost", "doubled")
 
 PLOTS: Final = (
@@ -102,7 +101,10 @@ def _audited_share(part: str, whole: str, runs: Sequence[Outcome]) -> Estimate:
 
 
 def _lost_writes(runs: Sequence[Outcome]) -> Estimate:
-    return mean_of([[one.load.lost] if isinstance(one.load, AuditedLoad) else [] for one in runs])
+    loads = [one.load for one in runs]
+    return mean_of(
+        [[load.lost] if isinstance(load, AuditedLoad) and load.acknowledged else [] for load in loads]
+    )
 
 
 def _longest_ms(runs: Sequence[Outcome]) -> Estimate:
@@ -129,7 +131,7 @@ class Experiment:
         settings: The setting of each combination, by the combination's name.
         cells: The labels of each combination's values, by the same name.
     Raises:
-        InvalidRequest: There is no such field, or a value does not fit.
+        InvalidRequest: There is no such field, or a value does not fit or cannot take effect.
     """
 
     def __init__(self, base: Setting | None = None, /, **varied: Iterable[Any] | Mapping[str, Any]) -> None:
@@ -145,6 +147,7 @@ class Experiment:
             self.settings[name] = replace(
                 base or Setting(), **{field: one[1] for field, one in chosen.items()}
             )
+        _check_effects(list(self.settings.values()))
 
     def run(self, options: Options | None = None, **figures: Figure) -> Table:
         """Run all settings, and return a table with one row for each.
@@ -166,37 +169,45 @@ class Experiment:
         outcomes = options.repeat(run_setting, [(one, options.file) for one in settings])
         found = dict(zip(self.settings, outcomes, strict=True))
         values = {name: {title: one(runs) for title, one in every.items()} for name, runs in found.items()}
-        unjudged = [name for name, one in self.settings.items() if not _judges_reads(one)]
-        for name in unjudged:
-            values[name]["stale"] = _UNKNOWN
+        has_intervals = options.repetitions > 1
         rows = []
         for name, runs in found.items():
             is_beaten = any(_beats(values[other], values[name], found[other], runs) for other in found)
-            rows.append((name, *self.cells[name], *values[name].values(), not is_beaten))
-        differences = _differences(
-            found, {name: one for name, one in every.items() if name != "stale" or not unjudged}
-        )
+            rows.append(
+                (name, *self.cells[name], *values[name].values(), not is_beaten if has_intervals else None)
+            )
+        differences = _differences(found, every)
         step_s = max(one.seconds for one in settings) / _TIME_STEPS
         parts = {
             "differences": differences,
-            "by_node": _grouped_table(found, unjudged, "node", Answers.by_node),
-            "over_time": _grouped_table(found, unjudged, "time_s", lambda answers: answers.over_time(step_s)),
+            "by_node": _grouped_table(found, "node", Answers.by_node),
+            "over_time": _grouped_table(found, "time_s", lambda answers: answers.over_time(step_s)),
         }
         standing = sum(map(bool, differences.column("stands_out")))
-        note = (
-            f"Each setting is compared with {next(iter(found))}, on the same seeds. Of "
-            f"{len(differences.rows)} differences, {standing} stand out. "
-            "Chance alone lets 5 % stand out."
+        note = f"Each setting is compared with {next(iter(found))}, on the same seeds. " + (
+            f"Of {len(differences.rows)} differences, {standing} stand out. Chance alone lets 5 % stand out."
+            if has_intervals
+            else "One repetition cannot tell a difference from chance."
         )
         columns = ("setting", *self.varied, *every, "unbeaten")
         notes = [note] if differences.rows else []
+        for name, runs in found.items():
+            notes += failure_notes((one.load for one in runs), f"({name})")
         return Table(columns, rows, notes, parts, shown=("differences",), varied=self.varied)
 
 
-def _judges_reads(setting: Setting) -> bool:
-    """Whether a workload knows what its reads should show. Commands and logs do not."""
-    workload = setting.workload
-    return not isinstance(workload, str) or len(workload) == 1 or workload.lower() in APPLICATIONS
+def _check_effects(settings: Sequence[Setting]) -> None:
+    """Raise ``InvalidRequest`` for a value, other than a default, that takes effect in no combination."""
+    default = Setting()
+    for setting, name in product(settings, (field.name for field in fields(Setting))):
+        value, reason = getattr(setting, name), setting.why_without_effect(name)
+        alike = (other for other in settings if getattr(other, name) is value)
+        if (
+            reason
+            and value != getattr(default, name)
+            and all(other.why_without_effect(name) for other in alike)
+        ):
+            raise InvalidRequest(f"{name} has no effect {reason}")
 
 
 def check_fields(names: Iterable[str]) -> None:
@@ -264,7 +275,6 @@ def _differences(found: Mapping[str, Sequence[Outcome]], figures: Mapping[str, F
 
 def _grouped_table(
     found: Mapping[str, Sequence[Outcome]],
-    unjudged: Sequence[str],
     column: str,
     split: Callable[[Answers], Mapping[Any, Answers]],
 ) -> Table:
@@ -275,7 +285,5 @@ def _grouped_table(
         for part in sorted({part for pair in sides for side in pair for part in side}):
             loads = [Load(*(side.get(part, Answers()) for side in pair)) for pair in sides]
             figures = {one: FIGURES[one]([Outcome(load, 0) for load in loads]) for one in _GROUP_FIGURES}
-            if name in unjudged:
-                figures["stale"] = _UNKNOWN
             rows.append((name, part, *figures.values()))
     return Table(("setting", column, *_GROUP_FIGURES), rows)

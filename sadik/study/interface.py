@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import hashlib
+import pickle
 import signal
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures.process import BrokenProcessPool
 from dataclasses import dataclass, field, replace
+from html import escape
 from math import isfinite
 from pathlib import Path
 from typing import Any, Final, TypeVar
@@ -18,7 +20,7 @@ from sadik.errors import InvalidRequest, LimitReached
 from sadik.study.cells import Cell as Cell
 from sadik.study.cells import html_table
 from sadik.study.intervals import Estimate
-from sadik.study.own import load_file
+from sadik.study.own import load_file, pickled
 
 Random = np.random.Generator
 """The random generator of studies. Make one with ``random_of``, so that it has a seed."""
@@ -91,9 +93,25 @@ class Table:
                 found.append((name, cells))
         return found
 
+    def to_dataframe(self) -> Any:
+        """The table as a pandas DataFrame, with NaN for missing figures and the notes in ``attrs``.
+
+        Raises:
+            ImportError: pandas is not installed.
+        """
+        try:
+            import pandas
+        except ImportError as error:
+            raise ImportError("to_dataframe() needs pandas: pip install pandas") from error
+        rows = [[np.nan if cell is None else cell for cell in row] for row in self.rows]
+        frame = pandas.DataFrame(rows, columns=list(self.columns))
+        frame.attrs["notes"] = list(self.notes)
+        return frame
+
     def _repr_html_(self) -> str:
-        """The table as HTML, for Jupyter notebooks."""
-        return "".join(html_table(one.folded()) for one in (self, *(self.parts[name] for name in self.shown)))
+        """The table and its notes as HTML, for Jupyter notebooks."""
+        tables = [html_table(one.folded()) for one in (self, *(self.parts[name] for name in self.shown))]
+        return "".join([*tables, *(f"<p>{escape(note)}</p>" for note in self.notes)])
 
     def _column_index(self, name: str) -> int:
         if name not in self.columns:
@@ -201,8 +219,7 @@ class Options:
     def map(self, function: Callable[[_Item], _Result], items: Iterable[_Item]) -> list[_Result]:
         """Call ``function`` on each item in ``jobs`` processes, and return the results in order.
 
-        It must be a module-level function, because the processes find it by name. Put long items first, so
-        that all processes stay busy.
+        Put long items first, so that all processes stay busy.
         """
         if self.record:
             steps = [(function, item, f"{self.record}-{number}") for number, item in enumerate(items, 1)]
@@ -215,19 +232,27 @@ class Options:
                 results.append(function(item))
                 self.on_step(len(results), len(todo))
             return results
+        calls = [pickled((function, item)) for item in todo]
         with ProcessPool(self.jobs, _set_up_worker, self.file) as pool:
-            running = [pool.submit(function, item) for item in todo]
+            running = [pool.submit(_run_pickled, call) for call in calls]
             try:
                 for one in running:
-                    results.append(one.result())
+                    results.append(pickle.loads(one.result()))
                     self.on_step(len(results), len(todo))
             except BrokenProcessPool:
-                text = "a process was killed, as happens when memory runs out; --jobs 1 takes less"
-                raise LimitReached(text) from None
+                raise LimitReached(
+                    "a worker process died: memory ran out (--jobs 1 needs less), "
+                    'or a script runs the study outside `if __name__ == "__main__":`'
+                ) from None
             except Exception:
                 pool.shutdown(wait=False, cancel_futures=True)
                 raise
         return results
+
+
+def _run_pickled(call: bytes) -> bytes:
+    function, item = pickle.loads(call)
+    return pickled(function(item))
 
 
 def _run_repetition(item: tuple[Callable[[str, _Item], _Result], str, _Item]) -> _Result:

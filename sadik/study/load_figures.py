@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import re
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from typing import Final
 
 from sadik.sim.load import Load
 from sadik.study.intervals import Estimate, mean_of, quantile_of, share_of
+
+_CAUSES_MAX: Final = 4
 
 
 def latency_ms(side: str, quantile: float | None, loads: Sequence[Load]) -> Estimate:
@@ -20,7 +25,9 @@ def latencies_ms(loads: Sequence[Load], *quantiles: float | None) -> list[Estima
 
 
 def stale_share(loads: Sequence[Load]) -> Estimate:
-    """The share of successful reads that were stale."""
+    """The share of successful reads that were stale; missing unless all of them were judged."""
+    if not all(load.reads.is_judged for load in loads):
+        return Estimate(None)
     return share_of([load.reads.stale for load in loads], [len(load.reads.times_ms) for load in loads])
 
 
@@ -32,3 +39,23 @@ def failed_share(loads: Sequence[Load]) -> Estimate:
 def request_counts(loads: Sequence[Load]) -> list[int]:
     """The number of requests in each load."""
     return [load.reads.count + load.writes.count for load in loads]
+
+
+def failure_notes(loads: Iterable[Load], where: str = "in all runs") -> list[str]:
+    """A note with the most frequent causes of failed requests; empty if none failed.
+
+    Errors count as one cause if their first clauses differ only in numbers and quoted names.
+    """
+    whole = Load.sum(loads)
+    causes: dict[str, list[str]] = defaultdict(list)
+    for sample in whole.reads.samples + whole.writes.samples:
+        if sample.time_ms is None:
+            causes[re.sub(r"\d+|'[^']*'|(?:[:;] | \().*", "", sample.cause)].append(sample.cause or "unknown")
+    if not causes:
+        return []
+    ranked = sorted(causes.values(), key=len, reverse=True)
+    listed = [f'{len(errors):,} like "{errors[0]}"' for errors in ranked[:_CAUSES_MAX]]
+    if others := sum(map(len, ranked[_CAUSES_MAX:])):
+        listed.append(f"{others:,} with other errors")
+    failed, (total,) = sum(map(len, ranked)), request_counts([whole])
+    return [f"{failed:,} of {total:,} requests failed {where}: {', '.join(listed)}."]

@@ -1,11 +1,14 @@
-"""Loads a user's study from a Python file."""
+"""Loads a user's study from a Python file, and pickles a user's code for other processes."""
 
 from __future__ import annotations
 
 import importlib.util
+import pickle
 import sys
 from pathlib import Path
 from types import ModuleType
+
+from sadik.errors import InvalidRequest
 
 
 def load_file(path: str) -> ModuleType | None:
@@ -23,3 +26,17 @@ def load_file(path: str) -> ModuleType | None:
     sys.modules[name] = module
     spec.loader.exec_module(module)
     return module
+
+
+def pickled(value: object) -> bytes:
+    """Pickle a value, including the code of classes and functions that another process cannot import.
+
+    Raises:
+        InvalidRequest: The value refers to something that cannot be pickled, such as a lock.
+    """
+    import cloudpickle
+
+    try:
+        return bytes(cloudpickle.dumps(value))
+    except (pickle.PicklingError, TypeError) as error:
+        raise InvalidRequest(f"an object of the study cannot be sent to another process: {error}") from error

@@ -26,6 +26,7 @@ from sadik.study.compare import experiment_of, values_of
 from sadik.study.experiment import FIGURES
 from sadik.study.interface import Options, Plot, Table, random_of
 from sadik.study.intervals import Estimate, quantile_of, share_of
+from sadik.study.load_figures import failure_notes
 from sadik.study.round_trips import RoundTrips, skipped_lines
 from sadik.study.setting import Outcome, Setting, on_cluster
 from sadik.study.traces import Trace, TraceLine, read_trace
@@ -44,7 +45,7 @@ _PAUSE_S_MAX: Final = 2.0
 _WAIT_AFTER_FILL_S: Final = 2.0
 _KEY_BYTES_MAX: Final = 1024
 _VALUE_BYTES_MAX: Final = 60_000
-"""Larger values are cut to this size, which simulated nodes accept."""
+"""Larger values are cut to this size, because simulated disks are kept in memory."""
 _REPETITION_S_MIN: Final = 2.0
 """A shorter repetition gets a warning, because its replicas start out equal and hide stale reads."""
 _VARIABLE_FIELDS: Final = (
@@ -98,10 +99,12 @@ def run(options: Options) -> Table:
         ]
     played = options.map(play, parts)
     rows = []
-    for number, name in enumerate(experiment.settings):
-        figures = figures_of(played[number * count : (number + 1) * count])
-        rows.append((name, *experiment.cells[name], *figures.values()))
     notes = [*_notes(trace, times_s, count, parts[0].setting), *trace.notes, *skipped_lines(options.input)]
+    for number, name in enumerate(experiment.settings):
+        runs = played[number * count : (number + 1) * count]
+        figures = figures_of(runs)
+        rows.append((name, *experiment.cells[name], *figures.values()))
+        notes += failure_notes((run.outcome.load for run in runs), f"({name})")
     return Table(("setting", *experiment.varied, *figures), rows, notes, varied=experiment.varied)
 
 

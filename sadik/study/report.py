@@ -42,7 +42,11 @@ def sample_sizes(table: Table) -> str:
             least, most = min(sizes), max(sizes)
             names.setdefault(f"{least:,}" if least == most else f"{least:,} to {most:,}", []).append(name)
     told = "; ".join(f"{size} for {', '.join(some)}" for size, some in names.items())
-    return f"Brackets are 95 % intervals. A dash has too few samples. Samples: {told}." if told else ""
+    return (
+        f"Brackets are 95 % intervals. A dash: not measured, or too few samples. Samples: {told}."
+        if told
+        else ""
+    )
 
 
 def csv_of(table: Table) -> str:
@@ -109,7 +113,10 @@ def html_of(results: Sequence[Result], options: Options, version: str) -> str:
             parts += [f"<h3>{escape(name)}</h3>", html_table(table.parts[name].folded())]
         compared = beside_published(study, table)
         if compared is not None and study.published is not None:
-            parts += ["<h3>Beside the published figures</h3>", f"<p>{escape(study.published.source)}.</p>"]
+            parts += [
+                "<h3>Compared with the published figures</h3>",
+                f"<p>{escape(study.published.source)}.</p>",
+            ]
             parts.append(html_table(compared.folded()))
         is_open = "" if study.plots else " open"
         parts += [

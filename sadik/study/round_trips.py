@@ -26,22 +26,15 @@ _EMPTY_CELLS: Final = frozenset({"", "-", "–", "—", "x", "n/a", "na", "nan",
 _TIME: Final = re.compile(r"((?:[0-9]+(?:[.,][0-9]*)?|[.,][0-9]+)(?:e[+-]?[0-9]{1,3})?)\s*([^\W\d]*)", re.I)
 _FROM_TITLES: Final = frozenset({"from", "source", "src", "origin"})
 _TO_TITLES: Final = frozenset({"to", "destination", "dest", "dst", "target"})
-_NO_TIMES: Final = frozenset(
-    [
-        "km",
-        "kilometers",
-        "kilometres",
-        "mi",
-        "miles",
-        "hops",
-        "mbps",
-        "mbit",
-        "gbps",
-        "gbit",
-        "bandwidth",
-        "loss",
-    ]
+_NO_TIME: Final = re.compile(
+    r"km|(kilo)?met(er|re)s|mi|miles|hops|[kmg]i?(b|bps|bits?)|bytes|bandwidth|throughput|loss|jitter", re.I
 )
+_UNIT_IN_TEXT: Final = re.compile(
+    r"(?:\b(?:in|units?:?) +|[(\[]|, *)([^\W\d_]+)(?![\w-])"
+    r"|(?<!\d )\b((?:milli|micro|nano)seconds|[mnµ]s|[mnu]sec)\b",
+    re.I,
+)
+"""A word that may be the table's unit. "Every 10 seconds" and "in us-east" have none."""
 _TIME_WORDS: Final = (
     {"avg", "average", "mean", "median", "p50"},
     {"rtt", "round", "roundtrip", "latency", "ping"},
@@ -80,40 +73,76 @@ class _Cell(NamedTuple):
 
 
 class _ParsedTable(NamedTuple):
-    """A parsed table: its sites, the cell of each pair of sites, and the unit in its header."""
+    """A parsed table: its sites, the cell of each pair of sites, and the header of its times."""
 
     names: list[str]
     cells: dict[tuple[str, str], _Cell]
-    unit: str
+    header: str
 
 
 def read_round_trips(data: bytes) -> RoundTrips:
     """Parse round trips from CSV: a matrix, or a list with a line for each pair of sites.
 
     Commas, semicolons, tabs or bars separate the columns, and rows come in any order. A time may have a
-    decimal comma and a unit. A missing time is taken from the opposite direction, or is ``WITHIN_MS`` within
-    a site.
+    decimal comma and a unit. The header, a title or a comment may give the unit of all times. A missing time
+    is taken from the opposite direction, or is ``WITHIN_MS`` within a site.
 
     Raises:
         InvalidRequest: The data is no such table. The message names the place.
     """
-    return _read(data, Skipped())
+    return _read(data)[0]
 
 
 def skipped_lines(data: bytes | None) -> list[str]:
-    """Notes on the lines that ``read_round_trips`` skips; empty without a file."""
-    skipped = Skipped()
-    if data is not None:
-        _read(data, skipped)
-    return list(skipped.notes("the round trips"))
+    """Notes on what ``read_round_trips`` skips or assumes; empty without a file."""
+    return [] if data is None else _read(data)[1]
 
 
-def _read(data: bytes, skipped: Skipped) -> RoundTrips:
-    rows = _table_rows(_rows_of(data), skipped)
+def _read(data: bytes) -> tuple[RoundTrips, list[str]]:
+    lines, skipped = _rows_of(data), Skipped()
+    rows = _table_rows(lines, skipped)
     written = _parse_list(rows) if _is_list(rows) else _parse_matrix(rows)
     _check_decimal_marks(written.cells)
-    names = written.names
-    return RoundTrips(names, [[_time_ms(written, one, other) for other in names] for one in names])
+    kept = {row.number for row in rows}
+    titles = [line.text for line in lines if line.number not in kept and line.text != rows[0].text]
+    unit, names, notes = (
+        _table_unit(written.header, titles),
+        written.names,
+        [*skipped.notes("the round trips")],
+    )
+    words = name_and_unit(written.header)[0].split("_")
+    if _is_list(rows) and written.header and not unit and _TIME_WORDS[1].isdisjoint(words):
+        notes.append(f"The column {quoted(written.header)} was read as round trips, by default in ms.")
+    return RoundTrips(
+        names, [[_time_ms(written, unit, one, other) for other in names] for one in names]
+    ), notes
+
+
+def _table_unit(header: str, titles: Sequence[str]) -> str:
+    """The unit of time that the header of the times or the lines around the table name; empty if none does.
+
+    Raises:
+        InvalidRequest: They name different units, or something other than round trips.
+    """
+    name, last = name_and_unit(header)
+    # "US" may be the country, as in "US regions".
+    texts = {header: [*name.split("_"), last] if not name.startswith("us_") else [last]} | {
+        title: [word for pair in _UNIT_IN_TEXT.findall(title) for word in pair if word != "US"]
+        for title in titles
+    }
+    units = {
+        unit_of(word): text for text, words in texts.items() for word in words if unit_of(word) in UNITS_PER_S
+    }
+    for text, words in texts.items():
+        # If the unit of the times is known, a title may describe further columns.
+        if (text == header or not units) and any(map(_NO_TIME.fullmatch, words)):
+            raise InvalidRequest(f"round trips: {quoted(text)} is no time; give milliseconds, as in 'rtt_ms'")
+        if re.search("one[-_ ]?way", text, re.I) and not re.search("rtt|round", text + header, re.I):
+            raise InvalidRequest(f"round trips: {quoted(text)} is one way; give the times there and back")
+    if len(units) > 1:
+        named = " and ".join(f"{unit} in {quoted(text)}" for unit, text in units.items())
+        raise InvalidRequest(f"round trips have conflicting units: {named}")
+    return next(iter(units), "")
 
 
 def _rows_of(data: bytes) -> list[_RoundTripRow]:
@@ -244,7 +273,7 @@ def _parse_list(rows: Sequence[_RoundTripRow]) -> _ParsedTable:
                 )
     if not 2 <= len(spellings) <= SITES_MAX:
         raise InvalidRequest(f"round trips need 2 to {SITES_MAX} sites, and name {len(spellings)}")
-    return _ParsedTable(list(spellings.values()), cells, name_and_unit(header[place])[1] if header else "")
+    return _ParsedTable(list(spellings.values()), cells, header[place] if header else "")
 
 
 def _column_of_times(header: Sequence[str], ends: tuple[int, int]) -> int:
@@ -256,10 +285,6 @@ def _column_of_times(header: Sequence[str], ends: tuple[int, int]) -> int:
         found = [place for place in found if words[place] & wanted] or found
     if len(found) != 1:
         raise InvalidRequest(f"round trips need one column 'rtt_ms', and have {', '.join(header)[:200]}")
-    if words[found[0]] & _NO_TIMES:
-        raise InvalidRequest(f"round trips: {header[found[0]]!r} is no time; give a column 'rtt_ms'")
-    if re.search("one_?way", titles[found[0]][0]):
-        raise InvalidRequest(f"round trips: {header[found[0]]!r} is one way; give the times there and back")
     return found[0]
 
 
@@ -294,9 +319,7 @@ def _parse_matrix(rows: Sequence[_RoundTripRow]) -> _ParsedTable:
                 cells[name, other] = _Cell(text, number)
     if missing:
         raise InvalidRequest(f"round trips have a column for {next(iter(missing))!r}, and no such row")
-    if _NO_TIMES.intersection(name_and_unit(corner)[0].split("_")):
-        raise InvalidRequest(f"round trips: {corner!r} is no time; give milliseconds")
-    return _ParsedTable(names, cells, name_and_unit(corner)[1])
+    return _ParsedTable(names, cells, corner)
 
 
 def _check_decimal_marks(cells: Mapping[tuple[str, str], _Cell]) -> None:
@@ -307,7 +330,7 @@ def _check_decimal_marks(cells: Mapping[tuple[str, str], _Cell]) -> None:
             raise InvalidRequest(f"round trips of {name!r}: {text!r} may be a fraction or a thousand")
 
 
-def _time_ms(written: _ParsedTable, one: str, other: str) -> float:
+def _time_ms(written: _ParsedTable, unit: str, one: str, other: str) -> float:
     cell = written.cells.get((one, other)) or written.cells.get((other, one))
     if cell is None:
         if one == other:
@@ -315,7 +338,7 @@ def _time_ms(written: _ParsedTable, one: str, other: str) -> float:
         raise InvalidRequest(f"round trip from {one} to {other} is missing")
     time_ms = -1.0
     if (found := _TIME.fullmatch(cell.text)) and _is_time(cell.text):
-        per_s = UNITS_PER_S.get(unit_of(found[2]) or written.unit, 1000)
+        per_s = UNITS_PER_S.get(unit_of(found[2]) or unit, 1000)
         time_ms = round(float(found[1].replace(",", ".")) * 1000 / per_s, 9)
     if not 0 <= time_ms <= ROUND_TRIP_MS_MAX:
         raise InvalidRequest(

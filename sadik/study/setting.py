@@ -16,7 +16,7 @@ from sadik.env.imports import PYTHON
 from sadik.errors import InvalidRequest, SadikError
 from sadik.members.placements import BALANCED, Placement
 from sadik.node.quorums.names import Quorum
-from sadik.sim.applications import Application, AuditedLoad
+from sadik.sim.applications import APPLICATIONS, Application, AuditedLoad
 from sadik.sim.bottlenecks import Bottleneck
 from sadik.sim.guest_engine import check_engine
 from sadik.sim.latency import Exponential, Latency, Shifted
@@ -27,9 +27,9 @@ from sadik.sim.testbed import Links, Testbed, Through, measure, steady
 from sadik.sim.traffic import ZIPF
 from sadik.sim.work import MEASURED, Costs
 from sadik.study.fault_words import NO_FAULT, PlannedFault, faults_of, strike
-from sadik.study.own import load_file
+from sadik.study.own import load_file, pickled
 from sadik.study.round_trips import ROUND_TRIP_MS_MAX, SITES_MAX, RoundTrips
-from sadik.study.workloads import CommandTemplate, workload_of
+from sadik.study.workloads import CommandTemplate, is_used, workload_of
 
 T = TypeVar("T")
 
@@ -175,6 +175,35 @@ class Setting:
 
     def planned_faults(self) -> list[PlannedFault]:
         return faults_of(str(self.fault), self.nodes, self.site_count, self.seconds)
+
+    def why_without_effect(self, name: str) -> str:
+        """The reason why the value of a field cannot take effect; empty if it can."""
+        value, nodes = getattr(self, name), self.nodes + self.joins
+        match name:
+            case "far_ms" | "link" if isinstance(self.sites, RoundTrips):
+                return "with a table of round trips"
+            case "far_ms" if self.site_count == 1:
+                return "with one site; also set sites=3"
+            case "bandwidth" | "loss" | "link" | "takeover_ms" if nodes == 1:
+                return "with one node"
+            case "n" | "r" | "w" | "pr" | "pw" if isinstance(value, int) and value > nodes:
+                return f"above nodes={nodes}"
+            case "hash" | "engine" | "takeover_ms" if name in self.shape:
+                return "when shape sets it too"
+            case "vnodes" if self.placement == BALANCED.name:
+                return "with the placement balanced"
+            case "lww" if self.bucket == "exact":
+                return "with bucket=exact, which has no siblings"
+            case "policy" if value and type(value).choose is not Policy.choose and self.through != "layout":
+                return 'on the choice of a replica without through="layout"'
+            case "keys" | "value_bytes" if callable(self.workload) or self.joins or self.leaves:
+                # They determine the initial data, which a function may read and rebalancing moves.
+                return ""
+            case "distribution" if callable(self.workload):
+                return "on a workload that is a function"
+            case "keys" | "distribution" | "value_bytes" if not is_used(name, str(self.workload)):
+                return f"on the workload {self.workload!r}"
+        return ""
 
     def _check_layout(self) -> None:
         if self.partitions & (self.partitions - 1):
@@ -344,7 +373,7 @@ def _run_in_other_python(seed: str, setting: Setting, file: str) -> Outcome:
     usual = Setting()
     given = [one.name for one in fields(Setting) if getattr(setting, one.name) != getattr(usual, one.name)]
     command = [setting.python, *PYTHON[1:], "-c", _WORKER_PROGRAM, file, *given]
-    work = pickle.dumps((seed, replace(setting, python="")))
+    work = pickled((seed, replace(setting, python="")))
     try:
         done = subprocess.run(command, input=work, capture_output=True, check=False)
     except OSError as error:
@@ -353,6 +382,10 @@ def _run_in_other_python(seed: str, setting: Setting, file: str) -> Outcome:
         cause = done.stderr.decode(errors="replace").strip().rpartition("\n")[2] or "it gave no result"
         raise InvalidRequest(f"{setting.python} cannot run the setting: {cause}")
     outcome: Outcome = pickle.loads(done.stdout)
+    workload, reads = setting.workload, outcome.load.reads
+    if isinstance(workload, str) and len(workload) > 1 and workload.lower() not in APPLICATIONS:
+        # Version 0.4.0 does not mark the reads that it cannot judge.
+        reads.samples = [sample._replace(is_judged=sample.time_ms is None) for sample in reads.samples]
     return outcome
 
 

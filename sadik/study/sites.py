@@ -30,7 +30,7 @@ from sadik.sim.load import Load, Mixed
 from sadik.sim.testbed import Testbed, measure, steady
 from sadik.study.interface import Cell, Options, Plot, Table
 from sadik.study.intervals import Estimate, ratio_of
-from sadik.study.load_figures import failed_share, latencies_ms, request_counts, stale_share
+from sadik.study.load_figures import failed_share, failure_notes, latencies_ms, request_counts, stale_share
 from sadik.study.round_trips import RoundTrips, read_round_trips, skipped_lines
 
 SECONDS: Final = 200
@@ -153,7 +153,9 @@ def run(options: Options) -> Table:
         "distribution": Table(("quorum", "share", "read_ms", "write_ms"), curves),
     }
     note = f"Plots without an axis of sites are of {', '.join(chosen.names)}."
-    return Table(table.columns, table.rows, [note, *skipped_lines(options.input)], parts)
+    failures = failure_notes((load for runs in found for run in runs for load in run.loads), "before the cut")
+    failures += failure_notes((load for runs in found for run in runs for load in run.cut), "during the cut")
+    return Table(table.columns, table.rows, [note, *failures, *skipped_lines(options.input)], parts)
 
 
 def _figures(runs: Sequence[_SiteMeasurement]) -> list[Estimate]:

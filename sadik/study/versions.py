@@ -29,6 +29,7 @@ from sadik.sim.load import Answers, Chances, Client, Load
 from sadik.sim.testbed import Testbed, measure, steady
 from sadik.study.interface import Options, Plot, Published, Table, random_of
 from sadik.study.intervals import share_of
+from sadik.study.load_figures import failure_notes
 
 SECONDS: Final = 420
 NODES: Final = 5
@@ -67,7 +68,8 @@ def run(options: Options) -> Table:
     points = [(failures, carts) for failures in FAILURES for carts in CARTS]
     items = [(*point, options.trials(SIMULATED_MAX), options.trials_each(CHANGES)) for point in points]
     rows = []
-    for (failures, carts), runs in zip(points, options.repeat(_measure_reads, items), strict=True):
+    found = options.repeat(_measure_reads, items)
+    for (failures, carts), runs in zip(points, found, strict=True):
         reads = [len(one.times_ms) for one in runs]
         shares = [
             share_of(
@@ -79,7 +81,10 @@ def run(options: Options) -> Table:
             model(options.seed, PER_S / carts, options.trials(MODEL_CHANGES)) if failures == "none" else None
         )
         rows.append((failures, carts, *shares, expected))
-    return Table(("failures", "carts", "nothing", "one", "two", "three", "more", "several", "model"), rows)
+    notes = failure_notes((Load(run) for runs in found for run in runs), "(reads only)")
+    return Table(
+        ("failures", "carts", "nothing", "one", "two", "three", "more", "several", "model"), rows, notes
+    )
 
 
 def model(seed: int, per_s: float, changes: int) -> float:

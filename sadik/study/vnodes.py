@@ -19,16 +19,18 @@ gets too little. "join_sources" is the number of nodes that send to it.
 nodes die independently, each once in twenty years, and that a repair begins after a day.
 
 --vary nodes=20, --vary partitions=256,4096 and --vary sites=3 study other clusters.
+--vary placement=balanced,NAME compares any installed placements, and --vary vnodes=4,16 sets their vnodes.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from itertools import combinations, product
 from math import comb
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
+from sadik.config import VNODES_MAX
 from sadik.errors import InvalidRequest
 from sadik.ids import NodeId
 from sadik.members.layout import Layout
@@ -57,7 +59,12 @@ NODE_MINUTES: Final = 100e9 / 100e6 / 60
 DEATHS_A_YEAR: Final = 0.05
 NOTICE_MINUTES: Final = 24 * 60
 _DEFAULTS: Final = {"nodes": [12, 30], "partitions": [1024], "sites": [1]}
-_RANGES: Final = {"nodes": (N + 1, 500), "partitions": (16, 16384), "sites": (1, 100)}
+_RANGES: Final = {
+    "nodes": (N + 1, 500),
+    "partitions": (16, 16384),
+    "sites": (1, 100),
+    "vnodes": (1, VNODES_MAX),
+}
 
 
 def _plot(title: str, y: str, label: str, log: str = "xy") -> Plot:
@@ -107,10 +114,12 @@ class Figures(NamedTuple):
 
 
 def run(options: Options) -> Table:
-    sizes = _sizes(options.vary)
+    given = _checked_values(options.vary)
+    sizes, placements = _sizes(given), _placements(given)
+    axis = sorted(given.get("vnodes", VNODES))
     points = [
         (size, placement, options.trials_each(LAYOUTS_OF_TOKENS if placement.name == "tokens" else LAYOUTS))
-        for size, placement in product(sizes, PLACEMENTS)
+        for size, placement in product(sizes, placements)
     ]
     rows: list[Sequence[Cell | Estimate]] = []
     curves: list[Sequence[Cell | Estimate]] = []
@@ -118,7 +127,7 @@ def run(options: Options) -> Table:
         columns = [list(zip(*layouts, strict=True)) for layouts in runs]
         means = [mean_of(samples) for samples in zip(*columns, strict=True)]
         rows.append([*size, placement.name, placement.vnodes or None, *means])
-        counts = [placement.vnodes] if placement.vnodes else [VNODES[0], VNODES[-1]]
+        counts = [placement.vnodes] if placement.vnodes else [axis[0], axis[-1]]
         curves += [[_title(size, sizes), placement.name, count, *means] for count in counts]
     parts = {"curves": Table(("cluster", "placement", "vnodes", *Figures._fields), curves)}
     return Table((*Size._fields, "placement", "vnodes", *Figures._fields), rows, parts=parts)
@@ -183,12 +192,16 @@ def _layouts(seed: str, point: tuple[Size, Placement, int]) -> list[Figures]:
     return found
 
 
-def _sizes(vary: Sequence[str]) -> list[Size]:
-    """Parse the arguments of ``--vary`` into cluster sizes. Raises InvalidRequest."""
+def _checked_values(vary: Sequence[str]) -> dict[str, list[Any]]:
+    """Parse the arguments of ``--vary``. Raises InvalidRequest."""
     given = values_of(vary)
     for name, values in given.items():
+        if name == "placement":
+            continue
         if name not in _RANGES:
-            raise InvalidRequest(f"--vary: the study vnodes takes {', '.join(_RANGES)}, not {name}")
+            raise InvalidRequest(
+                f"--vary: the study vnodes takes {', '.join(_RANGES)}, placement, not {name}"
+            )
         low, high = _RANGES[name]
         for value in values:
             if type(value) is not int or not low <= value <= high:
@@ -197,9 +210,25 @@ def _sizes(vary: Sequence[str]) -> list[Size]:
                 )
             if name == "partitions" and value.bit_count() != 1:
                 raise InvalidRequest(f"--vary: partitions must be a power of two, not {value}")
-    sizes = [
-        Size(*one) for one in product(*(dict.fromkeys(values) for values in (_DEFAULTS | given).values()))
-    ]
+    return {name: list(dict.fromkeys(values)) for name, values in given.items()}
+
+
+def _placements(given: Mapping[str, Sequence[Any]]) -> list[Placement]:
+    """The placements to study. A plug-in gets vnodes only if they are given. Raises InvalidRequest."""
+    found = []
+    for name in given.get("placement") or dict.fromkeys(shipped.name for shipped in PLACEMENTS):
+        if "vnodes" in given and name != BALANCED.name:
+            found += [Placement.chosen(name, count) for count in sorted(given["vnodes"])]
+        else:
+            found += [shipped for shipped in PLACEMENTS if shipped.name == name] or [Placement.chosen(name)]
+    if "vnodes" in given and found == [BALANCED]:
+        raise InvalidRequest("--vary: vnodes has no effect with the placement balanced")
+    return found
+
+
+def _sizes(given: Mapping[str, Sequence[Any]]) -> list[Size]:
+    """The cluster sizes to study. Raises InvalidRequest."""
+    sizes = [Size(*one) for one in product(*(given.get(name, usual) for name, usual in _DEFAULTS.items()))]
     for size in sizes:
         if size.sites > size.nodes:
             raise InvalidRequest(f"--vary: {size.sites} sites need at least as many nodes, not {size.nodes}")

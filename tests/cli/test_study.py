@@ -85,7 +85,7 @@ def test_a_wide_table_comes_in_parts_that_repeat_the_names_of_rows(study, tmp_pa
     assert "Samples: 3 for a, b" in " ".join(out.split())
 
 
-def test_json_is_the_table_alone(study, own):
+def test_json_is_the_table_with_its_notes(study, own):
     """Programs get all digits, and nothing else on standard output."""
     code, out, _ = study(own, "--json", "--seed", 3)
     assert code == 0
@@ -93,6 +93,7 @@ def test_json_is_the_table_alone(study, own):
         "study": "mine",
         "columns": ["kind", "x", "y"],
         "rows": [["a", 1, 1.3], ["a", 2, 4.3], ["<b>", 1, 1.3], ["<b>", 2, 4.3]],
+        "notes": ["One is <less>."],
     }
 
 

@@ -7,6 +7,7 @@ import gc
 import random
 import socket
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -177,3 +178,26 @@ def test_error_on_its_way_to_a_task_is_not_reported_when_the_task_dies(caplog):
     run(story())
     gc.collect()
     assert "never retrieved" not in caplog.text
+
+
+def test_a_simulation_runs_inside_a_running_loop_and_restores_it() -> None:
+    """Jupyter runs each cell in a task."""
+
+    async def cell() -> None:
+        before = asyncio.get_running_loop(), asyncio.current_task()
+        assert run(asyncio.sleep(3600, "done")) == "done"
+        with pytest.raises(SimulationError):
+            run(asyncio.Event().wait())
+        await asyncio.sleep(0)
+        assert (asyncio.get_running_loop(), asyncio.current_task()) == before
+
+    asyncio.run(cell())
+
+
+def test_other_threads_may_open_sockets_during_a_simulation() -> None:
+    async def story() -> None:
+        threads.submit(socket.socket).result().close()
+
+    with ThreadPoolExecutor(1) as threads:
+        threads.submit(int).result()
+        run(story())

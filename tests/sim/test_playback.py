@@ -21,7 +21,7 @@ def played(*requests: Traced, **quorums: int) -> Load:
         await player.play(requests, bed.now_s)
         return told
 
-    shape = steady(nodes=3, sync="interval")
+    shape = steady(nodes=3, sync="interval", slots=False)
     return measure(story, shape, link=Constant(10), client_link=Constant(0.1))
 
 

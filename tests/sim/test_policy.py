@@ -97,7 +97,7 @@ def test_reads_are_hedged_if_the_policy_says_so() -> None:
             bed.nodes[0].resume()
 
         bed.meanwhile(stand_still())
-        await bed.load(Mixed(reads=1), per_s=100, seconds=1.5, clients=40)
+        await bed.load(Mixed(reads=1), per_s=500, seconds=1.5, clients=40)
         return sum(node.node.instruments.hedged.value for node in bed.nodes)
 
     plain, other = (measure(story, steady(nodes=5), policy=policy) for policy in (Policy(), Other()))

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
+from sadik.config import NodeConfig
 from sadik.errors import InvalidRequest
 from sadik.sim.latency import Constant, Exponential
 from sadik.sim.load import Chances, Client, Load, Mixed
@@ -149,9 +152,16 @@ def test_a_client_that_knows_the_layout_does_not_wait_for_connections_to_far_nod
         await bed.set_properties(r=1, w=3)
         return await bed.load(Mixed(), per_s=50, seconds=4, clients=5, site=0, through="layout")
 
-    load = measure(story, steady(nodes=3, zones=3, sync="never"), link=three_sites(1000))
-    assert max(load.reads.times_ms) == pytest.approx(1000, abs=1)
-    assert max(load.writes.times_ms) == pytest.approx(2000, abs=1)
+    load = measure(story, steady(nodes=3, zones=3, sync="never"), link=three_sites(100))
+    assert load.reads.quantile_ms(0.9) < 5, "reads go to the fastest replica"
+    assert max(load.writes.times_ms) == pytest.approx(200, abs=1)
+
+
+def test_nodes_have_the_defaults_of_real_ones() -> None:
+    config, real = steady(sync="interval").config(0), NodeConfig()
+    for name in ("storage", "limits", "peers", "without_slots", "drain_timeout_ms"):
+        assert getattr(config, name) == getattr(real, name), name
+    assert replace(config.resp, listen=real.resp.listen) == real.resp
 
 
 def test_requests_to_a_node_that_stands_still_are_timed_from_when_they_were_due() -> None:

@@ -8,8 +8,10 @@ import pytest
 
 from sadik.errors import InvalidRequest
 from sadik.sim.latency import Constant
+from sadik.sim.policy import Policy
 from sadik.study import Options, mean_of
 from sadik.study.experiment import Experiment, Setting
+from sadik.study.round_trips import read_round_trips
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 
@@ -56,3 +58,64 @@ def test_the_manual_shows_its_example_in_forty_lines():
     example = (DOCS / "studies/fastest-replica.py").read_text()
     assert f"```py\n{example}```" in (DOCS / "study" / "experiments.md").read_text()
     assert example.count("\n") <= 40
+
+
+class Last(Policy):
+    def choose(self, replicas):
+        return replicas[-1]
+
+
+@pytest.mark.parametrize(
+    ("base", "name", "value"),
+    [
+        ({}, "far_ms", 200),
+        ({}, "n", 5),
+        ({}, "policy", Last()),
+        ({"nodes": 2}, "w", 3),
+        ({"bucket": "exact"}, "lww", True),
+        ({"workload": print}, "distribution", "uniform"),
+        ({"sites": read_round_trips(b"a,b,5")}, "link", 9),
+    ],
+)
+def test_a_value_without_effect_is_refused_whether_fixed_or_varied(base, name, value):
+    with pytest.raises(InvalidRequest, match=f"{name} has no effect"):
+        Experiment(Setting(**base, **{name: value}), r=[1, 2])
+    with pytest.raises(InvalidRequest, match=f"{name} has no effect"):
+        Experiment(Setting(**base), **{name: [getattr(Setting(), name), value]})
+
+
+def test_a_value_needs_an_effect_in_only_one_combination():
+    assert len(Experiment(sites=[1, 3], far_ms=[20, 200]).settings) == 4
+
+
+def test_staleness_is_reported_only_where_it_was_measured():
+    async def untracked(client, rng):
+        await client.ask(b"text", b"SET", b"text", b"words")
+        await client.get(b"text")
+
+    workloads = {
+        "ask": lambda client, rng: client.ask(b"k", b"GET", b"k"),
+        "transact": lambda client, rng: client.transact(b"k", [[b"GET", b"k"]]),
+        "untracked": untracked,
+        "get": lambda client, rng: client.get(b"key 1"),
+        "lag": lambda client, rng: client.ask(b"k", b"GET", b"k", lag=lambda reply: (1, 5.0)),
+    }
+    table = Experiment(Setting(seconds=0.1, keys=2), workload=workloads).run(Options(repetitions=1))
+    assert table.column("stale") == [None, None, None, 0, 1]
+    assert set(table.parts["by_node"].select(setting="workload=ask").column("stale")) == {None}
+    assert not table.parts["differences"].select(figure="stale").rows
+    assert set(table.column("unbeaten")) == {None}, "one repetition has no intervals"
+
+
+@pytest.mark.parametrize("policy", [None, Last()])
+def test_routed_clients_fail_over_from_a_dead_node(policy):
+    async def mixed(client, rng):
+        key = b"key %d" % rng.randrange(20)
+        await client.get(key)
+        await client.set(key)
+        await client.transact(key, [[b"EXPIRE", key, b"99"]])
+
+    base = Setting(
+        workload=mixed, through="layout", policy=policy, fault="kill", seconds=1, per_s=50, clients=3
+    )
+    assert Experiment(base).run(Options(repetitions=1)).column("failed")[0] < 0.02

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import os
+import sys
+import threading
 
 import numpy as np
 import pytest
@@ -75,3 +77,30 @@ def test_points_share_the_seeds_of_their_repetitions():
         ["b 7/0", "b 7/1"],
     ]
     assert options.trials_each(1000) == 500
+
+
+def test_workers_take_and_return_classes_that_cannot_be_imported():
+    class Local(int):
+        pass
+
+    found = Options(jobs=2).map(lambda number: Local(-number), [Local(1), Local(2)])
+    assert (found, type(found[0])) == ([-1, -2], Local)
+
+
+def test_an_object_that_cannot_reach_a_worker_is_named():
+    with pytest.raises(InvalidRequest, match=r"another process.*lock"):
+        Options(jobs=2).map(repr, [1, threading.Lock()])
+
+
+@pytest.mark.deep
+def test_a_dataframe_has_intervals_numeric_gaps_and_notes():
+    pytest.importorskip("pandas")
+    frame = Table(["r", "ms", "stale"], [(1, Estimate(2.0, 1.0, 3.0, 9), None)], ["a note"]).to_dataframe()
+    assert list(frame) == ["r", "ms", "stale", "ms_low", "ms_high", "ms_samples"]
+    assert (frame.ms_high[0], frame.stale.dtype, frame.attrs["notes"]) == (3, float, ["a note"])
+
+
+def test_missing_pandas_is_named(monkeypatch):
+    monkeypatch.setitem(sys.modules, "pandas", None)
+    with pytest.raises(ImportError, match="pip install pandas"):
+        Table([], []).to_dataframe()

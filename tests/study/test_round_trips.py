@@ -118,3 +118,36 @@ def test_skipped_lines_are_counted() -> None:
 def test_distances_are_no_times(text):
     with pytest.raises(InvalidRequest, match=r"km.* is no time"):
         read_round_trips(text.encode())
+
+
+@pytest.mark.parametrize("table", [",a,b\na,,900\nb,900,\n", "from,to,rtt\na,b,900\n"])
+@pytest.mark.parametrize(
+    ("form", "time_ms"),
+    [
+        ("Round trips in microseconds\n{}", 0.9),
+        ("# RTT (us)\n{}", 0.9),
+        ("{}All times are µs\n", 0.9),
+        ("Measured in US regions every 10 seconds\n{}", 900),
+        ("Measured in us-east\n{}", 900),
+    ],
+)
+def test_a_unit_outside_the_table_applies(table, form, time_ms):
+    assert read_round_trips(form.format(table).encode()).times_ms[0][1] == time_ms
+
+
+@pytest.mark.parametrize(
+    ("text", "said"),
+    [
+        ("Distances in km\n" + PLAIN, "'Distances in km' is no time"),
+        ("One-way latency\n" + PLAIN, "is one way"),
+        ("from,to,MB/s\na,b,1\n", "'MB/s' is no time"),
+        ("In microseconds\n" + LIST, "conflicting units"),
+    ],
+)
+def test_other_quantities_and_conflicting_units_are_refused(text, said):
+    with pytest.raises(InvalidRequest, match=said):
+        read_round_trips(text.encode())
+
+
+def test_a_column_that_names_no_time_gets_a_note():
+    assert "'cost' was read as round trips" in skipped_lines(b"from,to,cost\na,b,5\n")[0]

@@ -14,6 +14,7 @@ from sadik.members.staging import first_layout
 from sadik.node.moves import copy_source
 from sadik.sim.testbed import measure, steady
 from sadik.study import Options, vnodes
+from tests.installed import installed
 
 NODES = [LayoutNode(f"n{number:02}") for number in range(12)]
 
@@ -81,7 +82,9 @@ def test_other_clusters_have_a_panel_each():
 @pytest.mark.parametrize(
     ("vary", "complaint"),
     [
-        (["r=1,2"], "takes nodes, partitions, sites, not r"),
+        (["r=1,2"], "takes nodes, partitions, sites, vnodes, placement, not r"),
+        (["placement=circle"], "balanced, copysets"),
+        (["placement=balanced", "vnodes=4"], "no effect"),
         (["nodes=3"], "nodes must be a whole number from 4 to 500, not 3"),
         (["nodes=many"], "nodes must be"),
         (["partitions=1000"], "power of two"),
@@ -91,3 +94,17 @@ def test_other_clusters_have_a_panel_each():
 def test_wrong_clusters_are_refused(vary, complaint):
     with pytest.raises(InvalidRequest, match=complaint):
         vnodes.run(Options(vary=vary))
+
+
+def round_robin(task):
+    count = len(task.nodes)
+    return [[(partition + step) % count for step in range(count)] for partition in range(task.partitions)]
+
+
+@pytest.mark.parametrize(("more", "counts"), [([], [None]), (["vnodes=8,2"], [2, 8])])
+def test_an_installed_placement_is_studied_by_name(tmp_path, more, counts):
+    vary = ["nodes=6", "partitions=16", "placement=balanced,robin", *more]
+    with installed(tmp_path, {"sadik.placements": {"robin": f"{__name__}:round_robin"}}):
+        table = vnodes.run(Options(effort=0.01, repetitions=1, vary=vary))
+    assert table.column("vnodes") == [None, *counts]
+    assert table.select(placement="robin").column("loss_chance")[0] == pytest.approx(6 / comb(6, 3))

@@ -103,3 +103,16 @@ def test_a_log_keeps_its_transactions_and_names_what_it_leaves_out(tmp_path, enc
 def test_wrong_words_are_refused_by_name(words, cause):
     with pytest.raises(InvalidRequest, match=cause):
         compared(*words.split("|"))
+
+
+def test_hash_tags_work_as_on_real_nodes_and_failures_name_their_cause():
+    tagged = "SADD {__key__}a 1; SMOVE {__key__}a {__key__}b 1; LMOVE {__key__}c {__key__}d LEFT LEFT"
+    table = compared("nodes=6", "seconds=0.3", f"workload={tagged},LMOVE __key__c __key__d LEFT LEFT")
+    assert [share > 0 for share in table.column("failed")] == [False, True]
+    (note,) = table.notes[1:]
+    assert note.count("CROSSSLOT") == 1
+    assert "CROSSSLOT" in table._repr_html_()
+
+
+def test_locks_report_no_lost_writes_because_none_are_audited():
+    assert compared("workload=locks", "seconds=0.2").column("lost_writes") == [None]

@@ -6,7 +6,7 @@ from typing import Any
 
 import numpy as np
 
-from sadik.kernels import digest, quorum
+from sadik.kernels import quorum
 from sadik.node.buckets.registry import BucketProperties
 from sadik.node.coordinator.relays import by_relay
 from sadik.sim.latency import Exponential, Shifted
@@ -60,15 +60,12 @@ def test_a_site_that_was_cut_off_gets_each_write_once() -> None:
                 bed.cut([1], heal=True)
             await bed.sleep(10)
             sent.append(float(bed.traffic_bytes()[0, 1] - before) / len(part) / 1000)
-        return sent, sum(bool(one) for node in bed.nodes[1::2] for one in node.node.store.sets(digests(keys)))
+        stored = [bed.cluster.shape.digest(key) for key in keys]
+        return sent, sum(bool(one) for node in bed.nodes[1::2] for one in node.node.store.sets(stored))
 
     sent, held = measure(story, steady(nodes=4, zones=2, sync="interval"), link=[[FAST, SLOW], [SLOW, FAST]])
     assert held == 4000
     assert max(sent) < 1.2
-
-
-def digests(keys: list[bytes]) -> list[bytes]:
-    return [digest.address_digest(BUCKET, key) for key in keys]
 
 
 def test_a_node_in_between_that_dies_takes_no_write_with_it() -> None:
