@@ -1,6 +1,7 @@
 # Redis replies of the elements of a collection. Inline, for collection_index.pyx.
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
+from libc.string cimport memcpy
 
 from ranking cimport Element, name_of, value_of
 from resp_run cimport bulk_reply, number_reply, put_bulk
@@ -61,7 +62,8 @@ cdef inline bytes ranking_reply(Element** elements, Py_ssize_t count, bint rever
     for i in range(count):
         one = elements[count - 1 - i if reverse else i]
         if scores and protocol == 3:
-            out += number_reply(c'*', 2, out)
+            memcpy(out, b"*2\r\n", 4)
+            out += 4
         out = put_element(out, one, WITH_NAMES)
         if scores and protocol == 3:
             out[0] = c','

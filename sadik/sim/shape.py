@@ -33,6 +33,8 @@ CLUSTER = "sim"
 DIRECTORY = "/data"
 MIB = 1 << 20
 
+_cached_address_hash = cache(address_hash)
+
 
 @dataclass(frozen=True, slots=True)
 class Shape:
@@ -112,10 +114,9 @@ class Shape:
         return digest.name_digest(digest.address_name(BUCKET, key), rules, self.hasher)
 
     @property
-    @cache  # noqa: B019  (shapes are few)
     def hasher(self) -> Hasher | None:
         """The hash function of keys, in the form that kernels take."""
-        return address_hash(self.hash).hasher
+        return _cached_address_hash(self.hash).hasher
 
     @cache  # noqa: B019  (shapes are few)
     def config(self, number: int, *, everybody: bool = False) -> NodeConfig:
