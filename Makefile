@@ -80,7 +80,7 @@ $(TOOLS):
 	@if [ "$$($(BIN)/python -c 'import sys; print("%d.%d" % sys.version_info[:2])' 2>/dev/null)" != '$(VERSION)' ]; then \
 	    echo 'making $(VENV) with $(PYTHON) $(VERSION)'; $(PYTHON) -m venv --clear $(VENV); fi
 	@echo 'installing dependencies and building the kernels'
-	$(PIP) --no-compile 'setuptools>=77.0.3' 'Cython>=3.3'
+	$(PIP) --no-compile 'setuptools>=77.0.3' 'Cython>=3.3.1'
 	@touch $@
 
 $(INSTALLED): pyproject.toml | $(TOOLS)
