@@ -71,6 +71,8 @@ class Outcome(NamedTuple):
 class Clients:
     """Sends each request on an idle connection, or on a new one. So no request waits for another.
 
+    Like a cluster-aware library, it follows ``MOVED``. It retries nothing else.
+
     Args:
         has_slots: The servers are a Valkey Cluster. The first one is asked for the slots ten times a second.
     """
@@ -106,7 +108,11 @@ class Clients:
         if self._has_slots:
             server, database = next(one for last, one in self._masters if last >= key_slot(words[1])), 0
         try:
-            reply = await asyncio.wait_for(self._call(server, words, database), TIMEOUT_S)
+            async with asyncio.timeout(TIMEOUT_S):
+                reply = await self._call(server, words, database)
+                while isinstance(reply, ErrorReply) and reply.code == "MOVED":
+                    host, _, port = reply.text.split()[-1].rpartition(":")
+                    reply = await self._call((host, int(port)), words, database)
         except OSError:
             return Outcome(due_s, time.monotonic() - began_s - due_s, True)
         return Outcome(due_s, time.monotonic() - began_s - due_s, isinstance(reply, ErrorReply))

@@ -8,7 +8,7 @@ from html import escape
 from statistics import median
 
 Rates = dict[str, dict[str, float]]
-"""Requests a second, by load and server. Sadik is the first server of each load."""
+"""Requests per second, by load and server. Sadik is the first server of each load."""
 
 PANEL_WIDTH, NAME_WIDTH, BAR_WIDTH_MAX, ROW_HEIGHT, MARGIN = 410, 95, 230, 19, 16
 SADIK_COLOUR, OTHER_COLOUR = "#0072b2", "#b4bac2"
@@ -31,7 +31,7 @@ def bars(x: int, y: int, rates: dict[str, float], rate_max: float) -> Iterator[s
 def draw(panels: dict[str, Rates]) -> str:
     """A column for each panel, and a row for each load. The bars of one load share their scale."""
     y = MARGIN + 12
-    shapes = [label(MARGIN, y, "Requests a second. Each row of charts has its own scale.")]
+    shapes = [label(MARGIN, y, "Requests per second. Each row of charts has its own scale.")]
     for load, servers in next(iter(panels.values())).items():
         y += 2 * ROW_HEIGHT
         rate_max = max(max(rates[load].values()) for rates in panels.values())
@@ -57,7 +57,7 @@ def draw_latencies(
         return bottom - (bottom - top) * min(max(math.log10(took_s * 1e4) / 5, 0), 1)
 
     legend = (
-        "One node stands still (grey). Line: median latency. Dots: late requests, red if they have failed."
+        "One node is paused (grey). Line: median latency. Dots: late requests, red if they have failed."
     )
     shapes = [label(MARGIN, MARGIN + 8, legend)]
     for column, (name, requests) in enumerate(panels.items()):

@@ -194,7 +194,7 @@ def exact_buckets(effort: Effort) -> Section:
         pause_s = exact.pause_s(loads, exact_ports, processes[-1])
     plain, *others = cases
     rows = [[name, *(f"{rates[load][name] / rates[load][plain]:.2f}" for load in LOADS)] for name in others]
-    heading = "rate, as a ratio to an eventually consistent bucket with ordinary clients"
+    heading = "rate relative to a default bucket with ordinary clients"
     return Section(
         f"{table([heading, *LOADS], rows)}\n\n"
         f"Fifty clients of one strongly consistent key get {increments:,.0f} increments per second.\n"
