@@ -262,7 +262,7 @@ SECTIONS = {
     "get-and-set": get_and_set,
     "commands": common_commands,
     "one-by-one": one_by_one,
-    "exact-buckets": exact_buckets,
+    "strongly-consistent-buckets": exact_buckets,
     "tls": tls,
     "the-four-hot-paths": hot_paths,
     "import-and-export": import_and_export,
