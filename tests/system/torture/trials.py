@@ -22,7 +22,7 @@ from sadik.backup.originals import opened
 from sadik.cli.campaign import count_lines
 from sadik.env.files import SystemFiles
 from sadik.settings import Address
-from sadik.sim.laws.drawing import draw_buckets
+from sadik.sim.laws.buckets import draw_buckets
 from sadik.sim.laws.nemesis import ACTS
 from sadik.sim.laws.plan import SECRET, SPARES, Act, Episode, TrialPlan
 from sadik.sim.laws.running import run_trial
