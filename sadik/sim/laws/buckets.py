@@ -4,43 +4,66 @@ from __future__ import annotations
 
 import random
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Any, Final, get_args
 
-from sadik.sim.laws.plan import BucketPlan
+from sadik.node.buckets.properties import Policy
+from sadik.sim.laws.plan import REPLICAS, BucketPlan
 from sadik.sim.laws.workloads import WORKLOADS
+from sadik.sim.laws.workloads.workload import LONG_TTL_MS
 
-_PLAIN_KINDS: Final[tuple[dict[str, Any], ...]] = (
-    *[{}] * 6,
-    {"updates": "one"},
-    {"updates": "anywhere"},
-    {"w": 3},
+_PLAIN_OPTIONS: Final[tuple[dict[str, Any], ...]] = (
+    *[{}] * 12,
+    *[{"updates": "one"}, {"updates": "anywhere"}] * 2,
+    {"w": REPLICAS},
+    {"r": REPLICAS},
+    {"pr": 2, "pw": 2},
+    {"lww": True},
 )
-_EXACT_SHARE: Final = 0.2
-_CACHE: Final = {"evict": True, "bytes_max": 24_000}
+_COMMON_OPTIONS: Final[tuple[dict[str, Any], ...]] = (
+    *[{}] * 20,
+    {"n": REPLICAS + 1},
+    {"ttl_ms": LONG_TTL_MS},
+    {"siblings_max": 4},
+    {"requests_per_second": 2000},
+)
+_EXACT_SHARE: Final = 0.22
+_CACHE_SHARE: Final = 0.12
+_CACHE_BYTES: Final = (24_000, 48_000)
 
 
 def draw_buckets(rng: random.Random, workloads: Sequence[str], prefix: str = "app") -> tuple[BucketPlan, ...]:
-    """Divide workloads among buckets of drawn kinds. A cache has a bucket of its own."""
+    """Divide workloads among buckets of drawn kinds."""
     groups: list[list[str]] = []
     for name in workloads:
-        shared = [group for group in groups if not WORKLOADS[group[0]].evicts]
-        if shared and not WORKLOADS[name].evicts and rng.random() < 0.6:
-            rng.choice(shared).append(name)
+        group = rng.choice(groups) if groups else []
+        # Flushes and evictions hide the lost writes of other workloads, so they share a bucket less often.
+        if group and rng.random() < (0.25 if {"flushes", "cache"} & {name, *group} else 0.6):
+            group.append(name)
         else:
             groups.append([name])
-    buckets = []
-    for number, group in enumerate(groups):
-        first = rng.choice(("slots", "slots", "slots", "tags", "together"))
-        placements = [first, "slots", "tags", "together"]
-        if not any(WORKLOADS[name].needs_tags for name in group):
-            placements.insert(rng.choice((0, 1)), "spread")
-        if WORKLOADS[group[0]].evicts:
-            properties: dict[str, Any] = _CACHE
-        elif any(WORKLOADS[name].needs_siblings for name in group):
-            properties = {"lww": False}
-        else:
-            properties = {"consistent": True} if rng.random() < _EXACT_SHARE else rng.choice(_PLAIN_KINDS)
-        buckets.append(
-            BucketPlan(f"{prefix}{number}", tuple(group), tuple(dict.fromkeys(placements)), properties)
-        )
-    return tuple(buckets)
+    return tuple(_draw_bucket(rng, f"{prefix}{number}", group) for number, group in enumerate(groups))
+
+
+def _draw_bucket(rng: random.Random, name: str, group: list[str]) -> BucketPlan:
+    workloads = [WORKLOADS[one] for one in group]
+    placements = [rng.choice(("slots", "slots", "slots", "tags", "together")), "slots", "tags", "together"]
+    if not any(one.needs_tags for one in workloads):
+        placements.insert(rng.choice((0, 1)), "spread")
+    properties = dict(rng.choice(_COMMON_OPTIONS))
+    if placements[0] == "together" and rng.random() < 0.3:
+        properties["partition"] = rng.randrange(16)
+    needs_siblings = any(one.needs_siblings for one in workloads)
+    is_cache = any(one.evicts for one in workloads) or rng.random() < _CACHE_SHARE
+    is_exact = not (is_cache or needs_siblings) and rng.random() < _EXACT_SHARE
+    properties |= {"consistent": True} if is_exact else rng.choice(_PLAIN_OPTIONS)
+    if needs_siblings:
+        properties["lww"] = False
+    if is_cache:
+        policy = rng.choice(get_args(Policy))
+        properties |= {"evict": True, "eviction": policy, "bytes_max": rng.choice(_CACHE_BYTES)}
+        # One workload keeps the cache full, and another moves keys in and out of a volatile policy's reach.
+        group = [*group, "cache", *["drafts"] * policy.startswith("volatile")]
+    elif all(one.needs_siblings for one in workloads) and rng.random() < 0.5:
+        # The other workloads expect GET to return the newest sibling.
+        properties["resolver"] = "oldest"
+    return BucketPlan(name, tuple(dict.fromkeys(group)), tuple(dict.fromkeys(placements)), properties)

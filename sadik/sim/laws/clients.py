@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import http.client
 import math
 import random
@@ -18,13 +19,17 @@ from sadik.errors import InvalidRequest
 from sadik.sim.history import Outcome
 from sadik.sim.http_client import parse_response, send_request
 from sadik.sim.laws.trial import Trial
-from sadik.sim.replies import outcome_of, wait_for_reply
+from sadik.sim.replies import TIMED_OUT, outcome_of, wait_for_reply
 
 Word = str | bytes | float
 Words = Sequence[Word]
 
-_PATIENCE_BEATS: Final = 4
-"""A client waits this long for a reply, which is longer than the time limit of a node."""
+PATIENCE_BEATS: Final = 4
+"""A patient client waits this long for a reply, which is longer than the time limit of a node."""
+_IMPATIENT_BEATS: Final = 0.5
+_IMPATIENT_ROUND_TRIPS: Final = 6
+_BACKOFF_S: Final = 0.02
+"""The pause after a timeout. It is long enough for the close to reach the node's machine."""
 _NODES_TRIED: Final = 3
 _ATTEMPTS: Final = 20
 _SHOWN: Final = 160
@@ -36,6 +41,9 @@ class Call:
 
     Attributes:
         reply: The reply, with ``str`` for all texts. It is valid only if the call is done.
+        is_unread: The client sent the command and closed the connection during one pause of the node. The
+            node can see that the client has left, so it must not run the command.
+        has_stray_attempt: An earlier attempt of this retried command may still take effect.
     """
 
     node: str
@@ -44,6 +52,8 @@ class Call:
     end_ms: float = math.inf
     outcome: Outcome = "unknown"
     reply: Any = None
+    is_unread: bool = False
+    has_stray_attempt: bool = False
 
     @property
     def done(self) -> bool:
@@ -58,9 +68,14 @@ class Call:
         return self.outcome == "unknown"
 
     @property
+    def may_run_late(self) -> bool:
+        """Whether the call may take effect after its end."""
+        return self.has_stray_attempt or (self.unknown and not self.is_unread)
+
+    @property
     def until_ms(self) -> float:
         """The latest time at which the call may take effect."""
-        return math.inf if self.unknown else self.end_ms
+        return math.inf if self.may_run_late else self.end_ms
 
     def __str__(self) -> str:
         words = " ".join(map(str, self.words))[:_SHOWN]
@@ -83,10 +98,20 @@ def _encoded(words: Words) -> bytes:
     return encode([word if isinstance(word, bytes) else str(word).encode() for word in words])
 
 
+class _Connection(Connection):
+    """Ends with a FIN, as client libraries do, so the node still receives all that was sent."""
+
+    def abort(self, reason: str) -> None:
+        if self._transport is not None:
+            self._transport.close()
+        self._end(reason)
+
+
 class Client:
     """One thread of an application, with a connection to each node that it has used.
 
     Args:
+        is_impatient: Whether it times out before the node does.
         login: The user and the password; by default those of the operator.
         on_push: Takes the messages that nodes send without a request.
         on_closed: Called when a connection has ended.
@@ -98,6 +123,7 @@ class Client:
         bucket: str,
         rng: random.Random,
         *,
+        is_impatient: bool = False,
         login: tuple[str, str] | None = None,
         on_push: Callable[[list[Any]], None] = lambda message: None,
         on_closed: Callable[[], None] = lambda: None,
@@ -106,11 +132,27 @@ class Client:
         user, secret = (login[0].encode(), login[1].encode()) if login else (b"default", trial.secret)
         self._greeting = Greeting(bucket.encode(), secret, user=user)
         self._limits = Limits(connect_timeout_ms=round(500 * trial.plan.beat_s))
+        self._is_impatient = is_impatient
         self._connections: dict[str, Connection] = {}
 
     async def __call__(self, *words: Word, node: str = "") -> Call:
         """Send one command, to a random node unless one is named."""
         return (await self.pipeline([words], node))[0]
+
+    async def retry(self, *words: Word) -> Call:
+        """Send an idempotent command to one node after another until it is done. Returns one call for all."""
+        attempts: list[Call] = []
+        for node in self._draw_nodes():
+            attempts.append(await self(*words, node=node))
+            if attempts[-1].done:
+                break
+        *earlier, call = [one for one in attempts if not one.refused] or attempts[-1:]
+        if earlier:
+            self._trial.verdict.counts["retried commands"] += 1
+            call.start_ms = earlier[0].start_ms
+            call.node = " then ".join(one.node for one in (*earlier, call))
+            call.has_stray_attempt = any(one.may_run_late for one in earlier)
+        return call
 
     async def insist(self, *words: Word, node: str = "") -> Call:
         """Repeat a command until it is done, for some time. Returns the last attempt."""
@@ -138,7 +180,7 @@ class Client:
     ) -> list[Call]:
         """Send commands in one write. A client tries another node only if it has sent nothing."""
         trial = self._trial
-        names = [node] if node else self._rng.sample(list(trial.ports), min(_NODES_TRIED, len(trial.ports)))
+        names = [node] if node else self._draw_nodes()
         for node in names:
             if isinstance(connection := await self._connect(node, connects), Connection):
                 break
@@ -148,7 +190,12 @@ class Client:
                 self._end(call, connection)
             return calls
         for call, pending in [(call, connection.ask(_encoded(call.words))) for call in calls]:
-            self._end(call, await wait_for_reply(connection, pending, trial.patience_s(_PATIENCE_BEATS)))
+            self._end(call, await wait_for_reply(connection, pending, self._timeout_s()))
+        if any(call.reply == TIMED_OUT.reason for call in calls):
+            await asyncio.sleep(_BACKOFF_S)
+            # A lone node keeps the order of its input, so it may run the commands, as Redis does.
+            for call in calls:
+                call.is_unread = trial.plan.nodes > 1 and trial.paused[node].is_open_since(call.start_ms)
         return calls
 
     async def subscribe(self, pattern: str, node: str) -> Call:
@@ -157,7 +204,7 @@ class Client:
         reply: object = await self._connect(node, True)
         if isinstance(connection := reply, Connection):
             pending = connection.ask(_encoded(call.words) + _encoded(["PING"]))
-            reply = await wait_for_reply(connection, pending, self._trial.patience_s(_PATIENCE_BEATS))
+            reply = await wait_for_reply(connection, pending, self._timeout_s())
         self._end(call, reply)
         return call
 
@@ -168,6 +215,15 @@ class Client:
         for connection in self._connections.values():
             connection.abort("is closed by the client")
 
+    def _draw_nodes(self) -> list[str]:
+        return self._rng.sample(list(self._trial.ports), min(_NODES_TRIED, len(self._trial.ports)))
+
+    def _timeout_s(self) -> float:
+        if not self._is_impatient:
+            return self._trial.patience_s(PATIENCE_BEATS)
+        plan = self._trial.plan
+        return max(_IMPATIENT_BEATS * plan.beat_s, _IMPATIENT_ROUND_TRIPS * plan.link_ms / 1000)
+
     async def _connect(self, node: str, connects: bool) -> Connection | Lost:
         if self.is_connected(node):
             return self._connections[node]
@@ -175,7 +231,7 @@ class Client:
             return Lost("has no connection", sent=False)
         address = self._trial.ports[node].resp
         try:
-            connection = await Connection.open(
+            connection = await _Connection.open(
                 address, self._greeting, self._limits, lambda _: self._on_closed()
             )
         except (NotReached, InvalidRequest) as error:

@@ -1,7 +1,8 @@
 """Checks laws 1 to 3 on one key: which values a read must show, and which it must not.
 
 Every value is written once, so a read names the writes that it has seen. A request takes effect at some time
-between its start and its reply. One with an unknown outcome may take effect at any later time, or never.
+between its start and its reply. One with an unknown outcome may appear at any later time, or never, but
+it cannot remove a value that was written after the cluster had recovered.
 
 Times are only as exact as the nodes' clocks. So a write that follows a delete by less than the difference of
 two clocks is concurrent with it, and a deadline may be off by that difference.
@@ -15,7 +16,7 @@ from collections.abc import Collection, Iterable, Iterator
 from functools import partial
 from typing import Final
 
-from sadik.sim.laws.clients import Call
+from sadik.sim.laws.clients import PATIENCE_BEATS, Call
 from sadik.sim.laws.trial import Trial
 from sadik.sim.laws.verdict import Finding, Law
 
@@ -28,13 +29,14 @@ class Ledger:
 
     Args:
         ttl_ms: The time to live that each call of ``renewed`` gives.
-        may_evict: Whether the key is in a cache.
+        may_evict: Whether the eviction policy of its bucket applies to the key.
     """
 
     def __init__(
         self, trial: Trial, bucket: str, key: str, *, ttl_ms: int = 0, may_evict: bool = False
     ) -> None:
         self.key, self.ttl_ms = key, ttl_ms
+        self.count = 0
         self._trial, self._bucket, self._may_evict = trial, bucket, may_evict
         self._margin_ms = trial.plan.skew_ms + _ROUNDING_MS
         self._writes: dict[str, Call] = {}
@@ -49,12 +51,12 @@ class Ledger:
     @property
     def is_blurred(self) -> bool:
         """Whether a delete with an unknown outcome may still remove any value. A new key then tells more."""
-        return any(call.unknown for call in (*self._deletes, *self._overwrites))
+        return any(call.may_run_late for call in (*self._deletes, *self._overwrites))
 
-    @property
-    def count(self) -> int:
-        """The number of values that were written."""
-        return len(self._writes)
+    def new_value(self) -> str:
+        """The next of the values ``v0``, ``v1`` and so on."""
+        self.count += 1
+        return f"v{self.count - 1}"
 
     def added(self, call: Call, *values: str) -> None:
         """Record a command that adds values, such as HSET."""
@@ -100,6 +102,7 @@ class Ledger:
         """Report the first breach of each value."""
         self._reads.sort(key=lambda read: read[0].start_ms)
         self._renewals.sort(key=lambda call: call.start_ms)
+        self._overwrites += self._trial.flushes[self._bucket]
         self._trial.verdict.counts["checked reads"] += len(self._reads)
         for call, seen in self._reads:
             for value in sorted(seen):
@@ -120,7 +123,7 @@ class Ledger:
             *(one for one in self._overwrites if one is not write),
         ]
         enders += [call for call, prefix in self._ranges if value.startswith(prefix)]
-        rivals = [one for one in enders if one.until_ms + self._margin_ms > write.start_ms]
+        rivals = [one for one in enders if self._runs_until_ms(one) + self._margin_ms > write.start_ms]
         removals = [one for one in enders if one.done and one.start_ms > self._seen_from_ms(write, one)]
         may_expire_ms, must_expire_ms = self._earliest_expiry_ms(write), self._latest_expiry_ms(write)
         missed: Call | None = None
@@ -141,7 +144,18 @@ class Ledger:
                     law = self._unless_sloppy(Law.KEPT, [read])
                     yield Finding(law, f"{value} of {write} is missing for {read}")
                 elif missed is None and may_expire_ms > read.end_ms and not self._may_evict:
-                    missed = read if all(one.until_ms < read.start_ms for one in begun) else None
+                    missed = read if all(one.until_ms < read.start_ms for one in (write, *begun)) else None
+
+    def _runs_until_ms(self, call: Call) -> float:
+        """The latest time at which a node may execute a call. A recovered cluster holds no request back."""
+        if not call.may_run_late:
+            return call.end_ms
+        limit_ms = 1000 * self._trial.patience_s(PATIENCE_BEATS)
+        until_ms = call.end_ms + limit_ms
+        for first_ms, last_ms in self._trial.troubled.spans:
+            if first_ms <= until_ms:
+                until_ms = max(until_ms, last_ms + limit_ms)
+        return until_ms
 
     def _seen_from_ms(self, write: Call, ender: Call) -> float:
         """The time from which ``ender`` must remove the value. A blind write relies on the clocks."""

@@ -173,6 +173,7 @@ class Nemesis:
         if act.kind in _MUTING:
             trial.muted.open(trial.now_ms())
         trial.note(f"begin: {act.kind}")
+        trial.stir()
         if await getattr(self, act.kind)(random.Random(act.seed)) is not False:
             trial.verdict.counts[f"acts {act.kind}"] += 1
         trial.note(f"end: {act.kind}")
@@ -293,7 +294,9 @@ class Nemesis:
         if name := self._victim(rng):
             async with self._holding(name):
                 self._machines.pause(name, True)
+                self._trial.paused[name].open(self._trial.now_ms())
                 await self._a_while(rng)
+                self._trial.paused[name].close(self._trial.now_ms())
                 self._machines.pause(name, False)
         return bool(name)
 

@@ -6,13 +6,17 @@ import asyncio
 import math
 from collections import defaultdict
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from sadik.comms.time_limits import REQUEST_ROUND_TRIPS, extra_ms_for
 from sadik.settings import Address
 from sadik.sim.laws.plan import SECRET, TrialPlan
 from sadik.sim.laws.verdict import Finding, Law, Verdict
+
+if TYPE_CHECKING:
+    from sadik.sim.laws.clients import Call
 
 _FINDINGS_MAX: Final = 20
 """The most findings of one law that a verdict keeps."""
@@ -43,6 +47,9 @@ class Periods:
         if self.is_open:
             self.spans[-1][1] = now_ms
 
+    def is_open_since(self, start_ms: float) -> bool:
+        return self.is_open and self.spans[-1][0] <= start_ms
+
     def meets(self, start_ms: float, end_ms: float) -> bool:
         """Whether any period overlaps with the given one."""
         return any(first <= end_ms and start_ms <= last for first, last in self.spans)
@@ -66,6 +73,9 @@ class Trial:
         muted: The periods in which any subscriber may miss an event, or get it twice. No replica may be left
             that knows of the event, or a bucket is copied.
         cut_off: By node, the periods in which it may lack a link, so that its subscribers miss messages.
+        paused: By node, the periods in which it is frozen and reads no input.
+        flushes: By bucket, the FLUSHDB commands that were not refused.
+        stirs: The number of calls of ``stir``.
         ever_plain: The buckets that have been plain at any time.
         slowest_ms: The longest round trip that any link has had.
     """
@@ -83,6 +93,10 @@ class Trial:
         self.troubled, self.sloppy, self.split = Periods(), Periods(), Periods()
         self.muted = Periods()
         self.cut_off: defaultdict[str, Periods] = defaultdict(Periods)
+        self.paused: defaultdict[str, Periods] = defaultdict(Periods)
+        self.flushes: defaultdict[str, list[Call]] = defaultdict(list)
+        self.stirs = 0
+        self._stirred = asyncio.Event()
         self.ever_plain = {one.name for one in plan.buckets if not one.properties.get("consistent")}
         self._anywhere = {one.name for one in plan.buckets if one.properties.get("updates") == "anywhere"}
         self.verdict = Verdict(plan.seed)
@@ -94,6 +108,18 @@ class Trial:
     async def wait(self, beats: float) -> None:
         """Let a multiple of ``TrialPlan.beat_s`` pass."""
         await asyncio.sleep(beats * self.plan.beat_s)
+
+    async def idle(self, beats: float) -> None:
+        """Like ``wait``, but ``stir`` ends it early."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(beats * self.plan.beat_s):
+                await self._stirred.wait()
+
+    def stir(self) -> None:
+        """Wake the applications, so that a fault meets requests in flight."""
+        self.stirs += 1
+        self._stirred.set()
+        self._stirred.clear()
 
     def note(self, text: str) -> None:
         """Add a line to the story."""

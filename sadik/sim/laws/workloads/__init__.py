@@ -7,10 +7,15 @@ from typing import Final
 from sadik.sim.laws.workloads.bank import Bank
 from sadik.sim.laws.workloads.caches import Cache, ClientCaches
 from sadik.sim.laws.workloads.carts import Carts, Schedule
+from sadik.sim.laws.workloads.commands import Commands
 from sadik.sim.laws.workloads.conditions import Locks, Settings
 from sadik.sim.laws.workloads.counters import Counters, Limiters
 from sadik.sim.laws.workloads.documents import Documents
+from sadik.sim.laws.workloads.drafts import Drafts
 from sadik.sim.laws.workloads.events import Events
+from sadik.sim.laws.workloads.flushes import Flushes
+from sadik.sim.laws.workloads.journals import Journals
+from sadik.sim.laws.workloads.orders import Orders
 from sadik.sim.laws.workloads.queues import ConsumerGroup, NumberedQueue, ReliableQueue
 from sadik.sim.laws.workloads.rankings import Rankings
 from sadik.sim.laws.workloads.sessions import Sessions
@@ -20,5 +25,6 @@ from sadik.sim.laws.workloads.workload import Workload
 _ALL: Final[tuple[type[Workload], ...]] = (
     *(Sessions, Carts, Schedule, Counters, Limiters, Locks, Settings, Bank, Rankings, Documents),
     *(ReliableQueue, NumberedQueue, ConsumerGroup, Cache, ClientCaches, Events, Tenants),
+    *(Commands, Drafts, Flushes, Journals, Orders),
 )
 WORKLOADS: Final = {one.name: one for one in _ALL}

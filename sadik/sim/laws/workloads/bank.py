@@ -84,12 +84,23 @@ class Bank(Workload):
         self._journal.read(journal, journal.reply)
         balances = dict.fromkeys(_ACCOUNTS, _OPENING)
         followers: defaultdict[tuple[str, str], list[Call]] = defaultdict(list)
+        previous: dict[tuple[str, str], str] = {}
         for name, entry in journal.reply.items():
             payer, after, payee, before = entry.split()
             balances[payer] -= 1
             balances[payee] += 1
             for state in ((payer, after), (payee, before)):
                 followers[state].append(self._transfers[name])
+                previous[state[0], name] = state[1]
+        for account, value in zip(_ACCOUNTS, accounts.reply, strict=True):
+            name = value.split()[1]
+            while (account, name) in previous:
+                name = previous.pop((account, name))
+        # The transfers that remain are no ancestors of the final balance.
+        for account, name in previous:
+            if (transfer := self._transfers[name]).done:
+                law = self.unless_split(Law.KEPT, transfer, accounts)
+                self.report(law, f"{account} has lost {name} of {transfer}")
         forks = {state: calls for state, calls in followers.items() if len(calls) > 1}
         for state, calls in forks.items():
             self.report_disorder(f"several transfers have followed {state}", *calls)

@@ -10,14 +10,14 @@ from sadik.sim.laws.ledger import Ledger
 from sadik.sim.laws.trial import Trial
 from sadik.sim.laws.verdict import Law
 from sadik.sim.laws.workloads.collections import HASH, string_values
-from sadik.sim.laws.workloads.workload import Thread, Workload
+from sadik.sim.laws.workloads.workload import LONG_TTL_MS, Thread, Workload
 
 _PADDING: Final = " " * 1000
 _PRICES: Final = tuple(f"price:{number}" for number in range(4))
 
 
 class Cache(Workload):
-    """Pages in a bucket that evicts. A read shows the latest value or nothing."""
+    """Keeps a cache full. A read of a page shows the latest value, or nothing if the policy may evict it."""
 
     name = "cache"
     weight = 2
@@ -28,22 +28,26 @@ class Cache(Workload):
         self._pages = [self.ledger(f"page:{number}") for number in range(8)]
         self._tags = [self.ledger(f"tags:{number}") for number in range(2)]
 
+    async def prepare(self) -> None:
+        await self._fill(self.auditor, (self.properties.bytes_max or 0) // len(_PADDING))
+
     def threads(self) -> list[Thread]:
-        return [self.repeat(self._use, 0.1), self.repeat(self._use, 0.1), self.repeat(self._fill, 0.6)]
+        return [self.repeat(self._use, 0.2), self.repeat(self._use, 0.2), self.repeat(self._fill, 0.15)]
 
     async def _use(self, client: Client) -> None:
         ledger, draw = self.rng.choice(self._pages + self._tags), self.rng.random()
         if draw < 0.2:
-            ledger.deleted(await client("DEL", ledger.key))
+            ledger.deleted(await client.retry("DEL", ledger.key))
         elif draw < 0.6:
             await self._read(client, ledger)
         elif ledger in self._pages:
-            ledger.replaced(await client("SET", ledger.key, value := self.unique("v")), value)
+            ledger.replaced(await client.retry("SET", ledger.key, value := self.unique("v")), value)
         else:
             ledger.added(await client(*HASH.add(ledger.key, value := self.unique("v"))), value)
 
-    async def _fill(self, client: Client) -> None:
-        await client.pipeline([("SET", self.unique("filler:"), _PADDING) for _ in range(6)])
+    async def _fill(self, client: Client, count: int = 2) -> None:
+        ttl = () if self.may_evict(has_ttl=False) else ("PX", LONG_TTL_MS)
+        await client.pipeline([("SET", self.unique("filler:"), _PADDING, *ttl) for _ in range(count)])
 
     async def _read(self, client: Client, ledger: Ledger) -> None:
         if ledger in self._pages:
@@ -114,9 +118,9 @@ class ClientCaches(Workload):
     async def _change(self, client: Client) -> None:
         ledger = self._prices[self.rng.choice(_PRICES)]
         if self.rng.random() < 0.25:
-            ledger.deleted(await client("DEL", ledger.key))
+            ledger.deleted(await client.retry("DEL", ledger.key))
         else:
-            ledger.replaced(await client("SET", ledger.key, value := self.unique("v")), value)
+            ledger.replaced(await client.retry("SET", ledger.key, value := self.unique("v")), value)
 
     async def finish(self) -> None:
         await self.trial.wait(1)

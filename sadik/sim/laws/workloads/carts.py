@@ -30,7 +30,7 @@ class Carts(Workload):
         return [self._user(), self._user()]
 
     async def _user(self) -> None:
-        phone, laptop, rng = self.client(), self.client(), self.rng
+        phone, laptop, rng = self.any_client(), self.any_client(), self.rng
         while not self.trial.is_over:
             cart = self.ledger(self.unique("cart:")), rng.choice(KINDS)
             self._carts.append(cart)
@@ -46,22 +46,21 @@ class Carts(Workload):
                     items.append(await self._add(phone, *cart))
                 else:
                     cart[0].removed(await laptop(*remove(cart[0].key, item := rng.choice(items))), item)
-                await self.trial.wait(rng.uniform(0, 0.5 + len(self._carts) / self.trial.plan.stamina))
+                await self.trial.idle(rng.uniform(0, 0.5 + len(self._carts) / self.trial.plan.stamina))
                 if draw < 0.4 or rng.random() < 0.5:
                     cart[0].read(read := await phone(*cart[1].read(cart[0].key)), cart[1].values(read))
                 if self.trial.is_over or cart[0].is_blurred:
                     break
 
     async def _add(self, client: Client, ledger: Ledger, kind: Kind) -> str:
-        ledger.added(await client(*kind.add(ledger.key, item := f"v{ledger.count}")), item)
+        ledger.added(await client(*kind.add(ledger.key, item := ledger.new_value())), item)
         return item
 
     async def _empty(self, client: Client, ledger: Ledger, kind: Kind) -> None:
-        ledger.deleted(await client(self.rng.choice(("DEL", "UNLINK")), ledger.key))
+        ledger.deleted(await client.retry(self.rng.choice(("DEL", "UNLINK")), ledger.key))
 
     async def finish(self) -> None:
-        for ledger, kind in self._carts:
-            ledger.read(read := await self.audit(*kind.read(ledger.key)), kind.values(read))
+        await self.audit_ledgers(self._carts)
 
     async def read_again(self) -> None:
         """Add an item first, which would show the elements that a node has only hidden."""
@@ -80,7 +79,8 @@ class Schedule(Workload):
         self._jobs = self.ledger("schedule")
 
     async def prepare(self) -> None:
-        await self._add_due(self.auditor, self.rng.choice((5, 5, _MANY_JOBS)))
+        count = 5 if self.properties.bytes_max else self.rng.choice((5, 5, _MANY_JOBS))
+        await self._add_due(self.auditor, count)
 
     def threads(self) -> list[Thread]:
         return [self.repeat(self._plan, 0.5), self._trim_late()]

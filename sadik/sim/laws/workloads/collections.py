@@ -57,6 +57,13 @@ STREAM: Final = Kind(
     lambda key: ("XRANGE", key, "-", "+"),
     lambda entries: [fields[1] for _, fields in entries],
 )
+STRING: Final = Kind(
+    lambda key, value: ("SET", key, value),
+    None,
+    lambda key: ("GET", key),
+    lambda value: [] if value is None else [value],
+)
+"""It holds one value, which ``add`` replaces."""
 
 
 def _bits(total: str | None) -> list[str]:
@@ -81,4 +88,4 @@ KINDS: Final = (*[HASH] * 5, SET, SORTED_SET, LIST, STREAM, COUNTER, FIELD)
 
 def string_values(read: Call) -> list[str]:
     """The value that GET shows, as a list."""
-    return [read.reply] if read.done and read.reply is not None else []
+    return STRING.values(read)

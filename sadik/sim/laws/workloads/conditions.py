@@ -23,6 +23,7 @@ class Locks(Workload):
     """Workers take one lock with a time to live. Most release it, and some die with it."""
 
     name = "locks"
+    has_ttls = True
 
     def __init__(self, trial: Trial, bucket: str, rng: random.Random) -> None:
         super().__init__(trial, bucket, rng)
@@ -74,22 +75,10 @@ class Locks(Workload):
             self.trial.verdict.counts["checked reads"] += 1
             if read.reply is not None:
                 self._check_shown(read)
-                continue
             for token, (since_ms, until_ms) in held.items():
-                if since_ms < read.start_ms and read.end_ms < until_ms:
-                    # A second holder releases the lock for both.
-                    law = Law.ORDER if self._rivals(token, read) else self.unless_sloppy(Law.KEPT, read)
+                if read.reply != token and since_ms < read.start_ms and read.end_ms < until_ms:
+                    law = self.unless_split(self.unless_sloppy(Law.KEPT, read), self._takes[token], read)
                     self.report(law, f"the lock of {self._takes[token]} is missing for {read}")
-
-    def _rivals(self, token: str, read: Call) -> list[Call]:
-        """The other takes that may have succeeded while the lock of ``token`` was held, up to a read."""
-        begun_ms = self._takes[token].start_ms
-        return [
-            take
-            for other, take in self._takes.items()
-            if other != token and not take.refused and take.start_ms < read.end_ms
-            if take.unknown or self._held_until_ms(other) > begun_ms
-        ]
 
     def _check_shown(self, read: Call) -> None:
         take, release = self._takes[read.reply], self._releases.get(read.reply)

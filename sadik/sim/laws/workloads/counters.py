@@ -60,6 +60,7 @@ class Limiters(Workload):
 
     name = "limiters"
     weight = 3
+    has_ttls = True
 
     def __init__(self, trial: Trial, bucket: str, rng: random.Random) -> None:
         super().__init__(trial, bucket, rng)

@@ -18,6 +18,7 @@ class Events(Workload):
     """The event ``expired`` counts as a read that finds nothing: the token must be over, and stay so."""
 
     name = "events"
+    has_ttls = True
 
     def __init__(self, trial: Trial, bucket: str, rng: random.Random) -> None:
         super().__init__(trial, bucket, rng)
@@ -85,4 +86,4 @@ class Events(Workload):
     def _report_event(self, text: str, write: Call) -> None:
         excuses = self.trial.muted, self.trial.cut_off[self._subscribed_at]
         must_hold = not any(periods.meets(write.start_ms, self.trial.now_ms()) for periods in excuses)
-        self.trial.report(Law.ORDER, f"{self.bucket} {self.name}: {text}", self.bucket, must_hold=must_hold)
+        self.report(Law.ORDER, text, must_hold=must_hold)

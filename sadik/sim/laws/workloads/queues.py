@@ -94,7 +94,7 @@ class ReliableQueue(Queue):
     async def _work(self, client: Client) -> None:
         ends = _WAITING, _ACTIVE, "RIGHT", "LEFT"
         take = await client(
-            *self.rng.choice([("LMOVE", *ends), ("BLMOVE", *ends, self.trial.plan.beat_s / 2)])
+            *self.rng.choice([("LMOVE", *ends), ("BLMOVE", *ends, self.trial.plan.beat_s / 4)])
         )
         self.took(take, job := take.reply)
         if take.done and job is not None and self.rng.random() < 0.9:
@@ -157,6 +157,9 @@ class NumberedQueue(Queue):
         if not (numbers.done and done.done and waiting.done):
             return
         self._numbers.read(numbers, numbers.reply)
+        if self.may_lose_keys:
+            # The ids may have started again.
+            return
         ids = list(numbers.reply.values())
         stored = await self.auditor.pipeline([("HGET", _JOBS[4] + one, "data") for one in ids])
         for (job, number), read in zip(numbers.reply.items(), stored, strict=True):
@@ -164,6 +167,9 @@ class NumberedQueue(Queue):
                 self._shared.add(job)
                 twins = [self.pushes[one] for one, other in numbers.reply.items() if other == number]
                 self.report_disorder(f"the id {number} was given twice", *twins)
+                if self.pushes[job].done and job not in done.reply and read.done and read.reply != job:
+                    law = self.unless_split(Law.KEPT, *twins, read)
+                    self.report(law, f"{self.pushes[job]} is overwritten: {read}")
             elif job in done.reply and (number in waiting.reply or (read.done and read.reply is not None)):
                 self.report(Law.GONE, f"{job} is done, but {waiting} or {read} shows it")
             elif job not in done.reply and read.done and (read.reply != job or number not in waiting.reply):
@@ -225,6 +231,9 @@ class ConsumerGroup(Queue):
     async def finish(self) -> None:
         read = await self.audit("XRANGE", "stream", "-", "+")
         self._entries.read(read, [fields[1] for _, fields in read.reply] if read.done else ())
+        if self.may_lose_keys:
+            # The group may have gone with its stream.
+            return
         # A read looks only at some of the gaps below the group's last id.
         misses = 0
         while misses < 3:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from collections import Counter
 from typing import Final
 
 from sadik.sim.laws.clients import Call, Client
@@ -26,7 +27,7 @@ class Rankings(Workload):
         self._swaps: dict[str, tuple[Call, int]] = {}
         """For each edition, the command that has published it, and its size."""
         self._reads: list[Call] = []
-        self._large_left = rng.choice((0, 0, 1))
+        self._large_left = 0 if self.properties.bytes_max else rng.choice((0, 0, 1))
 
     def threads(self) -> list[Thread]:
         return [self.repeat(self._publish, 0.7), self.repeat(self._read, 0.4)]
@@ -48,6 +49,9 @@ class Rankings(Workload):
             ]
         )
         swap, _ = await self.race(client(*words), self._read(self.auditor))
+        if words[0] == "COPY" and swap.reply == 0:
+            self.report(self.unless_sloppy(Law.KEPT, swap), f"the draft is missing for {swap}")
+            swap.outcome = "refused"
         self._swaps[edition] = swap, size
 
     async def _read(self, client: Client) -> None:
@@ -65,9 +69,9 @@ class Rankings(Workload):
                     for swap, _ in self._swaps.values()
                     if swap.start_ms < read.end_ms and not swap.refused
                 ]
-                # A swap with an unknown outcome may have missed a later one.
-                is_unordered = any(swap.unknown for swap in begun)
-                law = Law.ORDER if is_unordered else self.unless_sloppy(breach[0], read, *begun[-2:])
+                unknown = [swap for swap in begun if swap.unknown]
+                done = [swap for swap in begun if swap.done]
+                law = self.unless_sloppy(breach[0], read, *done[-2:], *unknown)
                 self.report(law, f"{breach[1]} for {read}")
 
     def _breach(self, read: Call) -> tuple[Law, str] | None:
@@ -75,6 +79,12 @@ class Rankings(Workload):
         before = [swap for swap, _ in self._swaps.values() if swap.done and swap.end_ms < read.start_ms]
         if not editions:
             return (Law.KEPT, f"the ranking of {before[-1]} is missing") if before else None
+        known = [one for one in editions if not self._swaps[one][0].unknown]
+        if len(editions) > 1 and len(known) < 2:
+            # A swap with an unknown outcome may merge with another one, which must still be whole.
+            sizes = Counter(member.partition(":")[0] for member in read.reply)
+            is_whole = all(sizes[one] == self._swaps[one][1] for one in known)
+            return Law.ORDER if is_whole else Law.KEPT, f"the editions {dict(sizes)} are mixed"
         swap, size = self._swaps[editions[0]]
         if swap.refused:
             return Law.HONEST, f"{swap} has taken effect"

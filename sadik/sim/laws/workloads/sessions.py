@@ -30,6 +30,7 @@ class Sessions(Workload):
 
     name = "sessions"
     weight = 4
+    has_ttls = True
 
     def __init__(self, trial: Trial, bucket: str, rng: random.Random) -> None:
         super().__init__(trial, bucket, rng)
@@ -63,7 +64,7 @@ class Sessions(Workload):
 
     async def _user(self, fickleness: float) -> None:
         """Use sessions, one after another. ``fickleness`` is the chance to leave instead of a request."""
-        client, rng = self.client(), self.rng
+        client, rng = self.any_client(), self.rng
         while not self.trial.is_over:
             ledger, kind, values = await self._log_in(client)
             while not (self.trial.is_over or ledger.is_blurred) and ledger.count < VALUES_MAX - 1:
@@ -71,7 +72,7 @@ class Sessions(Workload):
                 if rng.random() >= fickleness:
                     await self._request(client, ledger, kind, values)
                 elif rng.random() < 0.5:
-                    ledger.deleted(await client("DEL", ledger.key))
+                    ledger.deleted(await client.retry("DEL", ledger.key))
                 elif rng.random() < 0.5:
                     # The user comes back at about the time at which the session ends.
                     await self._pause(0.5, 1.5)
@@ -94,7 +95,7 @@ class Sessions(Workload):
 
     async def _store(self, client: Client, ledger: Ledger, kind: Kind) -> str:
         """Add a value and renew the session, in a transaction or in a pipeline."""
-        value = f"v{ledger.count}"
+        value = ledger.new_value()
         commands = [kind.add(ledger.key, value), kind.renew(ledger.key, ledger.ttl_ms)]
         if self.rng.random() < 0.5:
             write = renewal = await client.multi(commands)
@@ -110,11 +111,10 @@ class Sessions(Workload):
     async def finish(self) -> None:
         await self._pause(1, 1)
         await self.wait_for_clocks()
-        for ledger, kind in self._sessions:
-            ledger.read(read := await self.audit(*kind.read(ledger.key)), kind.values(read))
+        await self.audit_ledgers(self._sessions)
 
     async def read_again(self) -> None:
         """Use each key anew, which would show the elements that a node has only hidden."""
         for ledger, kind in self._sessions:
-            ledger.added(await self.auditor(*kind.add(ledger.key, value := f"v{ledger.count}")), value)
+            ledger.added(await self.auditor(*kind.add(ledger.key, value := ledger.new_value())), value)
             ledger.read(read := await self.audit(*kind.read(ledger.key)), kind.values(read))

@@ -5,15 +5,25 @@ from __future__ import annotations
 import asyncio
 import random
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, ClassVar
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from typing import Any, ClassVar, Final
 
-from sadik.sim.laws.clients import Call, Client, Word
+import msgspec
+
+from sadik.node.buckets.properties import BucketProperties, keeps_some_keys
+from sadik.sim.laws.clients import Call, Client, Word, Words
 from sadik.sim.laws.ledger import Ledger
 from sadik.sim.laws.trial import Trial
 from sadik.sim.laws.verdict import Law
+from sadik.sim.laws.workloads.collections import Kind
 
 Thread = Coroutine[Any, Any, None]
+
+LONG_TTL_MS: Final = 30 * 86_400_000
+"""A TTL that outlasts every trial."""
+_IMPATIENT_SHARE: Final = 0.4
+_STIRRED_STEPS: Final = 2
+"""A thread takes this many steps at its initial speed when a fault begins."""
 
 
 class Workload(ABC):
@@ -23,7 +33,9 @@ class Workload(ABC):
         weight: The workload's chance to be drawn, in relation to the others.
         needs_tags: Whether it uses several keys of one tag in a command.
         needs_siblings: Whether its bucket must stay plain.
-        evicts: Whether it needs a cache.
+        evicts: Whether it needs a cache, which it keeps full.
+        has_ttls: Whether its keys have TTLs, so that a volatile policy may evict them.
+        properties: The initial properties of its bucket.
     """
 
     name: ClassVar[str]
@@ -31,9 +43,13 @@ class Workload(ABC):
     needs_tags: ClassVar[bool] = False
     needs_siblings: ClassVar[bool] = False
     evicts: ClassVar[bool] = False
+    has_ttls: ClassVar[bool] = False
 
     def __init__(self, trial: Trial, bucket: str, rng: random.Random) -> None:
         self.trial, self.bucket, self.rng = trial, bucket, rng
+        (plan,) = (one for one in trial.plan.buckets if one.name == bucket)
+        self.properties = msgspec.convert(plan.properties, BucketProperties)
+        self._is_flushed = "flushes" in plan.workloads
         self._ledgers: list[Ledger] = []
         self._clients: list[Client] = []
         self._serial = 0
@@ -72,9 +88,24 @@ class Workload(ABC):
         self._clients.append(Client(self.trial, bucket or self.bucket, self.rng, **options))
         return self._clients[-1]
 
+    def any_client(self) -> Client:
+        """A new client, which may be impatient."""
+        return self.client(is_impatient=self.rng.random() < _IMPATIENT_SHARE)
+
+    def may_evict(self, *, has_ttl: bool) -> bool:
+        """Whether the bucket may evict a key."""
+        has_ttl |= self.properties.ttl_ms is not None
+        return bool(self.properties.evict) and (has_ttl or not keeps_some_keys(self.properties))
+
+    @property
+    def may_lose_keys(self) -> bool:
+        """Whether eviction or a flush may have removed any key of the workload. Ledgers are more precise."""
+        return self.may_evict(has_ttl=self.has_ttls) or self._is_flushed
+
     def ledger(self, key: str, ttl_ms: int = 0) -> Ledger:
         """A new ledger, which ``check`` checks."""
-        self._ledgers.append(Ledger(self.trial, self.bucket, key, ttl_ms=ttl_ms, may_evict=self.evicts))
+        may_evict = self.may_evict(has_ttl=ttl_ms > 0)
+        self._ledgers.append(Ledger(self.trial, self.bucket, key, ttl_ms=ttl_ms, may_evict=may_evict))
         return self._ledgers[-1]
 
     def unique(self, prefix: str) -> str:
@@ -88,29 +119,46 @@ class Workload(ABC):
     def any_node(self) -> str:
         return self.rng.choice(list(self.trial.ports))
 
-    def report(self, law: Law, text: str) -> None:
-        self.trial.report(law, f"{self.bucket} {self.name}: {text}", self.bucket)
+    def report(self, law: Law, text: str, *, must_hold: bool | None = None) -> None:
+        """Report a violation, unless an evicted or flushed key explains it."""
+        if not (law in (Law.KEPT, Law.ORDER) and self.may_lose_keys):
+            self.trial.report(law, f"{self.bucket} {self.name}: {text}", self.bucket, must_hold=must_hold)
 
     def report_disorder(self, text: str, *calls: Call) -> None:
-        """Report updates that have missed each other. Acknowledged ones may do so only in a split."""
+        """Report updates that have missed each other. Two acknowledged ones may do so only in a split.
+
+        An update may miss one with an unknown outcome. The caller must then check that it was not lost.
+        """
+        done = [call for call in calls if call.done]
+        must_hold = self.bucket not in self.trial.ever_plain or (len(done) > 1 and self._must_order(done))
+        self.report(Law.ORDER, f"{text}: {', and '.join(map(str, calls))}", must_hold=must_hold)
+
+    def _must_order(self, calls: Sequence[Call]) -> bool:
         times = min(call.start_ms for call in calls), max(call.end_ms for call in calls)
-        must_hold = all(call.done for call in calls) and self.trial.must_order(self.bucket, *times)
-        must_hold |= self.bucket not in self.trial.ever_plain
-        text = f"{self.bucket} {self.name}: {text}: {', and '.join(map(str, calls))}"
-        self.trial.report(Law.ORDER, text, self.bucket, must_hold=must_hold)
+        return self.trial.must_order(self.bucket, *times)
+
+    def unless_split(self, law: Law, *calls: Call) -> Law:
+        """The broken law. It is law 4 if a key may have had two coordinators during or between the calls."""
+        return law if self._must_order(calls) else Law.ORDER
 
     def unless_sloppy(self, law: Law, *calls: Call) -> Law:
         """The broken law. It is law 4 if one of the calls may have missed an acknowledged write."""
         is_explained = any(self.trial.is_sloppy(self.bucket, call.start_ms, call.end_ms) for call in calls)
         return Law.ORDER if is_explained else law
 
-    async def repeat(self, step: Callable[[Client], Awaitable[object]], beats: float) -> None:
-        """Repeat a step with a new client until the trial is over, with pauses of ``beats`` in the mean."""
-        client, steps = self.client(), 0
-        while not self.trial.is_over:
+    async def repeat(
+        self, step: Callable[[Client], Awaitable[object]], beats: float, client: Client | None = None
+    ) -> None:
+        """Repeat a step until the trial is over. The pauses begin at ``beats`` in the mean, and grow."""
+        trial, client = self.trial, client or self.any_client()
+        steps = stirs = fast_until = 0
+        while not trial.is_over:
             await step(client)
             steps += 1
-            await self.trial.wait(self.rng.uniform(0, 2 * beats * (1 + steps / self.trial.plan.stamina)))
+            if stirs != trial.stirs:
+                stirs, fast_until = trial.stirs, steps + _STIRRED_STEPS
+            slowdown = 1 if steps < fast_until else 1 + steps / trial.plan.stamina
+            await trial.idle(self.rng.uniform(0, 2 * beats * slowdown))
 
     async def race(self, first: Awaitable[Any], second: Awaitable[Any]) -> list[Any]:
         """Begin a request at any moment of another one, and return both results.
@@ -136,9 +184,21 @@ class Workload(ABC):
         """Wait until every clock shows a later time than any clock does now."""
         await asyncio.sleep(self.trial.plan.skew_ms / 1000 + 0.003)
 
+    async def audit_all(self, commands: Sequence[Words]) -> list[Call]:
+        """Send final reads in one pipeline, and repeat those that fail."""
+        calls = await self.auditor.pipeline(commands)
+        return [call if call.done else await self.audit(*call.words) for call in calls]
+
+    async def audit_ledgers(self, keys: Sequence[tuple[Ledger, Kind]]) -> None:
+        """Record a final read in each ledger."""
+        reads = await self.audit_all([kind.read(ledger.key) for ledger, kind in keys])
+        for (ledger, kind), read in zip(keys, reads, strict=True):
+            ledger.read(read, kind.values(read))
+
     async def audit(self, *words: Word) -> Call:
         """Send a final read. A recovered cluster must answer it."""
         call = await self.auditor.insist(*words)
-        if not call.done:
+        is_full = self.properties.bytes_max and str(call.reply).startswith("QUOTA")
+        if not (call.done or is_full):
             self.report(Law.NO_TRAP, f"the recovered cluster does not serve {call}")
         return call

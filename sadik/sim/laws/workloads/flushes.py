@@ -1,0 +1,66 @@
+"""FLUSHDB at any node, while clients write."""
+
+from __future__ import annotations
+
+import random
+from typing import Final
+
+from sadik.sim.laws.clients import Client
+from sadik.sim.laws.ledger import Ledger
+from sadik.sim.laws.trial import Trial
+from sadik.sim.laws.workloads.collections import (
+    KINDS,
+    LIST,
+    STRING,
+    VALUES_MAX,
+    Kind,
+)
+from sadik.sim.laws.workloads.workload import Thread, Workload
+
+_KEYS: Final = 3
+
+
+class Flushes(Workload):
+    """A flush removes all earlier writes and no later one. Every ledger of the bucket checks that."""
+
+    name = "flushes"
+    weight = 4
+
+    def __init__(self, trial: Trial, bucket: str, rng: random.Random) -> None:
+        super().__init__(trial, bucket, rng)
+        self._keys: list[tuple[Ledger, Kind]] = []
+
+    def threads(self) -> list[Thread]:
+        return [self.repeat(self._use, 0.15), self.repeat(self._flush, 0.7, self.client())]
+
+    async def _flush(self, client: Client) -> None:
+        flush, _ = await self.race(client("FLUSHDB"), self._use(self.auditor))
+        if not flush.refused:
+            self.trial.flushes[self.bucket].append(flush)
+        await self._use(client)
+
+    async def _use(self, client: Client) -> None:
+        usable = [key for key in self._keys if key[0].count < VALUES_MAX // 2]
+        if len(usable) < _KEYS:
+            usable.append((self.ledger(self.unique("result:")), self.rng.choice((STRING, LIST, *KINDS))))
+            self._keys.append(usable[-1])
+        ledger, kind = self.rng.choice(usable)
+        if self.rng.random() < 0.1:
+            ledger.deleted(await client("DEL", ledger.key))
+        await self._add(client, ledger, kind)
+        ledger.read(read := await client(*kind.read(ledger.key)), kind.values(read))
+
+    async def _add(self, client: Client, ledger: Ledger, kind: Kind) -> None:
+        record, value = ledger.replaced if kind is STRING else ledger.added, ledger.new_value()
+        record(await client(*kind.add(ledger.key, value)), value)
+
+    async def finish(self) -> None:
+        await self.audit_ledgers(self._keys)
+
+    async def read_again(self) -> None:
+        """Use each key anew, which would show the elements that a flush has only hidden."""
+        for ledger, kind in self._keys:
+            if self.rng.random() < 0.5:
+                ledger.deleted(await self.auditor("DEL", ledger.key))
+            await self._add(self.auditor, ledger, kind)
+        await self.finish()

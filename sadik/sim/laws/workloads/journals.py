@@ -1,0 +1,93 @@
+"""Values that grow by read-modify-write, soon after a SET or DEL has reset them."""
+
+from __future__ import annotations
+
+import random
+from itertools import pairwise
+from typing import Final, NamedTuple
+
+from sadik.sim.laws.clients import Call, Client, Words
+from sadik.sim.laws.trial import Trial
+from sadik.sim.laws.verdict import Law
+from sadik.sim.laws.workloads.workload import Thread, Workload
+
+_APPEND: Final = "return redis.call('set', KEYS[1], (redis.call('get', KEYS[1]) or '') .. ARGV[1])"
+_APPEND_TO_FIELD: Final = (
+    "return redis.call('hset', KEYS[1], 'text', (redis.call('hget', KEYS[1], 'text') or '') .. ARGV[1])"
+)
+_BATCH: Final = 5
+"""A pipeline has this many keys, so that most nodes coordinate some of its updates."""
+
+
+class _Journal(NamedTuple):
+    key: str
+    is_field: bool
+    resets: list[Call]
+    appends: dict[str, Call]
+
+
+class Journals(Workload):
+    """Each acknowledged entry stays, once and in order, whatever becomes of the updates that failed."""
+
+    name = "journals"
+    weight = 5
+
+    def __init__(self, trial: Trial, bucket: str, rng: random.Random) -> None:
+        super().__init__(trial, bucket, rng)
+        self._journals: list[_Journal] = []
+
+    def threads(self) -> list[Thread]:
+        return [self.repeat(self._write_batch, 0.5, self.client(is_impatient=True))]
+
+    async def _write_batch(self, client: Client) -> None:
+        rng, is_field = self.rng, self.rng.random() < 0.25
+        batch = [_Journal(self.unique("journal:"), is_field, [], {}) for _ in range(_BATCH)]
+        resets: list[tuple[_Journal, Words]] = [
+            (one, ("HSET", one.key, "text", "") if is_field else ("SET", one.key, "")) for one in batch
+        ]
+        resets += [(one, ("DEL", one.key)) for one in batch if rng.random() < 0.2]
+        for (journal, _), call in zip(resets, await client.pipeline([one[1] for one in resets]), strict=True):
+            journal.resets.append(call)
+        batch = [one for one in batch if not any(call.may_run_late for call in one.resets)]
+        self._journals += batch
+        await self.wait_for_clocks()
+        await self._append(client, batch * rng.randint(1, 2))
+        # The application carries on with the keys whose updates have failed.
+        for _ in range(4):
+            await self.trial.wait(rng.uniform(0, 0.2))
+            if not (batch := await self._append(client, batch)):
+                break
+
+    async def _append(self, client: Client, batch: list[_Journal]) -> list[_Journal]:
+        """Append an entry to each journal. Returns those for which that was not acknowledged."""
+        entries = [(journal, self.unique("e")) for journal in batch]
+        calls = await client.pipeline([self._command(journal, f"{entry} ") for journal, entry in entries])
+        for (journal, entry), call in zip(entries, calls, strict=True):
+            journal.appends[entry] = call
+        return [journal for journal, call in zip(batch, calls, strict=True) if not call.done]
+
+    def _command(self, journal: _Journal, text: str) -> Words:
+        if journal.is_field or self.rng.random() < 0.5:
+            return "EVAL", _APPEND_TO_FIELD if journal.is_field else _APPEND, 1, journal.key, text
+        return "APPEND", journal.key, text
+
+    async def finish(self) -> None:
+        commands = [("HGET", one.key, "text") if one.is_field else ("GET", one.key) for one in self._journals]
+        for journal, read in zip(self._journals, await self.audit_all(commands), strict=True):
+            if read.done:
+                self._check(journal, read)
+
+    def _check(self, journal: _Journal, read: Call) -> None:
+        self.trial.verdict.counts["checked reads"] += 1
+        entries, appends = (read.reply or "").split(), journal.appends
+        for entry, call in appends.items():
+            if entries.count(entry) > (not call.refused):
+                self.report(Law.HONEST, f"{read} shows {entry} too often for {call}")
+            elif call.done and entry not in entries:
+                # An update that misses a blind write is ordered before it.
+                law = self.unless_split(self.unless_sloppy(Law.KEPT, *journal.resets), *appends.values())
+                failed = [name for name in entries if appends[name].unknown]
+                self.report(law, f"{entry} of {call} is missing for {read}, with the failed updates {failed}")
+        for first, second in pairwise(appends[entry] for entry in entries):
+            if second.until_ms < first.start_ms:
+                self.report(Law.ORDER, f"{second} ran after its successor {first}", must_hold=True)

@@ -1,0 +1,47 @@
+"""Clients that time out early, retry at another node, and carry on with the same key."""
+
+from __future__ import annotations
+
+import random
+
+from sadik.sim.laws.clients import Client
+from sadik.sim.laws.ledger import Ledger
+from sadik.sim.laws.trial import Trial
+from sadik.sim.laws.workloads.collections import (
+    HASH,
+    SET,
+    SORTED_SET,
+    STRING,
+    Kind,
+)
+from sadik.sim.laws.workloads.workload import Thread, Workload
+
+
+class Orders(Workload):
+    """Each command undoes the one before it, so an abandoned attempt that runs late is visible."""
+
+    name = "orders"
+    weight = 4
+
+    def __init__(self, trial: Trial, bucket: str, rng: random.Random) -> None:
+        super().__init__(trial, bucket, rng)
+        self._orders: list[tuple[Ledger, Kind]] = []
+
+    def threads(self) -> list[Thread]:
+        return [self.repeat(self._process, 0.5, self.client(is_impatient=True)) for _ in range(4)]
+
+    async def _process(self, client: Client) -> None:
+        order = self.ledger(self.unique("order:"))
+        kind = self.rng.choice((STRING, STRING, HASH, SET, SORTED_SET))
+        self._orders.append((order, kind))
+        steps = [("open", ""), ("", "open"), *[("open", "paid")] * (kind is STRING)]
+        for state in self.rng.choice(steps):
+            if not state:
+                order.deleted(await client.retry("DEL", order.key))
+            else:
+                record = order.replaced if kind is STRING else order.added
+                record(await client.retry(*kind.add(order.key, state)), state)
+            await self.wait_for_clocks()
+
+    async def finish(self) -> None:
+        await self.audit_ledgers(self._orders)
