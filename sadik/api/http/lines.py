@@ -34,9 +34,8 @@ from sadik.commands.replies import texts_of
 from sadik.decoding import DECODE_ERRORS, from_json, utf8_of
 from sadik.errors import InvalidRequest, LimitReached, SadikError
 from sadik.kernels import typed
-from sadik.node.data.items import HashedKey
 from sadik.node.quorums.options import RequestOptions
-from sadik.node.whole_buckets.listing import CURSOR_BITS
+from sadik.node.whole_buckets.listing import cursor_at, position_of
 from sadik.node.whole_buckets.pauses import being_converted
 
 if TYPE_CHECKING:
@@ -139,7 +138,7 @@ class Lines:
     async def _page(self, bucket: bytes, cursor: int, within: bytes | None) -> tuple[bytes, int, bytes]:
         keys, following = await self._coordinator.scan(bucket, cursor, PAGE_KEYS, asks_all=True)
         lines: list[bytes] = []
-        size, count = 0, PART_KEYS
+        size, count, previous = 0, PART_KEYS, None
         while keys:
             try:
                 records = await self._values.look(bucket, keys[:count], RequestOptions(), _existing_records)
@@ -152,8 +151,9 @@ class Lines:
             keys = keys[count:]
             scanned = await self._first_scans(bucket, records)
             for record in records:
-                if size >= PAGE_BYTES and (place := self._cursor_of(record)) > cursor:
-                    return b"".join(lines), place, b""
+                if size >= PAGE_BYTES and previous and self._cursor_of(record) > self._cursor_of(previous):
+                    return b"".join(lines), self._cursor_of(record), b""
+                previous = record
                 if within and record.digest < within[: len(record.digest)]:
                     continue
                 if record.kind:
@@ -173,8 +173,8 @@ class Lines:
         return b"".join(lines), following, b""
 
     def _cursor_of(self, record: Record) -> int:
-        place = HashedKey.of(self._coordinator.store.buckets.get(record.bucket), record.key).digest
-        return int.from_bytes(place[:8], "big") >> (64 - CURSOR_BITS)
+        bucket = self._coordinator.store.buckets.get(record.bucket)
+        return cursor_at(bucket, position_of(record.digest))
 
     async def _first_scans(self, bucket: bytes, records: Sequence[Record]) -> dict[bytes, _ScannedPage]:
         """The first elements of several collections at once. Most collections have no more."""

@@ -43,10 +43,9 @@ from sadik.node.whole_buckets.pauses import outlast_switch
 from sadik.storage.engine import DIGEST_BYTES, Entry
 
 CURSOR_BITS: Final = 52
-"""A cursor is the first bits of the next digest, its *position*.
-
-JavaScript and JSON can hold whole numbers of 52 bits. Keys with the same position are on one page.
-"""
+"""JavaScript and JSON can hold whole numbers of this size."""
+POSITION_BITS: Final = 44
+"""The first bits of a digest are its *position*. Keys with the same position are on one page."""
 COUNT_MAX: Final = 10_000
 """The most keys of a page."""
 PAGE_BYTES: Final = 1 << 20
@@ -137,12 +136,21 @@ class BucketLister:
         Args:
             asks_all: List the keys that any live replica has.
         Raises:
-            InvalidRequest: A cursor outside 0 .. 2**52 - 1, or ``count`` < 1.
+            InvalidRequest: A cursor outside 0 .. 2**52 - 1 or from before a conversion, or ``count`` < 1.
             Unavailable: No replica of the next partition can be reached. With ``asks_all``, a replica that
                 has lost data does not count.
         """
-        if not 0 <= cursor < 1 << CURSOR_BITS:
-            raise InvalidRequest("invalid cursor")
+        await outlast_switch(self._buckets, bucket)
+        position = position_in(self._buckets.get(bucket), cursor)
+        keys, following = await self.page_at(bucket, position, count, only, asks_all=asks_all)
+        # A conversion may have made the cursor stale meanwhile.
+        position_in(found := self._buckets.get(bucket), cursor)
+        return BucketPage(keys, cursor_at(found, following))
+
+    async def page_at(
+        self, bucket: bytes, position: int, count: int, only: Partitions | None, *, asks_all: bool = False
+    ) -> BucketPage:
+        """Like ``page``, with positions in place of cursors."""
         if count < 1:
             raise InvalidRequest("count must be at least 1")
         deadline_ns = 0
@@ -150,7 +158,7 @@ class BucketLister:
             await outlast_switch(self._buckets, bucket)
             conversion = self._buckets.get(bucket).conversion
             try:
-                page = await self._page(bucket, cursor, min(count, COUNT_MAX), only, asks_all=asks_all)
+                page = await self._page(bucket, position, min(count, COUNT_MAX), only, asks_all=asks_all)
             except Unavailable:
                 # An exact partition may be in an election, as after each conversion.
                 deadline_ns = deadline_ns or self._batches.deadline_ns()
@@ -176,7 +184,7 @@ class BucketLister:
         size, width = 0, 1
         for _ in range(_ROUNDS_MAX):
             view = self._batches.view
-            shift = CURSOR_BITS - view.partition_bits
+            shift = POSITION_BITS - view.partition_bits
             wanted = np.arange(cursor >> shift, 1 << view.partition_bits)
             if only is not None:
                 wanted = wanted[only[wanted]]
@@ -197,7 +205,7 @@ class BucketLister:
             found, cursor, is_whole, _ = listed
             keys += found.values()
             size += sum(map(len, found.values()))
-            if cursor == 1 << CURSOR_BITS:
+            if cursor == 1 << POSITION_BITS:
                 return BucketPage(keys, 0)
             if len(keys) >= count or size >= PAGE_BYTES or (keys and not is_whole):
                 break
@@ -242,11 +250,11 @@ class BucketLister:
 
     async def _round(self, view: View, bucket: bytes, cursor: int, count: int, shares: Shares) -> _Round:
         """List up to ``count`` keys of some partitions."""
-        after = ((cursor << (128 - CURSOR_BITS)) - 1).to_bytes(DIGEST_BYTES, "big") if cursor else b""
+        after = ((cursor << (128 - POSITION_BITS)) - 1).to_bytes(DIGEST_BYTES, "big") if cursor else b""
         total = len({one for partitions in shares.values() for one in partitions})
         stop = max(partitions[-1] for partitions in shares.values()) + 1
         _, last = digest_range(stop - 1, view.partition_bits)
-        end = stop << (CURSOR_BITS - view.partition_bits)
+        end = stop << (POSITION_BITS - view.partition_bits)
         asked = []
         for number, partitions in shares.items():
             # Keys are spread evenly, so twice a node's share of the page is seldom too little.
@@ -264,7 +272,7 @@ class BucketLister:
         for keys, reached, _ in lists:
             found |= keys
             if reached:
-                following = min(following, (int.from_bytes(reached, "big") + 1) >> (128 - CURSOR_BITS))
+                following = min(following, (int.from_bytes(reached, "big") + 1) >> (128 - POSITION_BITS))
         if len(asked) == 1 and view.me in shares:
             return _Round(found, following, following == end, gaps)
         ordered = sorted(found)
@@ -279,9 +287,13 @@ class BucketLister:
         if reply.last and not request.after < reply.last <= request.stop:
             raise ProtocolError(f"node {node} lists keys up to {reply.last.hex()}, which was not asked for")
         bucket = self._buckets.get(request.bucket)
-        return _NodeList(
-            {HashedKey.of(bucket, key).digest: key for key in reply.keys}, reply.last, reply.gaps
-        )
+        found = {HashedKey.of(bucket, key).digest: key for key in reply.keys}
+        if reply.last and reply.last < (end := min(request.stop, _end_of(position_of(reply.last)))):
+            # Earlier versions have finer positions, and may stop within one of this version's.
+            remainder = msgspec.structs.replace(request, after=reply.last, stop=end, count=COUNT_MAX)
+            rest = await self._ask(node, remainder)
+            return _NodeList(found | rest.found, end, max(reply.gaps, rest.gaps))
+        return _NodeList(found, reply.last, reply.gaps)
 
     async def _list_local(self, request: ScanRequest) -> _NodeList:
         return await (self._list_exact if request.bucket in self._exact else self._list_stored)(request)
@@ -422,10 +434,30 @@ def _check_gaps(shares: Shares, gaps: dict[int, ListingGaps]) -> None:
         )
 
 
+def cursor_at(bucket: Bucket, position: int) -> int:
+    """The cursor of a position. Its low bits hold the bucket's generation, which decides the order of keys.
+
+    The generation is subtracted, so an earlier version, which takes all bits for a position, skips no key.
+    """
+    step = 1 << (CURSOR_BITS - POSITION_BITS)
+    return position and position * step - bucket.generation % step
+
+
+def position_in(bucket: Bucket, cursor: int) -> int:
+    """The inverse of ``cursor_at``. Raises ``InvalidRequest`` for a cursor of another generation."""
+    step = 1 << (CURSOR_BITS - POSITION_BITS)
+    position, rest = divmod(cursor + bucket.generation % step, step)
+    if cursor < 0 or position >= 1 << POSITION_BITS:
+        raise InvalidRequest("invalid cursor")
+    if cursor and rest and bucket.generation:
+        raise InvalidRequest("invalid cursor: the bucket was converted, so start again from 0")
+    return position
+
+
 def position_of(digest: bytes) -> int:
-    return int.from_bytes(digest[:8], "big") >> (64 - CURSOR_BITS)
+    return int.from_bytes(digest[:8], "big") >> (64 - POSITION_BITS)
 
 
 def _end_of(position: int) -> bytes:
     """The last digest of a position."""
-    return (((position + 1) << (128 - CURSOR_BITS)) - 1).to_bytes(DIGEST_BYTES, "big")
+    return (((position + 1) << (128 - POSITION_BITS)) - 1).to_bytes(DIGEST_BYTES, "big")

@@ -17,7 +17,7 @@ from sadik.errors import Unavailable
 from sadik.members.view import View
 from sadik.node.buckets.registry import Bucket, BucketRegistry
 from sadik.node.data.items import digest_in_bucket
-from sadik.node.whole_buckets.listing import CURSOR_BITS, BucketLister, position_of
+from sadik.node.whole_buckets.listing import POSITION_BITS, BucketLister, position_of
 
 _CHOICES: Final = 8
 """The number of keys in one draw. With only one, a key right behind another would seldom be drawn."""
@@ -31,7 +31,7 @@ class KeySampler:
     def __init__(
         self, listing: BucketLister, buckets: BucketRegistry, view: Callable[[], View], entropy: Entropy
     ) -> None:
-        self._page = listing.page
+        self._page = listing.page_at
         self._buckets = buckets
         self._view = view
         self._entropy = entropy
@@ -45,7 +45,7 @@ class KeySampler:
                 # These are all keys of the range.
                 break
             key = self._choose(keys)
-            prefix = position_of(digest_in_bucket(bucket, key)) >> (CURSOR_BITS - bits)
+            prefix = position_of(digest_in_bucket(bucket, key)) >> (POSITION_BITS - bits)
             keys = await self._following(bucket, prefix, bits) or [key]
         return self._choose(keys) if keys else None
 
@@ -61,10 +61,10 @@ class KeySampler:
 
     async def _following(self, bucket: Bucket, prefix: int, bits: int) -> list[bytes]:
         """Some keys after a random position within a prefix. The scan wraps around at its end."""
-        size = 1 << (CURSOR_BITS - bits)
+        size = 1 << (POSITION_BITS - bits)
         low, partition_bits = prefix * size, self._view().partition_bits
         start = low + random_uint64(self._entropy) % size
-        only = np.arange(1 << partition_bits) == low >> (CURSOR_BITS - partition_bits) if bits else None
+        only = np.arange(1 << partition_bits) == low >> (POSITION_BITS - partition_bits) if bits else None
         keys: list[bytes] = []
         try:
             for cursor, stop in ((start, low + size), (low, start)):

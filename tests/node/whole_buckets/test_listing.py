@@ -86,10 +86,10 @@ def test_a_node_that_holds_everything_asks_nobody() -> None:
     run(story())
 
 
-@pytest.mark.parametrize("bits", [4, 9, 52])
+@pytest.mark.parametrize("bits", [4, 9, 44])
 def test_pages_of_any_size_give_each_key_once(bits: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Also where several keys share a cursor: they are in the same page."""
-    monkeypatch.setattr(listing, "CURSOR_BITS", bits)
+    monkeypatch.setattr(listing, "POSITION_BITS", bits)
 
     async def story() -> None:
         async with cluster(5, partitions=8) as one:
@@ -97,7 +97,7 @@ def test_pages_of_any_size_give_each_key_once(bits: int, monkeypatch: pytest.Mon
             for count in (1, 3, 50, 399, 400, 5000):
                 found = await pages(one, "n4", b"0", count)
                 assert keys_of(found) == keys
-                if bits == 52:
+                if bits == 44:
                     assert max(len(page.keys) for page in found) <= count
                     assert len(found) <= 1 + 400 / (count * 0.6)
 
@@ -246,12 +246,12 @@ def test_a_collection_is_listed_once_and_only_with_a_living_element() -> None:
     run(story())
 
 
-@pytest.mark.parametrize("bits", [52, 12])
+@pytest.mark.parametrize("bits", [44, 12])
 def test_scan_key_by_key_ends_and_its_cursors_are_numbers_of_javascript(
     bits: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A client that rounds a cursor would walk in a circle. With ``bits`` 12 many keys share a cursor."""
-    monkeypatch.setattr(listing, "CURSOR_BITS", bits)
+    monkeypatch.setattr(listing, "POSITION_BITS", bits)
 
     async def story() -> None:
         async with cluster(3) as one:
@@ -265,7 +265,7 @@ def test_scan_key_by_key_ends_and_its_cursors_are_numbers_of_javascript(
                 found += page.keys
                 cursor, steps = page.cursor, steps + 1
             assert sorted(found) == sorted(keys)
-            assert (steps >= 300) == (bits == 52)
+            assert (steps >= 300) == (bits == 44)
 
     run(story())
 
@@ -341,5 +341,24 @@ def test_a_node_whose_page_ends_where_it_began_fails_the_listing() -> None:
                 one.node(name).peers.serve(Kind.SCAN, stand_still)
             with pytest.raises((ProtocolError, Unavailable), match="was not asked for"):
                 await one.node("n4").coordinator.scan(b"0", 1000, 10)
+
+    run(story())
+
+
+def test_a_listing_advances_through_a_node_with_finer_positions() -> None:
+    """Earlier versions end a page right after its last key."""
+
+    async def story() -> None:
+        async with cluster(2, spares=1) as one:
+            keys = await fill(one, b"0", 40)
+            lister = one.node("n1").coordinator.listing
+            list_local = lister._list_local
+
+            async def end_early(request: ScanRequest) -> object:
+                listed = await list_local(request)
+                return listed._replace(last=listed.last and max(listed.found))
+
+            lister._list_local = end_early  # type: ignore[method-assign, assignment]
+            assert keys_of(await pages(one, "n2", b"0", 1)) == keys
 
     run(story())

@@ -10,7 +10,7 @@ from sadik.api.http.lines import Lines
 from sadik.api.resp.commands import whole_buckets
 from sadik.cli.line_requests import pages_of
 from sadik.cli.remote import HttpReply, RemoteError
-from sadik.errors import Unavailable
+from sadik.errors import InvalidRequest, Unavailable
 from sadik.node.buckets.facts import ConversionPhase
 from sadik.sim.files import SimFiles
 from tests.commands.nodes import Error, serving
@@ -120,3 +120,34 @@ def test_an_export_does_not_go_on_with_the_cursor_of_another_order():
     assert [next(pages), next(pages)] == [b"line\n"] * 2
     with pytest.raises(RemoteError, match="converted during its export"):
         next(pages)
+
+
+def test_a_cursor_from_before_a_conversion_is_refused():
+    async def story():
+        async with serving(1, "plain") as nodes:
+            await write(caller := nodes.caller("n1"))
+            stale = []
+            for together in (True, False):
+                stale.append((await caller("SCAN", 0))[0])
+                await set_properties(caller, together=together)
+                for cursor in stale:
+                    assert (await caller("SCAN", cursor)).text.startswith("ERR invalid cursor")
+                    with pytest.raises(InvalidRequest, match="was converted"):
+                        await lines_at(nodes, "n1").page(BUCKET, int(cursor))
+                cursor, first = await caller("SCAN", 0)
+                assert sorted(first + (await caller("SCAN", cursor, "COUNT", 100))[1]) == KEYS
+
+    run(story())
+
+
+def test_the_cursor_of_a_collection_continues_after_a_conversion():
+    async def story():
+        async with serving(1, "plain") as nodes:
+            caller = nodes.caller("n1")
+            await caller("SADD", "set", *range(600))
+            cursor, first = await caller("SSCAN", "set", 0, "COUNT", 300)
+            await set_properties(caller, together=True)
+            _, rest = await caller("SSCAN", "set", cursor, "COUNT", 1000)
+            assert sorted(map(int, first + rest)) == list(range(600))
+
+    run(story())

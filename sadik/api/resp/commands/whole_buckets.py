@@ -41,7 +41,7 @@ async def keys(call: Call) -> Reply:
     only, coordinator, bucket = _own_partitions(call.session), call.server.coordinator, call.session.bucket
     order = coordinator.store.buckets.key_order(bucket)
     while True:
-        page = await coordinator.scan(bucket, cursor, KEYS_PAGE, only)
+        page = await coordinator.listing.page_at(bucket, cursor, KEYS_PAGE, only)
         if order != (order := coordinator.store.buckets.key_order(bucket)) and cursor:
             # A conversion has given the keys another order.
             parts, count, cursor = [b""], 0, 0
