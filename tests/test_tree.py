@@ -83,7 +83,7 @@ EVENT_LOOP_FILES = (
     "node/barrier.py",
     "node/takeover/service.py",
     "node/whole_buckets/pauses.py",
-    "node/whole_buckets/requests.py",
+    "node/whole_buckets/flushing.py",
     "node/coordinator/calls.py",
     "node/coordinator/coordinator.py",
     "node/replication/exact.py",

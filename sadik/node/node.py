@@ -23,7 +23,7 @@ from sadik.env.clock import Clock
 from sadik.env.entropy import Entropy
 from sadik.env.files import Files, Lock
 from sadik.env.worker import Worker
-from sadik.errors import DirectoryLocked, StorageError
+from sadik.errors import DirectoryLocked, SadikError, StorageError
 from sadik.hashing.address_hash import hash_with
 from sadik.ids import NodeId
 from sadik.kernels import replica
@@ -404,7 +404,7 @@ class Node:
     def _connect_collector(self) -> None:
         batches, reviver = self.coordinator.batches, self.collector.reviver
         self.collector.confirmer = ExpiryConfirmer(batches, self.store)
-        reviver.share = lambda item: share(self.peers, self._primaries_of(*item[:2]), item)
+        reviver.share = self._share_revived
         self.store.on_ended = reviver.on_ended
         self.store.on_gap = self.exchange.note_gap
 
@@ -634,6 +634,7 @@ class Node:
     def _on_bucket(self, name: bytes) -> None:
         self.members.local_change()
         self.coordinator.on_bucket(name)
+        self.collector.reviver.on_bucket(name)
 
     def _on_switch(self, before: Bucket, bucket: Bucket) -> None:
         """A conversion has given the keys of a bucket other digests."""
@@ -751,6 +752,16 @@ class Node:
         # The steps also retire flushed spaces, which must leave the disk even if no tree is needed.
         is_needed = self.store.trees is not None or bool(self.trees.leaving)
         return is_needed and self.trees.build_step(self.engine, self.buckets)
+
+    def _share_revived(self, item: Item) -> None:
+        """Send a revived key to its replicas. Those that are down get a hint, as they do for its elements."""
+        others = [node for node in self._primaries_of(*item[:2]) if node != self.members.me]
+        share(self.peers, others, item)
+        for node in others:
+            if not self.peers.is_up(node):
+                digest, name, _ = item
+                with contextlib.suppress(SadikError):
+                    self.hints.add_keys(node, 1, digest, name, bytes(8), len(name).to_bytes(8, "little"))
 
     def _primaries_of(self, digest: bytes, name: bytes) -> list[NodeId]:
         view = self.members.view

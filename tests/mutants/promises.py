@@ -31,8 +31,8 @@ from sadik.node.forgetting.horizon import Horizon
 from sadik.node.quorums.options import RequestOptions
 from sadik.node.quorums.sizes import QuorumSizes, quorum_sizes_of
 from sadik.node.replication.interface import by_key
+from sadik.node.whole_buckets.flushing import BucketFlusher
 from sadik.node.whole_buckets.listing import BucketLister
-from sadik.node.whole_buckets.requests import BucketRequests
 from sadik.storage.recovery import LogRecovery
 from sadik.storage.service import SyncService
 from tests.mutants.mutant import Shim, changed_rows, mutant, overridden, replaced, wrapped_handlers
@@ -199,11 +199,11 @@ def a_flush_is_answered_before_others_have_it() -> Iterator[None]:
     """FLUSHDB answers when its own node has flushed. Gossip brings the flush to the others, which show the
     flushed values until then."""
 
-    async def unheard(self: BucketRequests, nodes: Any, order: Any) -> None:
-        pass
+    async def unheard(self: BucketFlusher, nodes: Any, order: Any) -> None:
+        await self._answer(self._me, order)
 
     with (
-        replaced(BucketRequests, "_order_flush", unheard),
+        replaced(BucketFlusher, "_order_flush", unheard),
         replaced(Membership, "local_change", Membership._apply_changes),
     ):
         yield

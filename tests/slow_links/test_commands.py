@@ -100,10 +100,10 @@ OTHERS = {
     SENTINEL SENTINELS mymaster | SENTINEL CKQUORUM mymaster
     """,
     2: """
-    DEL a b c | MULTI ; INCR n ; EXEC | WATCH n ; MULTI ; INCR n ; EXEC | FLUSHDB | FLUSHALL
+    DEL a b c | MULTI ; INCR n ; EXEC | WATCH n ; MULTI ; INCR n ; EXEC
     """,
     3: "SADD a 1 ; SADD b 2 ; SUNIONSTORE c a b",
-    4: "SET d 1 ; RENAME d e | MULTI ; INCR h ; INCR i ; INCR j ; EXEC",
+    4: "SET d 1 ; RENAME d e | MULTI ; INCR h ; INCR i ; INCR j ; EXEC | FLUSHDB | FLUSHALL",
 }
 """Commands without keys, and those on keys of several coordinators. The last command of a case is counted."""
 HELP = [f"{row.name.upper()} HELP" for row in COMMANDS.values() if row.subcommands]

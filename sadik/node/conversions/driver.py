@@ -33,9 +33,10 @@ from sadik.node.data.store import Store
 from sadik.node.exact.records import ExactRecords
 from sadik.node.quorums.options import RequestOptions
 from sadik.node.room import shortages
+from sadik.node.whole_buckets.flushing import BucketFlusher
 from sadik.node.whole_buckets.messages import PauseReply
 from sadik.node.whole_buckets.pauses import WritePauses, being_converted
-from sadik.node.whole_buckets.requests import NOTHING_DONE, BucketRequests
+from sadik.node.whole_buckets.requests import NOTHING_DONE
 
 log = logging.getLogger("sadik.buckets")
 
@@ -104,7 +105,7 @@ class Conversions:
         store: Store,
         pauses: WritePauses,
         participant: ConversionParticipant,
-        whole: BucketRequests,
+        flusher: BucketFlusher,
         exact: ExactRecords,
         peers: Peers,
     ) -> None:
@@ -117,7 +118,7 @@ class Conversions:
         self._pauses = pauses
         self._participant = participant
         self._now_ns = store.clock.monotonic_ns
-        self._whole = whole
+        self._flusher = flusher
         self._exact = exact
         self._is_up, self._limits = peers.is_up, peers.limits
         self._tasks: dict[bytes, asyncio.Task[None]] = {}
@@ -441,7 +442,7 @@ class Conversions:
                 # All replicas give their records up before any replica begins anew.
                 buckets.set_properties(name, replace(buckets.get(name).properties, consistent=False), stamp())
             if any(one.has_records for one in (await self._tell(name, own)).values()):
-                await self._whole.flush(name)
+                await self._flusher.flush_paused(name)
             buckets.remove(name, stamp())
         await self._tell(name, own)
 
@@ -454,7 +455,7 @@ class Conversions:
         await self._announce(name)
 
     async def _remove_spare(self, spare: bytes) -> None:
-        await self._whole.flush(spare)
+        await self._flusher.flush_paused(spare)
         self._buckets.remove(spare, self._store.stamp_above(0))
 
     # Agreement.

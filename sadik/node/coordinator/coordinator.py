@@ -61,6 +61,7 @@ from sadik.node.replication.quorum import QuorumReplication
 from sadik.node.room import UsageMeter
 from sadik.node.takeover.service import Takeover
 from sadik.node.whole_buckets.changes import LEVEL, BucketChanges
+from sadik.node.whole_buckets.flushing import BucketFlusher
 from sadik.node.whole_buckets.one_coordinator import OneCoordinator
 from sadik.node.whole_buckets.pauses import LEVEL as PAUSES_LEVEL
 from sadik.node.whole_buckets.pauses import WritePauses
@@ -216,7 +217,7 @@ class Coordinator(CommandForwarder):
             self.exact, self.exact_records, store, self.loans, config.limits, instruments
         )
         self._whole = BucketRequests(
-            self.batches, store, sync, peers, hints, self.exact, entropy, config.limits.request_timeout_ms
+            self.batches, store, peers, hints, self.exact, entropy, config.limits.request_timeout_ms
         )
         self.listing = self._whole.listing
         self.scan = self.listing.page
@@ -231,13 +232,21 @@ class Coordinator(CommandForwarder):
         self.pauses = WritePauses(
             self.barrier, store, sync, peers, hints, self.meter, config.limits.request_timeout_ms
         )
+        self._flusher = BucketFlusher(lambda: batches.view, store, sync, peers, self.pauses, self._timeout_ms)
         self.one_coordinator = OneCoordinator(lambda: batches.view, store.buckets, batches.now_ns)
         participant = ConversionParticipant(lambda: batches.view, store, sync, peers, self.exact, pace)
         self.conversions = Conversions(
-            lambda: batches.view, store, self.pauses, participant, self._whole, self.exact_records, peers
+            lambda: batches.view, store, self.pauses, participant, self._flusher, self.exact_records, peers
         )
         self._changes = BucketChanges(
-            lambda: batches.view, store, sync, self._whole, self.exact_records, self.pauses, self.conversions
+            lambda: batches.view,
+            store,
+            sync,
+            self._whole,
+            self._flusher,
+            self.exact_records,
+            self.pauses,
+            self.conversions,
         )
         self.flush, self.set_properties = self._changes.flush, self._changes.set_properties
         self.remove_bucket, self.cancel_conversion = self._changes.remove, self.conversions.cancel
@@ -255,6 +264,7 @@ class Coordinator(CommandForwarder):
         self._changes.resize = members.commits.resize
         self.exact.members = self.conversions.members = members.present
         self.present_members, self.linked_members = members.present, members.linked
+        self._flusher.linked = members.linked
         members.level_needed = self._changes.level_needed
         self._check_level = self._changes.check_level = self.conversions.check_level = members.check_level
         self._check_told_level = partial(members.check_level, told_only=True)

@@ -207,7 +207,7 @@ class Collector:
         until_ns = now_ns + min(max(_EXPIRE_NS, waited_ns // 2), _EXPIRE_NS_MAX)
         for _ in range(_EXPIRE_PAGES):
             now_ms = self._clock.wall_ms() - GRACE_MS
-            has_worked = self._hidden.step(now_ms)
+            has_worked = self._hidden.step(now_ms) | self.reviver.step()
             if len(self._hidden) < _ENDED_MAX and len(self._asked) < _ASKED_MAX:
                 has_worked |= self._expire_page(now_ms)
             # Expiry alone stays below this limit, so it cannot starve the sweep.

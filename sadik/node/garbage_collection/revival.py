@@ -1,4 +1,4 @@
-"""Shows the elements that are newer than the delete of their key.
+"""Shows the elements that are newer than the delete of their key, or than the flush of their bucket.
 
 The writer of such an element had not heard of the delete, so the delete has taken the element's head. The
 element must not wait for the next head, because clients would first miss it and then see it again. So a
@@ -13,10 +13,10 @@ from typing import Final
 
 from sadik.errors import StorageError
 from sadik.kernels import typed, versions
-from sadik.node.buckets.registry import Bucket
-from sadik.node.data.items import Item, has_value
+from sadik.node.buckets.registry import ELEMENTS, Bucket
+from sadik.node.data.items import Item, digest_in, has_value, key_bytes
 from sadik.node.data.pages import bounds
-from sadik.node.data.ranges import range_of
+from sadik.node.data.ranges import LAST_DIGEST, range_of
 from sadik.node.data.store import Store
 from sadik.node.garbage_collection import pruning
 from sadik.storage.engine import PackedScan
@@ -49,6 +49,9 @@ class Reviver:
     def __init__(self, store: Store) -> None:
         self.share: Callable[[Item], None] = lambda item: None
         self._store = store
+        self._floors = {name: bucket.floor for name, bucket in store.buckets.by_name.items()}
+        # By flushed bucket, the last element that was searched.
+        self._flushed: dict[bytes, bytes] = {}
 
     def revive(self, digest: bytes, name: bytes, stored: bytes, bottom: int, kind: int) -> None:
         """Give an ended key the head of a collection. Raises ``StorageError``."""
@@ -76,6 +79,39 @@ class Reviver:
                         break
                     if (left := left - page.taken) <= 0:
                         break
+
+    def on_bucket(self, name: bytes) -> None:
+        """Look for newer elements after a flush. Only a node that has heard of it late still stores any."""
+        bucket = self._store.buckets.get(name)
+        before, self._floors[name] = self._floors.get(name, 0), bucket.floor
+        if bucket.floor > before and self._store.engine.count(bucket.space | ELEMENTS):
+            self._flushed[name] = b""
+            with suppress(StorageError):
+                for _ in range(_SEARCHED_MAX // _PAGE_KEYS):
+                    self.step()
+
+    def step(self) -> bool:
+        """Search a page of a flushed bucket's elements; False if none is left. Raises ``StorageError``."""
+        if not self._flushed:
+            return False
+        store, (name, after) = self._store, next(iter(self._flushed.items()))
+        bucket, now_ms = store.buckets.get(name), store.clock.wall_ms()
+        page = store.engine.scan(after, LAST_DIGEST, _PAGE_KEYS, _PAGE_BYTES, bucket.space | ELEMENTS)
+        if bucket.is_exact or not page:
+            del self._flushed[name]
+            return True
+        kinds = {
+            element.name[: key_bytes(element.name)]: element.name[key_bytes(element.name)]
+            for element in page
+            if has_value(typed.look(element.value or b"", bucket.floor, now_ms, True))
+        }
+        for key, kind in kinds.items():
+            (stored,) = store.sets([digest := digest_in(bucket, key)])
+            view = typed.look(stored or b"", bucket.floor, now_ms)
+            if stored is not None and view.bottom == bucket.floor and not has_value(view):
+                self.revive(digest, key, stored, bucket.floor, kind)
+        self._flushed[name] = page[-1].digest
+        return True
 
     def _pages(self, digest: bytes, bucket: Bucket) -> Iterator[PackedScan]:
         """The elements of a key, without tombstones."""

@@ -18,6 +18,7 @@ import msgspec
 from sadik.comms.peers import Peers
 from sadik.errors import InvalidRequest, Unavailable
 from sadik.ids import NodeId, node_of, process_name
+from sadik.members.copies import sites_of
 from sadik.members.layout import COPYING
 from sadik.members.layout_change import LayoutChange, changed_placement
 from sadik.members.membership import Membership
@@ -118,7 +119,7 @@ class Administration:
         Args:
             names_buckets: False for a user who may not read all buckets.
         """
-        plan = await self._plan()
+        plan = self._require_replicas(await self._plan(), names_buckets=names_buckets)
         most = plan.partition_bytes * max(plan.receives.values(), default=0)
         buckets = at_risk(self._buckets)
         broken = [
@@ -215,7 +216,8 @@ class Administration:
             plan_name: The name of the plan that the operator has seen; empty accepts any plan.
         Raises:
             InvalidRequest: They were planned for another version, the plan has changed since, data of the
-                last change still moves, a node has no room for its new data, or a bucket needs ``together``.
+                last change still moves, a node has no room for its new data, or a bucket needs ``together``
+                or would have no replicas.
             QuorumMissed: Too few nodes of the current layout agree.
         """
         plan = await self._plan()
@@ -229,6 +231,8 @@ class Administration:
             )
         if plan.changes and (under_way := await self._under_way()):
             raise InvalidRequest(f"{under_way}. Commit when that is over")
+        if refusal := self._require_replicas(plan, force=force).refusal:
+            raise InvalidRequest(refusal)
         if plan.shortages and not force:
             raise InvalidRequest(f"{plan.shortages[0]}: {_MAKE_ROOM}")
         for bucket in (
@@ -338,6 +342,25 @@ class Administration:
         if reason := missing_majority(plan.after, down, changes):
             waits.append(f"the data moves only when some of them are back: {reason}")
         return replace(plan, violations=[*plan.violations, *sorted(waits)])
+
+    def _require_replicas(
+        self, plan: LayoutPlan, *, names_buckets: bool = True, force: bool = False
+    ) -> LayoutPlan:
+        """Give a plan a refusal if it removes the last site of a bucket.
+
+        Args:
+            force: Give up the buckets whose nodes are all down. Their data cannot be moved first.
+        """
+        view, remaining = self._members.view, {node.zone for node in plan.after.nodes}
+        zones = view.layout.zones
+        present = {zones[node] for node, up in zip(view.nodes, view.up, strict=True) if up or not force}
+        for properties, bucket in () if plan.refusal else self._buckets.samples().items():
+            sites = {*sites_of(properties.n)} if isinstance(properties.n, str) else set()
+            if sites & present and not sites & remaining:
+                subject = f"{self._named(bucket)} (n={properties.n})" if names_buckets else "a bucket"
+                advice = "first move it to a remaining site with `sadik bucket set NAME -n`, or remove it"
+                return replace(plan, refusal=f"{subject} would have no replicas: {advice}")
+        return plan
 
     # Hints and repair.
 

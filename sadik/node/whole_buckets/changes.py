@@ -26,6 +26,7 @@ from sadik.node.exact.records import ExactRecords
 from sadik.node.exact.service import BUCKETS_MAX
 from sadik.node.quorums.options import RequestOptions
 from sadik.node.whole_buckets import pauses
+from sadik.node.whole_buckets.flushing import BucketFlusher
 from sadik.node.whole_buckets.pauses import WritePauses, being_converted
 from sadik.node.whole_buckets.requests import NOTHING_DONE, BucketRequests
 from sadik.storage.service import SyncService
@@ -48,6 +49,7 @@ class BucketChanges:
         store: Store,
         sync: SyncService,
         whole: BucketRequests,
+        flusher: BucketFlusher,
         exact: ExactRecords,
         paused: WritePauses,
         conversions: Conversions,
@@ -59,6 +61,7 @@ class BucketChanges:
         self._buckets = store.buckets
         self._sync = sync
         self._whole = whole
+        self._flusher = flusher
         self._exact = exact
         self._pauses = paused
         self._conversions = conversions
@@ -85,14 +88,11 @@ class BucketChanges:
         """
         for one in buckets:
             await pauses.outlast_switch(self._buckets, one)
-        flushes = (
-            self._exact.clear(one, RequestOptions())
-            if self._buckets.get(one).is_exact
-            else self._whole.flush(one)
-            for one in buckets
-        )
+        # If one bucket would be refused, none is flushed.
         with self._pauses.writing(buckets):
-            outcomes = await asyncio.gather(*flushes, return_exceptions=True)
+            for bucket in buckets:
+                self._flusher.check_quorum(bucket)
+        outcomes = await asyncio.gather(*map(self._flush_one, buckets), return_exceptions=True)
         failures = [outcome for outcome in outcomes if outcome is not None]
         if not failures:
             return
@@ -105,6 +105,13 @@ class BucketChanges:
             text = f"{why}; {done} of {len(buckets)} buckets are flushed"
             raise Unavailable(text, maybe_applied=True) from worst
         raise worst
+
+    async def _flush_one(self, bucket: bytes) -> None:
+        if self._buckets.get(bucket).is_exact:
+            with self._pauses.writing([bucket]):
+                await self._exact.clear(bucket, RequestOptions())
+        else:
+            await self._flusher.flush(bucket)
 
     async def set_properties(self, bucket: bytes, properties: BucketProperties) -> None:
         """Replace a bucket's properties on this node's disk. Gossip spreads them.
@@ -122,7 +129,7 @@ class BucketChanges:
             raise being_converted(bucket)
         properties = self._with_partition(bucket, self._buckets.completed(bucket, properties))
         check_properties(properties)
-        self._check_sites(properties)
+        self._check_sites(bucket, properties.n)
         if properties.resolver and properties.resolver != known.properties.resolver:
             load_resolver(properties.resolver)
             self.check_level(resolving.LEVEL, "buckets with a resolver")
@@ -195,13 +202,21 @@ class BucketChanges:
         if becomes_exact and sum(one.is_exact for one in self._buckets.by_name.values()) >= BUCKETS_MAX:
             raise LimitReached(f"a cluster has at most {BUCKETS_MAX} exact buckets")
 
-    def _check_sites(self, properties: BucketProperties) -> None:
-        """Raise ``InvalidRequest`` if the properties ask for copies in a site without nodes."""
-        there = set(self._view().site_names)
-        for site in sites_of(properties.n) if isinstance(properties.n, str) else ():
+    def _check_sites(self, bucket: bytes, copies: Copies) -> None:
+        """Raise ``InvalidRequest`` for copies in a site without nodes, or only in sites that come or go."""
+        if isinstance(copies, int):
+            return
+        layout = self._view().layout
+        there = set(layout.zones.values())
+        for site in sites_of(copies):
             if site not in there:
                 names = ", ".join(sorted(there - {""})) or "none: start nodes with --zone"
                 raise InvalidRequest(f"no node of the layout is in zone {site}; there are {names}")
+        if not all(order_by(layout, copies, then=then)[1] for then in (False, True)):
+            raise InvalidRequest(
+                f"bucket {repr(bucket)[1:]} would have no replicas with n={copies}, "
+                "because all of these nodes are joining or leaving"
+            )
 
 
 async def _refuse_resize(bucket: bytes, before: Copies, after: Copies) -> None:

@@ -9,6 +9,7 @@ from enum import IntEnum
 from typing import NamedTuple
 
 from sadik.comms.messages import Packed, Unsigned
+from sadik.ids import NodeId
 from sadik.node.exact.report import PartitionOwnership, ReplicaState
 from sadik.node.quorums.names import Quorum
 from sadik.node.room import Usage
@@ -80,19 +81,25 @@ class ExplainReply(Packed, array_like=True, frozen=True):
 
 
 class TruncateRequest(Packed, array_like=True, frozen=True):
-    """One of the two steps of FLUSHDB at another node.
+    """One round of a flush (``flushing.py``).
 
-    Without a stamp it asks how high the stamp must be. With a stamp it tells the node to hide all values up
-    to that stamp.
+    With a ``stamp``, the node hides all values up to it. With a ``holder``, the node begins or ends a hold of
+    its clients' writes. With neither, it reports its highest timestamp.
 
     Attributes:
         facts: Facts of buckets in the format of gossip, which the node merges first. Only nodes
             below level 5 send them.
+        holder: Identifies the flush. Earlier versions ignore this field and the following ones.
+        holds: The hold begins.
+        relay_to: The receiver passes the request on to this node.
     """
 
     bucket: bytes
     stamp: Unsigned = 0
     facts: bytes = b""
+    holder: str = ""
+    holds: bool = False
+    relay_to: NodeId | None = None
 
 
 class TruncateReply(Packed, array_like=True, frozen=True):
@@ -100,10 +107,12 @@ class TruncateReply(Packed, array_like=True, frozen=True):
 
     Attributes:
         limit: The greatest stamp that the node would take now; 0 from a node that does not say.
+        linked: The nodes that it reaches.
     """
 
     stamp: Unsigned
     limit: Unsigned = 0
+    linked: tuple[NodeId, ...] = ()
 
 
 class PauseRequest(Packed, array_like=True, frozen=True):

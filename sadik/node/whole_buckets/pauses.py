@@ -1,4 +1,4 @@
-"""Pauses of a bucket's writes in the whole cluster, during which its routing or placement can change.
+"""Pauses of a bucket's writes in the whole cluster, during which it is flushed or converted.
 
 Each node holds back the new writes of its own clients (``commands/paused.py``), and lets forwarded ones pass.
 It then waits for the requests that it has begun. So no write is under way once all nodes have answered.
@@ -63,7 +63,7 @@ class WritePauses:
         self._hints = hints
         self._meter = meter
         self._timeout_ms = timeout_ms
-        self._leases: dict[bytes, asyncio.TimerHandle] = {}
+        self._leases: dict[tuple[bytes, str], asyncio.TimerHandle] = {}
         self._changed: dict[bytes, asyncio.Event] = {}
         self._endpoint = Endpoint(
             peers,
@@ -79,6 +79,11 @@ class WritePauses:
     def _drain_ms(self) -> int:
         """The time in which all requests end. Loans last longest, for twice the time limit of a request."""
         return 3 * (self._timeout_ms + self._peers.limits.request_extra_ms)
+
+    @property
+    def lease_ms(self) -> int:
+        """The length of a hold. It covers the slowest node's answer, and the following rounds of a flush."""
+        return _LEASE_MS + self._peers.limits.extra_ms(2 * (_HOLD_ROUND_TRIPS + 2))
 
     def stop(self) -> None:
         for lease in self._leases.values():
@@ -153,10 +158,11 @@ class WritePauses:
         bucket = buckets.for_merge(name)
         if request.facts:
             buckets.merge(request.facts)
-        self._set_hold(name, is_held=request.holds)
         if request.holds:
-            await self._barrier.requests_ended(_HOLD_MS + self._peers.limits.extra_ms(_HOLD_ROUND_TRIPS))
-        elif (conversion := bucket.conversion) is not None and conversion.stops_writes:
+            await self.hold_here(name)
+        else:
+            self.release_here(name)
+        if not request.holds and (conversion := bucket.conversion) is not None and conversion.stops_writes:
             if self.on_told is not None:
                 await self.on_told(name)
             if not (conversion.is_switching or await self._barrier.requests_ended(self._drain_ms)):
@@ -173,15 +179,21 @@ class WritePauses:
             self._meter.usage(bucket),
         )
 
-    def _set_hold(self, name: bytes, *, is_held: bool) -> None:
-        if (lease := self._leases.pop(name, None)) is not None:
+    async def hold_here(self, name: bytes, holder: str = "") -> None:
+        """Hold back the writes of this node's clients for one lease, and wait for the requests in flight."""
+        self._buckets.for_merge(name)
+        if (lease := self._leases.get((name, holder))) is not None:
             lease.cancel()
-        if is_held:
-            end = lambda: self._set_hold(name, is_held=False)  # noqa: E731
-            # The asker waits for the slowest node's answer, and then sends its next message.
-            lease_ms = _LEASE_MS + self._peers.limits.extra_ms(_HOLD_ROUND_TRIPS + 2)
-            self._leases[name] = asyncio.get_running_loop().call_later(lease_ms / 1000, end)
-        self._buckets.hold(name, is_held=is_held)
+        loop = asyncio.get_running_loop()
+        self._leases[name, holder] = loop.call_later(self.lease_ms / 1000, self.release_here, name, holder)
+        self._buckets.hold(name, is_held=True)
+        await self._barrier.requests_ended(_HOLD_MS + self._peers.limits.extra_ms(_HOLD_ROUND_TRIPS))
+
+    def release_here(self, name: bytes, holder: str = "") -> None:
+        """End one hold. Writes resume when the bucket has no other holder."""
+        if (lease := self._leases.pop((name, holder), None)) is not None:
+            lease.cancel()
+            self._buckets.hold(name, is_held=any(held == name for held, _ in self._leases))
         self.on_bucket(name)
 
 

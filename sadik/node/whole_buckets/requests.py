@@ -1,4 +1,4 @@
-"""Requests on a whole bucket, or on every replica of a key: count, FLUSHDB and explain.
+"""Requests on a whole bucket, or on every replica of a key: count and explain.
 
 Counts are approximate, because each node tells the number that it has at that moment. ``listing.py`` lists
 the keys.
@@ -6,19 +6,17 @@ the keys.
 
 from __future__ import annotations
 
-import asyncio
 from itertools import chain
 from typing import Final
 
 import msgspec
 
-from sadik.causality.clock import STAMP_MAX
 from sadik.comms.endpoint import Endpoint, all_replies, replies_in
 from sadik.comms.messages import Kind
 from sadik.comms.peers import Peers
 from sadik.env.entropy import Entropy
-from sadik.errors import SadikError, Unavailable
-from sadik.ids import NodeId, stamp_at
+from sadik.errors import Unavailable
+from sadik.ids import NodeId
 from sadik.kernels import typed, versions
 from sadik.members.view import NOBODY
 from sadik.node.coordinator.batches import Batches
@@ -40,12 +38,9 @@ from sadik.node.whole_buckets.messages import (
     ExplainRequest,
     KeyExplanation,
     ReplicaView,
-    TruncateReply,
-    TruncateRequest,
 )
 from sadik.node.whole_buckets.pauses import outlast_switch
 from sadik.node.whole_buckets.sampling import KeySampler
-from sadik.storage.service import SyncService
 
 _COLLECTIONS: Final = {
     typed.SET: "set",
@@ -57,13 +52,8 @@ _COLLECTIONS: Final = {
 NOTHING_DONE: Final = "nothing was done"
 
 
-def _split_at_limit(stamp: int, limit: int) -> tuple[int, int]:
-    """A node's greatest stamp as (stamp, 0), or as (0, stamp) if an earlier clock wrote it too far ahead."""
-    return (stamp, 0) if stamp <= limit else (0, stamp)
-
-
 class BucketRequests:
-    """Counts, flushes and explains buckets across all nodes, and answers such requests of other nodes.
+    """Counts and explains buckets across all nodes, and answers such requests of other nodes.
 
     Attributes:
         listing: Lists the keys of buckets.
@@ -74,7 +64,6 @@ class BucketRequests:
         self,
         batches: Batches,
         store: Store,
-        sync: SyncService,
         peers: Peers,
         hints: HintStore,
         exact: ExactService,
@@ -84,7 +73,6 @@ class BucketRequests:
         self._batches = batches
         self._store = store
         self._buckets = store.buckets
-        self._sync = sync
         self._hints = hints
         self._exact = exact.buckets
         listing = self.listing = BucketLister(batches, store, exact, peers, timeout_ms)
@@ -94,9 +82,6 @@ class BucketRequests:
         )
         self._explanations = Endpoint(
             peers, Kind.EXPLAIN, ExplainRequest, ExplainReply, self._explain_here, timeout_ms=timeout_ms
-        )
-        self._truncations = Endpoint(
-            peers, Kind.TRUNCATE, TruncateRequest, TruncateReply, self._truncate_here, timeout_ms=timeout_ms
         )
 
     async def count(self, bucket: bytes) -> int:
@@ -130,84 +115,6 @@ class BucketRequests:
 
     def _count_here(self, sender: NodeId, request: CountRequest) -> CountReply:
         return CountReply(self.keys_here(request.bucket))
-
-    # FLUSHDB.
-
-    async def flush(self, bucket: bytes) -> None:
-        """Hide everything that is in the bucket now, on every live node, before this returns.
-
-        A flush is O(1), except in the first moments after a restart. Nodes that are down learn of the flush
-        before they serve again.
-
-        Raises:
-            ClockError: No stamp can be minted above all stored ones, because some wall clock went back.
-            Unavailable: A live node did not answer, or its wall clock is too far behind, and nothing was
-                done. Or a node did not confirm, and the outcome at that node is unknown.
-        """
-        view = self._batches.view
-        if view.alone and not self._buckets.get(bucket).stored:
-            return
-        others = [
-            node for node, up in zip(view.nodes, view.up, strict=True) if up and node != self._batches.node
-        ]
-        highest, ahead = _split_at_limit(await self._highest_stamp(bucket), self._store.hybrid.limit())
-        asked_ns = self._store.clock.monotonic_ns()
-        replies = all_replies(
-            await self._truncations.ask_all(others, TruncateRequest(bucket)), _stamps_unknown
-        )
-        limits = {node: reply.limit or STAMP_MAX for node, reply in replies.items()}
-        for node, reply in replies.items():
-            found = _split_at_limit(reply.stamp, limits[node])
-            highest, ahead = max(highest, found[0]), max(ahead, found[1])
-        stamp = self._store.stamp_above(highest)
-        now_ns = self._store.clock.monotonic_ns()
-        for node, limit in limits.items():
-            # Gossip would spread the flush to this node, and the node could not write until its clock has
-            # reached the stamp.
-            if stamp > limit + stamp_at((now_ns - asked_ns) // 1_000_000 + 1):
-                raise Unavailable(
-                    f"the clocks of node {self._batches.node} and node {node} are too far apart; "
-                    f"{NOTHING_DONE}"
-                )
-        if ahead:
-            stamp = max(stamp, ahead + 1)
-        ticket = self._buckets.truncate(bucket, stamp)
-        self._store.ticket_last = ticket
-        await self._order_flush(others, TruncateRequest(bucket, stamp))
-        await self._sync.durable(ticket)
-
-    async def _order_flush(self, nodes: list[NodeId], order: TruncateRequest) -> None:
-        all_replies(await self._truncations.ask_all(nodes, order), _flush_unconfirmed)
-
-    async def _highest_stamp(self, bucket: bytes) -> int:
-        """An upper bound of the stamps that this node has in a bucket."""
-        store = self._store
-        if store.stamp_above(0) <= store.bound.at_start:
-            # An earlier run may have minted higher stamps, right after a restart or if the wall clock went
-            # back. The stored stamps tell. A jump ahead would drive the stamps away from the wall clock.
-            greatest = 0
-            for stamp in store.stamps_greatest(self._buckets.get(bucket)):
-                greatest = max(greatest, stamp)
-                await asyncio.sleep(0)
-            return max(store.hybrid.last, greatest)
-        return max(store.hybrid.last, self._buckets.get(bucket).newest)
-
-    async def _truncate_here(self, sender: NodeId, request: TruncateRequest) -> TruncateReply:
-        if request.facts:
-            self._buckets.merge(request.facts)
-        if not request.stamp:
-            return TruncateReply(await self._highest_stamp(request.bucket), self._store.hybrid.limit())
-        # Later writes of this node must have higher stamps, or the flush would hide them. A stamp beyond the
-        # clock's limit holds for this bucket alone.
-        if request.stamp <= self._store.hybrid.limit():
-            self._store.hybrid.observe(request.stamp)
-        ticket = self._buckets.raise_floor(request.bucket, request.stamp)
-        if ticket:
-            self._store.ticket_last = ticket
-            await self._sync.durable(ticket)
-        return TruncateReply(request.stamp)
-
-    # Explain.
 
     async def explain(self, bucket: bytes, key: bytes) -> KeyExplanation:
         """The nodes that hold a key, each with the versions it has."""
@@ -299,15 +206,6 @@ class BucketRequests:
             siblings = versions.siblings(kept, record.floor, self._store.clock.wall_ms())
             return ExplainReply("hinted", versions.context(kept), len(siblings), len(kept))
         return ExplainReply("absent", [], 0, 0)
-
-
-def _stamps_unknown(node: NodeId, error: SadikError) -> Unavailable:
-    return Unavailable(f"node {node} does not say how high its stamps are: {error}; {NOTHING_DONE}")
-
-
-def _flush_unconfirmed(node: NodeId, error: SadikError) -> Unavailable:
-    text = f"node {node} did not confirm the flush: {error}; it is done elsewhere, and spreads"
-    return Unavailable(text, maybe_applied=True)
 
 
 def _ownership(replicas: list[ReplicaView]) -> PartitionOwnership:

@@ -87,3 +87,15 @@ async def begin_slowly(nodes, driver="n1", bytes_per_second=20_000, **properties
     await nodes.wait_until(lambda: all(nodes.node(name).buckets.staged_spaces() for name in nodes.lives))
     await nodes.pass_s(0.1)
     return converting
+
+
+def before_order(nodes, name, action):
+    """Run an action when a node has chosen the timestamp of a flush, and has not sent it yet."""
+    flusher = nodes.node(name).coordinator._flusher
+    order_flush = flusher._order_flush
+
+    async def order(*arguments):
+        action()
+        await order_flush(*arguments)
+
+    flusher._order_flush = order

@@ -14,7 +14,7 @@ from sadik.node.quorums.options import RequestOptions
 from sadik.sim.roots import merkle_roots
 from tests.api.resp_node import OK, bulk, command
 from tests.node.cluster import GET, Request, cluster, run
-from tests.node.whole_buckets.stories import write_keys
+from tests.node.whole_buckets.stories import before_order, write_keys
 
 KEY = b"k"
 
@@ -270,16 +270,8 @@ def test_a_flush_says_whether_it_may_have_hidden_anything() -> None:
             await one.settle()
             assert (await one.get("n3", keys[0])).value == b"v"
             # The question is answered, and then n3 is gone.
-            buckets = one.node("n1").buckets
-            truncate = buckets.truncate
-
-            def truncate_and_cut(name: bytes, stamp: int) -> int:
-                one.cut("n3")
-                return truncate(name, stamp)
-
-            buckets.truncate = truncate_and_cut  # type: ignore[method-assign]
+            before_order(one, "n1", lambda: one.cut("n3"))
             assert (await flush()).maybe_applied
-            buckets.truncate = truncate  # type: ignore[method-assign]
             await one.heal()
             await one.wait_until(lambda: one.node("n3").buckets.get(b"0").floor > 0)
             for name in one.names:
@@ -294,14 +286,14 @@ def test_a_flush_of_some_buckets_alone_may_have_hidden_them() -> None:
     async def story() -> None:
         async with cluster(3) as one:
             node = one.node("n1")
-            flush = node.coordinator._whole.flush
+            flush = node.coordinator._flusher.flush
 
             async def flush_all_but_one(bucket: bytes) -> None:
                 if bucket == b"7":
                     raise Unavailable("node n2 does not say how high its stamps are; nothing was done")
                 await flush(bucket)
 
-            node.coordinator._whole.flush = flush_all_but_one  # type: ignore[method-assign]
+            node.coordinator._flusher.flush = flush_all_but_one  # type: ignore[method-assign]
             with pytest.raises(Unavailable, match=r"stamps are; 2 of 3 buckets are flushed") as caught:
                 await node.coordinator.flush([b"0", b"7", b"9"])
             assert caught.value.maybe_applied
