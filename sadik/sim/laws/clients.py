@@ -115,6 +115,9 @@ class Client:
         login: The user and the password; by default those of the operator.
         on_push: Takes the messages that nodes send without a request.
         on_closed: Called when a connection has ended.
+
+    Attributes:
+        preferred_node: The node that it tries first. If empty, each request draws one.
     """
 
     def __init__(
@@ -132,6 +135,7 @@ class Client:
         user, secret = (login[0].encode(), login[1].encode()) if login else (b"default", trial.secret)
         self._greeting = Greeting(bucket.encode(), secret, user=user)
         self._limits = Limits(connect_timeout_ms=round(500 * trial.plan.beat_s))
+        self.preferred_node = ""
         self._is_impatient = is_impatient
         self._connections: dict[str, Connection] = {}
 
@@ -216,7 +220,8 @@ class Client:
             connection.abort("is closed by the client")
 
     def _draw_nodes(self) -> list[str]:
-        return self._rng.sample(list(self._trial.ports), min(_NODES_TRIED, len(self._trial.ports)))
+        names = self._rng.sample(list(self._trial.ports), len(self._trial.ports))
+        return sorted(names, key=lambda name: name != self.preferred_node)[:_NODES_TRIED]
 
     def _timeout_s(self) -> float:
         if not self._is_impatient:

@@ -18,6 +18,7 @@ from sadik.sim.laws.workloads.collections import (
 from sadik.sim.laws.workloads.workload import Thread, Workload
 
 _KEYS: Final = 3
+_ATTEMPTS: Final = 2
 
 
 class Flushes(Workload):
@@ -34,9 +35,15 @@ class Flushes(Workload):
         return [self.repeat(self._use, 0.15), self.repeat(self._flush, 0.7, self.client())]
 
     async def _flush(self, client: Client) -> None:
-        flush, _ = await self.race(client("FLUSHDB"), self._use(self.auditor))
-        if not flush.refused:
-            self.trial.flushes[self.bucket].append(flush)
+        # A node that may lack links is the most likely one to get a flush wrong.
+        suspects = [name for name, periods in self.trial.cut_off.items() if periods.is_open]
+        node = self.rng.choice([*suspects, *suspects, ""])
+        for _ in range(_ATTEMPTS):
+            flush, _ = await self.race(client("FLUSHDB", node=node), self._use(self.auditor))
+            if not flush.refused:
+                self.trial.flushes[self.bucket].append(flush)
+                break
+            await self.trial.wait(0.1)
         await self._use(client)
 
     async def _use(self, client: Client) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from functools import partial
 
 from sadik.sim.laws.clients import Client
 from sadik.sim.laws.ledger import Ledger
@@ -28,9 +29,13 @@ class Orders(Workload):
         self._orders: list[tuple[Ledger, Kind]] = []
 
     def threads(self) -> list[Thread]:
-        return [self.repeat(self._process, 0.5, self.client(is_impatient=True)) for _ in range(4)]
+        return [
+            self.repeat(partial(self._process, node), 0.5, self.client(is_impatient=True))
+            for node in self.trial.ports
+        ]
 
-    async def _process(self, client: Client) -> None:
+    async def _process(self, home: str, client: Client) -> None:
+        client.preferred_node = home
         order = self.ledger(self.unique("order:"))
         kind = self.rng.choice((STRING, STRING, HASH, SET, SORTED_SET))
         self._orders.append((order, kind))
@@ -41,6 +46,8 @@ class Orders(Workload):
             else:
                 record = order.replaced if kind is STRING else order.added
                 record(await client.retry(*kind.add(order.key, state)), state)
+            if not client.is_connected(home):
+                client.preferred_node = next(filter(client.is_connected, self.trial.ports), "")
             await self.wait_for_clocks()
 
     async def finish(self) -> None:
