@@ -13,25 +13,30 @@ from sadik.sim.laws.verdict import Law
 TTL_MS = 1000
 
 
-def judged(story: str, *, skew_ms=0, sloppy=(), split=(), properties=None, may_evict=False):
+def judged(story: str, *, skew_ms=0, sloppy=(), split=(), troubled=(), properties=None, may_evict=False):
     """The violated and the counted laws. A step is ``VERB START[-END] [VALUES]``.
 
-    A verb that ends in ``?`` has an unknown outcome, and one that ends in ``!`` was refused.
+    A verb that ends in ``?`` has an unknown outcome, and one that ends in ``!`` was refused. With ``~``
+    the client abandoned it at a paused node, and with ``+`` it was done after an attempt that timed out.
     """
     trial = Trial(
         TrialPlan(1, 3, (BucketPlan("b", (), properties=properties or {}),), (), skew_ms=skew_ms), float
     )
     trial.sloppy.spans += map(list, sloppy)
     trial.split.spans += map(list, split)
+    trial.troubled.spans += map(list, troubled)
     ledger = Ledger(trial, "b", "key", ttl_ms=TTL_MS, may_evict=may_evict)
     for verb, times, *values in map(str.split, story.split(",")):
         start, _, end = times.partition("-")
-        outcome = {"?": "unknown", "!": "refused"}.get(verb[-1], "done")
+        outcome = {"?": "unknown", "~": "unknown", "!": "refused"}.get(verb[-1], "done")
         call = Call("n1", (verb,), int(start), int(end or int(start) + 5), outcome)
-        if verb == "read":
+        call.is_unread, call.has_stray_attempt = verb[-1] == "~", verb[-1] == "+"
+        if verb == "flush":
+            trial.flushes["b"].append(call)
+        elif verb == "read":
             ledger.read(call, values)
         else:
-            getattr(ledger, verb.rstrip("?!"))(call, *values)
+            getattr(ledger, verb.rstrip("?!~+"))(call, *values)
     ledger.check()
     return [{law for law, _ in findings} for findings in (trial.verdict.violations, trial.verdict.counted)]
 
@@ -47,6 +52,14 @@ def judged(story: str, *, skew_ms=0, sloppy=(), split=(), properties=None, may_e
         ("deleted 0, added 10 a, read 20", Law.KEPT),
         ("deleted 0-12, added 10 a, read 20", None),
         ("deleted? 0, added 10 a, read 20", None),
+        ("deleted~ 0, added 10 a, read 20", Law.KEPT),
+        ("deleted+ 0, added 10 a, read 20", None),
+        ("added 0 a, deleted+ 10, read 20 a", Law.GONE),
+        ("added~ 0 a, deleted 10, read 20 a", Law.GONE),
+        ("added+ 0 a, deleted 10, read 20, read 30 a", None),
+        ("added+ 0 a, read 10", Law.KEPT),
+        ("added 0 a, flush 10, added 20 b, read 30 b", None),
+        ("added 0 a, flush 10, added 20 b, read 30 a", {Law.GONE, Law.KEPT}),
         ("added 0 a, deleted! 10, read 20", Law.KEPT),
         ("added 0 a b, removed 10 a, read 20", Law.KEPT),
         ("added 0 a b, removed 10 a, read 20 b", None),
@@ -93,6 +106,12 @@ def test_a_renewal_in_a_split_is_lost_only_if_the_expired_key_is_written_anew():
     assert judged(f"{renewed}, added 1200 b, read 2500 b", split=[(900, 1500)]) == [{Law.KEPT}, set()]
     assert judged(f"{renewed}, added 900 b, read 2500 b", split=[(500, 2000)]) == [{Law.KEPT}, set()]
     assert judged(f"{renewed}, read 2500", split=[(500, 2000)]) == [{Law.KEPT}, set()]
+
+
+def test_a_failed_delete_cannot_remove_what_was_written_after_the_recovery():
+    story = "deleted? 0, added 60000 a, read 61000"
+    assert judged(story, troubled=[(0, 59000)]) == [set(), set()]
+    assert judged(story, troubled=[(0, 1000), (50000, 70000)]) == [{Law.KEPT}, set()]
 
 
 def test_a_cache_may_lose_a_value_but_may_not_bring_one_back():
