@@ -37,6 +37,7 @@ class Barrier:
         self._draining = asyncio.Lock()
         self._drains_begun = self._drain_done = 0
         self._drained: Collection[NodeId] = ()
+        self._drained_without = ""
 
     @contextmanager
     def under_way(self) -> Iterator[None]:
@@ -58,13 +59,14 @@ class Barrier:
         """
         begun = self._drains_begun
         async with self._draining:
-            if self._drain_done > begun and {*others} <= {*self._drained}:
+            is_covered = {*others} <= {*self._drained} and self._drained_without in ("", without)
+            if self._drain_done > begun and is_covered:
                 return
             self._drains_begun += 1
             if not await _ended(self._senders, timeout_ms + self._peers.limits.request_extra_ms):
                 raise Unavailable(f"the requests of node {self._peers.node} do not end")
             await self.probe(others, timeout_ms, without)
-            self._drain_done, self._drained = self._drains_begun, others
+            self._drain_done, self._drained, self._drained_without = self._drains_begun, others, without
 
     async def probe(self, others: Collection[NodeId], timeout_ms: int, without: str = "") -> None:
         """Return once this node's messages have arrived. A link keeps their order, so a reply shows that.
