@@ -12,6 +12,7 @@ import math
 import random
 from collections import Counter
 from collections.abc import Callable, Coroutine
+from functools import wraps
 from typing import Any, TypeVar
 
 from sadik.comms.link import Link
@@ -61,6 +62,11 @@ class CountingLoop(virtual.VirtualLoop):
 def run(story: Coroutine[Any, Any, T]) -> T:
     """Run a story in virtual time."""
     return virtual.run(story, CountingLoop)
+
+
+def in_virtual_time(test: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..., None]:
+    """Turn a coroutine function into a test that ``run`` executes."""
+    return wraps(test)(lambda **arguments: run(test(**arguments)))
 
 
 async def pass_ms(milliseconds: float) -> None:

@@ -29,7 +29,7 @@ def store_of(wall: HandClock, horizon: int = EVERYTHING, **options: Any) -> Stor
     engine = options.pop("engine", None) or MemoryEngine()
     return Store(
         engine,
-        BucketRegistry(engine),
+        BucketRegistry(engine, options.pop("placement", None)),
         clock=wall,
         hybrid=HybridClock(wall, node="a"),
         entropy=SeededEntropy(1),
