@@ -94,8 +94,8 @@ name of a bug is the bold text of its row below.
 
 ## Mutations
 
-A mutation is one small mistake: `<` in place of `<=`, `or` in place of `and`, a condition turned round, or a
-call that is not made. After you have changed a file, let mutations show which of its lines no test watches:
+A mutation is one small mistake: `<` in place of `<=`, `or` in place of `and`, `if` in place of `while`, a
+negated condition, or a dropped call. After changing a file, use mutations to find its untested lines:
 
 ```sh
 .venv/bin/python -m tests.mutants.mutations sadik/node/access/users.py             # 20 at random
@@ -107,6 +107,19 @@ Mutations are planted in memory, so no file changes. The file's own tests look f
 the tests beside them, and 100 seeds (`--seeds`). A mutation that `LIVES` is a missing test, dead code, or a
 change without an effect. The command then fails. Try a new test on it with `--number`,
 `--test FILE` and `--seeds 0`.
+
+To measure the tests of the protocols, draw a uniform sample from all of their mutations:
+
+```sh
+.venv/bin/python -m tests.mutants.mutations --protocol all --count 60 --draw 7  # 7 seeds the sample
+```
+
+`--protocol` also takes `takeover`, `conversion`, `barrier`, `eviction`, `expiry`, `refill` or
+`tombstone-proof`. `tests/mutants/protocols.py` lists their files and tests. Deep tests run too, but simulator
+seeds run only with `--seeds`.
+
+Each group of tests gets 6 CPU-seconds per mutation, fastest first, and the remaining cases of a parametrized
+test are skipped after 1.5 CPU-seconds. The full suite may therefore catch a mutation that survives here.
 
 ## Bugs
 

@@ -1,7 +1,7 @@
 """A small change that a hand might make by mistake, and all those that can be made in a file.
 
-A mutation is ``<`` in place of ``<=``, ``and`` in place of ``or``, a condition turned round, the wrong one of
-two sets, or a call that is not made.
+A mutation is ``<`` in place of ``<=``, ``and`` in place of ``or``, ``if`` in place of ``while``, a negated
+condition, a union in place of an intersection, or a dropped call.
 """
 
 from __future__ import annotations
@@ -91,6 +91,8 @@ def mutations_of(path: Path, source: str, tree: ast.Module) -> Iterator[Mutation
             yield Mutation(path, left.end_lineno or 0, first, first + len(before), after, node)
 
     for node in _in_functions(tree):
+        if isinstance(node, ast.While) and not _has_jump(node):
+            yield Mutation(path, node.lineno, start(node), start(node) + len("while"), "if", node.test)
         if isinstance(node, ast.Compare):
             for left, right, operator in zip(
                 [node.left, *node.comparators], node.comparators, node.ops, strict=False
@@ -127,6 +129,12 @@ def _in_functions(tree: ast.AST, *, is_inside: bool = False) -> Iterator[ast.AST
                 if inside:
                     yield node
                 yield from _in_functions(node, is_inside=inside)
+
+
+def _has_jump(node: ast.AST) -> bool:
+    """Whether a loop has a ``break`` or ``continue`` of its own, which an ``if`` cannot have."""
+    children = [child for child in ast.iter_child_nodes(node) if not isinstance(child, ast.For | ast.While)]
+    return isinstance(node, ast.Break | ast.Continue) or any(map(_has_jump, children))
 
 
 def _is_silent(function: ast.expr) -> bool:

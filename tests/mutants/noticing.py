@@ -14,6 +14,7 @@ import os
 import resource
 import signal
 import time
+from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -35,6 +36,8 @@ T = TypeVar("T")
 MEMORY_MAX = 4 << 30
 SLOWER_MAX = 5
 """A test that takes so many times as long as without the mutation, and some seconds, has noticed it."""
+CASES_S_MAX = 1.5
+"""The remaining cases of a parametrized test are skipped once it has used this much CPU time."""
 WAIT_S = 300
 """A fork that has said nothing for so long waits for ever: it has hardly used the processor."""
 
@@ -131,23 +134,27 @@ class Looker:
         return [look for run in runs for look in self._measured([run])]
 
     def _measured(self, runs: Sequence[tuple[str, Callable[[], bool]]]) -> list[Look]:
-        def measure() -> list[tuple[float, frozenset[int], bool]]:
+        def measure() -> dict[str, tuple[float, frozenset[int], bool]]:
             reached: set[int] = set()
             listen(reached.add)
             for path, tree in self._probed.items():
                 self._loaded[path].become(tree)
-            found = []
-            for _, run in runs:
+            found, spent_s = {}, defaultdict[str, float](float)
+            for name, run in runs:
+                if spent_s[test := name.partition("[")[0]] > CASES_S_MAX:
+                    continue
                 reached.clear()
                 began_s = time.process_time()
                 passed = run()
-                found.append((time.process_time() - began_s, frozenset(reached), passed))
+                cpu_s = time.process_time() - began_s
+                spent_s[test] += cpu_s
+                found[name] = cpu_s, frozenset(reached), passed
             return found
 
         results = forked(measure)
         if results is None:
             return []
-        return [Look(name, run, *result) for (name, run), result in zip(runs, results, strict=True)]
+        return [Look(name, run, *results[name]) for name, run in runs if name in results]
 
     def noticed_among(self, numbers: Sequence[int], look: Look) -> list[int]:
         """The mutations with which a test or a seed fails. Each of them has made it fail alone."""

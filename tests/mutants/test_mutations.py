@@ -10,9 +10,10 @@ from pathlib import Path
 import pytest
 
 from tests.mutants.mutation import are_apart, mutations_of, planted_together
-from tests.mutants.mutations import ROOT, nearest
+from tests.mutants.mutations import ROOT, matching, nearest, targets_of
 from tests.mutants.noticing import Look, Looker
 from tests.mutants.planting import Loaded, listen, probed
+from tests.mutants.protocols import PROTOCOLS
 
 PATH = Path("sadik/x.py")
 SOURCE = """
@@ -40,6 +41,27 @@ def test_each_mutation_changes_one_condition_or_call() -> None:
     }
     for mutation in mutations:
         assert ast.dump(ast.parse(mutation.planted(SOURCE))) != ast.dump(ast.parse(SOURCE))
+
+
+@pytest.mark.parametrize(
+    ("body", "count"), [("a -= 1", 1), ("for b in a: break", 1), ("if a: break", 0), ("continue", 0)]
+)
+def test_while_becomes_if_unless_the_loop_has_a_jump(body: str, count: int) -> None:
+    source = f"def f(a):\n    while a:\n        {body}\n"
+    mutants = [mutation.planted(source) for mutation in mutations_of(PATH, source, ast.parse(source))]
+    assert mutants.count(source.replace("while", "if")) == count
+
+
+@pytest.mark.parametrize("name", PROTOCOLS)
+def test_every_pattern_of_a_protocol_matches(name: str) -> None:
+    protocol = PROTOCOLS[name]
+    for folder, patterns in zip(("sadik", "tests", "tests"), protocol, strict=True):
+        for pattern in patterns.split():
+            assert matching(folder, pattern.partition("::")[0]), pattern
+    for target in targets_of(protocol):
+        if target.function:
+            source = (ROOT / target.path).read_text()
+            assert any(target.mutations(source, ast.parse(source))), target
 
 
 def test_mutations_that_are_apart_are_planted_together() -> None:
