@@ -73,6 +73,7 @@ EVENT_LOOP_FILES = (
     "node/backups/checkpoints.py",
     "node/backups/copies.py",
     "node/backups/restoring.py",
+    "node/caches/conditional.py",
     "node/caches/evictor.py",
     "node/caches/replicas.py",
     "node/changes/endings.py",

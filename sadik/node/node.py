@@ -507,6 +507,8 @@ class Node:
                 node.coordinator.meter.segment_bytes_max = config.storage.segment_bytes_max
             mark = f"{config.data_directory}/{FROM_BACKUP}"
             is_from_backup = not in_memory and files.exists(mark)
+            if is_from_backup:
+                node.evictor.note_restored()
             if is_from_backup or config.storage.accept_old_copy:
                 node._note_old_disk()
             if is_from_backup:
@@ -630,6 +632,7 @@ class Node:
         self.replay.on_view(view)
         self.exchange.on_view(view)
         self.moves.on_view(view)
+        self.evictor.on_view(view)
 
     def _on_bucket(self, name: bytes) -> None:
         self.members.local_change()
@@ -648,12 +651,13 @@ class Node:
             self.exchange.note_gap()
 
     def _drop_copies(self, names: list[bytes]) -> None:
-        """Drop this node's records of some buckets, and have the other replicas refill them."""
+        """Drop this node's records and hints of some buckets, and have the other replicas refill them."""
         if not (names := [name for name in names if not self.buckets.get(name).is_exact]):
             return
         self.exchange.is_empty = True
         self.exchange.note_gap()
         try:
+            self.hints.discard_sets(names)
             for name in names:
                 self.buckets.truncate(name, 0)
             # A power cut would turn a lost entry into a flush on all nodes.

@@ -1,6 +1,7 @@
 """Chooses the keys that a cache evicts.
 
-A clock hand scans the bucket in a circle, and takes the coldest keys of each page.
+A clock hand scans the bucket in a circle, and takes the coldest keys of each page. Under a ``volatile``
+policy it first collects a sample of keys with a TTL, which may take many pages.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from sadik.kernels import typed, versions
 from sadik.node.buckets.properties import keeps_some_keys, policy_of
 from sadik.node.buckets.registry import ELEMENTS, Bucket
 from sadik.node.caches.recency import Recency
-from sadik.node.data.items import digest_in, key_bytes
+from sadik.node.data.items import digest_in, has_value, key_bytes
 from sadik.node.data.ranges import LAST_DIGEST, range_of
 from sadik.storage.engine import Engine, Entry
 
@@ -62,8 +63,16 @@ class ClockHand:
         self._bucket = bucket
         self._entropy = entropy
         self._after_element = b""
+        # The digests of an incomplete sample, and the number of live keys that were scanned for it.
+        self._sample: dict[bytes, None] = {}
+        self._scanned = 0
         # The range of the latest page.
         self._before = self._after = 2 * random_uint64(entropy).to_bytes(8)
+
+    @property
+    def is_sampling(self) -> bool:
+        """Whether the hand has found keys with a TTL, but too few to choose among them."""
+        return bool(self._sample)
 
     def give_way(self, taken: Iterable[bytes]) -> None:
         """Jump to a random position if another node's hand has taken keys of the latest page.
@@ -76,55 +85,86 @@ class ClockHand:
                 place = self._after[:2] + place[2:]
             self._before = self._after = place
 
-    def choose(self, wanted: int, leaving: Container[bytes], *, takes_tombstones: bool) -> EvictionChoice:
+    def choose(
+        self,
+        wanted: int,
+        leaving: Container[bytes],
+        nominated: Container[bytes],
+        now_ms: int,
+        *,
+        takes_tombstones: bool,
+    ) -> EvictionChoice:
         """Choose about ``wanted`` bytes from the next page. Records without a value go before any live key.
 
         Args:
             leaving: The digests of tombstones that will soon be removed.
+            nominated: The digests of keys whose coordinators have yet to decide.
         """
         engine, bucket = self._engine, self._bucket
         element_bytes = engine.count_bytes(bucket.space | ELEMENTS)
         stored = engine.count_bytes(bucket.space) + element_bytes
         count = _SAMPLES * (1 + wanted * engine.count(bucket.space) // max(stored, 1))
-        page = self._next_page(min(max(count, _PAGE_KEYS_MIN), _PAGE_KEYS_MAX))
-        stamps = [versions.stamp_max(entry.value or b"") for entry in page]
+        page = self._next_page(min(max(count, self._scanned, _PAGE_KEYS_MIN), _PAGE_KEYS_MAX))
+        dead_bytes, floor, needs_ttl = 0, bucket.floor, keeps_some_keys(bucket.properties)
+        scanned = len(page)
+        if needs_ttl:
+            is_lasting = versions.is_lasting_value
+            page = [
+                one for one in page if not (is_lasting(one.value or b"", floor) or one.digest in nominated)
+            ]
         flushed: list[Entry] = []
-        useless = self._next_orphan() if element_bytes else []
-        live: list[int] = []
-        dead_bytes, floor = 0, bucket.floor
-        for at, entry in enumerate(page):
-            if stamps[at] > floor and not versions.is_dead(entry.value or b""):
-                live.append(at)
+        useless = self._next_orphan() if element_bytes and not needs_ttl else []
+        live: list[Entry] = []
+        for entry in page:
+            is_flushed = versions.stamp_max(entry.value or b"") <= floor
+            if not (is_flushed or versions.is_dead(entry.value or b"")):
+                live.append(entry)
             elif entry.digest in leaving:
                 continue
             elif element_bytes and self._weigh(entry)[0]:
-                useless.append(entry)
-            elif stamps[at] <= floor:
+                if not needs_ttl:
+                    useless.append(entry)
+            elif is_flushed:
                 flushed.append(entry)
             elif takes_tombstones:
                 useless.append(entry)
             else:
                 dead_bytes += _size_of(entry)
         self.dead_share += ((dead_bytes and dead_bytes / sum(map(_size_of, page))) - self.dead_share) / 8
-        policy, expiries = policy_of(bucket.properties), {}
-        if keeps_some_keys(bucket.properties):
-            expiries = {at: typed.look(page[at].value or b"", floor, 0).expires_at_ms for at in live}
-            live = [at for at in live if expiries[at] >= 0]
-            # Elements without a live key may be waiting for their head.
-            useless = [one for one in useless if one.value and not (element_bytes and self._weigh(one)[0])]
-        if (room := -(-len(live) // _SAMPLES) - len(flushed) - len(useless)) <= 0:
-            return self._take(flushed, useless, [], wanted)
-        digests = b"".join([page[at].digest for at in live])
+        if needs_ttl:
+            live = self._extend_sample(live, scanned - len(page) + len(live), now_ms)
+        else:
+            self._sample, self._scanned = {}, 0
+        room = -(-len(live) // _SAMPLES) - len(flushed) - len(useless)
+        return self._take(flushed, useless, self._coldest(live, room) if room > 0 else [], wanted)
+
+    def _extend_sample(self, live: list[Entry], scanned: int, now_ms: int) -> list[Entry]:
+        """Add a page's keys with a TTL. Returns the sample once it is large enough or covers the bucket."""
+        bucket = self._bucket
+        found = {one.digest: one for one in live if is_volatile(one.value or b"", bucket.floor, now_ms)}
+        self._sample |= dict.fromkeys(found)
+        self._scanned += scanned
+        if len(self._sample) < _PAGE_KEYS_MIN and self._scanned < self._engine.count(bucket.space):
+            return []
+        earlier = self._engine.entries(
+            b"".join([one for one in self._sample if one not in found]), _PAGE_BYTES
+        )
+        self._sample, self._scanned = {}, 0
+        return [*found.values(), *(one for one in earlier if one.value and not versions.is_dead(one.value))]
+
+    def _coldest(self, live: list[Entry], count: int) -> list[Entry]:
+        policy, floor = policy_of(self._bucket.properties), self._bucket.floor
+        digests = b"".join([entry.digest for entry in live])
+        stamps = np.array([versions.stamp_max(entry.value or b"") for entry in live], np.uint64)
         # The last of these decides first.
-        ranks = [np.array(stamps, np.uint64)[live], self._recency.ticks(digests)]
+        ranks = [stamps, self._recency.ticks(digests)]
         if policy.endswith("lfu"):
             ranks.append(self._recency.counts(digests))
         elif policy.endswith("ttl"):
-            ranks.append(np.array([expiries[at] for at in live]))
+            ranks.append(np.array([typed.look(entry.value or b"", floor, 0).expires_at_ms for entry in live]))
         elif policy.endswith("random"):
             ranks.append(np.frombuffer(self._entropy.random_bytes(8 * len(live)), np.int64))
-        order = np.lexsort(ranks)[:room]
-        return self._take(flushed, useless, [page[live[at]] for at in order.tolist()], wanted)
+        return [live[at] for at in np.lexsort(ranks)[:count].tolist()]
 
     def _take(
         self, flushed: list[Entry], useless: list[Entry], coldest: list[Entry], wanted: int
@@ -141,6 +181,9 @@ class ClockHand:
             if has_elements and (weight := self._weigh(entry))[0]:
                 with_elements.add(entry.digest)
                 weighed, size = weighed + weight[0], size + weight[1]
+                if weight[0] == _WEIGHED_MAX:
+                    # The rest of this collection may free all that is wanted.
+                    size = max(size, wanted)
         return EvictionChoice(flushed, cold, with_elements, size, len(flushed) + len(cold) + weighed)
 
     def _next_page(self, count: int) -> list[Entry]:
@@ -171,6 +214,14 @@ class ClockHand:
         space = self._bucket.space | ELEMENTS
         page = self._engine.scan(*range_of(key.digest), _WEIGHED_MAX, _PAGE_BYTES, space)
         return len(page), sum(map(_size_of, page))
+
+
+def is_volatile(stored: bytes, floor: int, now_ms: int) -> bool:
+    """Whether a key has no value without a TTL, not even among its siblings."""
+    if typed.is_typed(stored):
+        view = typed.look(stored, floor, now_ms)
+        return view.expires_at_ms >= 0 or not has_value(view)
+    return all(value.expires_at_ms >= 0 for value in versions.siblings(stored, floor, now_ms))
 
 
 def _size_of(entry: Entry) -> int:

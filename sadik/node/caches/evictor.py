@@ -8,19 +8,22 @@ if it falls behind. A node without caches runs nothing of this.
 from __future__ import annotations
 
 import asyncio
+import logging
 import math
-from collections.abc import Callable
-from dataclasses import dataclass
-from typing import Final
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Any, Final
 
 from sadik.comms.peers import Peers
 from sadik.env.awaiting import end, woken
+from sadik.errors import SadikError
 from sadik.ids import NodeId
 from sadik.kernels.buffers import Buffer
 from sadik.node.background import BackgroundWorker
 from sadik.node.buckets.properties import keeps_some_keys, policy_of
 from sadik.node.buckets.registry import Bucket
-from sadik.node.caches.clock_hand import ClockHand
+from sadik.node.caches.clock_hand import ClockHand, EvictionChoice
 from sadik.node.caches.messages import Bury
 from sadik.node.caches.recency import Recency
 from sadik.node.caches.replicas import EvictionProtocol
@@ -28,6 +31,8 @@ from sadik.node.caches.uses import UseReporter
 from sadik.node.coordinator.coordinator import Coordinator
 from sadik.node.quorums.sizes import quorum_sizes_of
 from sadik.storage.engine import DIGEST_BYTES
+
+log = logging.getLogger("sadik.caches")
 
 # These constants are fractions of a node's share.
 _OVERSHOOT: Final = 0.004
@@ -62,6 +67,8 @@ _HEADROOM_NS: Final = 5_000_000_000
 _STEP_NS: Final = 5_000_000
 _STEP_PAGES: Final = 16
 _REST_S: Final = 0.001
+_FLUSH_RETRY_S: Final = 1.0
+_TASKS_MAX: Final = 64
 
 
 @dataclass(slots=True)
@@ -77,6 +84,8 @@ class _CacheState:
         excludes: The cache goes on without a node that is away.
         written: The operations in batches with writes since the latest step.
         ceiling: Writes wait above this many bytes. It follows a cache down whose limit was lowered.
+        nominated, nominated_bytes: The digests and size of the keys whose coordinators have yet to decide.
+        is_flushing: A flush is in flight, or has just failed.
     """
 
     bucket: Bucket
@@ -91,6 +100,9 @@ class _CacheState:
     written: int = 0
     room: float = math.inf
     excludes: bool = False
+    nominated: set[bytes] = field(default_factory=set)
+    nominated_bytes: int = 0
+    is_flushing: bool = False
 
 
 class Evictor(BackgroundWorker):
@@ -114,6 +126,8 @@ class Evictor(BackgroundWorker):
         self.forgotten = self._tombstones.forgotten
         self.evicted = self._tombstones.evicted_by_bucket
         self.exclusions = self._replicas.exclusions
+        self.on_view, self.note_restored = self._replicas.on_view, self._replicas.note_restored
+        self._tasks: dict[asyncio.Task[None], None] = {}
         self._recency = Recency()
         self._caches: dict[bytes, _CacheState] = {}
         self._settling: asyncio.Task[None] | None = None
@@ -131,7 +145,13 @@ class Evictor(BackgroundWorker):
     async def stop(self) -> None:
         self._buckets.on_caches = lambda: None
         await super().stop()
-        await end(self._settling)
+        for task in (self._settling, *self._tasks):
+            await end(task)
+
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
+        task = asyncio.get_running_loop().create_task(work, name="eviction request")
+        self._tasks[task] = None
+        task.add_done_callback(self._tasks.pop)
 
     def _on_caches(self) -> None:
         if self._buckets.caches:
@@ -152,7 +172,7 @@ class Evictor(BackgroundWorker):
 
     def _on_buried(self, node: NodeId, order: Bury) -> None:
         if node > self._coordinator.node_id and (cache := self._caches.get(order.bucket)) is not None:
-            cache.hand.give_way(digest for digest, _, _ in order.items)
+            cache.hand.give_way(digest for digest, _, _ in order.items if digest not in cache.nominated)
 
     async def _run(self) -> None:
         while self._buckets.caches or self._caches or self._tombstones.leaving:
@@ -244,13 +264,11 @@ class Evictor(BackgroundWorker):
         """Evict this node's part of a cache's excess, or as much as a step has time for."""
         replicas, tombstones, bucket = self._replicas, self._tombstones, cache.bucket
         excess = replicas.bytes_of(bucket) - tombstones.leaving_bytes[bucket.name] - cache.share
+        # The other replicas have nominated about as much.
+        excess -= cache.nominated_bytes * cache.helpers
         room = _HEADROOM * cache.share if self._clock.monotonic_ns() < cache.pressed_until_ns else 0
-        is_volatile = keeps_some_keys(bucket.properties)
-        # A node that is behind may not know that a key has lost its time to live.
-        is_behind = (
-            is_volatile and self._coordinator.takeover.is_passed_over and not self._store.memory.is_full
-        )
-        if cache.share == math.inf or excess + room <= 0 or is_behind:
+        properties, is_volatile = bucket.properties, keeps_some_keys(bucket.properties)
+        if cache.share == math.inf or excess + room <= 0:
             return
         forgets = (replicas.are_all_replicas_up or cache.excludes) and not replicas.has_failed
         excess += room if forgets else -_OUTAGE_EXCESS * cache.share
@@ -266,28 +284,80 @@ class Evictor(BackgroundWorker):
             if (
                 wanted <= 0
                 or replicas.is_busy
+                or len(self._tasks) >= _TASKS_MAX
+                or bucket.properties is not properties
                 or (cache.written <= 0 and self._clock.monotonic_ns() > until_ns)
             ):
                 return
-            choice = cache.hand.choose(wanted + ahead, tombstones.leaving, takes_tombstones=forgets)
+            choice = cache.hand.choose(
+                wanted + ahead,
+                tombstones.leaving,
+                cache.nominated,
+                self._clock.wall_ms(),
+                takes_tombstones=forgets,
+            )
             dead_bytes = cache.hand.dead_share * self._store.engine.count_bytes(bucket.space)
             if not (forgets or cache.excludes) and dead_bytes > _EXCLUDE_AT * replicas.bytes_of(bucket):
                 cache.excludes = replicas.can_exclude(bucket)
                 if cache.excludes:
                     replicas.has_failed = False
                     return
-            if not (forgets or is_volatile) and dead_bytes > _EMPTY_AT * replicas.bytes_of(bucket):
-                replicas.empty(bucket, "it is full of tombstones that not all nodes can confirm")
+            is_clogged = dead_bytes > _EMPTY_AT * replicas.bytes_of(bucket)
+            if is_clogged and not (forgets or is_volatile or cache.is_flushing):
+                cache.is_flushing = True
+                self._spawn(self._flush(cache))
                 return
-            if choice.flushed:
-                self._store.remove(choice.flushed)
+            self._store.remove(choice.flushed)
+            if choice.flushed or cache.hand.is_sampling:
                 self._wake.set()
-            await replicas.bury(bucket, tombstones.make(bucket, choice), forgets=forgets)
-            if choice.with_elements and replicas.bytes_of(bucket) <= cache.share - room:
-                # A collection was larger than the hand has counted.
-                return
+            if is_volatile:
+                self._nominate(cache, choice)
+            else:
+                await replicas.bury(bucket, tombstones.make(bucket, choice), forgets=forgets)
             wanted -= choice.size
             cache.written -= choice.records
+
+    def _nominate(self, cache: _CacheState, choice: EvictionChoice) -> None:
+        """Ask the coordinators of the chosen keys to evict them (``conditional.py``)."""
+        coordinator, bucket = self._coordinator, cache.bucket
+        by_node: dict[NodeId, dict[bytes, bytes]] = {}
+        for entry in choice.cold:
+            key = entry.name[len(bucket.prefix) + 2 :]
+            node = coordinator.route(bucket.name, key, single=True) or coordinator.node_id
+            by_node.setdefault(node, {})[entry.digest] = key
+
+        async def ask(node: NodeId, keys: dict[bytes, bytes], size: int) -> None:
+            try:
+                # After a refusal, the next write or the next second brings another attempt.
+                with suppress(SadikError):
+                    await self._replicas.nominate(node, bucket, tuple(keys.values()))
+                    self._wake.set()
+            finally:
+                cache.nominated.difference_update(keys)
+                cache.nominated_bytes -= size
+
+        for node, keys in by_node.items():
+            size = choice.size * len(keys) // len(choice.cold)
+            cache.nominated.update(keys)
+            cache.nominated_bytes += size
+            self._spawn(ask(node, keys, size))
+
+    async def _flush(self, cache: _CacheState) -> None:
+        """Flush a cache as FLUSHDB does, with a quorum. Its floor then replaces all tombstones."""
+        bucket = cache.bucket
+        keys = self._store.engine.count(bucket.space)
+        try:
+            await self._coordinator.flush([bucket.name])
+        except SadikError:
+            await asyncio.sleep(_FLUSH_RETRY_S)
+        else:
+            self._tombstones.count_evicted(bucket, keys)
+            log.warning(
+                "cache %s is emptied, because it is full of tombstones that not all nodes can confirm",
+                repr(bucket.name)[1:],
+            )
+        finally:
+            cache.is_flushing = False
 
     def _brake(self, cache: _CacheState) -> None:
         """Let the writes of clients wait while a cache is far above its share."""

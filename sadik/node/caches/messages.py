@@ -20,11 +20,13 @@ class Bury(Packed, frozen=True, tag=0):
 
     Attributes:
         lot: The sender's number for these tombstones; 0 if no ``Forget`` will follow.
+        nominated: Keys that the receiver coordinates, and should evict if they still have a TTL.
     """
 
     bucket: BucketName
     lot: Unsigned
     items: list[tuple[Digest, bytes, bytes]]
+    nominated: tuple[bytes, ...] = ()
 
     def __post_init__(self) -> None:
         prefix = bytes((len(self.bucket),)) + self.bucket
@@ -86,11 +88,13 @@ class Past(Packed, frozen=True, tag=5):
     Attributes:
         facts: ``BucketRegistry.export`` of the caches, with their floors.
         stamp: That of the latest ``Forget``.
+        complete: Nodes that have settled that stamp and have lost no data. Version 0.4.0 omits it.
     """
 
     facts: bytes
     stamp: Unsigned
     exclusion: Exclusion | None = None
+    complete: tuple[NodeId, ...] | None = None
 
 
 class EvictRequest(Packed, frozen=True):

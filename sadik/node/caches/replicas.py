@@ -17,6 +17,8 @@ from functools import partial
 from types import NoneType
 from typing import Any, Final
 
+import numpy as np
+
 from sadik.comms.endpoint import Endpoint, all_replies
 from sadik.comms.messages import Kind, decoded, encode
 from sadik.comms.peers import Peers
@@ -24,10 +26,11 @@ from sadik.comms.time_limits import REQUEST_ROUND_TRIPS
 from sadik.comms.transport import Frame
 from sadik.errors import SadikError, Unavailable
 from sadik.ids import NodeId, node_of
+from sadik.members.view import View
 from sadik.metrics.instruments import CounterChild
 from sadik.node.background import wait_all
-from sadik.node.buckets.properties import keeps_some_keys
 from sadik.node.buckets.registry import ELEMENTS, Bucket
+from sadik.node.caches.conditional import confirmed_tombstones
 from sadik.node.caches.exclusion import Exclusions
 from sadik.node.caches.messages import (
     Bury,
@@ -48,6 +51,8 @@ from sadik.node.data.items import Item
 log = logging.getLogger("sadik.caches")
 
 _TIMEOUT_MS: Final = 10_000
+_NOMINATION_MS: Final = 500
+"""After this time a node nominates other keys, because the coordinator may hang."""
 _UNANSWERED_MAX: Final = 256
 _LEAVING_MAX: Final = 1 << 16
 _SETTLED: Final = b"caches:settled"
@@ -97,7 +102,17 @@ class EvictionProtocol:
             k: int.from_bytes(v[:8]) for k, v in self._engine.system_items() if k in self._stamps
         }
         coordinator.store.backdating.evicted = self._stamps[_SETTLED]
-        self._from_disk = [bucket for bucket in self._buckets.caches.values() if self.bytes_of(bucket)]
+        # The buckets with data from before this start, each with whether it was a cache then.
+        self._from_disk = {
+            name: name in self._buckets.caches
+            for name, bucket in self._buckets.by_name.items()
+            if coordinator.hints.has_sets or self.bytes_of(bucket)
+        }
+        # Complete nodes that have settled evictions which this disk has missed.
+        self._ahead: set[NodeId] = set()
+        # The nodes whose links have stayed up since the latest Settle, so they still have the same disks.
+        self._settled_with: set[NodeId] = set()
+        self._nodes = coordinator.view.nodes
         # Settle waits for the requests under way, and then probes all nodes.
         self._endpoint = Endpoint(
             peers,
@@ -172,6 +187,20 @@ class EvictionProtocol:
             if lot in self._lots:
                 self._lots[lot][0].discard(self._me)
 
+    async def nominate(self, node: NodeId, bucket: Bucket, keys: tuple[bytes, ...]) -> None:
+        """Ask a coordinator to evict those of some keys that have a TTL. Raises if it evicts none."""
+        await self._endpoint.call(
+            node, EvictRequest(Bury(bucket.name, 0, [], keys)), timeout_ms=_NOMINATION_MS
+        )
+
+    async def _evict_nominated(self, order: Bury) -> None:
+        bucket = self._buckets.get(order.bucket)
+        items = [] if self.is_busy else await confirmed_tombstones(self._coordinator, bucket, order.nominated)
+        # Several replicas may have nominated a key.
+        if not (items := [item for item in items if item[0] not in self.tombstones.leaving]):
+            raise Unavailable(f"node {self._me} cannot evict any of these keys")
+        await self.bury(bucket, items, forgets=self.are_all_replicas_up and not self.has_failed)
+
     def _on_answer(self, lot: int, node: NodeId, error: Exception | None) -> None:
         self._unanswered -= 1
         if lot in self._lots and error is not None:
@@ -214,14 +243,6 @@ class EvictionProtocol:
                 self.tell(node, Forget(lots, stamp))
             self._forget(self._me, Forget(lots, stamp))
 
-    def empty(self, bucket: Bucket, reason: str) -> None:
-        """Flush a cache. Its floor hides every older value, so no tombstone is needed any more."""
-        keys, store = self._engine.count(bucket.space), self._coordinator.store
-        self._buckets.raise_floor(bucket.name, store.stamp_above(bucket.floor))
-        self.tombstones.count_evicted(bucket, keys)
-        log.warning("cache %s is emptied, because %s", repr(bucket.name)[1:], reason)
-        self._tell_past(self._others())
-
     def _others(self, without: str = "") -> list[NodeId]:
         nodes = {*self._coordinator.view.nodes, *self._coordinator.linked_members()} - {self._me}
         return sorted(node for node in nodes if node_of(node) != without)
@@ -230,14 +251,34 @@ class EvictionProtocol:
         """Send a notice. It may be lost with its link."""
         self._peers.send(node, Kind.CACHE, self._peers.next_request(), (encode(Notice(news)),))
 
+    def on_view(self, view: View) -> None:
+        """Tell joining nodes of earlier evictions, or their disks would look old at their next start."""
+        known, self._nodes = self._nodes, view.nodes
+        if joined := [node for node in view.nodes if node not in known and self._peers.is_up(node)]:
+            self._tell_past(joined)
+
+    def note_restored(self) -> None:
+        """This disk comes from a backup, whose nodes were copied at different times: it outdates no other."""
+        if self._stamps[_FORGOTTEN]:
+            self._engine.system_put(_FORGOTTEN, bytes(8))
+            self._stamps[_FORGOTTEN] = 0
+
     def _tell_past(self, nodes: Iterable[NodeId]) -> None:
-        exclusion = self.exclusions.latest if self.exclusions.latest.node else None
-        if self._buckets.caches or exclusion:
-            past = Past(self._buckets.export(self._buckets.caches), self._stamps[_FORGOTTEN], exclusion)
+        exclusion, stamp = (
+            self.exclusions.latest if self.exclusions.latest.node else None,
+            self._stamps[_FORGOTTEN],
+        )
+        if self._buckets.caches or exclusion or stamp:
+            complete = [] if self._coordinator.batches.routes.refilling else sorted(self._settled_with)
+            if self._coordinator.listing.is_complete():
+                complete.append(self._me)
+            past = Past(self._buckets.export(self._buckets.caches), stamp, exclusion, tuple(complete))
             for node in sorted(self._coordinator.present_members().intersection(nodes)):
                 self.tell(node, past)
 
     def _on_link_down(self, node: NodeId, reason: str) -> None:
+        self._ahead.discard(node)
+        self._settled_with.discard(node)
         if node in self._coordinator.view.nodes:
             self._end(list(self._lots), 0)
             self._with_lots.clear()
@@ -248,6 +289,8 @@ class EvictionProtocol:
 
     def _answer(self, peer: NodeId, request: EvictRequest) -> Coroutine[Any, Any, None] | None:
         match order := request.order:
+            case Bury() if order.nominated:
+                return self._evict_nominated(order)
             case Bury():
                 return self._bury_here(peer, order)
             case Settle():
@@ -288,6 +331,7 @@ class EvictionProtocol:
         ticket = max(ticket, self._record(_SETTLED, order.stamp), coordinator.store.ticket_last)
         drained = coordinator.barrier.drain(self._others(without), _TIMEOUT_MS, without)
         await wait_all([coordinator.sync.secure(ticket), drained])
+        self._settled_with = {node for node in self._others(without) if self._peers.is_up(node)}
 
     def _forget(self, peer: NodeId, order: Forget) -> None:
         # Only a stamp that the nodes have settled says something about their disks.
@@ -307,33 +351,35 @@ class EvictionProtocol:
                     case Used():
                         self.on_used(news.digests)
                     case Past():
-                        self._catch_up(news)
+                        self._catch_up(node, news)
             except SadikError as error:
                 log.warning("a notice of node %s on its caches is not taken: %s", node, error)
 
-    def _catch_up(self, past: Past) -> None:
+    def _catch_up(self, node: NodeId, past: Past) -> None:
         self._buckets.merge(past.facts)
         if past.exclusion is not None and self.exclusions.is_news(past.exclusion):
-            self._return_from(past.exclusion)
-        if past.stamp > self._stamps[_SETTLED]:
-            # This disk has lost tombstones that the others have forgotten, so its values may be outdated.
-            for bucket in self._from_disk:
-                if keeps_some_keys(bucket.properties):
-                    self.exclusions.drop_copies(
-                        [bucket.name] * (self._coordinator.effective_n(bucket.name) > 1)
-                    )
-                elif bucket.name in self._buckets.caches:
-                    self.empty(bucket, "this node has started on an old copy of its disk")
-            self._from_disk = []
+            self.exclusions.take(past.exclusion)
+            self._record(_SETTLED, past.exclusion.stamp)
+        if past.stamp <= self._stamps[_SETTLED]:
+            return
+        # This disk lacks tombstones that the others have purged, so its caches may have deleted values.
+        self._ahead.update((node,) if past.complete is None else past.complete)
+        stale = [
+            name for name, was_cache in self._from_disk.items() if was_cache or name in self._buckets.caches
+        ]
+        if replaceable := [name for name in stale if self._can_refill(self._buckets.get(name))]:
+            self.exclusions.drop_copies(replaceable)
+            log.warning("this node has started on an old copy of its disk, so its caches are refilled")
+        self._from_disk = {name: True for name in stale if name not in replaceable}
+        if not any(self._coordinator.effective_n(name) > 1 for name in self._from_disk):
             self._record(_SETTLED, past.stamp)
 
-    def _return_from(self, exclusion: Exclusion) -> None:
-        caches = [self._buckets.caches[name] for name in exclusion.buckets if name in self._buckets.caches]
-        for bucket in caches if self._coordinator.hints.has_sets else ():
-            if not keeps_some_keys(bucket.properties):
-                self.empty(bucket, "this node was away, and has hints that may be older than an eviction")
-        self.exclusions.take(exclusion)
-        self._record(_SETTLED, exclusion.stamp)
+    def _can_refill(self, bucket: Bucket) -> bool:
+        """Whether each of this node's partitions of a bucket has a complete replica on a newer disk."""
+        view = self._coordinator.view
+        primaries = view.targets(bucket.properties.n, bucket.name).primaries
+        is_ahead = np.array([node in self._ahead for node in view.nodes], np.bool_)
+        return bool(is_ahead[primaries[(primaries == view.me).any(1)]].any(1).all())
 
     def _record(self, name: bytes, stamp: int) -> int:
         """Raise a stamp in the system table; returns the ticket, or 0."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
@@ -9,7 +10,6 @@ from typing import Final, NamedTuple
 from sadik.ids import NodeId, stamp_at
 from sadik.kernels import replica, typed, versions
 from sadik.metrics.instruments import CounterChild
-from sadik.node.buckets.properties import keeps_some_keys
 from sadik.node.buckets.registry import ELEMENTS, Bucket
 from sadik.node.caches.clock_hand import RECORD_BYTES, EvictionChoice
 from sadik.node.data.items import Item
@@ -20,6 +20,7 @@ _ACTOR: Final = 255
 """The actor of eviction tombstones on all nodes. It writes no values, so its entry never covers one."""
 _BACKDATE_MS: Final = 2000
 """The tombstone of a string is backdated by this time, so that a concurrent SET wins."""
+_NUMBER: Final = re.compile(rb"[-+.0-9eE]{1,64}")
 _PAGE_KEYS: Final = 2048
 _PAGE_BYTES: Final = 16 << 20
 _LOT_NS: Final = 30_000_000_000
@@ -61,20 +62,15 @@ class EvictionTombstones:
         self._lots: dict[tuple[NodeId, int], _Lot] = {}
 
     def make(self, bucket: Bucket, choice: EvictionChoice) -> list[Item]:
-        """A tombstone for each cold key. Raises ``ClockError``."""
-        now = self._store.stamp_above(bucket.floor)
-        earlier = max(now - stamp_at(_BACKDATE_MS), bucket.floor + 1)
-        if keeps_some_keys(bucket.properties):
-            # Any newer value must win, because it may have no time to live.
-            earlier = bucket.floor + 1
+        """A tombstone for each cold key under an ``allkeys`` policy. Raises ``ClockError``."""
+        now, now_ms = self._store.stamp_above(bucket.floor), self._store.clock.wall_ms()
+        earlier = now - stamp_at(_BACKDATE_MS)
         items = []
         for digest, _, _, name, value in choice.cold:
             stored = value or b""
             # An earlier stamp would spare the newest elements or increments, which only others may have.
-            least = now if digest in choice.with_elements or typed.is_typed(stored) else earlier
-            stamp = max(least, versions.stamp_max(stored) + 1)
-            dead = versions.replace(stored, _ACTOR, stamp, versions.TOMBSTONE, 0, -1, b"", b"")
-            items.append((digest, name, dead))
+            least = now if digest in choice.with_elements or _may_have_parts(stored) else earlier
+            items.append((digest, name, tombstone_of(stored, least, bucket.floor, now_ms)))
         return items
 
     def count_evicted(self, bucket: Bucket, keys: int) -> None:
@@ -154,6 +150,21 @@ class EvictionTombstones:
         now_ns = self._store.clock.monotonic_ns()
         for place in [place for place, lot in self._lots.items() if all_of_them or lot.until_ns < now_ns]:
             self.give_up(*place)
+
+
+def tombstone_of(stored: bytes, least: int, floor: int, now_ms: int) -> bytes:
+    """The tombstone that replaces a version set, with a timestamp of at least ``least``."""
+    if typed.is_typed(stored) or versions.is_dead(stored):
+        # The tombstone erases an elapsed expiry, so it must hide all that the expiry has hidden.
+        floor = typed.glance(stored, floor, now_ms, False)[2]
+    stamp = max(least, floor + 1, versions.stamp_max(stored) + 1)
+    return versions.replace(stored, _ACTOR, stamp, versions.TOMBSTONE, 0, -1, b"", b"")
+
+
+def _may_have_parts(stored: bytes) -> bool:
+    """Whether a key is a counter, a collection, or a number that another replica may have incremented."""
+    start, stop = typed.glance(stored, 0, 0, False)[4:6]
+    return typed.is_typed(stored) or _NUMBER.fullmatch(stored, start, stop) is not None
 
 
 def _is_only_tombstone(stored: bytes | None, dead: bytes) -> bool:

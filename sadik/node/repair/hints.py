@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import logging
 from array import array
-from collections.abc import Callable, Iterator, KeysView, Sequence
+from collections.abc import Callable, Collection, Iterator, KeysView, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, Literal, NamedTuple
@@ -475,6 +475,16 @@ class HintStore:
             return 0
         places = [hint.place for hint in hints if keeper.taken.pop(hint.place, True) is False]
         return self._end(keeper, places, "delivered")
+
+    def discard_sets(self, buckets: Collection[bytes]) -> None:
+        """Durably remove the hints with version sets of some buckets. Raises ``StorageError``."""
+        for owner in list(self._owners.values()):
+            after = owner.first
+            while page := self._engine.scan(after, owner.last, _PAGE_HINTS, _READ_BYTES_MAX, owner.set_space):
+                after = page[-1].digest
+                places = [one.digest for one in page if one.name and one.name[1 : 1 + one.name[0]] in buckets]
+                self._end(owner, places, "dropped")
+        self._engine.sync()
 
     def expire(self) -> bool:
         """Remove hints that are too old, a page at a time; False when there is nothing to do.

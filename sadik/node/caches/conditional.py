@@ -1,0 +1,95 @@
+"""Eviction under a ``volatile`` policy: a conditional delete at each key's coordinator.
+
+Any replica may nominate a key, but its copy may lack a PERSIST, a later expiry or an increment. The
+coordinator therefore reads a quorum, and then checks and deletes the key in one step between its updates.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import closing, suppress
+from typing import Final
+
+from sadik.errors import SadikError
+from sadik.node.buckets.properties import keeps_some_keys
+from sadik.node.buckets.registry import Bucket
+from sadik.node.caches.clock_hand import is_volatile
+from sadik.node.caches.tombstones import tombstone_of
+from sadik.node.coordinator.coordinator import Coordinator
+from sadik.node.data.items import Item, has_value
+from sadik.node.data.records import Record
+from sadik.node.data.remote_copies import RemoteCopies, Unread
+from sadik.node.data.transaction import Transaction
+from sadik.node.quorums.options import DEFAULT, RequestOptions
+from sadik.node.quorums.sizes import quorum_sizes_of
+from sadik.node.replication.interface import ONE_NODE
+
+_READS_MAX: Final = 3
+"""A reply may be truncated, or reveal a collection, so some keys need another read."""
+
+
+async def confirmed_tombstones(coordinator: Coordinator, bucket: Bucket, keys: Sequence[bytes]) -> list[Item]:
+    """Return tombstones for the keys that this node coordinates, and that a quorum shows to be evictable.
+
+    The caller must store them before it yields to the event loop.
+    """
+    replication, batches, copies = (
+        coordinator.replication_of(bucket.name),
+        coordinator.batches,
+        RemoteCopies(),
+    )
+    routes, space, answered = batches.routes, bucket.space, asyncio.Event()
+    options, deadline_ns = _read_quorum(coordinator, bucket), batches.deadline_ns()
+    while batches.routes is routes and bucket.space == space and keeps_some_keys(bucket.properties):
+        if bucket.stops_writes:
+            break
+        with closing(replication.begin(bucket, options, copies)) as transaction:
+            records = _evictable(coordinator, transaction, keys)
+        unconfirmed = {*transaction.unasked, *transaction.uncompared.values()}
+        try:
+            if not unconfirmed or copies.asks == _READS_MAX:
+                now = coordinator.store.stamp_above(bucket.floor)
+                return [_delete(record, now) for record in records if record not in unconfirmed]
+            copies.asks += 1
+            answered.clear()
+            replication.ask(transaction, options, deadline_ns, lambda is_same: answered.set(), True)
+            await answered.wait()
+        finally:
+            transaction.release()
+        if batches.now_ns() > batches.awake_until_ns:
+            # This node was paused. Two turns later it has read its links, which may report a takeover.
+            await asyncio.sleep(0)
+            await asyncio.sleep(0)
+    return []
+
+
+def _read_quorum(coordinator: Coordinator, bucket: Bucket) -> RequestOptions:
+    """A majority of the primaries; more if W is lower than that, as far as nodes are up."""
+    n = coordinator.effective_n(bucket.name)
+    spared = max(quorum_sizes_of(bucket.properties, None, n).write - 1, coordinator.view.up.count(False))
+    count = max(n // 2 + 1, n - spared)
+    return RequestOptions(r=count, pr=count)
+
+
+def _evictable(coordinator: Coordinator, transaction: Transaction, keys: Sequence[bytes]) -> list[Record]:
+    bucket, records = transaction.bucket, []
+    route = coordinator.replication_of(bucket.name).route
+    for key in keys:
+        with suppress(Unread, SadikError):
+            if route(bucket, key, ONE_NODE, DEFAULT, False) is not None:
+                continue
+            record = transaction.key(key)
+            if not (record.stored and is_volatile(record.stored, record.floor, record.now_ms)):
+                continue
+            # Elements without a live key may be waiting for their head. Garbage collection decides on them.
+            if has_value(record.view) or not coordinator.store.may_have_elements(bucket, record.name):
+                transaction.learn_stamps(record)
+                records.append(record)
+    return records
+
+
+def _delete(record: Record, now: int) -> Item:
+    """Only a collection needs a current timestamp. Other tombstones lose to any concurrent write."""
+    least = now if record.kind else 0
+    return record.digest, record.name, tombstone_of(record.stored, least, record.floor, record.now_ms)
