@@ -85,8 +85,7 @@ def campaign(
     """Test the six consistency laws with new seeds.
 
     Each seed generates a cluster, application workloads, faults and operator actions. Exits with 1 if a seed
-    violates law 1, 2, 3, 4 or 6. Violations of law 5, and of law 4 during a network partition, are only
-    counted.
+    violates a law. Violations of law 4 during a network partition are only counted.
     """
     from sadik.sim.laws.campaign import Summary, verdicts
 
@@ -135,6 +134,17 @@ def _document(summary: Summary, first_seed: int) -> dict[str, Any]:
         "failed": [_verdict_document(verdict) for verdict in summary.failed],
         "counted": dict(summary.counted),
         "counts": dict(sorted(summary.counts.items())),
+        "pairs": _pairs(summary),
+    }
+
+
+def _pairs(summary: Summary) -> dict[str, dict[str, int]]:
+    """How often each fault has hit each protocol step."""
+    from sadik.sim.laws.nemesis import AIMED, pair_name
+    from sadik.sim.laws.steps import STEPS
+
+    return {
+        step: {fault: summary.counts[pair_name(step, fault)] for fault in AIMED} for step in sorted(STEPS)
     }
 
 
@@ -158,6 +168,11 @@ def count_lines(counts: Counter[str]) -> list[str]:
 
 def _report(summary: Summary, first_seed: int) -> str:
     lines = count_lines(summary.counts)
+    pairs = _pairs(summary)
+    hits = [number for faults in pairs.values() for number in faults.values()]
+    lines.append(f"pairs of step and fault reached: {sum(map(bool, hits))} of {len(hits)}")
+    if missed := [step for step, faults in pairs.items() if not any(faults.values())]:
+        lines.append(f"steps that no fault hit: {', '.join(missed)}")
     for law, (seed, text) in sorted(summary.examples.items()):
         lines.append(
             f"law {law} gives way in {counted(summary.counted[law], 'seed')}, such as {seed}: {text}"

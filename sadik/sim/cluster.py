@@ -26,7 +26,7 @@ from sadik.sim.files import SimFiles
 from sadik.sim.history import StoredSet
 from sadik.sim.loop import SimulationError, VirtualLoop, run
 from sadik.sim.network import Network
-from sadik.sim.node import SimNode, host_of
+from sadik.sim.node import SimNode
 from sadik.sim.outside import true_ms
 from sadik.sim.path import Weather
 from sadik.sim.shape import Shape
@@ -78,11 +78,12 @@ class SimCluster:
         syncs = _sync_time_source(sync_s, random.Random(f"{seed}/sync"))
         self.lost: list[str] = []
         self.forgets = False
+        configs = {str(config.member): config for config in shape.process_configs(everybody=bool(disks))}
         self.nodes = {
             name: SimNode(
                 name,
-                host_of(number),
-                shape.config(number, everybody=bool(disks)),
+                config.peer.host,
+                config,
                 loop=loop,
                 network=self.network,
                 trace=trace,
@@ -92,7 +93,7 @@ class SimCluster:
                 sync_s=syncs,
                 with_http=with_http,
             )
-            for number, name in enumerate(shape.names)
+            for name, config in configs.items()
         }
 
     # Membership.
@@ -276,11 +277,17 @@ class SimCluster:
         """Found the cluster on empty disks, let the others join, and commit a layout without the spares."""
         names = self.shape.names
         self.start()
-        await self.wait_until(lambda: len(self.up()) == len(names) and self.is_linked(), "the nodes meet", 60)
+        await self.wait_until(
+            lambda: len(self.up()) == len(self.nodes) and self.is_linked(), "the nodes meet", 60
+        )
         first = self.nodes[names[0]]
         if len(names) > 1:
             await self.act(first, lambda node: _join_all(node, names[1 : self.shape.nodes]))
         await self.wait_until(lambda: self.is_agreed() and not self.is_moving(), "all have the layout", 60)
+        # The other nodes have joined with all of their processes.
+        if self.shape.processes and (count := self.shape.processes[0]) > 1:
+            await self.act(first, lambda node: node.members.commits.divide(node.members.me, count))
+            await self.wait_until(lambda: self.is_agreed() and not self.is_moving(), "no data moves", 60)
         properties = BucketProperties(n=self.shape.n, r=self.shape.r or None, w=self.shape.w or None)
         if properties != BucketProperties():
             properties = msgspec.structs.replace(properties, slots=self.shape.slots or msgspec.UNSET)

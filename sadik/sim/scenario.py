@@ -157,7 +157,7 @@ def cluster_of(words: list[str]) -> tuple[list[str], str, dict[str, Any]]:
 def _option(name: str, value: str) -> tuple[str, object]:
     if name == "sites":
         return name, value.split(",")
-    known = {one.name for one in fields(Shape)} - {"nodes"}
+    known = {one.name for one in fields(Shape)} - {"nodes", "processes"}
     if f"{name}_ms" in known:
         return f"{name}_ms", milliseconds_of(name, value)
     if name not in known:

@@ -6,6 +6,7 @@ begin with copies of those disks.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from functools import cache
 
@@ -57,6 +58,7 @@ class Shape:
         secret: The secret of the nodes, which users need.
         sync: Durability mode; ``sync_interval_ms`` is its interval.
         small_limits: Whether batches, values, segments and draining have limits that a short run reaches.
+        processes: The process counts of the first nodes. Each process has its own host and disk.
     """
 
     nodes: int = 5
@@ -86,6 +88,7 @@ class Shape:
     secret: bytes | None = None
     takeover_ms: int = ClusterConfig().takeover_ms
     small_limits: bool = True
+    processes: tuple[int, ...] = ()
 
     @property
     def chosen_placement(self) -> Placement:
@@ -117,6 +120,25 @@ class Shape:
     def hasher(self) -> Hasher | None:
         """The hash function of keys, in the form that kernels take."""
         return _cached_address_hash(self.hash).hasher
+
+    def process_configs(self, *, everybody: bool = False) -> Iterator[NodeConfig]:
+        """The configurations of all processes, in the order of their machines."""
+        for number in range(len(self.names)):
+            first = self.config(number, everybody=everybody)
+            count = self.processes[number] if number < len(self.processes) else 1
+            yield first if count == 1 else replace(first, process=1)
+            for process in range(2, count + 1):
+                host = f"127.1.{process}.{number + 1}"
+                yield replace(
+                    first,
+                    process=process,
+                    host_label=str(first.node_id),
+                    peer=Address(host, PEER_PORT),
+                    seed_nodes=(first.peer,),
+                    shared=(str(first.resp.listen), str(first.http.listen)),
+                    resp=replace(first.resp, listen=Address(host, RESP_PORT)),
+                    http=replace(first.http, listen=Address(host, HTTP_PORT)),
+                )
 
     @cache  # noqa: B019  (shapes are few)
     def config(self, number: int, *, everybody: bool = False) -> NodeConfig:

@@ -39,11 +39,15 @@ class EventLog:
         events: Number of events so far.
         names: The display names of nodes, keys and dots.
         stopped: Whether the run is over.
+        on_frames: Called with the sender, the receiver and the bytes of each write between nodes.
+        on_disk: Called with the node and the kind of each disk operation.
     """
 
     def __init__(self, now: Callable[[], float], sink: Callable[[str], None] | None = None) -> None:
         self.events = 0
         self.stopped = False
+        self.on_frames: Callable[[str, str, bytes], None] | None = None
+        self.on_disk: Callable[[str, str], None] | None = None
         self._sink = sink
         self._unhashed = bytearray()
         self._now = now
@@ -99,6 +103,8 @@ class EventLog:
         if self.stopped:
             return
         self.events += 1
+        if peers and self.on_frames is not None:
+            self.on_frames(sender, receiver, data)
         self._unhashed += _SENT_EVENT.pack(self._now(), connection, len(data), crc32(data))
         if len(self._unhashed) > _UNHASHED_BYTES_MAX:
             self._flush()
@@ -115,6 +121,8 @@ class EventLog:
         if self.stopped:
             return
         self.events += 1
+        if self.on_disk is not None:
+            self.on_disk(node, kind)
         self._unhashed += _DISK_EVENT.pack(self._now(), size) + f"{node}\0{kind}\0{path}\0".encode()
         if self._sink is not None:
             self._write_line("disk", f"{node} {kind} {path} {size}")

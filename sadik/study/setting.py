@@ -154,7 +154,7 @@ class Setting:
             isinstance(self.work, Costs) or (type(self.work) in (int, float) and 0 <= self.work <= 10_000)
         ):
             raise InvalidRequest(f"work is a factor from 0 to 10,000, or Costs, not {self.work!r}")
-        free = {one.name for one in fields(Shape)} - _OWN_FIELDS
+        free = {one.name for one in fields(Shape)} - _OWN_FIELDS - {"processes"}
         if unknown := sorted(set(self.shape) - free):
             raise InvalidRequest(f"shape has no field {unknown[0]!r}; it has {', '.join(sorted(free))}")
         if not callable(self.workload):

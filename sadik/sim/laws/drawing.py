@@ -7,22 +7,47 @@ keep the cluster down, and hide bugs.
 from __future__ import annotations
 
 import random
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from typing import Final
 
 import msgspec
 
 from sadik.decoding import DECODE_ERRORS
 from sadik.sim.laws.buckets import draw_buckets
-from sadik.sim.laws.nemesis import ACTS
-from sadik.sim.laws.plan import PLACEMENTS, Act, Episode, TrialPlan
+from sadik.sim.laws.nemesis import ACTS, AIMED
+from sadik.sim.laws.plan import PLACEMENTS, REPLICAS, Act, Episode, TrialPlan
+from sadik.sim.laws.steps import STEPS
 from sadik.sim.laws.workloads import WORKLOADS
 
-_NODES: Final = (1, 1, 2, 2, *[3] * 26, *[4] * 5, 5, 5, 5, 6, 7)
+_NODES: Final = (1, 1, 2, 2, *[3] * 28, *[4] * 12, *[5] * 4, 6, 7)
+_PROCESSES: Final = (*[()] * 16, (2, 1, 1), (1, 1, 3), (1, 2, 2))
+_SITES: Final = (*[0] * 8, 2, 3)
 _LINKS_MS: Final = (0, 0, 0, 2, 20, 20, 100, 100)
 _SKEWS_MS: Final = (0, 0, 0, 20, 200, 400)
 _FORGETTING_S: Final = 200.0
 """Nodes with the shipped intervals forget a delete within this time."""
+_PROTOCOLS: Final = {
+    "takeover": 3,
+    "conversion": 4,
+    "barrier": 1,
+    "eviction": 6,
+    "expiry": 3,
+    "refill": 2,
+    "proof": 5,
+}
+"""The weight of each protocol as the aim of a fault, in the trials in which it can run."""
+_CAUSES: Final = {
+    "takeover": ("pause", "isolate", "stop"),
+    "takeover conflicts": ("isolate",),
+    "conversion": ("convert",),
+    "barrier": ("convert",),
+    "eviction exclusion": ("night",),
+    "refill": ("wipe", "old_copy"),
+    "refill copy": ("wipe", "join", "replace"),
+    "proof": ("repair",),
+}
+"""The acts that bring about a protocol or one of its steps. The workloads cause the others."""
 
 
 def draw_trial(seed: int) -> TrialPlan:
@@ -33,11 +58,14 @@ def draw_trial(seed: int) -> TrialPlan:
     weights = [WORKLOADS[name].weight for name in names]
     workloads = list(dict.fromkeys(rng.choices(names, weights, k=rng.choice((1, 2, 2, 3, 3, 4)))))
     waits_long = has_shipped_times and rng.random() < 0.06
-    return TrialPlan(
+    nodes = rng.choice(_NODES)
+    plan = TrialPlan(
         seed=seed,
-        nodes=rng.choice(_NODES),
+        nodes=nodes,
+        sites=rng.choice(_SITES) if nodes >= REPLICAS else 0,
+        processes=rng.choice(_PROCESSES) if nodes in (3, 4) else (),
         buckets=draw_buckets(rng, workloads),
-        episodes=draw_episodes(rng, list(ACTS), rng.choice((1, 1, 1, 1, 2, 2, 3))),
+        episodes=(),
         has_shipped_times=has_shipped_times,
         syncs_always=rng.random() < 0.3,
         link_ms=rng.choice(_LINKS_MS),
@@ -45,6 +73,8 @@ def draw_trial(seed: int) -> TrialPlan:
         pages=rng.getrandbits(30) if rng.random() < 0.6 else 0,
         aftermath_s=_FORGETTING_S if waits_long else 2.0,
     )
+    rounds = range(rng.choice((1, 1, 2, 2, 2, 3)))
+    return replace(plan, episodes=tuple(episode for _ in rounds for episode in _draw_episodes(rng, plan)))
 
 
 def decode_trial(text: str) -> TrialPlan:
@@ -53,22 +83,62 @@ def decode_trial(text: str) -> TrialPlan:
         plan = msgspec.json.decode(text, type=TrialPlan)
     except DECODE_ERRORS as error:
         raise ValueError(str(error)) from None
+    acts = [act for episode in plan.episodes for act in episode.acts]
     for what, names, known in (
         ("workload", [name for bucket in plan.buckets for name in bucket.workloads], WORKLOADS),
         ("placement", [name for bucket in plan.buckets for name in bucket.placements], PLACEMENTS),
-        ("act", [act.kind for episode in plan.episodes for act in episode.acts], ACTS),
+        ("act", [act.kind for act in acts], ACTS),
+        ("aimed fault", [act.kind for act in acts if act.at], AIMED),
+        ("step", [act.at for act in acts if act.at], STEPS),
     ):
         if unknown := [name for name in names if name not in known]:
             raise ValueError(f"there is no {what} {unknown[0]!r}; there are {', '.join(known)}")
     return plan
 
 
-def draw_episodes(rng: random.Random, kinds: Sequence[str], count: int) -> tuple[Episode, ...]:
-    """Draw episodes of one to three acts."""
-    weights = [ACTS[kind] for kind in kinds]
-    episodes = []
-    for _ in range(count):
-        drawn = rng.choices(kinds, weights, k=rng.choice((1, 1, 2, 2, 3)))
-        acts = (Act(kind, round(rng.expovariate(3), 3), rng.getrandbits(30)) for kind in drawn)
-        episodes.append(Episode(tuple(acts), settles=rng.random() < 0.7))
-    return tuple(episodes)
+def episodes_of(rng: random.Random, kinds: Sequence[str]) -> list[Episode]:
+    """Let acts overlap in one episode. A backup is copied back in an episode of its own."""
+    acts = [Act(kind, round(rng.expovariate(3), 3), rng.getrandbits(30)) for kind in kinds]
+    groups = [(act,) for act in acts if act.kind == "copy_back"]
+    overlapping = tuple(act for act in acts if act.kind != "copy_back")
+    return [Episode(group, settles=rng.random() < 0.7) for group in (*groups, overlapping) if group]
+
+
+def _draw_episodes(rng: random.Random, plan: TrialPlan) -> list[Episode]:
+    """Draw one to three acts at random times, or a fault at a protocol step."""
+    # A second fault would often excuse what partly broken links do to a cluster with fallbacks.
+    if plan.nodes > REPLICAS and rng.random() < 0.25:
+        return episodes_of(rng, ["break_links"])
+    if plan.nodes == 1 or rng.random() < 0.45:
+        return episodes_of(rng, [_weighted(rng, ACTS) for _ in range(rng.choice((1, 1, 2, 2, 3)))])
+    step = _draw_step(rng, plan)
+    acts = [Act(_weighted(rng, AIMED), 0, rng.getrandbits(30), step)]
+    if causes := _CAUSES.get(step) or _CAUSES.get(step.split()[0]):
+        cause = rng.choice(causes)
+        acts.append(Act(cause, 0.01, rng.getrandbits(30), "update write" if cause in AIMED else ""))
+    return [Episode(tuple(acts), settles=rng.random() < 0.7)]
+
+
+def _draw_step(rng: random.Random, plan: TrialPlan) -> str:
+    """Draw a step that the plan can reach."""
+    if rng.random() < 0.45:
+        return _weighted(rng, {"update write": 6, "update read": 1, "update forward": 1})
+    workloads = {name for bucket in plan.buckets for name in bucket.workloads}
+    evicts = any(bucket.properties.get("evict") for bucket in plan.buckets)
+    is_possible = {
+        "eviction": evicts,
+        "expiry announce": "events" in workloads,
+        "expiry confirm": bool(workloads & {"sessions", "limiters"}),
+        "proof": not plan.has_shipped_times,
+        "barrier probe": evicts or not plan.has_shipped_times,
+    }
+    steps = {
+        protocol: [step for step in STEPS if step.startswith(protocol) and is_possible.get(step, True)]
+        for protocol in _PROTOCOLS
+        if is_possible.get(protocol, True)
+    }
+    return rng.choice(steps[_weighted(rng, {name: _PROTOCOLS[name] for name in steps if steps[name]})])
+
+
+def _weighted(rng: random.Random, weights: Mapping[str, int]) -> str:
+    return rng.choices(list(weights), list(weights.values()))[0]

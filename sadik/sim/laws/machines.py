@@ -78,3 +78,12 @@ class Machines(Protocol):
 
     async def back_up(self, names: Sequence[str]) -> Backup | None:
         """Back up some nodes; None if the cluster refuses."""
+
+    async def copy_back(self, names: Sequence[str], gap_s: float) -> None:
+        """Back up nodes ``gap_s`` apart, kill them, and put the copies in place.
+
+        Clients get no reply meanwhile, so the backup has every acknowledged write.
+        """
+
+    async def wait_step(self, step: str, rng: random.Random, timeout_s: float) -> str:
+        """Wait for one of ``steps.STEPS``, and return a node that takes part. Empty if none is seen."""

@@ -1,22 +1,14 @@
-"""The nemesis of a trial: faults of machines, and all that operators do.
-
-Acts overlap freely, with two limits. Only one act at a time ends or pauses a node's process. And only one
-node loses data before the cluster is repaired, because an acknowledged write may have only two copies.
-"""
+"""The nemesis of a trial: runs its episodes, and adds operator actions to the faults of ``faults.py``."""
 
 from __future__ import annotations
 
 import asyncio
-import math
 import random
-from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
-from contextlib import asynccontextmanager, contextmanager, nullcontext
-from itertools import permutations, product
+from collections.abc import Sequence
 from typing import Any, Final
 
-from sadik.errors import CorruptRecord
+from sadik.sim.laws.faults import Faults
 from sadik.sim.laws.machines import Backup, Machines
-from sadik.sim.laws.operator import Operator
 from sadik.sim.laws.plan import PLACEMENTS, REPLICAS, Act, Episode
 from sadik.sim.laws.trial import Trial
 from sadik.sim.laws.verdict import Law
@@ -29,7 +21,10 @@ ACTS: Final = {
     "disk_fault": 3,
     "wipe": 1,
     "old_copy": 2,
-    "split": 4,
+    "copy_back": 2,
+    "split": 3,
+    "isolate": 3,
+    "break_links": 3,
     "slow_link": 5,
     "clock": 2,
     "full_memory": 2,
@@ -41,12 +36,18 @@ ACTS: Final = {
     "leave": 2,
     "replace": 2,
     "weight": 1,
+    "placement": 1,
+    "throttle": 1,
+    "checkpoint": 1,
+    "remove_bucket": 1,
     "convert": 6,
     "properties": 2,
     "restore": 3,
     "repair": 1,
 }
 """The weight of each kind of act. ``Nemesis`` has a method of the same name."""
+AIMED: Final = {"isolate": 4, "pause": 3, "kill": 2, "break_links": 1, "power_cut": 1, "disk_fault": 1}
+"""The weights of the faults that can be aimed at a protocol step. Their methods also take the target."""
 
 _MUTING: Final = frozenset(
     [
@@ -55,6 +56,7 @@ _MUTING: Final = frozenset(
         "disk_fault",
         "wipe",
         "old_copy",
+        "copy_back",
         "full_memory",
         "night",
         "convert",
@@ -62,13 +64,12 @@ _MUTING: Final = frozenset(
     ]
 )
 """The acts that open ``Trial.muted``. So do a split, and two faults at once."""
-_LOSING_FAULTS: Final = ("flip", "sync_failed")
-_ROUND_TRIPS_MS: Final = (20, 100, 200, 200, 600, 1500)
-_BREAKING_MS: Final = 600
-"""A link may time out when its round trip jumps to this."""
-_RELINK_BEATS: Final = 2
-"""A node that has started or woken may lack some links for this long."""
-_LEAP_MS: Final = 600_000
+_HARMLESS: Final = frozenset(
+    ["repair", "convert", "restore", "clock", "throttle", "checkpoint", "remove_bucket"]
+)
+"""The acts that take no replica away, so that a wipe beside them still counts as the only fault."""
+_STEP_BEATS: Final = 8
+"""An aimed fault whose step does not occur within this time strikes a random node."""
 _PROPERTIES: Final[tuple[dict[str, Any], ...]] = (
     *({"n": n} for n in (REPLICAS, REPLICAS + 1)),
     *({"updates": updates} for updates in ("one", "spread")),
@@ -77,33 +78,23 @@ _PROPERTIES: Final[tuple[dict[str, Any], ...]] = (
 )
 
 
-class Nemesis:
-    """Carries out the episodes of a trial, and restarts nodes that have ended by themselves.
+def pair_name(step: str, fault: str) -> str:
+    """The name under which a verdict counts the faults of one kind that have hit a step."""
+    return f"{step.replace(' ', '.')} {fault}"
 
-    Attributes:
-        operator: Does the part of each act that needs HTTP.
-    """
+
+class Nemesis(Faults):
+    """Carries out the episodes of a trial."""
 
     def __init__(self, trial: Trial, machines: Machines) -> None:
-        self.operator = Operator(trial)
-        self._trial, self._machines = trial, machines
+        super().__init__(trial, machines)
         self._spares = [name for name in machines.names if name not in trial.ports]
-        self._busy: set[str] = set()
-        self._link_faults = 0
-        self._released_ms = -math.inf
-        """The last time at which an act has let a node or a link go."""
-        self._hurt: set[str] = set()
-        """The nodes whose disks may give them a reason to end."""
         # The new machines whose join is not committed yet. Only a node of the layout can be replaced.
         self._joining: set[str] = set()
-        self._loser = ""
-        """The node that may have lost data since the last repair."""
-        self._is_lone_wipe = False
-        self._has_fallbacks = len(trial.ports) > REPLICAS
         self._layout = asyncio.Lock()
         self._leaving: set[str] = set()
         self._backup: tuple[Backup, float] | None = None
-        self._snapshot: tuple[str, object] | None = None
+        self._removed_buckets: list[str] = []
 
     async def run(self, episodes: Sequence[Episode]) -> None:
         """Carry out the episodes, one after another."""
@@ -126,31 +117,19 @@ class Nemesis:
             trial.report(Law.NO_TRAP, f"the cluster does not recover: {obstacle}")
             return False
         trial.note("the cluster has recovered")
-        self._loser = ""
+        self._loser, self._harms = "", []
+        for bucket in self._removed_buckets:
+            if (await self.operator.ask("GET", f"/v1/kv/{bucket}/key")).ok:
+                trial.report(Law.GONE, f"the removed bucket {bucket} still has its key")
         for periods in (trial.troubled, trial.sloppy, trial.split, trial.muted, *trial.cut_off.values()):
             periods.close(trial.now_ms())
         return True
 
-    async def supervise(self) -> None:
-        """Restart nodes for ever, as systemd does. A node that refuses its damaged disk gets an empty one."""
-        while True:
-            await self._trial.wait(0.25)
-            for name in self._idle():
-                if self._machines.is_running(name):
-                    continue
-                failure = self._machines.failure(name)
-                self._trial.note(f"{name} has ended by itself: {failure}")
-                # Rot of an earlier episode may show only at the next start.
-                is_rotten = name in self._hurt and failure.startswith(CorruptRecord.__name__)
-                if name == self._loser or (is_rotten and self._may_lose(name)):
-                    self._wipe(name)
-                elif name not in self._hurt:
-                    self._trial.report(Law.NO_BUG, f"{name} has ended by itself: {failure}")
-                self._machines.start(name)
-
     async def _prepare(self, episode: Episode, rng: random.Random) -> None:
         """Make the copies that the episode brings back, so that clients can change their keys meanwhile."""
         kinds = {act.kind for act in episode.acts}
+        if "copy_back" in kinds and self._trial.troubled.is_open:
+            await self.recover()
         if "restore" in kinds and self._backup is None:
             made_ms = self._trial.now_ms()
             if (backup := await self._machines.back_up(list(self._trial.ports))) is not None:
@@ -162,256 +141,25 @@ class Nemesis:
             await self._trial.wait(rng.choice((0, 1, 4)))
 
     async def _perform(self, act: Act) -> None:
-        trial = self._trial
+        trial, rng = self._trial, random.Random(act.seed)
         await trial.wait(act.after_s)
-        self._is_lone_wipe = act.kind == "wipe" and not trial.troubled.is_open
+        trial.stir()
+        target = act.at and await self._machines.wait_step(act.at, rng, _STEP_BEATS * trial.plan.beat_s)
+        targets = [target] if target in self._running() else []
+        if act.kind not in _HARMLESS:
+            self._harms.append(act.kind)
+            if self._loser:
+                self._outages.note_loss()
         trial.troubled.open(trial.now_ms())
-        if self._has_fallbacks:
-            trial.sloppy.open(trial.now_ms())
-        if self._loser:
-            self._note_loss()
         if act.kind in _MUTING:
             trial.muted.open(trial.now_ms())
-        trial.note(f"begin: {act.kind}")
         trial.stir()
-        if await getattr(self, act.kind)(random.Random(act.seed)) is not False:
+        trial.note(f"begin: {act if targets else act.kind}")
+        if await getattr(self, act.kind)(rng, *targets) is not False:
             trial.verdict.counts[f"acts {act.kind}"] += 1
+            if targets:
+                trial.verdict.counts[pair_name(act.at, act.kind)] += 1
         trial.note(f"end: {act.kind}")
-
-    # Shared steps.
-
-    def _idle(self) -> list[str]:
-        return [name for name in self._trial.ports if name not in self._busy]
-
-    @asynccontextmanager
-    async def _holding(self, *names: str, option: str = "") -> AsyncIterator[None]:
-        """Keep other acts away from some nodes. Afterwards start those that are down."""
-        if names:
-            self._note_fault(names)
-        self._busy.update(names)
-        self._trial.note(f"strikes {', '.join(names)}")
-        yield
-        for name in names:
-            if name in self._trial.ports and not self._machines.is_running(name):
-                self._trial.note(f"starts {name}")
-                self._machines.start(name, option)
-        self._busy.difference_update(names)
-        self._released_ms = self._trial.now_ms() if names else self._released_ms
-
-    def _note_fault(self, names: Iterable[str]) -> None:
-        """A node or a link fails. One such fault leaves each key a majority, and a second one may not."""
-        trial = self._trial
-        is_recent = trial.now_ms() - self._released_ms < 1000 * _RELINK_BEATS * trial.plan.beat_s
-        if self._busy or self._link_faults or is_recent:
-            self._note_split()
-        for name in names:
-            trial.cut_off[name].open(trial.now_ms())
-
-    @contextmanager
-    def _link_fault(self, paths: Sequence[tuple[str, str]]) -> Iterator[None]:
-        """Note that some links may be down. That is one fault if all are links of one node."""
-        ends = [name for name in self._machines.names if all(name in path for path in paths)]
-        if not ends:
-            self._note_split()
-        self._note_fault(ends)
-        self._link_faults += 1
-        yield
-        self._link_faults -= 1
-        self._released_ms = self._trial.now_ms()
-
-    def _note_split(self) -> None:
-        """Some node may reach too few primaries of a key. That harms only if fallbacks take their places."""
-        self._trial.muted.open(self._trial.now_ms())
-        if self._has_fallbacks:
-            self._trial.split.open(self._trial.now_ms())
-
-    def _victim(self, rng: random.Random) -> str:
-        """A running node that no other act holds, or an empty name."""
-        return rng.choice([name for name in self._idle() if self._machines.is_running(name)] or [""])
-
-    def _may_lose(self, name: str) -> bool:
-        """Whether a node may lose data now. If so, no other may until the cluster is repaired."""
-        if not name or self._loser not in ("", name) or self._trial.plan.nodes < REPLICAS:
-            return False
-        self._loser = name
-        if self._has_fallbacks or not self._is_lone_wipe:
-            self._note_loss()
-        return True
-
-    def _note_loss(self) -> None:
-        """A quorum may count a replica that has lost data. After a wipe alone, reads ask a further one."""
-        self._trial.split.open(self._trial.now_ms())
-        self._trial.sloppy.open(self._trial.now_ms())
-
-    def _wipe(self, name: str) -> None:
-        self._machines.wipe(name)
-        if self._snapshot is not None and self._snapshot[0] == name:
-            self._snapshot = None
-
-    async def _a_while(self, rng: random.Random) -> None:
-        """Wait for less than a node takes to be missed, or for much longer."""
-        await self._trial.wait(rng.choice((0.3, 1.5, 4)) * rng.uniform(0.1, 1))
-
-    async def _terminate(self, name: str) -> None:
-        self._machines.terminate(name)
-
-        async def is_running() -> str:
-            return f"{name} does not end on SIGTERM" if self._machines.is_running(name) else ""
-
-        if obstacle := await self.operator.wait_for(is_running):
-            self._trial.report(Law.NO_TRAP, obstacle)
-            self._machines.kill(name)
-
-    @contextmanager
-    def _cut(self, paths: Iterable[tuple[str, str]]) -> Iterator[None]:
-        paths = list(paths)
-        self._trial.note(f"cuts {paths}")
-        for path in paths:
-            self._machines.cut(*path, True)
-        yield
-        for path in paths:
-            self._machines.cut(*path, False)
-
-    def _around(self, name: str) -> list[tuple[str, str]]:
-        return [path for path in permutations(self._machines.names, 2) if name in path]
-
-    # Faults of machines.
-
-    async def kill(self, rng: random.Random) -> bool:
-        """Kill a node."""
-        if name := self._victim(rng):
-            async with self._holding(name):
-                self._machines.kill(name)
-                await self._a_while(rng)
-        return bool(name)
-
-    async def kill_all(self, rng: random.Random) -> None:
-        """Kill all nodes, and start them one by one."""
-        await asyncio.gather(*(self.kill(rng) for _ in self._idle()))
-
-    async def pause(self, rng: random.Random) -> bool:
-        """Freeze a node."""
-        if name := self._victim(rng):
-            async with self._holding(name):
-                self._machines.pause(name, True)
-                self._trial.paused[name].open(self._trial.now_ms())
-                await self._a_while(rng)
-                self._trial.paused[name].close(self._trial.now_ms())
-                self._machines.pause(name, False)
-        return bool(name)
-
-    async def power_cut(self, rng: random.Random) -> bool:
-        """Cut the power of a node."""
-        name = self._victim(rng)
-        if not (name and (self._trial.plan.syncs_always or self._may_lose(name))):
-            return False
-        async with self._holding(name):
-            self._machines.cut_power(name, rng)
-            await self._a_while(rng)
-        return True
-
-    async def disk_fault(self, rng: random.Random) -> bool:
-        """Let a node's disk fill up, fail or rot."""
-        name, kind = self._victim(rng), rng.choice(sorted(self._machines.disk_faults))
-        if not name or (kind in _LOSING_FAULTS and not self._may_lose(name)):
-            return False
-        self._hurt.add(name)
-        async with self._holding(name):
-            self._trial.note(f"the disk's fault is {kind}")
-            await self._machines.strike(
-                kind, name, rng.uniform(0.2, 3) * self._trial.plan.beat_s, rng.getrandbits(30)
-            )
-        return True
-
-    async def wipe(self, rng: random.Random) -> bool:
-        """Start a node on an empty disk."""
-        if not self._may_lose(name := self._victim(rng)):
-            return False
-        async with self._holding(name):
-            self._machines.kill(name)
-            self._wipe(name)
-            await self._a_while(rng)
-        return True
-
-    async def old_copy(self, rng: random.Random) -> bool:
-        """Start a node on a snapshot of its disk."""
-        if self._snapshot is None:
-            return False
-        (name, snapshot), self._snapshot = self._snapshot, None
-        if name not in self._idle() or not self._may_lose(name):
-            return False
-        # By ``accept_old_copy`` the operator agrees that deleted keys of plain buckets come back.
-        option = "accept_loss" if self._trial.ever_plain else "accept_old_copy"
-        async with self._holding(name, option=option):
-            self._machines.kill(name)
-            self._machines.use_disk(name, snapshot)
-            await self._a_while(rng)
-        return True
-
-    async def split(self, rng: random.Random) -> bool:
-        """Split the network: in two groups or at one link, and in both directions or in one."""
-        names = rng.sample(list(self._trial.ports), len(self._trial.ports))
-        size = rng.choice((1, 1, max(1, len(names) // 2)))
-        paths = list(product(names[:size], names[size : size + 1] if rng.random() < 0.25 else names[size:]))
-        ways = [paths, [(receiver, sender) for sender, receiver in paths]]
-        paths = rng.choice(ways) if rng.random() < 0.25 else ways[0] + ways[1]
-        with self._link_fault(paths), self._cut(paths):
-            await self._a_while(rng)
-        return bool(paths)
-
-    async def slow_link(self, rng: random.Random) -> bool:
-        """Slow down one link, or all links of a node."""
-        if len(self._trial.ports) < 2:
-            return False
-        names = rng.sample(list(self._trial.ports), 2)
-        paths = [*zip(names, names[::-1], strict=True)] if rng.random() < 0.6 else self._around(names[0])
-        round_trip_ms = rng.choice(_ROUND_TRIPS_MS)
-        self._trial.note(f"a round trip takes {round_trip_ms} ms on {paths}")
-        self._trial.slowest_ms = max(self._trial.slowest_ms, round_trip_ms)
-        with self._link_fault(paths) if round_trip_ms >= _BREAKING_MS else nullcontext():
-            for path in paths:
-                self._machines.delay(*path, round_trip_ms / 2)
-            await self._trial.wait(rng.uniform(2, 6))
-            for path in paths:
-                self._machines.delay(*path, self._trial.plan.delay_ms(*path))
-        return True
-
-    async def clock(self, rng: random.Random) -> bool:
-        """Step a node's clock, within the difference that the plan allows."""
-        most_ms = self._trial.plan.skew_ms // 2
-        self._machines.set_clock(rng.choice(list(self._trial.ports)), rng.choice((-most_ms, most_ms)))
-        return most_ms > 0
-
-    async def full_memory(self, rng: random.Random) -> None:
-        """Fill the memory of one node, or of all."""
-        names = list(self._trial.ports) if rng.random() < 0.3 else [rng.choice(list(self._trial.ports))]
-        for name in names:
-            self._machines.fill_memory(name, rng.choice((1.05, 1.2)))
-        await self._a_while(rng)
-        for name in names:
-            self._machines.fill_memory(name, 0)
-
-    async def lonely_start(self, rng: random.Random) -> bool:
-        """Restart a node, which serves clients before it has heard the others."""
-        if name := self._victim(rng):
-            async with self._holding(name):
-                self._machines.kill(name)
-                await self._a_while(rng)
-                with self._cut(self._around(name)):
-                    self._machines.start(name)
-                    await self._trial.wait(rng.uniform(0.5, 3))
-        return bool(name)
-
-    async def night(self, rng: random.Random) -> bool:
-        """Let hours pass while a node is down, so that its hints expire."""
-        if name := self._victim(rng):
-            async with self._holding(name):
-                await self._terminate(name)
-                await self._trial.wait(2)
-                for _ in range(rng.choice((6, 24))):
-                    self._machines.leap(_LEAP_MS)
-                    await self._trial.wait(0.1)
-        return bool(name)
 
     # The work of operators.
 
@@ -436,7 +184,7 @@ class Nemesis:
                     await asyncio.sleep(down_s)
                 await self.operator.wait_ready(name)
                 # The next stop waits for ``can-stop``, which knows whether this node has its links.
-                self._released_ms = -math.inf
+                self._outages.note_relinked()
                 count += 1
         return count > 1
 
@@ -444,16 +192,10 @@ class Nemesis:
         """Start a new machine, which clients use at once. Returns its name."""
         name = self._spares.pop(0)
         self._trial.ports[name] = self._machines.ports(name)
-        self._allow_fallbacks(len(self._trial.ports) > REPLICAS)
         async with self._holding(name):
             pass
         await self.operator.wait_ready(name)
         return name
-
-    def _allow_fallbacks(self, has_fallbacks: bool) -> None:
-        if has_fallbacks:
-            self._has_fallbacks = True
-            self._trial.sloppy.open(self._trial.now_ms())
 
     async def _change_layout(self, change: dict[str, Any], rng: random.Random) -> bool:
         """Commit a change. Sometimes take it back while its data is copied."""
@@ -507,6 +249,7 @@ class Nemesis:
         for name in sorted(self._leaving.difference(staying)):
             if name in self._trial.ports:
                 async with self._holding(name):
+                    await self.operator.ask("POST", "/v1/hints/wait", {"timeout_ms": 1000}, name)
                     await self.operator.ask("POST", "/v1/leave", {}, name, beats=20)
                     await self._terminate(name)
                     del self._trial.ports[name]
@@ -527,6 +270,43 @@ class Nemesis:
             {"action": "weight", "node": name, "capacity": rng.choice((30, 300))}, rng
         )
 
+    async def placement(self, rng: random.Random) -> bool:
+        """Change the placement strategy."""
+        change = {"action": "placement", "placement": rng.choice(("tokens", "copysets")), "vnodes": 4}
+        return await self._change_layout(change, rng)
+
+    async def throttle(self, rng: random.Random) -> bool:
+        """Limit the rate of rebalancing."""
+        order = {"bytes_per_second_max": rng.choice((20_000, 1_000_000))}
+        return (await self.operator.ask("POST", "/v1/moves", order)).ok
+
+    async def checkpoint(self, rng: random.Random) -> bool:
+        """Hold a checkpoint of a log for a while, as a backup does."""
+        name = rng.choice(list(self._trial.ports))
+        order = {"of": rng.choice(("log", "hints")), "process": name}
+        if (made := await self.operator.ask("POST", "/v1/checkpoints", order, name)).ok:
+            await self._a_while(rng)
+            path = f"/v1/checkpoints?checkpoint={made.document['checkpoint']}"
+            await self.operator.ask("DELETE", path, node=name)
+        return made.ok
+
+    async def remove_bucket(self, rng: random.Random) -> bool:
+        """Create a bucket with one key, and remove it. Each recovery checks that the key is gone."""
+        ask, bucket = self.operator.ask, f"scratch{rng.getrandbits(20)}"
+        await ask("PUT", f"/v1/buckets/{bucket}", {"lww": True})
+        is_written = (await ask("PUT", f"/v1/kv/{bucket}/key", b"value")).ok
+        await self._trial.wait(1)
+        if is_removed := is_written and (await ask("DELETE", f"/v1/buckets/{bucket}")).ok:
+            self._removed_buckets.append(bucket)
+        return is_removed
+
+    async def copy_back(self, rng: random.Random) -> None:
+        """Start all nodes on their directories from a backup. No other act may overlap with this one."""
+        names = rng.sample(self._idle(), len(self._idle()))
+        async with self._holding(*names):
+            await self._trial.wait(rng.uniform(0, 0.3))
+            await self._machines.copy_back(names, rng.choice((0.01, 0.3, 1)) * self._trial.plan.beat_s)
+
     async def convert(self, rng: random.Random) -> bool:
         """Convert a bucket to another placement, and perhaps between plain and exact. Call some off."""
         bucket = rng.choice(self._trial.plan.buckets)
@@ -546,9 +326,11 @@ class Nemesis:
 
     async def properties(self, rng: random.Random) -> bool:
         """Change a property that needs no conversion."""
-        return await self.operator.set_properties(
-            rng.choice(self._trial.plan.buckets).name, rng.choice(_PROPERTIES)
-        )
+        plan = self._trial.plan
+        bucket, properties = rng.choice(plan.buckets), rng.choice(_PROPERTIES)
+        if plan.sites and rng.random() < 0.6:
+            properties = {"n": {f"z{site}": 2 for site in range(plan.sites)}}
+        return await self.operator.set_properties(bucket.name, properties)
 
     async def restore(self, rng: random.Random) -> bool:
         """Merge the trial's backup into the cluster."""
@@ -557,5 +339,6 @@ class Nemesis:
         return self._backup is not None
 
     async def repair(self, rng: random.Random) -> bool:
-        """Let a node compare its data with all others."""
-        return (await self.operator.ask("POST", "/v1/repair", {})).ok
+        """Let each node compare its data with the others, which also advances the tombstone proof."""
+        asked = [self.operator.ask("POST", "/v1/repair", {}, name) for name in self._trial.ports]
+        return any(response.ok for response in await asyncio.gather(*asked))

@@ -10,6 +10,7 @@ from itertools import chain
 from typing import Any, Final
 
 from sadik.backup.merging import Merged, hinted_packets
+from sadik.ids import node_of
 from sadik.sim.laws.clients import Response, over_http
 from sadik.sim.laws.machines import Backup
 from sadik.sim.laws.trial import Trial
@@ -112,7 +113,7 @@ class Operator:
                 if (response := await self.ask("GET", "/v1/layout", node=node)).ok:
                     if response.document["step"] != "settled":
                         return "data moves"
-                    found.add(tuple(one["node"] for one in response.document["nodes"]))
+                    found.add(tuple(sorted({node_of(entry["node"]) for entry in response.document["nodes"]})))
             return "" if len(found) == 1 else "the layouts differ"
 
         return None if await self.wait_for(is_moving, _PATIENCE_BEATS / 3) else list(found.pop())

@@ -47,11 +47,16 @@ class Act:
         kind: A key of ``nemesis.ACTS``.
         after_s: The time from the start of the episode.
         seed: Decides the details, such as the node.
+        at: One of ``steps.STEPS``. The fault then waits for that step, and strikes a node that takes part.
     """
 
     kind: str
     after_s: float = 0.0
     seed: int = 0
+    at: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.kind} at {self.at}" if self.at else self.kind
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,6 +85,8 @@ class TrialPlan:
         aftermath_s: The idle time between the two final reads, in which nodes forget deletes.
         stamina: The number of steps after which a thread of an application has half of its first speed. So a
             long trial does not cost much more than a short one.
+        sites: The number of sites, ``z0`` and so on, to which the machines belong in turn; 0 for none.
+        processes: The process counts of the first nodes. The others have one process.
     """
 
     seed: int
@@ -93,6 +100,8 @@ class TrialPlan:
     pages: int = 0
     aftermath_s: float = 0.0
     stamina: Annotated[int, Meta(ge=1)] = 8
+    sites: Annotated[int, Meta(ge=0)] = 0
+    processes: tuple[Annotated[int, Meta(ge=1, le=8)], ...] = ()
 
     @property
     def has_users(self) -> bool:
@@ -118,7 +127,9 @@ class TrialPlan:
             f"clocks {self.skew_ms} ms apart, sync {'always' if self.syncs_always else 'interval'}, "
             f"{'drawn' if self.pages else 'shipped'} page sizes"
         ]
+        lines[0] += f", {self.sites} sites" if self.sites else ""
+        lines[0] += f", processes {'+'.join(map(str, self.processes))}" if self.processes else ""
         for one in self.buckets:
             properties = "".join(f" {name}={value}" for name, value in one.properties.items())
             lines.append(f"bucket {one.name} ({one.placements[0]}{properties}): {', '.join(one.workloads)}")
-        return lines + [f"then {', '.join(act.kind for act in one.acts)}" for one in self.episodes]
+        return lines + [f"then {', '.join(map(str, one.acts))}" for one in self.episodes]

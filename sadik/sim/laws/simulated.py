@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import os
 import random
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
-from functools import partial
+from itertools import product
 from typing import Any, Final
 
 from sadik.api import logins
 from sadik.api.overview import report
 from sadik.errors import StorageError
+from sadik.ids import node_of
+from sadik.node.identity import FROM_BACKUP
 from sadik.settings import Address
 from sadik.sim.cluster import FORMED_S, SimCluster, formed_disks
 from sadik.sim.faults import CrashPoint
@@ -22,6 +25,7 @@ from sadik.sim.history import History
 from sadik.sim.laws.page_sizes import changed, drawn_page_sizes
 from sadik.sim.laws.plan import SECRET, SPARES, TrialPlan
 from sadik.sim.laws.running import run_trial
+from sadik.sim.laws.steps import StepWatcher
 from sadik.sim.laws.trial import Ports, Trial
 from sadik.sim.laws.verdict import Law, Verdict
 from sadik.sim.loop import PROCESS, Process, SimulationError, VirtualLoop, run
@@ -73,14 +77,20 @@ def _collect(node: SimNode) -> None:
 
 
 class SimulatedMachines:
-    """The ``Machines`` of a simulated cluster."""
+    """The ``Machines`` of a simulated cluster. A fault of a machine strikes all of its processes."""
 
     disk_faults: Any = ("sync_failed", "full", "eio", "flip", "derived", "crash")
 
     def __init__(self, plan: TrialPlan, cluster: SimCluster) -> None:
-        self.names: Sequence[str] = list(cluster.nodes)
+        self.names: Sequence[str] = cluster.shape.names
         self._plan, self._cluster, self._nodes = plan, cluster, cluster.nodes
         self._faults = Nemesis(cluster, History(), RareStateCounts(), self.now_ms)
+        self._processes = {
+            name: [node for node in cluster.nodes.values() if node_of(node.name) == name]
+            for name in self.names
+        }
+        self._steps = StepWatcher(cluster.trace)
+        self._stopping: set[str] = set()
         self._leapt_ms = 0
         self._rotten: set[str] = set()
         for node in self._nodes.values():
@@ -91,102 +101,141 @@ class SimulatedMachines:
         return true_ms(self._cluster.loop) + self._leapt_ms
 
     def _on_start(self, node: SimNode) -> None:
+        self._steps.watch_expiry(node)
         if not self._plan.has_shipped_times:
             node.node.proof_leader.pause_s = _SHORT_PROOF_PAUSE_S
 
-    def _post(self, name: str, work: Callable[[], object]) -> None:
-        """Run a function in the process of a node that serves."""
-        if (node := self._nodes[name]).up:
-            self._cluster.loop.post(node.process, self._cluster.loop.now_s, lambda: node.up and work())
+    def _post(self, node: SimNode, work: Callable[[SimNode], object]) -> None:
+        """Run a function in a process, if it serves."""
+        if node.up:
+            self._cluster.loop.post(node.process, self._cluster.loop.now_s, lambda: node.up and work(node))
+
+    def _hosts(self, name: str) -> list[str]:
+        return [node.host for node in self._processes[name]]
 
     def ports(self, name: str) -> Ports:
-        return Ports(self._nodes[name].address, Address(self._nodes[name].host, HTTP_PORT))
+        return Ports(self._processes[name][-1].address, Address(self._nodes[name].host, HTTP_PORT))
 
     def is_running(self, name: str) -> bool:
-        return self._nodes[name].alive
+        return (any if name in self._stopping else all)(node.alive for node in self._processes[name])
 
     def failure(self, name: str) -> str:
-        return self._nodes[name].failure
+        return next((node.failure for node in self._processes[name] if node.failure), "")
 
     def start(self, name: str, option: str = "") -> None:
-        node, network = self._nodes[name], self._cluster.network
-        founders = self.names[: self._plan.nodes]
+        network, founders = self._cluster.network, self.names[: self._plan.nodes]
         others = [
-            one for one in self._nodes.values() if one is not node and (one.runs or one.name in founders)
+            node
+            for node in self._nodes.values()
+            if node_of(node.name) != name and (node.runs or node.name in founders)
         ]
-        node.config = replace(node.config, seed_nodes=tuple(one.config.peer for one in others))
-        node.accepts = option or node.accepts
-        # A simulated start takes no time. A real node begins its own work before it hears the others.
-        deaf_s = network.rng.choice(_DEAF_S) if node.runs else 0
-        for one in others:
-            network.path(one.host, node.host).clogged_until_s = self._cluster.loop.now_s + deaf_s
-        node.start()
+        self._stopping.discard(name)
+        for node in self._processes[name]:
+            if node.alive:
+                continue
+            if node.name == name:
+                node.config = replace(node.config, seed_nodes=tuple(other.config.peer for other in others))
+            node.accepts = option or node.accepts
+            # A simulated start takes no time. A real node begins its own work before it hears the others.
+            deaf_s = network.rng.choice(_DEAF_S) if node.runs else 0
+            for other in others:
+                network.path(other.host, node.host).clogged_until_s = self._cluster.loop.now_s + deaf_s
+            node.start()
 
     def terminate(self, name: str) -> None:
-        self._nodes[name].stop()
+        self._stopping.add(name)
+        for node in self._processes[name]:
+            node.stop()
 
     def kill(self, name: str) -> None:
-        self._nodes[name].kill()
+        for node in self._processes[name]:
+            node.kill()
 
     def cut_power(self, name: str, rng: random.Random) -> None:
-        self._nodes[name].power_cut(rng)
+        for node in self._processes[name]:
+            node.power_cut(rng)
 
     def pause(self, name: str, is_paused: bool) -> None:
-        (self._nodes[name].pause if is_paused else self._nodes[name].resume)()
+        for node in self._processes[name]:
+            (node.pause if is_paused else node.resume)()
 
     def cut(self, sender: str, receiver: str, is_cut: bool) -> None:
         network = self._cluster.network
-        (network.close_path if is_cut else network.open_path)(
-            self._nodes[sender].host, self._nodes[receiver].host
-        )
+        for hosts in product(self._hosts(sender), self._hosts(receiver)):
+            (network.close_path if is_cut else network.open_path)(*hosts)
 
     def delay(self, sender: str, receiver: str, delay_ms: float) -> None:
         network = self._cluster.network
-        path = network.path(self._nodes[sender].host, self._nodes[receiver].host)
-        path.draw_s = lambda: delay_ms / 1000 + network.rng.expovariate(1 / _LEAST_LATENCY_S)
+        for hosts in product(self._hosts(sender), self._hosts(receiver)):
+            path = network.path(*hosts)
+            path.draw_s = lambda: delay_ms / 1000 + network.rng.expovariate(1 / _LEAST_LATENCY_S)
 
     def set_clock(self, name: str, offset_ms: int) -> None:
-        self._nodes[name].clock.offset_ms = self._leapt_ms + offset_ms
+        for node in self._processes[name]:
+            node.clock.offset_ms = self._leapt_ms + offset_ms
 
     def leap(self, passed_ms: int) -> None:
         self._leapt_ms += passed_ms
-        for name, node in self._nodes.items():
+        for node in self._nodes.values():
             node.clock.offset_ms += passed_ms
             # The collector's own timer would miss most of these hours.
-            self._post(name, partial(_collect, node))
+            self._post(node, _collect)
 
     def fill_memory(self, name: str, share: float) -> None:
-        def measure() -> None:
-            node = self._nodes[name].node
-            node.store.memory.note(int(share * _MEMORY_BYTES), _MEMORY_BYTES)
-            node.coordinator.health.look()
+        def measure(node: SimNode) -> None:
+            node.node.store.memory.note(int(share * _MEMORY_BYTES), _MEMORY_BYTES)
+            node.node.coordinator.health.look()
 
-        self._post(name, measure)
+        for node in self._processes[name]:
+            self._post(node, measure)
 
     async def strike(self, kind: Any, name: str, lasts_s: float, seed: int) -> None:
         if kind == "flip":
             self._rotten.add(name)
         # A crash with such a seed comes in the middle of an operation on the disk.
         amount = 3 * seed if kind == "crash" else seed
-        await self._faults.run((Disturbance(kind, 0, lasts_s, (self.names.index(name),), amount=amount),))
+        number = list(self._nodes.values()).index(random.Random(seed).choice(self._processes[name]))
+        await self._faults.run((Disturbance(kind, 0, lasts_s, (number,), amount=amount),))
 
     def wipe(self, name: str) -> None:
-        self._nodes[name].wipe()
+        self.use_disk(name, [SimFiles() for _ in self._processes[name]])
         self._rotten.discard(name)
 
-    def copy_disk(self, name: str) -> SimFiles:
-        disk = self._nodes[name].disk.fork()
-        disk.capacity_bytes = UNLIMITED
-        return disk
+    def copy_disk(self, name: str) -> list[SimFiles]:
+        disks = [node.disk.fork() for node in self._processes[name]]
+        for disk in disks:
+            disk.capacity_bytes = UNLIMITED
+        return disks
 
     def use_disk(self, name: str, snapshot: Any) -> None:
-        self._nodes[name].adopt_disk(snapshot)
+        for node, disk in zip(self._processes[name], snapshot, strict=True):
+            node.kill()
+            node.adopt_disk(disk)
 
     async def back_up(self, names: Sequence[str]) -> SimulatedBackup | None:
-        sound = [name for name in names if self._nodes[name].up and name not in self._rotten]
-        if not sound or any(self._nodes[name].node.buckets.paused for name in sound):
+        serving = [name for name in names if all(node.up for node in self._processes[name])]
+        sound = [name for name in serving if name not in self._rotten]
+        if not sound or any(node.node.buckets.paused for name in sound for node in self._processes[name]):
             return None
-        return SimulatedBackup([self.copy_disk(name) for name in sound])
+        return SimulatedBackup([disk for name in sound for disk in self.copy_disk(name)])
+
+    async def copy_back(self, names: Sequence[str], gap_s: float) -> None:
+        network, copies = self._cluster.network, {}
+        for node in self._nodes.values():
+            network.close_path(node.host, _CLIENTS_HOST)
+        for name in names:
+            copies[name] = self.copy_disk(name)
+            await asyncio.sleep(gap_s)
+        for node in self._nodes.values():
+            network.open_path(node.host, _CLIENTS_HOST)
+        for name, disks in copies.items():
+            for disk in disks:
+                if not disk.exists(mark := f"{DIRECTORY}/{FROM_BACKUP}"):
+                    disk.open(mark, create=True).close()
+            self.use_disk(name, disks)
+
+    async def wait_step(self, step: str, rng: random.Random, timeout_s: float) -> str:
+        return await self._steps.wait_step(step, rng, timeout_s)
 
 
 @contextmanager
@@ -202,12 +251,15 @@ def _without_figures_of_the_machine() -> Iterator[None]:
 
 def _shape_of(plan: TrialPlan) -> Shape:
     times = shipped() if plan.has_shipped_times else _SHORT_TIMES
+    aims_at_proof = any(act.at.startswith("proof") for episode in plan.episodes for act in episode.acts)
     return replace(
         times,
-        # A frequent exchange would hide the bugs that it repairs.
-        exchange_interval_ms=times.exchange_interval_ms if plan.seed % 2 else shipped().exchange_interval_ms,
+        # A frequent exchange would hide the bugs that it repairs, but a proof waits for one.
+        exchange_interval_ms=(times if plan.seed % 2 or aims_at_proof else shipped()).exchange_interval_ms,
         nodes=plan.nodes,
         spares=SPARES,
+        zones=plan.sites,
+        processes=plan.processes[: plan.nodes],
         sync="always" if plan.syncs_always else "interval",
         secret=SECRET if plan.has_users else None,
     )
@@ -222,8 +274,8 @@ def simulate(
         tell: Takes each line of the story: requests, acts, and the logs of nodes.
         messages: Whether the story also has all messages and disk operations.
     """
-    # The disks of a formed cluster depend only on its size, so most trials find them cached.
-    disks = formed_disks(Shape(nodes=plan.nodes))
+    # The disks of a formed cluster depend only on its members, so most trials find them cached.
+    disks = formed_disks(Shape(nodes=plan.nodes, zones=plan.sites, processes=plan.processes[: plan.nodes]))
     loop = VirtualLoop(random.Random(f"{plan.seed}/turns"))
     loop.now_s += FORMED_S
     trace = EventLog(loop.time, tell if messages else None)
@@ -251,6 +303,8 @@ def simulate(
     async def story() -> None:
         for name in machines.names[: plan.nodes]:
             machines.start(name)
+            # Otherwise the periodic jobs of all nodes would run in lockstep.
+            await asyncio.sleep(cluster.network.rng.uniform(0, 1.5 / plan.nodes))
         try:
             await loop.spawn(Process("clients", _CLIENTS_HOST), run_trial(trial, machines))
         finally:

@@ -21,10 +21,12 @@ from sadik.backup.directory import LOGS, copies_in
 from sadik.backup.originals import opened
 from sadik.cli.campaign import count_lines
 from sadik.env.files import SystemFiles
+from sadik.node.identity import FROM_BACKUP
 from sadik.settings import Address
 from sadik.sim.laws.buckets import draw_buckets
+from sadik.sim.laws.drawing import episodes_of
 from sadik.sim.laws.nemesis import ACTS
-from sadik.sim.laws.plan import SECRET, SPARES, Act, Episode, TrialPlan
+from sadik.sim.laws.plan import SECRET, SPARES, TrialPlan
 from sadik.sim.laws.running import run_trial
 from sadik.sim.laws.trial import Ports, Trial
 from sadik.sim.laws.verdict import Law, Verdict
@@ -152,6 +154,16 @@ class RealMachines:
         )
         return None if await command.wait() else RealBackup(directory)
 
+    async def copy_back(self, names: Sequence[str], gap_s: float) -> None:
+        """Replies cannot be held back here, so each node's backup is its directory at a kill."""
+        for name in names:
+            self.kill(name)
+            (self._node(name).directory / FROM_BACKUP).touch()
+            await asyncio.sleep(gap_s)
+
+    async def wait_step(self, step: str, rng: random.Random, timeout_s: float) -> str:
+        return ""
+
 
 def draw_plans(seed: int, nodes: int, acts: int) -> Iterator[TrialPlan]:
     """Endless plans with all workloads. They go through all kinds of acts before they repeat one."""
@@ -162,8 +174,7 @@ def draw_plans(seed: int, nodes: int, acts: int) -> Iterator[TrialPlan]:
             kinds = kinds or rng.sample(list(ACTS), len(ACTS))
             size = min(left, rng.randint(1, 3))
             drawn, kinds = kinds[:size], kinds[size:]
-            overlapping = [Act(kind, rng.expovariate(3), rng.getrandbits(30)) for kind in drawn]
-            episodes.append(Episode(tuple(overlapping), settles=rng.random() < 0.7))
+            episodes += episodes_of(rng, drawn)
         yield TrialPlan(
             seed=number,
             nodes=nodes,

@@ -1,0 +1,310 @@
+"""The faults of machines and links in a trial.
+
+Faults overlap freely, with two limits. Only one at a time ends or pauses a node's process. And only one node
+loses data before the cluster is repaired, because an acknowledged write may have only two copies.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager, nullcontext
+from itertools import combinations, permutations, product
+from typing import Final
+
+from sadik.errors import CorruptRecord
+from sadik.sim.laws.machines import Machines
+from sadik.sim.laws.operator import Operator
+from sadik.sim.laws.outages import Outages, Path
+from sadik.sim.laws.plan import REPLICAS
+from sadik.sim.laws.trial import Trial
+from sadik.sim.laws.verdict import Law
+
+_LOSING_FAULTS: Final = ("flip", "sync_failed")
+_ROUND_TRIPS_MS: Final = (20, 100, 200, 200, 600, 1500)
+_BREAKING_MS: Final = 600
+"""A link may time out when its round trip jumps to this."""
+_LEAP_MS: Final = 600_000
+
+
+class Faults:
+    """Injects faults, and restarts nodes that have ended by themselves.
+
+    Attributes:
+        operator: Does the part of each act that needs HTTP.
+    """
+
+    def __init__(self, trial: Trial, machines: Machines) -> None:
+        self.operator = Operator(trial)
+        self._trial, self._machines = trial, machines
+        self._outages = Outages(trial)
+        self._busy: set[str] = set()
+        self._hurt: set[str] = set()
+        """The nodes whose disks may give them a reason to end."""
+        self._loser = ""
+        """The node that may have lost data since the last repair."""
+        self._harms: list[str] = []
+        """The acts since the last recovery that may take a replica away."""
+        self._snapshot: tuple[str, object] | None = None
+
+    async def supervise(self) -> None:
+        """Restart nodes for ever, as systemd does. A node that refuses its damaged disk gets an empty one."""
+        while True:
+            await self._trial.wait(0.25)
+            for name in self._idle():
+                if self._machines.is_running(name):
+                    continue
+                failure = self._machines.failure(name)
+                self._trial.note(f"{name} has ended by itself: {failure}")
+                # Rot of an earlier episode may show only at the next start.
+                is_rotten = name in self._hurt and failure.startswith(CorruptRecord.__name__)
+                if name == self._loser or (is_rotten and self._may_lose(name)):
+                    self._wipe(name)
+                elif name not in self._hurt:
+                    self._trial.report(Law.NO_BUG, f"{name} has ended by itself: {failure}")
+                self._machines.start(name)
+
+    # Shared steps.
+
+    def _idle(self) -> list[str]:
+        return [name for name in self._trial.ports if name not in self._busy]
+
+    @asynccontextmanager
+    async def _holding(self, *names: str, option: str = "") -> AsyncIterator[None]:
+        """Keep other acts away from some nodes. Afterwards start those that are down."""
+        self._busy.update(names)
+        self._trial.note(f"strikes {', '.join(names)}")
+        with self._outages.during([path for name in names for path in self._around(name)]):
+            yield
+        for name in names:
+            if name in self._trial.ports and not self._machines.is_running(name):
+                self._trial.note(f"starts {name}")
+                self._machines.start(name, option)
+        self._busy.difference_update(names)
+
+    def _running(self) -> list[str]:
+        return [name for name in self._idle() if self._machines.is_running(name)]
+
+    def _victim(self, rng: random.Random) -> str:
+        """A running node that no other act holds, or an empty name."""
+        return rng.choice(self._running() or [""])
+
+    def _may_lose(self, name: str) -> bool:
+        """Whether a node may lose data now. If so, no other may until the cluster is repaired."""
+        if not name or self._loser not in ("", name) or self._trial.plan.nodes < REPLICAS:
+            return False
+        self._loser = name
+        # After a wipe alone, reads ask a further replica.
+        if self._outages.has_fallbacks or self._harms != ["wipe"]:
+            self._outages.note_loss()
+        return True
+
+    def _wipe(self, name: str) -> None:
+        self._machines.wipe(name)
+        if self._snapshot is not None and self._snapshot[0] == name:
+            self._snapshot = None
+
+    async def _a_while(self, rng: random.Random) -> None:
+        """Wait for less than a node takes to be missed, or for much longer."""
+        await self._trial.wait(rng.choice((0.3, 1.5, 4)) * rng.uniform(0.1, 1))
+
+    async def _past_timeouts(self, rng: random.Random) -> None:
+        """Wait until links and clients time out, and keep the clients busy meanwhile."""
+        for _ in range(rng.randint(1, 3)):
+            self._trial.stir()
+            await self._trial.wait(rng.uniform(0.8, 1.6))
+
+    async def _terminate(self, name: str) -> None:
+        self._machines.terminate(name)
+
+        async def is_running() -> str:
+            return f"{name} does not end on SIGTERM" if self._machines.is_running(name) else ""
+
+        if obstacle := await self.operator.wait_for(is_running):
+            self._trial.report(Law.NO_TRAP, obstacle)
+            self._machines.kill(name)
+
+    @contextmanager
+    def _cut(self, paths: Iterable[Path]) -> Iterator[None]:
+        paths = list(paths)
+        self._trial.note(f"cuts {paths}")
+        for path in paths:
+            self._machines.cut(*path, True)
+        yield
+        for path in paths:
+            self._machines.cut(*path, False)
+
+    def _around(self, name: str) -> list[Path]:
+        return [path for path in permutations(self._machines.names, 2) if name in path]
+
+    # Faults of machines.
+
+    async def kill(self, rng: random.Random, target: str = "") -> bool:
+        """Kill a node."""
+        if name := target or self._victim(rng):
+            async with self._holding(name):
+                self._machines.kill(name)
+                await self._a_while(rng)
+        return bool(name)
+
+    async def kill_all(self, rng: random.Random) -> None:
+        """Kill all nodes, and start them one by one."""
+        await asyncio.gather(*(self.kill(rng) for _ in self._idle()))
+
+    async def pause(self, rng: random.Random, target: str = "") -> bool:
+        """Freeze a node."""
+        if name := target or self._victim(rng):
+            async with self._holding(name):
+                self._machines.pause(name, True)
+                self._trial.paused[name].open(self._trial.now_ms())
+                await (self._a_while if rng.random() < 0.3 else self._past_timeouts)(rng)
+                self._trial.paused[name].close(self._trial.now_ms())
+                self._machines.pause(name, False)
+        return bool(name)
+
+    async def power_cut(self, rng: random.Random, target: str = "") -> bool:
+        """Cut the power of a node."""
+        name = target or self._victim(rng)
+        if not (name and (self._trial.plan.syncs_always or self._may_lose(name))):
+            return False
+        async with self._holding(name):
+            self._machines.cut_power(name, rng)
+            await self._a_while(rng)
+        return True
+
+    async def disk_fault(self, rng: random.Random, target: str = "") -> bool:
+        """Let a node's disk fill up, fail or rot."""
+        name, kind = target or self._victim(rng), rng.choice(sorted(self._machines.disk_faults))
+        if not name or (kind in _LOSING_FAULTS and not self._may_lose(name)):
+            return False
+        self._hurt.add(name)
+        async with self._holding(name):
+            self._trial.note(f"the disk's fault is {kind}")
+            await self._machines.strike(
+                kind, name, rng.uniform(0.2, 3) * self._trial.plan.beat_s, rng.getrandbits(30)
+            )
+        return True
+
+    async def wipe(self, rng: random.Random) -> bool:
+        """Start a node on an empty disk."""
+        if not self._may_lose(name := self._victim(rng)):
+            return False
+        async with self._holding(name):
+            self._machines.kill(name)
+            self._wipe(name)
+            await self._a_while(rng)
+        return True
+
+    async def old_copy(self, rng: random.Random) -> bool:
+        """Start a node on a snapshot of its disk."""
+        if self._snapshot is None:
+            return False
+        (name, snapshot), self._snapshot = self._snapshot, None
+        if name not in self._idle() or not self._may_lose(name):
+            return False
+        # By ``accept_old_copy`` the operator agrees that deleted keys of plain buckets come back.
+        option = "accept_loss" if self._trial.ever_plain else "accept_old_copy"
+        async with self._holding(name, option=option):
+            self._machines.kill(name)
+            self._machines.use_disk(name, snapshot)
+            await self._a_while(rng)
+        return True
+
+    async def split(self, rng: random.Random) -> bool:
+        """Split the network: in two groups or at one link, and in both directions or in one."""
+        names = rng.sample(list(self._trial.ports), len(self._trial.ports))
+        size = rng.choice((1, 1, max(1, len(names) // 2)))
+        paths = list(product(names[:size], names[size : size + 1] if rng.random() < 0.25 else names[size:]))
+        ways = [paths, [(receiver, sender) for sender, receiver in paths]]
+        paths = rng.choice(ways) if rng.random() < 0.25 else ways[0] + ways[1]
+        with self._outages.during(paths), self._cut(paths):
+            await self._a_while(rng)
+        return bool(paths)
+
+    async def isolate(self, rng: random.Random, target: str = "") -> bool:
+        """Cut a node, or sometimes its whole site, off from the other nodes. Clients still reach it."""
+        names, sites = self._machines.names, self._trial.plan.sites
+        side: Sequence[str] = [target or rng.choice(list(self._trial.ports))]
+        if sites and rng.random() < 0.3:
+            side = names[names.index(side[0]) % sites :: sites]
+        paths = [path for path in permutations(names, 2) if (path[0] in side) != (path[1] in side)]
+        with self._outages.during(paths), self._cut(paths):
+            await (self._trial.wait(0.4) if rng.random() < 0.25 else self._past_timeouts(rng))
+        return len(self._trial.ports) > 1
+
+    async def break_links(self, rng: random.Random, target: str = "") -> bool:
+        """Break any subset of the links, or most links of one node. Some break in only one direction."""
+        links = list(combinations(self._trial.ports, 2))
+        if not links:
+            return False
+        if target or rng.random() < 0.6:
+            name = target or rng.choice(list(self._trial.ports))
+            links = [link for link in links if name in link]
+            count = max(1, len(links) - rng.choice((1, 1, 1, 2)))
+        else:
+            count = min(rng.randint(1, len(links)) for _ in range(2))
+        paths = [
+            path
+            for link in rng.sample(links, count)
+            for path in rng.sample([link, link[::-1]], rng.choice((1, 2, 2, 2)))
+        ]
+        with self._outages.during(paths), self._cut(paths):
+            await self._trial.wait(rng.choice((0, 2, 2)))
+            await self._past_timeouts(rng)
+        return True
+
+    async def slow_link(self, rng: random.Random) -> bool:
+        """Slow down one link, or all links of a node."""
+        if len(self._trial.ports) < 2:
+            return False
+        names = rng.sample(list(self._trial.ports), 2)
+        paths = [*zip(names, names[::-1], strict=True)] if rng.random() < 0.6 else self._around(names[0])
+        round_trip_ms = rng.choice(_ROUND_TRIPS_MS)
+        self._trial.note(f"a round trip takes {round_trip_ms} ms on {paths}")
+        self._trial.slowest_ms = max(self._trial.slowest_ms, round_trip_ms)
+        with self._outages.during(paths) if round_trip_ms >= _BREAKING_MS else nullcontext():
+            for path in paths:
+                self._machines.delay(*path, round_trip_ms / 2)
+            await self._trial.wait(rng.uniform(2, 6))
+            for path in paths:
+                self._machines.delay(*path, self._trial.plan.delay_ms(*path))
+        return True
+
+    async def clock(self, rng: random.Random) -> bool:
+        """Step a node's clock, within the difference that the plan allows."""
+        most_ms = self._trial.plan.skew_ms // 2
+        self._machines.set_clock(rng.choice(list(self._trial.ports)), rng.choice((-most_ms, most_ms)))
+        return most_ms > 0
+
+    async def full_memory(self, rng: random.Random) -> None:
+        """Fill the memory of one node, or of all."""
+        names = list(self._trial.ports) if rng.random() < 0.3 else [rng.choice(list(self._trial.ports))]
+        self._outages.note_refusals()
+        for name in names:
+            self._machines.fill_memory(name, rng.choice((1.05, 1.2)))
+        await self._a_while(rng)
+        for name in names:
+            self._machines.fill_memory(name, 0)
+
+    async def lonely_start(self, rng: random.Random) -> bool:
+        """Restart a node, which serves clients before it has heard the others."""
+        if name := self._victim(rng):
+            async with self._holding(name):
+                self._machines.kill(name)
+                await self._a_while(rng)
+                with self._cut(self._around(name)):
+                    self._machines.start(name)
+                    await self._trial.wait(rng.uniform(0.5, 3))
+        return bool(name)
+
+    async def night(self, rng: random.Random) -> bool:
+        """Let hours pass while a node is down, so that its hints expire."""
+        if name := self._victim(rng):
+            async with self._holding(name):
+                await self._terminate(name)
+                await self._trial.wait(2)
+                for _ in range(rng.choice((6, 24))):
+                    self._machines.leap(_LEAP_MS)
+                    await self._trial.wait(0.1)
+        return bool(name)

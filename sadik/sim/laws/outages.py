@@ -1,0 +1,86 @@
+"""Decides which anomalies the current faults permit, and opens the matching periods of a trial."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from itertools import combinations
+from typing import Final
+
+from sadik.sim.laws.plan import REPLICAS
+from sadik.sim.laws.trial import Trial
+
+Path = tuple[str, str]
+"""One direction of a link: the sender and the receiver."""
+
+_RELINK_BEATS: Final = 2
+"""Links may stay down for this long after a fault has ended."""
+
+
+def has_connected_majority(nodes: Collection[str], broken: Collection[Path]) -> bool:
+    """Whether a majority of each key's replicas are connected, over any number of hops.
+
+    Any two nodes may be most of a key's replicas, so only one may be cut off. A link needs both directions.
+    """
+    components = {node: {node} for node in nodes}
+    for node, other in combinations(nodes, 2):
+        if (node, other) not in broken and (other, node) not in broken:
+            joined = components[node] | components[other]
+            components |= dict.fromkeys(joined, joined)
+    return max(map(len, components.values())) >= len(nodes) - 1
+
+
+@dataclass(slots=True)
+class _Outage:
+    paths: Collection[Path]
+    until_ms: float = math.inf
+
+
+class Outages:
+    """The links that are down. A node that is down counts as all of its links."""
+
+    def __init__(self, trial: Trial) -> None:
+        self._trial = trial
+        self._outages: list[_Outage] = []
+
+    @property
+    def has_fallbacks(self) -> bool:
+        """Whether the cluster has more nodes than a key has replicas."""
+        return len(self._trial.ports) > REPLICAS
+
+    @contextmanager
+    def during(self, paths: Collection[Path]) -> Iterator[None]:
+        """Count some paths as broken within the block, and until their links can be up again."""
+        if not paths:
+            yield
+            return
+        trial, now_ms = self._trial, self._trial.now_ms()
+        self._outages = [outage for outage in self._outages if outage.until_ms > now_ms]
+        hubs = [name for name in trial.ports if all(name in path for path in paths)]
+        if self._outages or not hubs:
+            trial.muted.open(now_ms)
+        for name in hubs:
+            trial.cut_off[name].open(now_ms)
+        self._outages.append(outage := _Outage(paths))
+        self.note_refusals()
+        broken = {path for outage in self._outages for path in outage.paths}
+        if self.has_fallbacks and not has_connected_majority(trial.ports, broken):
+            trial.split.open(now_ms)
+        yield
+        outage.until_ms = trial.now_ms() + 1000 * _RELINK_BEATS * trial.plan.beat_s
+
+    def note_relinked(self) -> None:
+        """Forget the outages that have ended, because their links are known to be up."""
+        self._outages = [outage for outage in self._outages if outage.until_ms == math.inf]
+
+    def note_refusals(self) -> None:
+        """A primary may take no writes, so a fallback may acknowledge them in its place."""
+        if self.has_fallbacks:
+            self._trial.sloppy.open(self._trial.now_ms())
+
+    def note_loss(self) -> None:
+        """A quorum may count a replica that has lost data."""
+        self._trial.split.open(self._trial.now_ms())
+        self._trial.sloppy.open(self._trial.now_ms())

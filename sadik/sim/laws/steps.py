@@ -1,0 +1,148 @@
+"""Recognizes protocol steps in the simulator's traffic, so that a fault can be aimed at one.
+
+A step lasts about a millisecond, so a fault at a random time almost never hits it. The first word of a step's
+name is its protocol. Most names derive from the message types, so a new step joins the campaign by itself.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from typing import Final, NamedTuple, get_args, get_type_hints
+
+from sadik.comms.messages import REPLY, Kind, decoded
+from sadik.errors import ProtocolError
+from sadik.ids import NodeId, node_of
+from sadik.node.caches.messages import EvictRequest, Forget, Notice, Probe
+from sadik.node.conversions.messages import Action, ConvertRequest, Order, Step
+from sadik.node.forgetting.messages import ProofRequest, ProofStep
+from sadik.node.takeover.messages import ToldView
+from sadik.sim.node import SimNode
+from sadik.sim.trace import EventLog
+from sadik.sim.words import FrameReader
+
+_BY_KIND: Final[dict[int, str]] = {
+    Kind.CALLS: "update forward",
+    Kind.FORWARD: "update forward",
+    Kind.READS: "update read",
+    Kind.NEWS: "update read",
+    Kind.SETS: "update write",
+    Kind.SPREAD: "update write",
+    Kind.EXACT: "update write",
+    Kind.CONFLICTS: "takeover conflicts",
+    Kind.PAUSE: "barrier pause",
+    Kind.ANNOUNCED: "expiry announce",
+    Kind.EXCHANGE: "refill compare",
+    Kind.COPY: "refill copy",
+    Kind.REPAIRS: "refill push",
+}
+
+
+def _named(protocol: str, names: Iterable[str]) -> list[str]:
+    return [f"{protocol} {name.lower()}" for name in names]
+
+
+_EVICTION_ORDERS: Final = (*get_args(get_type_hints(EvictRequest)["order"]), Forget)
+STEPS: Final = (
+    *dict.fromkeys(_BY_KIND.values()),
+    *_named("takeover", ("demote", "demoted", "return")),
+    *_named("conversion", (action.name for action in Action if action is not Action.CANCEL)),
+    *_named("conversion", (order.__name__ for order in get_args(Order) if order is not Step)),
+    *_named("eviction", (order.__name__ for order in _EVICTION_ORDERS if order is not Probe)),
+    *_named("proof", (step.name for step in ProofStep)),
+    "barrier probe",
+    "expiry confirm",
+)
+_MOMENTS: Final = ("", "", "", "write", "sync", "reply")
+"""A fault strikes as the step's message leaves, or at the receiver's next disk write, sync or reply."""
+_MOMENT_TIMEOUT_S: Final = 0.2
+
+
+def step_of(sender: str, kind: int, payload: bytes) -> str:
+    """The step that a message belongs to, or an empty string."""
+    match kind:
+        case Kind.PING if payload:
+            terms = decoded(payload, ToldView).terms
+            if terms.is_passed_over(NodeId(sender)):
+                return "takeover demoted"
+            return "takeover demote" if any(map(terms.is_passed_over, terms.epochs)) else "takeover return"
+        case Kind.CONVERT:
+            order = decoded(payload, ConvertRequest).order
+            name = order.action.name if isinstance(order, Step) else type(order).__name__
+            return f"conversion {name.lower()}"
+        case Kind.EVICT:
+            order_type = type(decoded(payload, EvictRequest).order)
+            return "barrier probe" if order_type is Probe else f"eviction {order_type.__name__.lower()}"
+        case Kind.CACHE:
+            return f"eviction {type(decoded(payload, Notice).news).__name__.lower()}"
+        case Kind.PROOF:
+            return f"proof {decoded(payload, ProofRequest).step.name.lower()}"
+    return _BY_KIND.get(kind, "")
+
+
+class _Event(NamedTuple):
+    """A step, a reply or a disk operation of a process."""
+
+    name: str
+    process: str
+    receiver: str = ""
+    request: int = 0
+
+
+class StepWatcher:
+    """Wakes a task at the virtual instant of a step. Messages are decoded only while a task waits."""
+
+    def __init__(self, trace: EventLog) -> None:
+        self._waiting: dict[asyncio.Future[_Event], Callable[[_Event], bool]] = {}
+        trace.on_frames = self._on_frames
+        trace.on_disk = lambda process, operation: self._see(_Event(operation, process))
+
+    def watch_expiry(self, node: SimNode) -> None:
+        """Observe a started node's confirmations of expiry, which look like any other read on the wire."""
+        confirmer = node.node.collector.confirmer
+        assert confirmer is not None
+        confirm: Callable[..., None] = confirmer.confirm
+
+        def observed(*arguments: object) -> None:
+            self._see(_Event("expiry confirm", node.name))
+            confirm(*arguments)
+
+        vars(confirmer)["confirm"] = observed
+
+    async def wait_step(self, step: str, rng: random.Random, timeout_s: float) -> str:
+        """Wait for a step, and return the node that sends or receives it. Empty after the timeout."""
+        # Updates are frequent, and the first ones after a pause of the clients are always alike.
+        skips = iter(range(rng.randrange(16) if step.startswith("update") else rng.choice((0, 0, 1))))
+        found = await self._wait(lambda event: event.name == step and next(skips, None) is None, timeout_s)
+        if found is None:
+            return ""
+        if found.receiver and (moment := rng.choice(_MOMENTS)):
+            awaited = _Event(moment, found.receiver, request=found.request if moment == "reply" else 0)
+            await self._wait(lambda event: event == awaited, _MOMENT_TIMEOUT_S)
+            return node_of(rng.choice((found.process, found.receiver, found.receiver)))
+        return node_of(found.process if rng.random() < 0.8 else found.receiver or found.process)
+
+    async def _wait(self, matches: Callable[[_Event], bool], timeout_s: float) -> _Event | None:
+        future: asyncio.Future[_Event] = asyncio.get_running_loop().create_future()
+        self._waiting[future] = matches
+        await asyncio.wait([future], timeout=timeout_s)
+        del self._waiting[future]
+        return future.result() if future.done() else None
+
+    def _on_frames(self, sender: str, receiver: str, data: bytes) -> None:
+        if not self._waiting:
+            return
+        # A long frame may be written in pieces, which are skipped.
+        with suppress(ProtocolError):
+            for frame in FrameReader().feed(data):
+                if frame.kind & REPLY:
+                    self._see(_Event("reply", sender, request=frame.request))
+                elif step := step_of(sender, frame.kind, bytes(frame.payload)):
+                    self._see(_Event(step, sender, receiver, frame.request))
+
+    def _see(self, event: _Event) -> None:
+        for future, matches in self._waiting.items():
+            if not future.done() and matches(event):
+                future.set_result(event)
