@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import http.client
-import math
 import random
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -16,13 +14,10 @@ from sadik.client.connection import Connection, Greeting, Lost, NotReached
 from sadik.client.limits import Limits
 from sadik.client.replies import ErrorReply, encode
 from sadik.errors import InvalidRequest
-from sadik.sim.history import Outcome
 from sadik.sim.http_client import parse_response, send_request
+from sadik.sim.laws.calls import Call, Word, Words
 from sadik.sim.laws.trial import Trial
 from sadik.sim.replies import TIMED_OUT, outcome_of, wait_for_reply
-
-Word = str | bytes | float
-Words = Sequence[Word]
 
 PATIENCE_BEATS: Final = 4
 """A patient client waits this long for a reply, which is longer than the time limit of a node."""
@@ -32,55 +27,6 @@ _BACKOFF_S: Final = 0.02
 """The pause after a timeout. It is long enough for the close to reach the node's machine."""
 _NODES_TRIED: Final = 3
 _ATTEMPTS: Final = 20
-_SHOWN: Final = 160
-
-
-@dataclass(slots=True, eq=False)
-class Call:
-    """One command, or one transaction, and its result.
-
-    Attributes:
-        reply: The reply, with ``str`` for all texts. It is valid only if the call is done.
-        is_unread: The client sent the command and closed the connection during one pause of the node. The
-            node can see that the client has left, so it must not run the command.
-        has_stray_attempt: An earlier attempt of this retried command may still take effect.
-    """
-
-    node: str
-    words: Words
-    start_ms: float
-    end_ms: float = math.inf
-    outcome: Outcome = "unknown"
-    reply: Any = None
-    is_unread: bool = False
-    has_stray_attempt: bool = False
-
-    @property
-    def done(self) -> bool:
-        return self.outcome == "done"
-
-    @property
-    def refused(self) -> bool:
-        return self.outcome == "refused"
-
-    @property
-    def unknown(self) -> bool:
-        return self.outcome == "unknown"
-
-    @property
-    def may_run_late(self) -> bool:
-        """Whether the call may take effect after its end."""
-        return self.has_stray_attempt or (self.unknown and not self.is_unread)
-
-    @property
-    def until_ms(self) -> float:
-        """The latest time at which the call may take effect."""
-        return math.inf if self.may_run_late else self.end_ms
-
-    def __str__(self) -> str:
-        words = " ".join(map(str, self.words))[:_SHOWN]
-        times = f"{self.start_ms / 1000 % 1000:.3f} to {self.end_ms / 1000 % 1000:.3f}"
-        return f"`{words}` at {self.node} from {times} ({self.outcome}: {str(self.reply)[:_SHOWN]})"
 
 
 def as_text(reply: object) -> Any:

@@ -16,7 +16,8 @@ from collections.abc import Collection, Iterable, Iterator
 from functools import partial
 from typing import Final
 
-from sadik.sim.laws.clients import PATIENCE_BEATS, Call
+from sadik.sim.laws.calls import Call
+from sadik.sim.laws.clients import PATIENCE_BEATS
 from sadik.sim.laws.trial import Trial
 from sadik.sim.laws.verdict import Finding, Law
 

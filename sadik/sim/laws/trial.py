@@ -8,15 +8,13 @@ from collections import defaultdict
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from sadik.comms.time_limits import REQUEST_ROUND_TRIPS, extra_ms_for
 from sadik.settings import Address
+from sadik.sim.laws.calls import Call
 from sadik.sim.laws.plan import SECRET, TrialPlan
 from sadik.sim.laws.verdict import Finding, Law, Verdict
-
-if TYPE_CHECKING:
-    from sadik.sim.laws.clients import Call
 
 _FINDINGS_MAX: Final = 20
 """The most findings of one law that a verdict keeps."""

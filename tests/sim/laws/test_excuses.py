@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from sadik.sim.laws.clients import Call
+from sadik.sim.laws.calls import Call
 from sadik.sim.laws.plan import BucketPlan, TrialPlan
 from sadik.sim.laws.trial import Trial
 from sadik.sim.laws.verdict import Law

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from sadik.sim.laws.clients import Call
+from sadik.sim.laws.calls import Call
 from sadik.sim.laws.ledger import Ledger
 from sadik.sim.laws.plan import BucketPlan, TrialPlan
 from sadik.sim.laws.trial import Trial

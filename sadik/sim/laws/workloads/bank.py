@@ -10,7 +10,8 @@ import random
 from collections import defaultdict
 from typing import Final
 
-from sadik.sim.laws.clients import Call, Client
+from sadik.sim.laws.calls import Call
+from sadik.sim.laws.clients import Client
 from sadik.sim.laws.trial import Trial
 from sadik.sim.laws.verdict import Law
 from sadik.sim.laws.workloads.workload import Thread, Workload

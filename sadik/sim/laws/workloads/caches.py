@@ -5,7 +5,8 @@ from __future__ import annotations
 import random
 from typing import Any, Final
 
-from sadik.sim.laws.clients import Call, Client
+from sadik.sim.laws.calls import Call
+from sadik.sim.laws.clients import Client
 from sadik.sim.laws.ledger import Ledger
 from sadik.sim.laws.trial import Trial
 from sadik.sim.laws.verdict import Law

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
-from sadik.sim.laws.clients import Call, Words
+from sadik.sim.laws.calls import Call, Words
 
 VALUES_MAX: Final = 50
 """A key takes the values ``v0`` up to this number."""

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import random
 
-from sadik.sim.laws.clients import Call, Client
+from sadik.sim.laws.calls import Call
+from sadik.sim.laws.clients import Client
 from sadik.sim.laws.ledger import Ledger
 from sadik.sim.laws.trial import Trial
 from sadik.sim.laws.workloads.workload import Thread, Workload

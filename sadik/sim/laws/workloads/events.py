@@ -6,7 +6,8 @@ import asyncio
 import random
 from typing import Any
 
-from sadik.sim.laws.clients import Call, Client
+from sadik.sim.laws.calls import Call
+from sadik.sim.laws.clients import Client
 from sadik.sim.laws.ledger import Ledger
 from sadik.sim.laws.trial import Periods, Trial
 from sadik.sim.laws.verdict import Law

@@ -10,7 +10,7 @@ import hashlib
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
-from sadik.sim.laws.clients import Call, Word, Words
+from sadik.sim.laws.calls import Call, Word, Words
 from sadik.sim.laws.workloads.workload import LONG_TTL_MS
 
 

@@ -6,7 +6,8 @@ import random
 from itertools import pairwise
 from typing import Final, NamedTuple
 
-from sadik.sim.laws.clients import Call, Client, Words
+from sadik.sim.laws.calls import Call, Words
+from sadik.sim.laws.clients import Client
 from sadik.sim.laws.trial import Trial
 from sadik.sim.laws.verdict import Law
 from sadik.sim.laws.workloads.workload import Thread, Workload

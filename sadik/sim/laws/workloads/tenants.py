@@ -6,7 +6,8 @@ import random
 from typing import Any, Final
 
 from sadik.node.buckets.facts import spare_of
-from sadik.sim.laws.clients import Client, Words, over_http
+from sadik.sim.laws.calls import Words
+from sadik.sim.laws.clients import Client, over_http
 from sadik.sim.laws.trial import Trial
 from sadik.sim.laws.verdict import Law
 from sadik.sim.laws.workloads.collections import string_values

@@ -11,7 +11,8 @@ from typing import Any, ClassVar, Final
 import msgspec
 
 from sadik.node.buckets.properties import BucketProperties, keeps_some_keys
-from sadik.sim.laws.clients import Call, Client, Word, Words
+from sadik.sim.laws.calls import Call, Word, Words
+from sadik.sim.laws.clients import Client
 from sadik.sim.laws.ledger import Ledger
 from sadik.sim.laws.trial import Trial
 from sadik.sim.laws.verdict import Law
