@@ -300,7 +300,8 @@ def shrink(
 def _shrink(plan: Plan, runs: int, output: str | None, as_json: bool) -> bool:
     """Write and show a smaller plan with the same violation. Returns False if the plan does not fail."""
     from sadik.sim.plan import encode_plan
-    from sadik.sim.shrink import Shrinker
+    from sadik.sim.run import run_plan
+    from sadik.sim.shrink import PlanShrinker
 
     with progress_bar(as_json) as progress:
         bar = progress.add_task("runs", total=runs, note="")
@@ -311,7 +312,7 @@ def _shrink(plan: Plan, runs: int, output: str | None, as_json: bool) -> bool:
             progress.update(bar, advance=1, note=note)
             progress.refresh()
 
-        shrinker = Shrinker(plan, runs_max=runs, on_run=on_run)
+        shrinker = PlanShrinker(plan, run=run_plan, runs_max=runs, on_run=on_run)
         if shrinker.result.clean:
             return False
         small = shrinker.shrink()

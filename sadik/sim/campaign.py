@@ -1,27 +1,24 @@
-"""Runs many seeds, in one process or several.
+"""Runs many seeds of a profile, and adds up their results.
 
 The first seed and every hundredth run twice, to check that runs are deterministic.
 """
 
 from __future__ import annotations
 
-import gc
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
-from concurrent.futures import as_completed
+from collections.abc import Callable, Iterable
+from contextlib import closing
 from dataclasses import dataclass, field
 from functools import partial
 
-from sadik.env.processes import ProcessPool
 from sadik.members.placements import Placement
 from sadik.sim.history import History
 from sadik.sim.profiles import PROFILES
 from sadik.sim.run import Result, run_seed
+from sadik.sim.seeds import RECHECK_EVERY, run_seeds
 
-CHECK_EVERY = 100
 COVERAGE_SEEDS = 1000
 """A campaign with at least this many seeds must reach every rare state of its profile."""
-_SEEDS_PER_TASK = 25
 
 
 @dataclass(slots=True)
@@ -97,48 +94,23 @@ def run_campaign(
 
     Args:
         jobs: The number of processes.
-        on_result: Called with each result; with several processes in any order.
+        on_result: Called with each result, in the order of the seeds.
         stop: Called after each result. True ends the campaign.
     """
     summary = CampaignSummary(PROFILES[options.profile].wanted)
-    for result, twice in _results(list(seeds), options, jobs):
-        summary.add(result)
-        if twice is not None:
-            summary.checked += 1
-            if twice != result.hash:
-                summary.mismatches.append(result.seed)
-        on_result(result)
-        if stop():
-            break
+    seeds = list(seeds)
+    run = partial(_run_and_recheck, options, seeds[0] if seeds else 0)
+    with closing(run_seeds(run, seeds, jobs)) as results:
+        for result, twice in results:
+            summary.add(result)
+            if twice is not None:
+                summary.checked += 1
+                if twice != result.hash:
+                    summary.mismatches.append(result.seed)
+            on_result(result)
+            if stop():
+                break
     return summary
-
-
-def _results(seeds: list[int], options: CampaignOptions, jobs: int) -> Iterator[tuple[Result, str | None]]:
-    if jobs <= 1:
-        _freeze_heap()
-        for seed in seeds:
-            yield _run_and_recheck(options, seeds[0], seed)
-        return
-    chunks = [seeds[start : start + _SEEDS_PER_TASK] for start in range(0, len(seeds), _SEEDS_PER_TASK)]
-    # The workers ignore Ctrl-C. This process handles it.
-    with ProcessPool(jobs, _freeze_heap) as pool:
-        running = [pool.submit(partial(_run_chunk, options, seeds[0]), chunk) for chunk in chunks]
-        try:
-            for done in as_completed(running):
-                yield from done.result()
-        finally:
-            for one in running:
-                one.cancel()
-
-
-def _freeze_heap() -> None:
-    """Hide all existing objects from the garbage collector, so that its passes stay short."""
-    gc.collect()
-    gc.freeze()
-
-
-def _run_chunk(options: CampaignOptions, first: int, seeds: list[int]) -> list[tuple[Result, str | None]]:
-    return [_run_and_recheck(options, first, seed) for seed in seeds]
 
 
 def _run_and_recheck(options: CampaignOptions, first: int, seed: int) -> tuple[Result, str | None]:
@@ -146,7 +118,7 @@ def _run_and_recheck(options: CampaignOptions, first: int, seed: int) -> tuple[R
     result = _run(options, seed)
     # Drop the history: it is large, and the seed reproduces it.
     result.history = History()
-    return result, _run(options, seed).hash if seed == first or seed % CHECK_EVERY == 0 else None
+    return result, _run(options, seed).hash if seed == first or seed % RECHECK_EVERY == 0 else None
 
 
 def _run(options: CampaignOptions, seed: int) -> Result:

@@ -6,20 +6,23 @@ another run, with other delays, so what is left is not always the smallest; it i
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import Any, TypeVar
+from typing import Generic, TypeVar
 
 from sadik.sim.plan import Plan
-from sadik.sim.run import Result, run_plan
+from sadik.sim.run import Result
 
 T = TypeVar("T")
+_Plan = TypeVar("_Plan")
+_Result = TypeVar("_Result")
 
 _NODES_MIN = 3
 
 
-class Shrinker:
-    """Shrinks one plan.
+class Shrinker(ABC, Generic[_Plan, _Result]):
+    """Shrinks one plan. Each kind of plan has a subclass that names its parts.
 
     Args:
         runs_max: The most runs that may be spent.
@@ -32,11 +35,11 @@ class Shrinker:
 
     def __init__(
         self,
-        plan: Plan,
+        plan: _Plan,
         *,
         runs_max: int = 300,
-        run: Callable[[Plan], Result] = run_plan,
-        on_run: Callable[[Plan], None] = lambda plan: None,
+        run: Callable[[_Plan], _Result],
+        on_run: Callable[[_Plan], None] = lambda plan: None,
     ) -> None:
         self.plan = plan
         self.runs = 0
@@ -44,27 +47,25 @@ class Shrinker:
         self._run = run
         self._on_run = on_run
         self.result = run(plan)
-        self._broken_invariants = {violation.invariant for violation in self.result.violations}
+        self._targets = set(self._broken(self.result))
 
-    def shrink(self) -> Plan:
-        """Return the smallest plan found that breaks an invariant which the original broke.
+    @abstractmethod
+    def _broken(self, result: _Result) -> list[str]:
+        """The invariants that a run has broken."""
 
-        A clean plan is returned unchanged.
-        """
-        if not self._broken_invariants:
-            return self.plan
+    @abstractmethod
+    def _reduce(self) -> None:
+        """Try once to remove each part of the plan."""
+
+    def shrink(self) -> _Plan:
+        """Return the smallest plan found that fails as the original did. A clean plan stays unchanged."""
         before = None
-        while before != self.plan and self.runs < self._runs_max:
+        while self._targets and before != self.plan and self.runs < self._runs_max:
             before = self.plan
-            self._leave_out(self.plan.disturbances, lambda left: replace(self.plan, disturbances=left))
-            self._leave_out(self.plan.rearrangements, lambda left: replace(self.plan, rearrangements=left))
-            self._fewer_nodes()
-            self._drop_features()
-            self._leave_out(self.plan.steps, lambda left: replace(self.plan, steps=left))
-            self._leave_out(self.plan.exact_steps, lambda left: replace(self.plan, exact_steps=left))
+            self._reduce()
         return self.plan
 
-    def _leave_out(self, parts: Sequence[T], without: Callable[[tuple[T, ...]], Plan]) -> None:
+    def _leave_out(self, parts: Sequence[T], without: Callable[[tuple[T, ...]], _Plan]) -> None:
         left = tuple(parts)
         size = max(1, len(left) // 2)
         while left:
@@ -79,32 +80,40 @@ class Shrinker:
                 break
             size = max(1, size // 2)
 
-    def _fewer_nodes(self) -> None:
+    def _fails(self, plan: _Plan) -> bool:
+        """Run a changed plan, and keep it as the smallest if it still fails. Returns whether it did."""
+        if plan == self.plan or self.runs >= self._runs_max:
+            return False
+        self.runs += 1
+        self._on_run(plan)
+        result = self._run(plan)
+        if self._targets.isdisjoint(self._broken(result)):
+            return False
+        self.plan, self.result = plan, result
+        return True
+
+
+class PlanShrinker(Shrinker[Plan, Result]):
+    """Shrinks the plan of a profile."""
+
+    def _broken(self, result: Result) -> list[str]:
+        return [violation.invariant for violation in result.violations]
+
+    def _reduce(self) -> None:
+        self._leave_out(self.plan.disturbances, lambda left: replace(self.plan, disturbances=left))
+        self._leave_out(self.plan.rearrangements, lambda left: replace(self.plan, rearrangements=left))
         while self.plan.shape.nodes > _NODES_MIN:
             if not self._fails(_with_nodes(self.plan, self.plan.shape.nodes - 1, self.plan.shape.spares)):
                 break
         while self.plan.shape.spares:
             if not self._fails(_with_nodes(self.plan, self.plan.shape.nodes, self.plan.shape.spares - 1)):
                 break
-
-    def _drop_features(self) -> None:
-        plain: list[dict[str, Any]] = [{"night_s": 0.0}, {"http": 0}, {"sessions": 0}, {"lost": ()}]
-        for one in plain:
-            plan = replace(self.plan, **one)
-            if plan != self.plan:
-                self._fails(plan)
-
-    def _fails(self, plan: Plan) -> bool:
-        """Run a plan, and keep it as the smallest if it still fails. Returns whether it did."""
-        if self.runs >= self._runs_max:
-            return False
-        self.runs += 1
-        self._on_run(plan)
-        result = self._run(plan)
-        if self._broken_invariants.isdisjoint(violation.invariant for violation in result.violations):
-            return False
-        self.plan, self.result = plan, result
-        return True
+        self._fails(replace(self.plan, night_s=0.0))
+        self._fails(replace(self.plan, http=0))
+        self._fails(replace(self.plan, sessions=0))
+        self._fails(replace(self.plan, lost=()))
+        self._leave_out(self.plan.steps, lambda left: replace(self.plan, steps=left))
+        self._leave_out(self.plan.exact_steps, lambda left: replace(self.plan, exact_steps=left))
 
 
 def _with_nodes(plan: Plan, nodes: int, spares: int) -> Plan:

@@ -7,7 +7,6 @@ import signal
 from collections import Counter
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
 from typing import get_args
 
 import pytest
@@ -25,7 +24,7 @@ from sadik.sim.history import FaultKind
 from sadik.sim.plan import Disturbance, Rearrangement, Rearranging, Step, Verb, decode_plan
 from sadik.sim.profiles import PROFILES, draw_plan
 from sadik.sim.run import Result
-from sadik.sim.shrink import Shrinker
+from sadik.sim.shrink import PlanShrinker
 from sadik.sim.sometimes import RARE
 
 SMALL = ("--operations", "10", "--nodes", "3", "--no-faults")
@@ -292,6 +291,10 @@ def test_replay_keeps_the_history(sim, tmp_path):
     assert judge(history) == []
 
 
+def shrinker_with(run):
+    return lambda plan, **options: PlanShrinker(plan, **options | {"run": run})
+
+
 def test_shrink_writes_a_plan_that_replays(sim, tmp_path, monkeypatch):
     """What is left of a failing seed is a file, and a command."""
     marked = draw_plan(3, nodes=3, operations=10, faults=False).steps[4]
@@ -299,7 +302,7 @@ def test_shrink_writes_a_plan_that_replays(sim, tmp_path, monkeypatch):
     def run(plan):
         return result(plan.seed, *([lost()] if marked in plan.steps else []))
 
-    monkeypatch.setattr("sadik.sim.shrink.Shrinker", partial(Shrinker, run=run))
+    monkeypatch.setattr("sadik.sim.shrink.PlanShrinker", shrinker_with(run))
     path = tmp_path / "small.json"
     code, out, _ = sim("shrink", "3", "--output", str(path), *SMALL)
     assert code == 0
@@ -313,7 +316,7 @@ def test_shrink_writes_a_plan_that_replays(sim, tmp_path, monkeypatch):
 
 def test_a_campaign_shrinks_its_first_failure(sim, scripted, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("sadik.sim.shrink.Shrinker", partial(Shrinker, run=lambda plan: result(1, lost())))
+    monkeypatch.setattr("sadik.sim.shrink.PlanShrinker", shrinker_with(lambda plan: result(1, lost())))
     scripted[7] = scripted[4] = result(4, lost())
     code, out, _ = sim("run", "--seeds", "9", *SMALL)
     assert code == 1

@@ -10,7 +10,7 @@ from sadik.sim.checkers import Violation
 from sadik.sim.plan import Plan, Rearrangement
 from sadik.sim.profiles import draw_plan
 from sadik.sim.run import Result, run_plan
-from sadik.sim.shrink import Shrinker
+from sadik.sim.shrink import PlanShrinker
 
 
 def test_a_failing_plan_is_shrunk_to_what_makes_it_fail() -> None:
@@ -29,7 +29,7 @@ def test_a_failing_plan_is_shrunk_to_what_makes_it_fail() -> None:
         )
         return replace(template, violations=[Violation("D2", "made up")] if fails else [])
 
-    shrinker = Shrinker(plan, run=fake)
+    shrinker = PlanShrinker(plan, run=fake)
     small = shrinker.shrink()
     assert len(small.disturbances) == 1
     assert len(small.steps) == 1
@@ -52,7 +52,7 @@ def test_changes_that_do_not_matter_are_left_out(needed: str) -> None:
         fails = any(one.action == needed for one in candidate.rearrangements)
         return replace(template, violations=[Violation("D2", "made up")] if fails else [])
 
-    small = Shrinker(plan, run=fake).shrink()
+    small = PlanShrinker(plan, run=fake).shrink()
     assert [one.action for one in small.rearrangements] == [needed]
     # Who leaves needs a node more than there are replicas, and who joins a spare.
     assert (small.shape.nodes, small.shape.spares) == {"join": (3, 1), "leave": (4, 0)}[needed]

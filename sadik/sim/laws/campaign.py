@@ -3,20 +3,16 @@
 from __future__ import annotations
 
 import time
-from collections import Counter, deque
-from collections.abc import Callable, Generator, Iterable, Iterator
-from dataclasses import dataclass, field, replace
-from itertools import islice
-from typing import Final
+from collections import Counter
+from collections.abc import Callable, Generator, Iterable
+from dataclasses import MISSING, dataclass, field, fields, replace
 
-from sadik.env.processes import ProcessPool
 from sadik.sim.laws.drawing import draw_trial
-from sadik.sim.laws.plan import REPLICAS, TrialPlan
+from sadik.sim.laws.plan import REPLICAS, Act, TrialPlan
 from sadik.sim.laws.simulated import simulate
 from sadik.sim.laws.verdict import Finding, Law, Verdict
-
-_RECHECK_EVERY: Final = 100
-_QUEUED_PER_JOB: Final = 8
+from sadik.sim.seeds import RECHECK_EVERY, run_seeds
+from sadik.sim.shrink import Shrinker
 
 
 @dataclass(slots=True)
@@ -51,60 +47,50 @@ def try_seed(seed: int) -> Verdict:
     began_s = time.process_time()
     verdict = simulate(draw_trial(seed))
     verdict.cpu_s = time.process_time() - began_s
-    if seed % _RECHECK_EVERY == 0 and simulate(draw_trial(seed)).hash != verdict.hash:
+    if seed % RECHECK_EVERY == 0 and simulate(draw_trial(seed)).hash != verdict.hash:
         verdict.violations.append(Finding(Law.NO_BUG, "a second run of the seed has other events"))
     return verdict
 
 
 def verdicts(seeds: Iterable[int], jobs: int = 1) -> Generator[Verdict, None, None]:
     """Yield the verdicts of the seeds in their order. The seeds may be endless."""
-    if jobs == 1:
-        yield from map(try_seed, seeds)
-        return
-    seeds = iter(seeds)
-    with ProcessPool(jobs, int) as pool:
-        queued = deque(pool.submit(try_seed, seed) for seed in islice(seeds, _QUEUED_PER_JOB * jobs))
-        try:
-            while queued:
-                yield queued.popleft().result()
-                queued.extend(pool.submit(try_seed, seed) for seed in islice(seeds, 1))
-        finally:
-            for future in queued:
-                future.cancel()
+    return run_seeds(try_seed, seeds, jobs)
 
 
 def shrink(plan: TrialPlan, run: Callable[[TrialPlan], Verdict] = simulate) -> TrialPlan:
     """Leave out parts of a plan for as long as it breaks the law that it broke first."""
-    laws = [law for law, _ in run(plan).violations[:1]]
-    while laws:
-        failing = (one for one in _smaller(plan) if laws[0] in {law for law, _ in run(one).violations})
-        if (smaller := next(failing, None)) is None:
-            break
-        plan = smaller
-    return plan
+    return _TrialShrinker(plan, run=run).shrink()
 
 
-def _smaller(plan: TrialPlan) -> Iterator[TrialPlan]:
-    """The plans that lack one part of ``plan``."""
-    for at, bucket in enumerate(plan.buckets):
-        for name in bucket.workloads:
-            left = tuple(one for one in bucket.workloads if one != name)
-            buckets = (
-                *plan.buckets[:at],
-                *[replace(bucket, workloads=left)] * bool(left),
-                *plan.buckets[at + 1 :],
-            )
-            if buckets:
-                yield replace(plan, buckets=buckets)
-    for at, episode in enumerate(plan.episodes):
-        for act in episode.acts:
-            acts = tuple(one for one in episode.acts if one is not act)
-            kept = [replace(episode, acts=acts)] * bool(acts)
-            yield replace(plan, episodes=(*plan.episodes[:at], *kept, *plan.episodes[at + 1 :]))
-    plainer = (
-        replace(plan, nodes=min(plan.nodes, REPLICAS)),
-        replace(plan, pages=0),
-        replace(plan, skew_ms=0),
-        replace(plan, link_ms=0),
-    )
-    yield from (one for one in plainer if one != plan)
+class _TrialShrinker(Shrinker[TrialPlan, Verdict]):
+    def _broken(self, result: Verdict) -> list[str]:
+        return [law for law, _ in result.violations]
+
+    def shrink(self) -> TrialPlan:
+        self._targets = set(self._broken(self.result)[:1])
+        return super().shrink()
+
+    def _reduce(self) -> None:
+        workloads = [(bucket.name, name) for bucket in self.plan.buckets for name in bucket.workloads]
+        self._leave_out(workloads, self._with_workloads)
+        self._leave_out([act for episode in self.plan.episodes for act in episode.acts], self._with_acts)
+        self._fails(replace(self.plan, nodes=min(self.plan.nodes, REPLICAS)))
+        for option in fields(TrialPlan):
+            if option.default is not MISSING:
+                self._fails(replace(self.plan, **{option.name: option.default}))
+
+    def _with_workloads(self, kept: tuple[tuple[str, str], ...]) -> TrialPlan:
+        buckets = tuple(
+            replace(bucket, workloads=names)
+            for bucket in self.plan.buckets
+            if (names := tuple(name for name in bucket.workloads if (bucket.name, name) in kept))
+        )
+        return replace(self.plan, buckets=buckets or self.plan.buckets)
+
+    def _with_acts(self, kept: tuple[Act, ...]) -> TrialPlan:
+        episodes = tuple(
+            replace(episode, acts=acts)
+            for episode in self.plan.episodes
+            if (acts := tuple(act for act in episode.acts if any(act is other for other in kept)))
+        )
+        return replace(self.plan, episodes=episodes)
