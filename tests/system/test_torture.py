@@ -3,27 +3,29 @@
 from __future__ import annotations
 
 import asyncio
-import itertools
 import math
-import random
+import re
 import shutil
 import subprocess
 import sys
-from collections.abc import Callable
+import time
+from functools import partial
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from sadik.sim.checkers import judge
-from sadik.sim.history import End, Fault, History, decode_lines
+from sadik.sim.history import End, decode_lines
+from sadik.sim.laws.verdict import Verdict
+from sadik.sim.loop import run as run_simulated
 from sadik.study.histories.accesses import Access
-from tests.system.torture import nemesis
-from tests.system.torture.campaign import Torture
+from tests.system.cluster_harness import Cluster, ClusterNode
+from tests.system.torture import recording, schedule
+from tests.system.torture.campaign import run_clusters
 from tests.system.torture.exact_clients import Findings, Outcome, judge_counter
 from tests.system.torture.network import Network
-from tests.system.torture.rounds import Result, Round
+from tests.system.torture.rounds import Round
 
 KILLS_PER_HOUR = 500
 
@@ -36,12 +38,17 @@ def torture(tmp_path: Path, *options: str) -> str:
     return ended.stdout
 
 
+def kills(text: str) -> int:
+    """The number of kills in the totals of a report."""
+    return int(re.search(r"^faults: .*crash ([\d,]+)", text, re.MULTILINE)[1].replace(",", ""))
+
+
 @pytest.mark.deep
 @pytest.mark.timeout(240)
 def test_a_short_torture_finds_nothing(tmp_path: Path) -> None:
     text = torture(tmp_path, "--minutes", "0.1", "--round-s", "12")
     assert "1 rounds" in text
-    assert " 0 kill -9" not in text
+    assert kills(text) > 0
 
 
 @pytest.mark.deep
@@ -49,7 +56,7 @@ def test_a_short_torture_finds_nothing(tmp_path: Path) -> None:
 def test_a_short_torture_of_an_exact_bucket_finds_nothing(tmp_path: Path) -> None:
     text = torture(tmp_path, "--exact", "--minutes", "0.1", "--round-s", "12")
     assert "1 rounds" in text
-    assert " 0 kill -9" not in text
+    assert kills(text) > 0
     assert "increments under the lock" in text
 
 
@@ -115,8 +122,7 @@ def test_long_torture_finds_nothing(
     text = torture(tmp_path, "--minutes", str(minutes), "--nodes", str(nodes))
     with capsys.disabled():
         print(f"\n{text}")
-    kills = sum(int(line.split(": ")[1].split()[0]) for line in text.splitlines() if " kill -9, " in line)
-    assert kills >= KILLS_PER_HOUR * minutes / 60
+    assert kills(text) >= KILLS_PER_HOUR * minutes / 60
 
 
 def test_a_path_is_cut_until_the_last_split_is_over(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -142,56 +148,78 @@ def test_a_path_is_cut_until_the_last_split_is_over(monkeypatch: pytest.MonkeyPa
     assert not silent
 
 
-class Blinking:
-    """A node that answers a while before anybody reads that it serves."""
+class FakeNode(ClusterNode):
+    """A node without a process, which answers as soon as it starts."""
 
-    name = "n1"
-    running = serves = False
-
-    def __init__(self, now_ms: Callable[[], float]) -> None:
-        self._now_ms = now_ms
-        self.answered_ms = 0.0
+    running, last_words, answered_ms = True, "", 0.0
+    serves = property(lambda self: self.running)
 
     def start(self, *, wait: bool) -> None:
-        self.running = True
-        self.answered_ms = self._now_ms()
+        assert not self.running
+        self.running, self.answered_ms = True, 1000 * time.time()
 
     def kill(self) -> None:
         self.running = False
 
+    def log_tail(self, lines: int = 0) -> str:
+        return self.last_words
+
+    pause = resume = lambda self: None
+
+
+@pytest.fixture
+def fake(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Round:
+    """A round with data loss on three fake nodes."""
+    monkeypatch.setattr(Network, "_rule", lambda *arguments: None)
+    cluster, network = Cluster(tmp_path, 0), Network(3)
+    network.can_split = True
+    cluster.nodes = [FakeNode(name, tmp_path / name, 1, 2, 3) for name in ("n1", "n2", "n3")]
+    for node in cluster.nodes:
+        node.log.touch()
+    return Round(cluster, network, 1, 2, "interval")
+
 
 @pytest.mark.parametrize("lives", [True, False])
-def test_a_node_that_is_killed_in_its_start_may_have_answered(
-    lives: bool, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_node_that_is_killed_in_its_start_may_have_answered(lives: bool, fake: Round) -> None:
     """Its run is from the start of the process to its end: Q3 took answers of such nodes for impossible."""
-    clock = itertools.count(1000.0)
-    node, history = Blinking(lambda: next(clock)), History()
-    fault = Fault("crash", next(clock), nodes=(node.name,))
-    history.add(fault)
-    monkeypatch.setattr(nemesis, "_START_S", 0.0)
-    one = nemesis.Nemesis(
-        SimpleNamespace(nodes=[node]),  # type: ignore[arg-type]
-        Network(1),
-        history,
-        random.Random(1),
-        nemesis.Temper(),
-        lambda: next(clock),
-        list,
-    )
-    one.close()
-    if not lives:
-        monkeypatch.setattr(Blinking, "running", property(lambda self: False, lambda self, running: None))
-    again = asyncio.run(one._kill_in_start(node, fault))  # type: ignore[arg-type]
-    run = history.runs[-1]
-    assert fault.start_ms < run.start_ms < node.answered_ms < run.end_ms
-    assert (again is not fault) == lives
+    fake._machines.kill("n1")
+    fake._machines.start("n1")
+    fake.cluster[0].running = lives
+    fake._machines.kill("n1")
+    run = fake.history.runs[-1]
+    assert fake.history.faults[0].start_ms < run.start_ms < fake.cluster[0].answered_ms < run.end_ms
+    assert bool(fake.found) != lives
+
+
+@pytest.mark.parametrize("fault", ["flip", "derived"])
+@pytest.mark.parametrize("last_words", ["CorruptRecord", "KeyError"])
+def test_a_node_may_exit_only_to_refuse_a_corrupted_disk(fault: str, last_words: str, fake: Round) -> None:
+    asyncio.run(fake._machines.strike(fault, "n1", 0, 1))
+    fake._machines.start("n1")
+    fake.cluster[0].running, fake.cluster[0].last_words = False, last_words
+    fake._machines.start("n1")
+    assert bool(fake.found) != ((fault, last_words) == ("flip", "CorruptRecord"))
+
+
+def test_a_node_meets_every_fault_and_only_one_loses_data(
+    fake: Round, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(recording, "_POLL_S", 0.5)
+    fake.lanes += (schedule.CLOCKS,)
+    run_simulated(fake._disturb(300))
+    faults = fake.history.faults
+    assert {one.kind for one in faults} == {"crash", "pause", "split", "derived", "flip", "wiped", "clock"}
+    assert {one.kind for one in faults if one.end_ms < 0} == {"flip", "clock"}
+    assert len({one.nodes for one in faults if one.kind in ("flip", "wiped")}) == 1
+    assert sum(one.kind == "crash" for one in faults) > KILLS_PER_HOUR * 300 / 3600
+    assert fake.history.recoveries
+    assert not fake.found
 
 
 class Sabotaged(Round):
     """Every disk gets back what it had before the first request, and nobody writes it down."""
 
-    async def run(self, seconds: float) -> Result:
+    async def run(self, seconds: float) -> Verdict:
         for node in self.cluster.nodes:
             shutil.copytree(node.directory, node.directory.with_name(f"{node.name}-old"))
         return await super().run(seconds)
@@ -209,11 +237,11 @@ class Sabotaged(Round):
 @pytest.mark.timeout(180)
 def test_a_loss_that_nobody_wrote_down_is_found(tmp_path: Path) -> None:
     """The harness sees what it is there for, and keeps what shows it."""
-    run = Torture(seed=1, nodes=3, place=tmp_path, round_s=5, kind=Sabotaged)
-    assert not run.run(minutes=0.01)
-    (result,) = run.results
-    assert "D2" in {one.invariant for one in result.violations}
+    run = partial(Sabotaged.run_cluster, network=Network(3), seed=1, nodes=3, round_s=5)
+    assert not run_clusters(run, tmp_path, minutes=0.01)
+    violations = (tmp_path / "cluster-0" / "round-0.txt").read_text()
+    assert re.search("^D2 ", violations, re.MULTILINE)
     with open(tmp_path / "cluster-0" / "round-0.jsonl", "rb") as file:
         history = decode_lines(file)
-    assert {one.text for one in judge(history)} <= {one.text for one in result.violations}
+    assert all(one.text in violations for one in judge(history))
     assert (tmp_path / "cluster-0" / "n3" / "log").is_dir()

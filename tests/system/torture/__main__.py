@@ -6,15 +6,19 @@ import os
 import shutil
 import sys
 import tempfile
+from collections.abc import Generator
+from functools import partial
 from pathlib import Path
 
 import click
 
-from tests.system.torture.campaign import Torture
+from sadik.sim.laws.plan import SPARES
+from sadik.sim.laws.verdict import Verdict
+from tests.system.torture.campaign import run_clusters
 from tests.system.torture.exact_rounds import ExactRound
-from tests.system.torture.network import ISOLATED, isolation
+from tests.system.torture.network import ISOLATED, Network, isolation
 from tests.system.torture.rounds import Round
-from tests.system.torture.trials import draw_plans, run_trials
+from tests.system.torture.trials import draw_plans, run_real
 
 
 @click.command()
@@ -53,12 +57,14 @@ def torture(
             os.execvp(command[0], command)
         click.echo("no namespaces on this machine: nothing will be split")
     place = data or Path(tempfile.mkdtemp(prefix="torture-"))
-    if laws:
-        clean = run_trials(draw_plans(seed, nodes, acts), place, nodes, minutes, keep=keep)
-    else:
-        clean = Torture(seed, nodes, place, round_s, keep=keep, kind=ExactRound if exact else Round).run(
-            minutes
-        )
+    network, plans = Network(nodes + SPARES), draw_plans(seed, nodes, acts)
+
+    def trial(number: int, directory: Path) -> Generator[Verdict]:
+        yield run_real(next(plans), directory, network)
+
+    kind = ExactRound if exact else Round
+    rounds = partial(kind.run_cluster, network=network, seed=seed, nodes=nodes, round_s=round_s)
+    clean = run_clusters(trial if laws else rounds, place, minutes, keep=keep)
     if clean and data is None and not keep:
         shutil.rmtree(place)
     sys.exit(0 if clean else 1)

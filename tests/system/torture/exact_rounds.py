@@ -4,23 +4,23 @@ from __future__ import annotations
 
 import asyncio
 import threading
-import time
-from collections import Counter
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import asdict
 from functools import partial
 from typing import Final
 
 import msgspec
 
 from sadik.sim.checkers import Violation
+from sadik.sim.checkers.bounds import limits_hold
+from sadik.sim.checkers.oracle import Oracle
 from sadik.sim.history import End
 from sadik.study.histories.accesses import by_key
 from tests.system.cluster_harness import ClusterNode, wait_until
 from tests.system.torture import disks, stepped_node
 from tests.system.torture.exact_clients import Client, Findings, Outcome
-from tests.system.torture.rounds import EQUAL_S, READY_S, Result, Round, now_ms
+from tests.system.torture.rounds import EQUAL_S, READY_S, Round, now_ms
+from tests.system.torture.schedule import CLOCKS
 
 WORKERS: Final = 6
 LOCKERS: Final = 3
@@ -29,13 +29,13 @@ LOCKERS: Final = 3
 class ExactRound(Round):
     """Makes database 0 exact, and uses registers, counters, transactions and a lock in it."""
 
+    lanes = (*Round.lanes, CLOCKS)
+
     @staticmethod
     def prepare(node: ClusterNode) -> None:
         stepped_node.prepare(node)
 
-    async def run(self, seconds: float) -> Result:
-        began_s = time.monotonic()
-        self.history.add(self._setup())
+    async def _exercise(self, seconds: float) -> None:
         await asyncio.to_thread(wait_until, self._make_exact, READY_S, "database 0 is exact")
         findings, is_over = Findings(f"r{self.number}:"), threading.Event()
         path = self.cluster.directory / "counter"
@@ -45,45 +45,31 @@ class ExactRound(Round):
         with ThreadPoolExecutor(len(clients)) as pool:
             works = [pool.submit(one.work, is_over) for one in clients[:WORKERS]]
             works += [pool.submit(one.count_in_file, path, is_over) for one in clients[WORKERS:]]
-            watching = asyncio.create_task(self._watch())
             try:
-                await asyncio.gather(self._nemesis.run(seconds), self._nemesis.step_clocks(seconds))
+                await self._disturb(seconds)
             finally:
                 is_over.set()
-                watching.cancel()
+        for name in self._machines.names:
+            self._machines.set_clock(name, 0)
         for work in works:
             work.result()
-        end = End(now_ms())
-        if await self._heal(end):
-            await asyncio.to_thread(self._use_everything, clients[0], findings, end)
+        if await self._heal(End(now_ms())):
+            await asyncio.to_thread(self._use_everything, clients[0], findings)
         for client in clients:
             client.close()
-        self._nemesis.close()
-        self._read_logs()
-        self.found += [Violation(invariant, text) for invariant, text in self._nemesis.found]
-        self.found += [
-            Violation("X", f"{one.node} has had {one.value:.0f} {one.name}")
-            for one in self._bounds.values()
-            if one.value > one.limit
-        ]
-        violations = self.found + findings.judge(int(path.read_text()))
-        if violations:
-            lines = msgspec.json.Encoder().encode_lines([asdict(one) for one in findings.accesses])
-            (self.cluster.directory / f"round-{self.number}-accesses.jsonl").write_bytes(lines)
-        return Result(
-            self.number,
-            violations,
-            self._nemesis.counts,
-            Counter(findings.outcomes) + Counter(locked=len(findings.locked)),
-            -1 if end.equal_ms < 0 else (end.equal_ms - end.healed_ms) / 1000,
-            time.monotonic() - began_s,
-            self.history,
-        )
+        self.found += findings.judge(int(path.read_text()))
+        lines = msgspec.json.Encoder().encode_lines(findings.accesses)
+        (self.cluster.directory / f"round-{self.number}-accesses.jsonl").write_bytes(lines)
+        self.counts.update(f"requests {outcome}" for outcome in findings.outcomes)
+        self.counts["checked increments under the lock"] = len(findings.locked)
+
+    def _judge(self) -> list[Violation]:
+        return limits_hold(Oracle(self.history))
 
     def _make_exact(self) -> bool:
         return bool(self.cluster[0].document("PATCH", "/v1/buckets/0", {"consistent": True})["consistent"])
 
-    def _use_everything(self, client: Client, findings: Findings, end: End) -> None:
+    def _use_everything(self, client: Client, findings: Findings) -> None:
         """Each key must serve again, and then all of its replicas must hold the same record."""
         keys = list(by_key(findings.accesses))
         requests: list[Callable[[], Outcome]] = [partial(client.read, key.decode()) for key in keys]
@@ -102,5 +88,3 @@ class ExactRound(Round):
             wait_until(are_equal, EQUAL_S, "replicas are equal", every_s=0.3)
         except AssertionError as error:
             self.found.append(Violation("C1", str(error)))
-        else:
-            end.equal_ms = now_ms()

@@ -6,13 +6,15 @@ import asyncio
 import random
 import time
 from collections import Counter
-from collections.abc import Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Generator, Sequence
+from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
 from sadik.kernels import digest
 from sadik.settings import Address
+from sadik.sim.changes import PREFIX
 from sadik.sim.checkers import Violation, judge
 from sadik.sim.client import OperationJournal, SimClient
 from sadik.sim.history import (
@@ -27,14 +29,20 @@ from sadik.sim.history import (
     Setup,
     encode_line,
 )
+from sadik.sim.laws.plan import BucketPlan, TrialPlan
+from sadik.sim.laws.trial import Trial
+from sadik.sim.laws.verdict import Finding, Verdict
 from sadik.sim.plan import Step
 from sadik.sim.trace import EventLog
 from sadik.sim.workload import WORKLOADS
 from tests.system.cluster_harness import Cluster, ClusterNode, wait_until
 from tests.system.torture import disks
-from tests.system.torture.nemesis import Nemesis, Temper
 from tests.system.torture.network import Network
+from tests.system.torture.recording import RecordingMachines
+from tests.system.torture.schedule import KILLS, LOSSES, OUTAGES, DenseNemesis
 
+ROUNDS_PER_CLUSTER: Final = 3
+"""The last of them corrupts or wipes the disk of one node."""
 CLIENTS: Final = 3
 """The number of clients for each workload. All use the same keys."""
 ERA_S: Final = 15.0
@@ -61,33 +69,6 @@ OPTIONS: Final = (
     *("--value-bytes-max", "64KiB", "--set-bytes-max", "512KiB"),
 )
 """The options of every node. They make exchanges frequent, and segment files small."""
-
-
-@dataclass
-class Result:
-    """The result of a round.
-
-    Attributes:
-        faults: By kind. outcomes: Of operations; ``locked`` counts increments under a lock.
-        equal_s: From the end of the last fault until all replicas were equal; -1 for never.
-    """
-
-    number: int
-    violations: list[Violation]
-    faults: Counter[str]
-    outcomes: Counter[str]
-    equal_s: float
-    seconds: float
-    history: History = field(repr=False)
-
-    def save(self, path: Path) -> None:
-        """The history as lines of JSON, the violations above it as they are told to people."""
-        path.parent.mkdir(parents=True, exist_ok=True)
-        with open(path, "wb") as file:
-            for record in self.history.records():
-                file.write(encode_line(record))
-        told = "".join(f"{one.invariant}  {one.key!r}  {one.text}\n" for one in self.violations)
-        path.with_suffix(".txt").write_text(told)
 
 
 def now_ms() -> float:
@@ -119,6 +100,12 @@ class Client(SimClient):
             step = replace(step, node=up[0] if up else step.node)
         await super().take(step)
 
+    async def _send(self, node: int, words: Sequence[bytes], *more: Sequence[bytes]) -> object:
+        # Collections and queues have fixed names, but the checkers expect each round to start without them.
+        if len(words) > 1 and words[1].startswith(PREFIX):
+            words = [words[0], words[1] + self._journal.history.setup.profile.encode(), *words[2:]]
+        return await super()._send(node, words, *more)
+
     def close(self) -> None:
         """Close the client's connections."""
         for connection in self._connections.values():
@@ -128,55 +115,82 @@ class Client(SimClient):
 class Round:
     """Round ``number`` of a seed on a cluster that is whole."""
 
-    def __init__(
-        self, cluster: Cluster, network: Network, seed: int, number: int, *, temper: Temper, durability: str
-    ) -> None:
+    lanes = (KILLS, OUTAGES)
+
+    def __init__(self, cluster: Cluster, network: Network, seed: int, number: int, durability: str) -> None:
         self.cluster = cluster
         self.number = number
         self.history = History()
-        self.found: list[Violation] = []
+        self.counts: Counter[str] = Counter()
         self._rng = random.Random(f"{seed}/{number}")
         self._journal = OperationJournal(self.history, EventLog(time.time), now_ms)
         self._seed = seed
         self._durability = durability
         self._bounds: dict[tuple[str, str], Bound] = {}
         self._log_starts = {node.name: node.log.stat().st_size for node in cluster.nodes}
-        self._nemesis = Nemesis(
-            cluster, network, self.history, self._rng, temper, now_ms, self._keys_asked_for
-        )
+        self._machines = RecordingMachines(cluster, network, self.history, self._rng)
+        self.found = self._machines.found
+
+    @classmethod
+    def run_cluster(
+        cls, number: int, directory: Path, *, network: Network, seed: int, nodes: int, round_s: float
+    ) -> Generator[Verdict]:
+        """Form a cluster, and yield the verdicts of its rounds."""
+        durability = ("interval", "always")[number % 2]
+        options = [*OPTIONS, "--sync", durability]
+        with Cluster(directory, nodes, options=options) as cluster, suppress(GeneratorExit):
+            for host, node in enumerate(cluster.nodes):
+                node.host, node.wrapper = network.host(host), network.wrapper(host)
+                cls.prepare(node)
+            for node in cluster.nodes[1:]:
+                cluster.seed_from(node, cluster[0])
+            cluster.start()
+            cluster.join(cluster.nodes[1:])
+            for round_number in range(number * ROUNDS_PER_CLUSTER, (number + 1) * ROUNDS_PER_CLUSTER):
+                yield asyncio.run(cls(cluster, network, seed, round_number, durability).run(round_s))
 
     @staticmethod
     def prepare(node: ClusterNode) -> None:
         """Change a node before its first start. Plain rounds take it as it is."""
 
-    async def run(self, seconds: float) -> Result:
-        """Live through it; disturbed for ``seconds``."""
-        began_s = time.monotonic()
+    async def run(self, seconds: float) -> Verdict:
+        """Run the round with ``seconds`` of faults, and save its history and violations."""
         self.history.add(self._setup())
+        await self._exercise(seconds)
+        self._machines.close()
+        self._read_logs()
+        violations = self.found + self._judge()
+        path = self.cluster.directory / f"round-{self.number}.jsonl"
+        path.write_bytes(b"".join(map(encode_line, self.history.records())))
+        lines = (f"{one.invariant}  {one.key!r}  {one.text}\n" for one in violations)
+        path.with_suffix(".txt").write_text("".join(lines))
+        self.counts.update(f"faults {fault.kind}" for fault in self.history.faults)
+        self.counts.update(f"requests {operation.outcome}" for operation in self.history.operations)
+        findings = [Finding(one.invariant, one.text) for one in violations]
+        return Verdict(self.number, findings, counts=self.counts)
+
+    async def _exercise(self, seconds: float) -> None:
         await self._look_at_members()
-        working = asyncio.create_task(self._work(seconds))
-        watching = asyncio.create_task(self._watch())
-        await self._nemesis.run(seconds)
-        await working
-        watching.cancel()
+        await asyncio.gather(self._work(seconds), self._disturb(seconds))
         end = End(now_ms(), changed_ms=now_ms())
         if await self._heal(end):
             await self._settle(end)
             await self._read_everything()
             await self._look(end)
-        self._nemesis.close()
-        self._read_logs()
-        self.found += [Violation(invariant, text) for invariant, text in self._nemesis.found]
-        violations = self.found + await asyncio.to_thread(judge, self.history)
-        return Result(
-            self.number,
-            violations,
-            self._nemesis.counts,
-            Counter(operation.outcome for operation in self.history.operations),
-            -1 if end.equal_ms < 0 else (end.equal_ms - end.healed_ms) / 1000,
-            time.monotonic() - began_s,
-            self.history,
-        )
+
+    def _judge(self) -> list[Violation]:
+        return judge(self.history)
+
+    async def _disturb(self, seconds: float) -> None:
+        machines = self._machines
+        trial = Trial(TrialPlan(self._seed, len(self.cluster), (BucketPlan("0", ()),), ()), now_ms)
+        trial.ports = {name: machines.ports(name) for name in machines.names}
+        loses_data = (self.number + 1) % ROUNDS_PER_CLUSTER == 0
+        machines.disk_faults = ("derived", "flip", "flip", "flip") if loses_data else ("derived",)
+        lanes = (*self.lanes, LOSSES) if loses_data else self.lanes
+        watching = asyncio.create_task(self._watch())
+        await DenseNemesis(trial, machines).run_lanes(lanes, seconds, self._rng)
+        watching.cancel()
 
     def _setup(self) -> Setup:
         names = tuple(node.name for node in self.cluster.nodes)
@@ -202,8 +216,8 @@ class Round:
         # Who made a value out of others, only the simulator's witness can tell.
         names = rng.sample(sorted(WORKLOADS.keys() - {"flushes", "updates", "renewals", "wide"}), 5)
         if self.number % 4 == 3:
-            # They hide the others' work, too.
-            names[0] = "flushes"
+            # A flush hides the others' work too, and only the checkers of strings allow for that.
+            names = ["flushes", *(name for name in names[1:] if name not in ("types", "counts", "queues"))]
         clients = [self._client(number) for number in range(CLIENTS * len(names))]
         era = 0
         while (left_s := until_s - loop.time()) > 0.5:
@@ -233,7 +247,7 @@ class Round:
     # The end.
 
     async def _heal(self, end: End) -> bool:
-        """End all faults, and wait for the cluster to recover; False if it does not."""
+        """Wait for the cluster to recover; False if it does not."""
         cluster = self.cluster
         for node in cluster.nodes:
             if not node.running:
