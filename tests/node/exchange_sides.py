@@ -24,7 +24,7 @@ from sadik.node.data.store import Store
 from sadik.node.pace import AdmissionController, Pace
 from sadik.node.repair import exchange_messages as messages
 from sadik.node.repair.exchange_answers import ExchangeResponder
-from sadik.node.repair.exchange_comparison import ExchangeProgress, MerkleComparison
+from sadik.node.repair.exchange_comparison import ExchangeProgress, MerkleComparison, PageCopier
 from sadik.node.repair.exchange_messages import Begin, decode_question
 from sadik.node.repair.exchange_rounds import Exchanges
 from sadik.node.repair.holdings import ExchangeStore
@@ -208,6 +208,7 @@ class Talk:
         self.payloads: list[bytes] = []
         self.questions: list[bytes] = []
         self.pauses = 0
+        self.pages: PageCopier | None = None
         self.pushed: list[bytes] = []
         self.progress = ExchangeProgress()
         self.on_pause: Callable[[int], None] = lambda count: None
@@ -224,6 +225,7 @@ class Talk:
             call=self._call,
             push=self._push,
             pause=self._pause,
+            pages=self.pages,
         )
         with contextlib.suppress(StopIteration):
             comparison.run().send(None)

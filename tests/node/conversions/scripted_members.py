@@ -138,7 +138,7 @@ class Members:
         assert (node, request.order.action) == (self.bucket.conversion.driver, Action.CANCEL)
         self.on_cancel(request.bucket)
 
-    async def flush(self, name):
+    async def flush_paused(self, name):
         assert not self.buckets.get(name).is_exact
         await self._log("flush" if name == BUCKET else "flush-spare")
 

@@ -181,7 +181,7 @@ async def test_a_step_in_progress_fails_when_the_node_stops():
     async with converting() as replicas:
         first = replicas[0]
         await steps(replicas, "STAGE")
-        first.latency_ms = 10_000
+        first.rest = lambda: pass_ms(10_000)
         asyncio.get_running_loop().call_later(0.1, first.participant.stop)
         with pytest.raises(Unavailable, match="called off"):
             await first.ask(Action.COPY)
