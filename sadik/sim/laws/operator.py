@@ -85,23 +85,22 @@ class Operator:
         return "" if len(versions) == 1 else f"the nodes have the layouts {sorted(versions)}"
 
     async def repair(self) -> str:
-        """Do as ``sadik repair --all`` does. Returns the obstacle that remains."""
-        for node in list(self._trial.ports):
+        """Let all nodes repair at once. Returns the obstacle that remains."""
+        return max(await asyncio.gather(*map(self._repair_by, self._trial.ports)))
 
-            async def begin(node: str = node) -> str:
-                response = await self.ask("POST", "/v1/repair", {}, node)
-                return "" if response.ok else f"{node} begins no repair: {response.body[:300]!r}"
+    async def _repair_by(self, node: str) -> str:
+        async def begin() -> str:
+            response = await self.ask("POST", "/v1/repair", {}, node)
+            return "" if response.ok else f"{node} begins no repair: {response.body[:300]!r}"
 
-            async def is_running(node: str = node) -> str:
-                response = await self.ask("GET", "/v1/repair", node=node)
-                is_over = response.ok and not response.document["running"]
-                if is_over and not response.document.get("complete", True):
-                    return await begin(node) or f"{node} still lacks data"
-                return "" if is_over else f"the repair by {node} does not end"
+        async def is_running() -> str:
+            response = await self.ask("GET", "/v1/repair", node=node)
+            is_over = response.ok and not response.document["running"]
+            if is_over and not response.document.get("complete", True):
+                return await begin() or f"{node} still lacks data"
+            return "" if is_over else f"the repair by {node} does not end"
 
-            if text := await self.wait_for(begin) or await self.wait_for(is_running):
-                return text
-        return ""
+        return await self.wait_for(begin) or await self.wait_for(is_running)
 
     async def layout_nodes(self) -> list[str] | None:
         """The nodes of the layout, once it has settled everywhere; None if it does not."""

@@ -19,6 +19,8 @@ _NAME: Final = re.compile(
     r"_?((PAGE|STEP)_(KEYS|HINTS|RECORDS|ELEMENTS|COLLECTIONS|FIELDS|BYTES)(_MAX)?"
     r"|KEYS_AT_ONCE|KEYS_PAGE|RECORDS_PER_READ|PAGE|LONG_BYTES|KEPT_BYTES)"
 )
+_FORMAT_CONSTANT: Final = ("sadik.commands.datatypes.list_positions", "STEP_BYTES")
+"""Named like a page size, but part of the stored format of lists."""
 
 
 @cache
@@ -29,7 +31,7 @@ def page_constants() -> list[tuple[ModuleType, str]]:
         for path, module in sorted(sys.modules.items())
         if path.startswith(_PACKAGES)
         for name, value in sorted(vars(module).items())
-        if _NAME.fullmatch(name) and isinstance(value, int)
+        if _NAME.fullmatch(name) and isinstance(value, int) and (path, name) != _FORMAT_CONSTANT
     ]
 
 

@@ -34,6 +34,8 @@ def test_a_plan_is_read_as_it_was_written():
     ("change", "reason"),
     [
         ({"nodes": 0}, "nodes"),
+        ({"episodes": [{"acts": [{"kind": "kill", "at": "noon"}]}]}, "there is no step 'noon'"),
+        ({"episodes": [{"acts": [{"kind": "join", "at": "update read"}]}]}, "there is no aimed fault 'join'"),
         ({"buckets": [{"name": "b", "workloads": ["chess"]}]}, "there is no workload 'chess'"),
         ({"episodes": [{"acts": [{"kind": "flood"}]}]}, "there is no act 'flood'"),
     ],

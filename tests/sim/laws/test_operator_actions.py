@@ -25,7 +25,7 @@ DRAWN = {
     Act("restore"): ["POST /v1/restore"],
     Act("properties"): ["PATCH /v1/buckets/{bucket}"],
     Act("remove_bucket"): ["PUT /v1/buckets/{bucket}", "DELETE /v1/buckets/{bucket}"],
-    Act("convert", seed=270): ["DELETE /v1/conversions/{bucket}"],
+    Act("convert", seed=49): ["DELETE /v1/conversions/{bucket}"],
 }
 """The layout actions and routes that each act performs. The seeds choose the rare branches."""
 NO_ACT = {

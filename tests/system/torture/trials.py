@@ -10,7 +10,6 @@ import random
 import shutil
 import sys
 import time
-from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from itertools import count
@@ -19,7 +18,6 @@ from typing import Any, Final
 
 from sadik.backup.directory import LOGS, copies_in
 from sadik.backup.originals import opened
-from sadik.cli.campaign import count_lines
 from sadik.env.files import SystemFiles
 from sadik.node.identity import FROM_BACKUP
 from sadik.settings import Address
@@ -214,29 +212,3 @@ def run_real(plan: TrialPlan, directory: Path, network: Network) -> Verdict:
             if node.process and "Traceback" in node.log.read_text(errors="replace"):
                 trial.report(Law.NO_BUG, f"{node.log} has a traceback")
     return trial.verdict
-
-
-def run_trials(plans: Iterator[TrialPlan], place: Path, nodes: int, minutes: float, *, keep: bool) -> bool:
-    """Run trials until the time is over. Returns whether all were clean."""
-    network, began_s, is_clean = Network(nodes + SPARES), time.monotonic(), True
-    counts: Counter[str] = Counter()
-    for plan in plans:
-        directory = place / f"trial-{plan.seed}"
-        verdict = run_real(plan, directory, network)
-        counts += verdict.counts
-        counts.update(f"counted {law}" for law, _ in verdict.counted)
-        is_clean &= verdict.clean
-        passed_s = time.monotonic() - began_s
-        print(f"trial {plan.seed}: {len(verdict.violations)} violations; {passed_s:.0f} s", flush=True)
-        for law, text in [*verdict.violations, *(one for one in verdict.counted if one.law is Law.NO_TRAP)][
-            :10
-        ]:
-            print(f"  {law}: {text}", flush=True)
-        if verdict.clean and not keep:
-            shutil.rmtree(directory)
-        else:
-            print(f"kept: {directory}", flush=True)
-        if passed_s >= 60 * minutes:
-            break
-    print(*count_lines(counts), sep="\n")
-    return is_clean
