@@ -32,6 +32,8 @@ class MemberHealth:
         self._clock = clock
         # How far a clock is ahead of the monotonic one here, at least and at most.
         self._clocks: dict[NodeId, tuple[int, int]] = {}
+        # The wall clock of each node when its link ended, at least.
+        self._final_ms: dict[NodeId, int] = {}
 
     def told(self) -> tuple[int, bool]:
         """The wall clock, and whether this node is degraded, for a message."""
@@ -53,7 +55,13 @@ class MemberHealth:
     def forget(self, node: NodeId) -> None:
         """Forget a node whose link has ended. A monotonic clock may miss the time that a machine sleeps."""
         self.degraded -= {node}
-        self._clocks.pop(node, None)
+        if node in self._clocks:
+            self._final_ms[node] = self._clocks.pop(node)[0] + self._clock.monotonic_ns() // _MS
+
+    def clocks_ms(self) -> list[int]:
+        """The times that the wall clocks of other nodes have certainly reached."""
+        now_ms = self._clock.monotonic_ns() // _MS
+        return [*self._final_ms.values(), *(least + now_ms for least, _ in self._clocks.values())]
 
     def ahead_ms(self) -> int:
         """The least offset of this node's clock from the cluster's time; negative if it is behind."""

@@ -251,6 +251,7 @@ class Node:
         self.coordinator.join(self.members)
         self.coordinator.takeover = Takeover(
             config.peers,
+            backdating=self.store.backdating,
             batches=self.coordinator.batches,
             buckets=self.buckets,
             exact=self.coordinator.exact,

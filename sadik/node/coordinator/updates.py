@@ -21,13 +21,14 @@ This module is compiled (``updates.pxd``).
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from sadik.env.clock import monotonic_ns
-from sadik.errors import LimitReached, Misrouted, SadikError, StorageError, Unavailable
+from sadik.errors import CorruptRecord, LimitReached, Misrouted, SadikError, StorageError, Unavailable
 from sadik.kernels import batch as columns
-from sadik.kernels import quorum, replica
+from sadik.kernels import quorum, replica, typed, versions
 from sadik.members.view import View
 from sadik.metrics.instruments import CounterChild
 from sadik.node.coordinator import refusals
@@ -171,11 +172,34 @@ class Updates:
         elif batches.routes is not routes:
             # Another node may coordinate the keys now.
             refusals.leave(batch, 0)
-        elif unknown := self._merge_answers(question.batch, news):
+        elif unknown := self._unfit_keys(batch, question, news):
             for index in range(batch.count):
                 if (key := batch.digest(index)[:KEY_DIGEST_BYTES]) in unknown:
                     refusals.end(batch, index, unknown[key])
         batches.run(part, quorum.ASKED)
+
+    def _unfit_keys(
+        self, batch: columns.Batch, question: Flight, news: News
+    ) -> dict[bytes, SadikError | None]:
+        """``_merge_answers``, and the keys whose updates skip stamps (``fence.py``), as only handlers do."""
+        unfit, store = self._merge_answers(question.batch, news), self._store
+        backdating, now_ms = store.backdating, store.clock.wall_ms()
+        earliest = max(backdating.earliest(now_ms, store.horizon, False), backdating.floor)
+        for i in range(batch.count if earliest <= backdating.fence else 0):
+            digest, bucket = batch.digest(i), question.bucket(i)
+            if batch.kinds[i] not in (columns.CLAIM, columns.APPEND):
+                continue
+            # The kernel leaves an unreadable record to the handler anyway.
+            with suppress(CorruptRecord):
+                stored = store.engine.get(digest) or b""
+                known = max(versions.stamp_max(stored), bucket.floor)
+                if any(value.kind for value in versions.decode(stored)[1]):
+                    known = max(known, typed.look(stored, bucket.floor, now_ms).bottom)
+                if backdating.least(digest, stored, known, store.actor, bucket.evicts) > max(
+                    known + 1, earliest
+                ):
+                    unfit.setdefault(digest[:KEY_DIGEST_BYTES], None)
+        return unfit
 
     def _merge_answers(self, question: columns.Batch, news: News) -> dict[bytes, SadikError | None]:
         """Merge the answers into the local replica.

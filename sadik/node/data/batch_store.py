@@ -23,9 +23,10 @@ from sadik.kernels.buffers import Buffer
 from sadik.node.buckets.facts import Bucket
 from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.changes.feed import ChangeFeed
+from sadik.node.data.fence import FencedBackdating
 from sadik.node.data.items import hash_names
 from sadik.node.data.records import Record, RecordOwner, draw_actor
-from sadik.node.data.stamps import GAP, Backdating, StampBound
+from sadik.node.data.stamps import GAP, StampBound
 from sadik.node.elements.collection_cache import CollectionCache
 from sadik.node.memory import MemoryLimit, growing
 from sadik.node.repair.trees import Trees
@@ -79,7 +80,7 @@ class BatchStore(RecordOwner):
     ) -> None:
         self.engine = engine
         self.bound = StampBound(engine, hybrid, clock_offset_max_ms)
-        self.backdating = Backdating(0)
+        self.backdating = FencedBackdating(hybrid)
         self.buckets, self._by_name = buckets, buckets.by_name
         self.clock = clock
         self.hybrid = hybrid
@@ -285,7 +286,7 @@ class BatchStore(RecordOwner):
         stamp_first, earliest = stamp_first + gap, 0
         if has_asked:
             is_cache = True in [span.bucket.evicts for span in batch.spans]
-            earliest = self.backdating.earliest(now_ms, self.horizon, is_cache)
+            earliest = max(self.backdating.earliest(now_ms, self.horizon, is_cache), self.backdating.floor)
         stamp_last = replica.apply(
             batch, stored, self.actor, stamp_first, stamp_limit, now_ms, self._value_bytes_max, asks, earliest
         )

@@ -87,6 +87,10 @@ class RecordOwner(DotSource):
         """
         return fresh
 
+    def fenced(self, record: Record, known: int, stamp: int, fresh: int) -> int:
+        """Raise a backdated stamp above the failed updates of earlier coordinators, at most to ``fresh``."""
+        return stamp
+
     def before_change(self, record: Record, ends_key: bool) -> None:
         """Called before a record changes. ``ends_key`` says that the change ends the key's elements."""
 
@@ -521,7 +525,8 @@ class Record:
         actor = self.dot_source.actor
         gone_at_ms = self._all_gone_at(current, covers)
         if is_backdated:
-            stamp = max(stored + 1, stamp - min(stamp, _HOUR))
+            early = max(stored + 1, stamp - min(stamp, _HOUR))
+            stamp = early if self.journal is None else self.journal.fenced(self, stored, early, stamp)
         elif self.journal is not None:
             may_repeat = self.changed and covers is None and stored > floor
             stamp = self.journal.stamp_of_write(

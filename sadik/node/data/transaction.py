@@ -266,6 +266,7 @@ class Transaction(RecordOwner):
         """
         if not (self.asks and record.readable):
             return fresh
+        is_backdated = False
         if record.owner is None:
             elements = record.collection
             if _kind_of(record) or (elements is not None and elements.records):
@@ -276,13 +277,15 @@ class Transaction(RecordOwner):
                 if record.bottom > known and _has_kinds(record.stored):
                     # A counter or collection has expired.
                     known = record.bottom
-                return self._backdated(known, fresh)
+                is_backdated = True
         elif deletes or record.element_kind >= _LIST:
             return fresh
         elif self.is_dependent and record.element_kind == _HASH and not record.is_foreign:
             elements = record.owner.collection
-            if record.is_current or elements.is_compared:
-                return self._backdated(known, fresh)
+            is_backdated = record.is_current or elements.is_compared
+        if is_backdated:
+            stamp = self._backdated(known, fresh)
+            return stamp if stamp > self._store.backdating.fence else self.fenced(record, known, stamp, fresh)
         if self._step_stamp < known or (self._step_stamp == known and not may_repeat):
             if fresh > self._stamp_limit:
                 # A key that is ahead of the clock must not pull other keys along.
@@ -293,7 +296,16 @@ class Transaction(RecordOwner):
     def _backdated(self, known: int, fresh: int) -> int:
         if not self._earliest:
             self._earliest = self._store.backdating.earliest(self.now_ms, self.horizon, self.bucket.evicts)
+            self._earliest = max(self._earliest, self._store.backdating.floor)
         return min(fresh, max(known + 1, self._earliest))
+
+    def fenced(self, record: Record, known: int, stamp: int, fresh: int) -> int:
+        """Raise a backdated stamp above the failed updates of earlier coordinators (``RecordOwner``)."""
+        backdating = self._store.backdating
+        if not self.asks or stamp > backdating.fence:
+            return stamp
+        least = backdating.least(record.digest, record.stored, known, self.actor, self.bucket.evicts)
+        return max(stamp, min(least, fresh))
 
     def before_change(self, record: Record, ends_key: bool) -> None:
         """Remember how to undo a change (``RecordOwner``)."""
@@ -637,6 +649,9 @@ class Transaction(RecordOwner):
             return False
         store.check_losses()
         if store.actor != self._first_actor or store.bucket(self._name).floor != self._floor:
+            return False
+        if 0 < self._earliest < store.backdating.floor:
+            # The fence has moved since the writes were backdated.
             return False
         if self.is_fragile and store.ticket_last != self._ticket:
             return False

@@ -38,6 +38,7 @@ class ToldView(Packed, frozen=True):
         is_degraded: The sender takes no writes, or stops.
         reason: Why the sender is passed over, as far as it knows.
         is_refilling: The sender has lost its data, and does not have all of it again yet.
+        fence, changes: See ``node/data/fence.py``.
     """
 
     terms: Terms
@@ -47,6 +48,8 @@ class ToldView(Packed, frozen=True):
     is_degraded: bool
     reason: str
     is_refilling: bool = False
+    fence: Unsigned = 0
+    changes: Unsigned = 0
 
 
 class ConflictsRequest(Packed, frozen=True):

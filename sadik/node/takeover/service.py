@@ -27,6 +27,7 @@ from sadik.members.view import View
 from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.routing import Choice, Mode, Routes, mode_of
+from sadik.node.data.fence import FencedBackdating
 from sadik.node.exact.service import ExactService
 from sadik.node.repair.hints import HintStore
 from sadik.node.takeover.absence import OVERLOADED, SUSPECTED, Absence
@@ -70,6 +71,7 @@ class Takeover:
         self,
         config: ClusterConfig,
         *,
+        backdating: FencedBackdating,
         batches: Batches,
         buckets: BucketRegistry,
         exact: ExactService,
@@ -86,6 +88,7 @@ class Takeover:
         self._members, self._peers, self._links, self._store = members, peers, links, store
         self._me, self._health, self._now_ns = batches.node, batches.health, batches.now_ns
         self._patience_ns, self._timeout_ns = config.takeover_ms * _MS, config.peer_timeout_ms * _MS
+        self._backdating = backdating
         self._loop = asyncio.get_running_loop()
         self._view = view = batches.view
         self._modes: dict[bytes, Mode] = {}
@@ -221,6 +224,7 @@ class Takeover:
             return
         told, before = decoded(payload, ToldView), self._agreement.told.get(node)
         self._agreement.told[node] = told
+        self._backdating.merge_fence(told.fence, told.changes)
         self._overdue = [one for one in self._overdue if one != node]
         self._heard = merged(self._heard, told.terms.epochs)
         if self._heard.get(self._me, 0) > self._agreement.terms.epochs.get(self._me, 0):
@@ -298,6 +302,7 @@ class Takeover:
 
     def _note_terms(self, before: Terms, now_ns: int) -> None:
         terms, self._changed_ns = self._agreement.terms, now_ns
+        self._backdating.raise_fence(self._members.health.clocks_ms())
         if terms.epochs == before.epochs:
             return
         # A node whose disk takes no writes confirms no update.
@@ -470,6 +475,8 @@ class Takeover:
             self._is_degraded,
             reason[:MESSAGE_CHARACTERS_MAX],
             self._is_refilling,
+            fence=self._backdating.fence,
+            changes=self._backdating.changes,
         )
         if told != self._told:
             self._told = told
