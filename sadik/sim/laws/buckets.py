@@ -27,7 +27,7 @@ _COMMON_OPTIONS: Final[tuple[dict[str, Any], ...]] = (
     {"requests_per_second": 2000},
 )
 _EXACT_SHARE: Final = 0.22
-_CACHE_SHARE: Final = 0.12
+_CACHE_SHARE: Final = 0.08
 _CACHE_BYTES: Final = (24_000, 48_000)
 
 

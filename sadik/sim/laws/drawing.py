@@ -48,6 +48,8 @@ _CAUSES: Final = {
     "proof": ("repair",),
 }
 """The acts that bring about a protocol or one of its steps. The workloads cause the others."""
+_SENSITIVE_WORKLOADS: Final = {"update write": "journals", "pause": "orders", "isolate": "flushes"}
+"""The workload that best shows the harm of an act, or of a fault at a step. Most such trials get it."""
 
 
 def draw_trial(seed: int) -> TrialPlan:
@@ -56,7 +58,7 @@ def draw_trial(seed: int) -> TrialPlan:
     has_shipped_times = rng.random() < 0.5
     names = list(WORKLOADS)
     weights = [WORKLOADS[name].weight for name in names]
-    workloads = list(dict.fromkeys(rng.choices(names, weights, k=rng.choice((1, 2, 2, 3, 3, 4)))))
+    workloads = list(dict.fromkeys(rng.choices(names, weights, k=rng.choice((1, 1, 2, 2, 2, 4)))))
     waits_long = has_shipped_times and rng.random() < 0.06
     nodes = rng.choice(_NODES)
     plan = TrialPlan(
@@ -74,7 +76,17 @@ def draw_trial(seed: int) -> TrialPlan:
         aftermath_s=_FORGETTING_S if waits_long else 2.0,
     )
     rounds = range(rng.choice((1, 1, 2, 2, 2, 3)))
-    return replace(plan, episodes=tuple(episode for _ in rounds for episode in _draw_episodes(rng, plan)))
+    if nodes > REPLICAS + 1 or plan.processes:
+        # The cost of a trial grows with the square of its processes.
+        rounds = range(1)
+    episodes = tuple(episode for _ in rounds for episode in _draw_episodes(rng, plan))
+    faults = {name for episode in episodes for act in episode.acts for name in (act.kind, act.at)}
+    added = [
+        name
+        for fault, name in _SENSITIVE_WORKLOADS.items()
+        if fault in faults and name not in workloads and rng.random() < 0.6
+    ]
+    return replace(plan, episodes=episodes, buckets=plan.buckets + draw_buckets(rng, added, "extra"))
 
 
 def decode_trial(text: str) -> TrialPlan:

@@ -33,7 +33,7 @@ class Cache(Workload):
         await self._fill(self.auditor, (self.properties.bytes_max or 0) // len(_PADDING))
 
     def threads(self) -> list[Thread]:
-        return [self.repeat(self._use, 0.2), self.repeat(self._use, 0.2), self.repeat(self._fill, 0.15)]
+        return [self.repeat(self._use, 0.3), self.repeat(self._use, 0.3), self.repeat(self._fill, 0.2)]
 
     async def _use(self, client: Client) -> None:
         ledger, draw = self.rng.choice(self._pages + self._tags), self.rng.random()

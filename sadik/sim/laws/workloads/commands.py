@@ -26,7 +26,7 @@ class Commands(Workload):
 
     def threads(self) -> list[Thread]:
         return [
-            self.repeat(lambda client: self.run(client, self.rng.choice(EXAMPLES)), 0.3) for _ in range(3)
+            self.repeat(lambda client: self.run(client, self.rng.choice(EXAMPLES)), 0.3) for _ in range(2)
         ]
 
     async def run(self, client: Client, example: Example) -> None:

@@ -40,7 +40,7 @@ class Drafts(Workload):
         self._ttl_ms = self.in_ms(0.5) + 2 * trial.plan.skew_ms + 8 * trial.plan.link_ms
 
     def threads(self) -> list[Thread]:
-        return [self.repeat(self._write_batch, 0.3)]
+        return [self.repeat(self._write_batch, 0.5)]
 
     async def _write_batch(self, client: Client) -> None:
         rng = self.rng

@@ -18,33 +18,36 @@ from sadik.sim.laws.workloads.collections import (
 from sadik.sim.laws.workloads.workload import Thread, Workload
 
 _KEYS: Final = 3
-_ATTEMPTS: Final = 2
+_ATTEMPTS: Final = 3
 
 
 class Flushes(Workload):
     """A flush removes all earlier writes and no later one. Every ledger of the bucket checks that."""
 
     name = "flushes"
-    weight = 4
+    weight = 2
 
     def __init__(self, trial: Trial, bucket: str, rng: random.Random) -> None:
         super().__init__(trial, bucket, rng)
         self._keys: list[tuple[Ledger, Kind]] = []
 
     def threads(self) -> list[Thread]:
-        return [self.repeat(self._use, 0.15), self.repeat(self._flush, 0.7, self.client())]
+        return [self.repeat(self._use, 0.2), self.repeat(self._step, 0.8, self.client(is_impatient=True))]
 
-    async def _flush(self, client: Client) -> None:
+    async def _step(self, client: Client) -> None:
+        await self.race(self._flush(), self._use(client))
+        for ledger, kind in self._keys[-_KEYS:]:
+            ledger.read(read := await client.retry(*kind.read(ledger.key)), kind.values(read))
+        await self._use(client)
+
+    async def _flush(self) -> None:
         # A node that may lack links is the most likely one to get a flush wrong.
         suspects = [name for name, periods in self.trial.cut_off.items() if periods.is_open]
-        node = self.rng.choice([*suspects, *suspects, ""])
+        node = self.rng.choice([*suspects * 4, ""])
         for _ in range(_ATTEMPTS):
-            flush, _ = await self.race(client("FLUSHDB", node=node), self._use(self.auditor))
-            if not flush.refused:
+            if not (flush := await self.auditor("FLUSHDB", node=node)).refused:
                 self.trial.flushes[self.bucket].append(flush)
-                break
-            await self.trial.wait(0.1)
-        await self._use(client)
+                return
 
     async def _use(self, client: Client) -> None:
         usable = [key for key in self._keys if key[0].count < VALUES_MAX // 2]

@@ -16,7 +16,8 @@ _APPEND: Final = "return redis.call('set', KEYS[1], (redis.call('get', KEYS[1]) 
 _APPEND_TO_FIELD: Final = (
     "return redis.call('hset', KEYS[1], 'text', (redis.call('hget', KEYS[1], 'text') or '') .. ARGV[1])"
 )
-_BATCH: Final = 5
+_ROUNDS: Final = 3
+_BATCH: Final = 6
 """A pipeline has this many keys, so that most nodes coordinate some of its updates."""
 
 
@@ -26,22 +27,38 @@ class _Journal(NamedTuple):
     resets: list[Call]
     appends: dict[str, Call]
 
+    def append(self, text: str, *, by_script: bool) -> Words:
+        if self.is_field or by_script:
+            return "EVAL", _APPEND_TO_FIELD if self.is_field else _APPEND, 1, self.key, text
+        return "APPEND", self.key, text
+
 
 class Journals(Workload):
     """Each acknowledged entry stays, once and in order, whatever becomes of the updates that failed."""
 
     name = "journals"
-    weight = 5
+    weight = 2
 
     def __init__(self, trial: Trial, bucket: str, rng: random.Random) -> None:
         super().__init__(trial, bucket, rng)
         self._journals: list[_Journal] = []
+        self._batch: list[_Journal] = []
 
     def threads(self) -> list[Thread]:
-        return [self.repeat(self._write_batch, 0.5, self.client(is_impatient=True))]
+        return [self.repeat(self._step, 0.8, self.client(is_impatient=True))]
 
-    async def _write_batch(self, client: Client) -> None:
-        rng, is_field = self.rng, self.rng.random() < 0.25
+    async def _step(self, client: Client) -> None:
+        """Append first, so that a fault which wakes this thread meets updates."""
+        failed: list[_Journal] = []
+        for _ in range(self.rng.randint(1, _ROUNDS)):
+            failed = failed or await self._append(client, self._batch, 2)
+        # The application carries on with the keys whose updates have failed.
+        for _ in range(_ROUNDS):
+            failed = failed and await self._append(client, failed, 1)
+        await self._reset(client)
+
+    async def _reset(self, client: Client) -> None:
+        rng, is_field = self.rng, self.rng.random() < 0.15
         batch = [_Journal(self.unique("journal:"), is_field, [], {}) for _ in range(_BATCH)]
         resets: list[tuple[_Journal, Words]] = [
             (one, ("HSET", one.key, "text", "") if is_field else ("SET", one.key, "")) for one in batch
@@ -49,28 +66,21 @@ class Journals(Workload):
         resets += [(one, ("DEL", one.key)) for one in batch if rng.random() < 0.2]
         for (journal, _), call in zip(resets, await client.pipeline([one[1] for one in resets]), strict=True):
             journal.resets.append(call)
-        batch = [one for one in batch if not any(call.may_run_late for call in one.resets)]
-        self._journals += batch
+        self._batch = [one for one in batch if not any(call.may_run_late for call in one.resets)]
+        self._journals += self._batch
         await self.wait_for_clocks()
-        await self._append(client, batch * rng.randint(1, 2))
-        # The application carries on with the keys whose updates have failed.
-        for _ in range(4):
-            await self.trial.wait(rng.uniform(0, 0.2))
-            if not (batch := await self._append(client, batch)):
-                break
 
-    async def _append(self, client: Client, batch: list[_Journal]) -> list[_Journal]:
-        """Append an entry to each journal. Returns those for which that was not acknowledged."""
-        entries = [(journal, self.unique("e")) for journal in batch]
-        calls = await client.pipeline([self._command(journal, f"{entry} ") for journal, entry in entries])
+    async def _append(self, client: Client, batch: list[_Journal], count: int) -> list[_Journal]:
+        """Append entries to each journal. Returns those whose last entry was not acknowledged."""
+        entries = [(journal, self.unique("e")) for journal in batch * count]
+        # With one kind of command, more updates of a pipeline are in flight at once.
+        by_script = self.rng.random() < 0.3
+        calls = await client.pipeline(
+            [one.append(f"{entry} ", by_script=by_script) for one, entry in entries]
+        )
         for (journal, entry), call in zip(entries, calls, strict=True):
             journal.appends[entry] = call
-        return [journal for journal, call in zip(batch, calls, strict=True) if not call.done]
-
-    def _command(self, journal: _Journal, text: str) -> Words:
-        if journal.is_field or self.rng.random() < 0.5:
-            return "EVAL", _APPEND_TO_FIELD if journal.is_field else _APPEND, 1, journal.key, text
-        return "APPEND", journal.key, text
+        return [journal for journal, call in zip(batch, calls[-len(batch) :], strict=True) if not call.done]
 
     async def finish(self) -> None:
         commands = [("HGET", one.key, "text") if one.is_field else ("GET", one.key) for one in self._journals]

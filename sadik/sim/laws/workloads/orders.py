@@ -22,7 +22,7 @@ class Orders(Workload):
     """Each command undoes the one before it, so an abandoned attempt that runs late is visible."""
 
     name = "orders"
-    weight = 4
+    weight = 2
 
     def __init__(self, trial: Trial, bucket: str, rng: random.Random) -> None:
         super().__init__(trial, bucket, rng)
@@ -30,7 +30,7 @@ class Orders(Workload):
 
     def threads(self) -> list[Thread]:
         return [
-            self.repeat(partial(self._process, node), 0.5, self.client(is_impatient=True))
+            self.repeat(partial(self._process, node), 0.8, self.client(is_impatient=True))
             for node in self.trial.ports
         ]
 
