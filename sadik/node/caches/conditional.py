@@ -12,6 +12,7 @@ from contextlib import closing, suppress
 from typing import Final
 
 from sadik.errors import SadikError
+from sadik.ids import NodeId
 from sadik.node.buckets.properties import keeps_some_keys
 from sadik.node.buckets.registry import Bucket
 from sadik.node.caches.clock_hand import is_volatile
@@ -57,11 +58,15 @@ async def confirmed_tombstones(coordinator: Coordinator, bucket: Bucket, keys: S
             await answered.wait()
         finally:
             transaction.release()
-        if batches.now_ns() > batches.awake_until_ns:
-            # This node was paused. Two turns later it has read its links, which may report a takeover.
-            await asyncio.sleep(0)
-            await asyncio.sleep(0)
     return []
+
+
+def is_taken_over(coordinator: Coordinator, node: NodeId, bucket: Bucket, items: Sequence[Item]) -> bool:
+    """Whether a node was demoted, and another one may have updated some keys since it read them."""
+    return node in coordinator.batches.routes.choice.passed_over and any(
+        coordinator.route(bucket.name, name[len(bucket.prefix) + 2 :], single=True) != node
+        for _, name, _ in items
+    )
 
 
 def _read_quorum(coordinator: Coordinator, bucket: Bucket) -> RequestOptions:

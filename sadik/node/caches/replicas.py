@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine, Iterable, Sequence
+from contextlib import suppress
 from functools import partial
 from types import NoneType
 from typing import Any, Final
@@ -29,8 +30,9 @@ from sadik.ids import NodeId, node_of
 from sadik.members.view import View
 from sadik.metrics.instruments import CounterChild
 from sadik.node.background import wait_all
+from sadik.node.buckets.properties import keeps_some_keys
 from sadik.node.buckets.registry import ELEMENTS, Bucket
-from sadik.node.caches.conditional import confirmed_tombstones
+from sadik.node.caches.conditional import confirmed_tombstones, is_taken_over
 from sadik.node.caches.exclusion import Exclusions
 from sadik.node.caches.messages import (
     Bury,
@@ -97,6 +99,8 @@ class EvictionProtocol:
         self._lots: dict[int, tuple[set[NodeId], int]] = {}
         self._with_lots: set[bytes] = set()
         self._unanswered = 0
+        self._revocations: list[Callable[[], None]] = []
+        coordinator.takeover.on_demoted = self._on_demoted
         self._stamps = dict.fromkeys((_SETTLED, _FORGOTTEN), 0)
         self._stamps |= {
             k: int.from_bytes(v[:8]) for k, v in self._engine.system_items() if k in self._stamps
@@ -165,8 +169,17 @@ class EvictionProtocol:
 
     # For the node that evicts.
 
-    async def bury(self, bucket: Bucket, items: Sequence[Item], *, forgets: bool) -> None:
-        """Store tombstones, and send them to the replicas that are up. Raises ``StorageError``."""
+    async def bury(
+        self, bucket: Bucket, items: Sequence[Item], *, forgets: bool, is_conditional: bool = False
+    ) -> None:
+        """Store tombstones, and send them to the replicas that are up. Raises ``StorageError``.
+
+        Args:
+            is_conditional: Revoke the tombstones that no other replica accepts. The next coordinator cannot
+                see them, and may acknowledge a PERSIST.
+        """
+        digests = [item[0] for item in items] if is_conditional else []
+        before = dict(zip(digests, self._coordinator.store.sets(digests), strict=True))
         if not (items := self.tombstones.store(bucket, items)):
             return
         view, lot = self._coordinator.view, self._peers.next_request() if forgets else 0
@@ -177,15 +190,50 @@ class EvictionProtocol:
             self._with_lots.add(bucket.name)
             self.tombstones.add_lot(self._me, lot, bucket, items)
             self._lots[lot] = {self._me, *others}, view.number
+        answers: asyncio.Queue[list[int]] = asyncio.Queue()
         for node, theirs in others.items():
             request = EvictRequest(Bury(bucket.name, lot, [items[at] for at in theirs.tolist()]))
             self._unanswered += 1
-            self._endpoint.begin(node, request, partial(self._on_answer, lot, node))
+            self._endpoint.begin(node, request, partial(self._on_answer, lot, node, answers, theirs.tolist()))
         try:
+            if is_conditional and others:
+                items = await self._accepted(bucket, items, before, answers, len(others))
             await self._sweep(bucket, items)
         finally:
             if lot in self._lots:
                 self._lots[lot][0].discard(self._me)
+
+    async def _accepted(
+        self,
+        bucket: Bucket,
+        items: Sequence[Item],
+        before: dict[bytes, bytes | None],
+        answers: asyncio.Queue[list[int]],
+        count: int,
+    ) -> list[Item]:
+        """Return the tombstones that one of ``count`` replicas accepts, and revoke the others."""
+        unaccepted, routes = dict(enumerate(items)), self._coordinator.batches.routes
+        self._revocations.append(revoke := partial(self.tombstones.revoke, unaccepted.values(), before))
+        try:
+            for _ in range(count):
+                for at in await answers.get() if unaccepted else ():
+                    unaccepted.pop(at, None)
+        finally:
+            self._revocations.remove(revoke)
+        revoke()
+        accepted = [item for at, item in enumerate(items) if at not in unaccepted]
+        # A demotion may have revoked these, too.
+        return (
+            accepted
+            if self._coordinator.batches.routes is routes
+            else self.tombstones.store(bucket, accepted)
+        )
+
+    def _on_demoted(self) -> None:
+        """Revoke the unaccepted tombstones before the next coordinator's reads can spread them."""
+        with suppress(SadikError):
+            for revoke in self._revocations:
+                revoke()
 
     async def nominate(self, node: NodeId, bucket: Bucket, keys: tuple[bytes, ...]) -> None:
         """Ask a coordinator to evict those of some keys that have a TTL. Raises if it evicts none."""
@@ -196,12 +244,22 @@ class EvictionProtocol:
     async def _evict_nominated(self, order: Bury) -> None:
         bucket = self._buckets.get(order.bucket)
         items = [] if self.is_busy else await confirmed_tombstones(self._coordinator, bucket, order.nominated)
-        # Several replicas may have nominated a key.
-        if not (items := [item for item in items if item[0] not in self.tombstones.leaving]):
+        if not items:
             raise Unavailable(f"node {self._me} cannot evict any of these keys")
-        await self.bury(bucket, items, forgets=self.are_all_replicas_up and not self.has_failed)
+        # Several replicas may have nominated a key.
+        items = [item for item in items if item[0] not in self.tombstones.leaving]
+        forgets = self.are_all_replicas_up and not self.has_failed
+        await self.bury(bucket, items, forgets=forgets, is_conditional=True)
 
-    def _on_answer(self, lot: int, node: NodeId, error: Exception | None) -> None:
+    def _on_answer(
+        self,
+        lot: int,
+        node: NodeId,
+        answers: asyncio.Queue[list[int]],
+        sent: list[int],
+        error: Exception | None,
+    ) -> None:
+        answers.put_nowait(sent if error is None else [])
         self._unanswered -= 1
         if lot in self._lots and error is not None:
             self._fail([lot], error)
@@ -303,6 +361,8 @@ class EvictionProtocol:
 
     def _bury_here(self, peer: NodeId, order: Bury) -> Coroutine[Any, Any, None] | None:
         bucket = self._buckets.for_merge(order.bucket)
+        if keeps_some_keys(bucket.properties) and is_taken_over(self._coordinator, peer, bucket, order.items):
+            raise Unavailable(f"node {peer} no longer coordinates these keys")
         if len(self.tombstones.store(bucket, order.items)) < len(order.items):
             raise Unavailable(f"node {self._me} refuses some tombstones")
         self.on_buried(peer, order)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from sadik.ids import NodeId, stamp_at
@@ -89,6 +89,18 @@ class EvictionTombstones:
         self.count_evicted(bucket, max(0, keys - self._engine.count(bucket.space)))
         return [item for item, status in zip(items, statuses, strict=True) if status <= replica.KNOWN]
 
+    def revoke(self, items: Iterable[Item], before: Mapping[bytes, bytes | None]) -> None:
+        """Restore the records that tombstones have replaced, unless later writes have replaced those."""
+        for digest, name, dead in items:
+            for entry in self._engine.entries(digest):
+                if stored := _without(entry.value or b"", dead, before[digest] or b""):
+                    self._store.remove([entry])
+                    self._store.merge_items([(digest, name, stored)])
+                    if typed.is_typed(stored):
+                        # Garbage collection may have removed elements meanwhile.
+                        self._store.redraw_actor()
+                        self._store.on_gap()
+
     def sweep(self, bucket: Bucket, items: Sequence[Item]) -> Iterator[None]:
         """Remove the elements that stored tombstones hide. This yields between pages."""
         space, seen = bucket.space | ELEMENTS, 0
@@ -159,6 +171,23 @@ def tombstone_of(stored: bytes, least: int, floor: int, now_ms: int) -> bytes:
         floor = typed.glance(stored, floor, now_ms, False)[2]
     stamp = max(least, floor + 1, versions.stamp_max(stored) + 1)
     return versions.replace(stored, _ACTOR, stamp, versions.TOMBSTONE, 0, -1, b"", b"")
+
+
+def _without(stored: bytes, dead: bytes, before: bytes) -> bytes:
+    """Swap a tombstone for the values that it has replaced; empty if the set no longer has the tombstone."""
+    values, (old_entries, old_values) = versions.decode(stored)[1], versions.decode(before)
+    (tombstone,) = versions.decode(dead)[1]
+    if tombstone not in values:
+        return b""
+    kept = {*values} - {tombstone}
+    # A later total includes the earlier one of its series.
+    series = {value.actor for value in kept if value.kind == typed.TOTAL}
+    kept |= {value for value in old_values if value.actor not in series}
+    # The tombstone's entries could cover values that only the quorum read has seen.
+    seen = dict(old_entries)
+    for value in kept:
+        seen[value.actor] = max(value.stamp, seen.get(value.actor, 0))
+    return versions.encode(sorted(seen.items()), sorted(kept))
 
 
 def _may_have_parts(stored: bytes) -> bool:

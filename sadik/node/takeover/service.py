@@ -115,6 +115,7 @@ class Takeover:
         self._is_refilling = False
         links.take_view, self._health.on_change = self._on_told, self._update
         exact.on_places = self._release
+        self.on_demoted: Callable[[], None] = lambda: None
         peers.watch(lambda peer: None, self._on_link_down)
         self._update()
 
@@ -503,6 +504,8 @@ class Takeover:
             health.degraded = choice.passed_over
         if routes != self._batches.routes:
             self._batches.on_routes(routes)
+            if self.is_passed_over:
+                self.on_demoted()
             self._release()
         self._tell_exact(is_mixed)
 

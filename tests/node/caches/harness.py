@@ -1,4 +1,4 @@
-"""A simulated cluster whose bucket is a cache."""
+"""Caches for tests: a simulated cluster, and a single replica."""
 
 from __future__ import annotations
 
@@ -7,10 +7,19 @@ from contextlib import asynccontextmanager
 from itertools import count
 from typing import Any
 
-from sadik.kernels import versions
+from sadik.kernels import typed, versions
+from sadik.metrics.instruments import CounterChild
 from sadik.node.buckets.registry import ELEMENTS, BucketProperties
+from sadik.node.caches.clock_hand import ClockHand, EvictionChoice
+from sadik.node.caches.recency import Recency
+from sadik.node.caches.tombstones import EvictionTombstones
+from sadik.node.data.records import Record
+from sadik.sim.outside import SeededEntropy
+from tests.clocks import HandClock
 from tests.kernels.fuzz_resp import command
 from tests.node.cluster import BUCKET, Cluster, cluster
+from tests.node.store import BUCKET as STORE_BUCKET
+from tests.node.store import add, put, record_of, store_of
 
 LIMIT = 200_000
 HEARTBEATS = {"gossip_interval_ms": 200, "heartbeat_interval_ms": 100, "peer_timeout_ms": 500}
@@ -73,3 +82,39 @@ async def cache_on(
 
 def pairs(numbers: Iterable[int], value: object = "v") -> str:
     return " ".join(f"f{number} {value}" for number in numbers)
+
+
+class LocalCache:
+    """One replica of a cache, without a node around it."""
+
+    def __init__(self, policy: Any = None, **properties: Any) -> None:
+        self.clock, self.recency = HandClock(), Recency()
+        self.store = store_of(self.clock, 0)
+        self.store.buckets.set_properties(
+            STORE_BUCKET, BucketProperties(evict=True, eviction=policy, **properties)
+        )
+        self.bucket = self.store.buckets.get(STORE_BUCKET)
+        self.hand = ClockHand(self.store.engine, self.recency, self.bucket, SeededEntropy(1))
+        self.tombstones = EvictionTombstones(self.store, CounterChild())
+
+    def put(self, *keys: object, value: bytes | None = b"v", ttl_ms: int = 0) -> None:
+        for key in keys:
+            put(self.store, str(key).encode(), value, self.clock.now_ms + ttl_ms if ttl_ms else -1)
+
+    def hset(self, key: str, fields: Iterable[int]) -> None:
+        add(self.store, key.encode(), typed.HASH, {b"%d" % field: b"v" for field in fields})
+
+    def record(self, key: object) -> Record:
+        return record_of(self.store, str(key).encode())
+
+    def choose(
+        self, wanted: int = 1, *, leaving: str = "", nominated: str = "", purges: bool = True
+    ) -> EvictionChoice:
+        skipped = [{self.record(key).digest for key in keys} for keys in (leaving, nominated)]
+        return self.hand.choose(wanted, *skipped, self.clock.now_ms, takes_tombstones=purges)
+
+    def cold(self, wanted: int = 1, **options: Any) -> list[str]:
+        return [
+            entry.name[len(self.bucket.prefix) + 2 :].decode()
+            for entry in self.choose(wanted, **options).cold
+        ]

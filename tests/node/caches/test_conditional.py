@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+from itertools import permutations
 
 import msgspec
 import pytest
 
 from sadik.errors import Unavailable
 from sadik.kernels import versions
-from tests.node.caches.harness import NULL, OK, Cache, cache_on
+from tests.network import pass_ms
+from tests.node.caches.harness import HEARTBEATS, NULL, OK, Cache, cache_on
 from tests.node.cluster import BUCKET, run
 
 ZERO, ONE = b":0\r\n", b":1\r\n"
@@ -62,7 +64,9 @@ def test_only_the_coordinator_evicts_and_only_a_key_with_a_ttl(creation, nodes):
             await write(cache, "EXPIRE k 100")
             assert not await nominate(cache, second)
             assert await nominate(cache, first)
-            assert not await nominate(cache, first)
+            tombstone = cache.one.holds(first, b"k")
+            await nominate(cache, first)
+            assert cache.one.holds(first, b"k") == tombstone
             assert await cache.read_everywhere("EXISTS k") == {ZERO}
             await cache.one.pass_s(1.1)
             assert cache.size() == 0
@@ -114,7 +118,7 @@ def test_a_concurrent_persist_either_fails_or_keeps_the_key(creation, lag_ms):
             cache.one.delay = lambda: 0.001
 
             async def later(delay_ms, work):
-                await asyncio.sleep(max(delay_ms, 0) / 1000)
+                await pass_ms(max(delay_ms, 0))
                 return await work
 
             is_evicted, (reply,) = await asyncio.gather(
@@ -133,7 +137,7 @@ def test_a_change_during_the_quorum_read_cancels_the_eviction(change):
             await write(cache, "HSET k f v", "EXPIRE k 100")
             one.delay = lambda: 0.005
             eviction = asyncio.ensure_future(nominate(cache, first))
-            await asyncio.sleep(0.001)
+            await pass_ms(1)
             node = one.node(first)
             if change == "policy":
                 node.buckets.set_properties(BUCKET, node.buckets.initial_properties(BUCKET))
@@ -229,5 +233,36 @@ def test_hot_keys_stay_when_few_keys_have_a_ttl(nodes):
                 assert replies == [OK, b":8\r\n"]
                 await cache.one.pass_s(0.01)
             assert 4.4 < cache.size() < 5.1
+
+    run(story())
+
+
+@pytest.mark.parametrize("creation", CREATIONS)
+@pytest.mark.parametrize("delay_s", [0.8, 60])
+def test_an_eviction_that_is_cut_off_loses_to_a_persist_at_the_next_coordinator(creation, delay_s):
+    async def story():
+        async with volatile(peers={**HEARTBEATS, "peer_timeout_ms": 2500}) as cache:
+            one, (first, second, _) = cache.one, replicas_of(cache)
+            await write(cache, creation, "EXPIRE k 100")
+            tombstones = one.node(first).evictor._tombstones
+            store = tombstones.store
+            ends = [ends for ends in permutations(one.names, 2) if first in ends]
+
+            def delay(seconds):
+                for pair in ends:
+                    one.network.path(*pair).draw_s = lambda: seconds
+
+            tombstones.store = lambda bucket, items: (items and delay(delay_s)) or store(bucket, items)
+            eviction = asyncio.ensure_future(nominate(cache, first))
+            await one.pass_s(0.01)
+            await cache.send(second, "GET other")
+            await one.wait_until(lambda: first in one.node(second).coordinator.takeover.reasons())
+            assert await cache.send(second, "PERSIST k") == [ONE]
+            delay(0)
+            await eviction
+            await one.pass_s(3)
+            await one.heal()
+            assert await cache.read_everywhere("TTL k") == {b":-1\r\n"}
+            assert one.differences() == []
 
     run(story())

@@ -24,3 +24,22 @@ def test_a_hot_key_outlasts_any_number_of_others_by_uses_of_its_elements() -> No
     for _ in range(100):
         recency.note(hot[:8] + rng.randbytes(8) + rng.randbytes(16 * 500))
     assert recency.ticks(hot + cold).tolist() == [100, 0]
+
+
+def test_counts_saturate_and_decay() -> None:
+    rng, recency = random.Random(3), Recency()
+    hot, never = rng.randbytes(16), rng.randbytes(16)
+    for _ in range(300):
+        recency.note(hot * 64)
+    assert recency.counts(hot + never).tolist() == [255, 0]
+    recency.note(hot * 50_000)
+    assert recency.counts(hot).tolist() == [128]
+
+
+def test_a_frequent_key_outlasts_a_scan_only_for_lfu() -> None:
+    for keeps_frequent in (True, False):
+        rng, recency = random.Random(4), Recency()
+        recency.keeps_frequent, hot = keeps_frequent, rng.randbytes(16)
+        for digests in [hot * 64] * 3 + [rng.randbytes(16 * 2000) for _ in range(15)]:
+            recency.note(digests)
+        assert bool(recency.ticks(hot)[0]) == keeps_frequent
