@@ -67,9 +67,7 @@ def built(commit: str) -> Path:
     return tree
 
 
-def replace_version(cluster: Cluster, node: ClusterNode, tree: Path | None) -> tuple[str, float, float]:
-    """Stop a node when it may stop, and start it with other sources; returns its name and when it stopped."""
-
+def wait_until_stoppable(node: ClusterNode) -> None:
     def may_stop() -> bool:
         try:
             return bool(node.document("GET", f"/v1/can-stop?node={node.name}")["can_stop"])
@@ -77,6 +75,11 @@ def replace_version(cluster: Cluster, node: ClusterNode, tree: Path | None) -> t
             return False
 
     wait_until(may_stop, 60, f"{node.name} may stop")
+
+
+def replace_version(cluster: Cluster, node: ClusterNode, tree: Path | None) -> tuple[str, float, float]:
+    """Stop a node when it may stop, and start it with other sources; returns its name and when it stopped."""
+    wait_until_stoppable(node)
     began_s = time.monotonic()
     assert node.stop() == 0
     ended_s = time.monotonic()

@@ -1,0 +1,63 @@
+"""The procedures of docs/upgrading.md lose no acknowledged update."""
+
+from __future__ import annotations
+
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+import pytest
+
+from tests.system.cluster_harness import Cluster, ClusterNode, wait_until
+from tests.system.versions import WITH_GENERATIONS, WITH_GROUPS, built, replace_version, wait_until_stoppable
+
+pytestmark = pytest.mark.deep
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize(("commit", "pauses"), [(WITH_GENERATIONS, False), (WITH_GROUPS, True)])
+def test_concurrent_appends_survive_a_rolling_upgrade(commit: str, tmp_path: Path, *, pauses: bool) -> None:
+    cluster = Cluster(tmp_path / "cluster", 3)
+    for node in cluster.nodes:
+        node.tree = built(commit)
+    acknowledged: list[tuple[bytes, bytes]] = []
+    is_over, gates = threading.Event(), [threading.Lock() for _ in range(6)]
+
+    def append(client: int, node: ClusterNode) -> None:
+        number = 0
+        while not is_over.wait(0.01):
+            number += 1
+            token = b"%d.%d" % (client, number)
+            # New keys keep the values short.
+            keys = [b"log%d:%d" % (index, len(acknowledged) // 5000) for index in range(12)]
+            with gates[client], suppress(OSError, EOFError):
+                replies = node.pipeline([(b"APPEND", key, token + b",") for key in keys])
+                acknowledged.extend(
+                    [(key, token) for key, one in zip(keys, replies, strict=True) if one[:1] == b":"]
+                )
+
+    def wait_for_appends() -> None:
+        goal = len(acknowledged) + 2000
+        wait_until(lambda: len(acknowledged) >= goal, 60, "the clients make progress")
+
+    with cluster, ThreadPoolExecutor(len(gates)) as pool:
+        cluster.start()
+        cluster.join(cluster.nodes[1:])
+        clients = [pool.submit(append, *pair) for pair in enumerate(cluster.nodes * 2)]
+        try:
+            for node in cluster.nodes:
+                wait_for_appends()
+                with ExitStack() as paused:
+                    for gate in gates if pauses else ():
+                        paused.enter_context(gate)
+                    replace_version(cluster, node, None)
+                    for other in cluster.nodes:
+                        wait_until_stoppable(other)
+            wait_for_appends()
+        finally:
+            is_over.set()
+        for client in clients:
+            client.result()
+        found = {key: set(cluster[0].command(b"GET", key).split(b",")) for key in dict(acknowledged)}
+        assert [(key, token) for key, token in acknowledged if token not in found[key]] == []
