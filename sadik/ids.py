@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final, NewType
 
 NodeId = NewType("NodeId", str)
@@ -36,6 +37,12 @@ def process_name(node: str, number: int) -> NodeId:
 def node_of(member: str) -> NodeId:
     """The node to which a process belongs."""
     return NodeId(member.partition("~")[0])
+
+
+def is_node_majority(some: Iterable[str], members: Iterable[str]) -> bool:
+    """Whether some processes belong to a majority of the members' nodes. Each node counts once."""
+    nodes = {*map(node_of, members)}
+    return 2 * len(nodes.intersection(map(node_of, some))) > len(nodes)
 
 
 def process_number(member: str) -> int:

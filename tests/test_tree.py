@@ -83,6 +83,7 @@ EVENT_LOOP_FILES = (
     "node/conversions/sender.py",
     "node/barrier.py",
     "node/takeover/service.py",
+    "node/takeover/waking.py",
     "node/whole_buckets/pauses.py",
     "node/whole_buckets/flushing.py",
     "node/coordinator/calls.py",

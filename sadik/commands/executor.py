@@ -189,10 +189,30 @@ class Executor:
 
     def submit(self, pipeline: Pipeline) -> None:
         """Queue a pipeline's unanswered commands for the next ``flush``. ``done`` may be called at once."""
+        if pipeline.session.from_node and pipeline.next_job() is not None and self._returns(pipeline):
+            return
         self.enqueue(pipeline)
         if self._queue and not self._is_due:
             self._is_due = True
             self._loop.call_soon(self._flush_due)
+
+    def _returns(self, pipeline: Pipeline) -> bool:
+        """Return forwarded writes that a pause has interrupted to their sender; False if they continue."""
+        waking, on_spent = self._coordinator.waking, pipeline.budget.on_spent
+        if not (pipeline.session.from_node and on_spent and waking.has_paused_since(pipeline.begun_ns)):
+            return False
+        jobs = [job for job in pipeline.jobs if job.reply is NOT_RUN]
+        if any(map(_has_begun, jobs)) or not [job for job in jobs if job.writes]:
+            return False
+        on_spent(pipeline)
+        return True
+
+    def _is_abandoned(self, pipeline: Pipeline, job: Job) -> bool:
+        """Whether a command must not begin, because its client may have retried it at another node."""
+        is_in_exec = pipeline.is_ordered and pipeline.session.id
+        if is_in_exec or _has_begun(job):
+            return False
+        return self._server.has_given_up(pipeline.session, pipeline.begun_ns)
 
     def enqueue(self, pipeline: Pipeline) -> None:
         """Like ``submit``, for a caller that calls ``flush`` itself. This saves a turn of the event loop."""
@@ -214,6 +234,10 @@ class Executor:
     def flush(self) -> None:
         """Begin the next stage of all pipelines that wait."""
         if not self._queue:
+            return
+        is_late = monotonic_ns(self._clock) > self._coordinator.batches.awake_until_ns
+        if is_late and self._coordinator.waking.holds(self.flush):
+            self._queue = [pipeline for pipeline in self._queue if not self._returns(pipeline)]
             return
         queue, self._queue = self._queue, []
         loops: dict[tuple[object, ...], TransactionLoop] = {}
@@ -252,6 +276,8 @@ class Executor:
                     pipeline.budget.on_spent(pipeline)
                     return {}
                 job.finish(self._not_run())
+            elif pipeline.session.has_ended and self._is_abandoned(pipeline, job):
+                job.finish(Failure("ERR the client has closed its connection; nothing was done"))
             elif job.wait is not None or job.is_awaited:
                 self.spawn(self._run_task(pipeline, job))
                 return {}
@@ -343,7 +369,7 @@ class Executor:
     async def run_jobs(self, session: Session, jobs: Sequence[Job]) -> list[Reply]:
         """The replies of parts of a command. Parts on different keys run side by side."""
         pipeline = Pipeline(session, ReplyBudget(self._server.limits.output_bytes_max, None), _ignore, 0)
-        pipeline.is_part = True
+        pipeline.is_part, pipeline.begun_ns = True, monotonic_ns(self._clock)
         pipeline.jobs += jobs
         for job in jobs:
             if job.is_blind:
@@ -354,7 +380,13 @@ class Executor:
         ended: asyncio.Future[None] = self._loop.create_future()
         pipeline.done = partial(_set_ended, ended)
         self.submit(pipeline)
-        await ended
+        try:
+            await ended
+        except asyncio.CancelledError:
+            if not pipeline.session.id:
+                # An HTTP client has timed out.
+                pipeline.session.end(is_lost=True)
+            raise
         return pipeline.replies()
 
     # Tasks.
@@ -395,6 +427,11 @@ class Executor:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
+
+
+def _has_begun(job: Job) -> bool:
+    """Whether a command may have had effects that it must complete or undo."""
+    return job.earlier is not None or job.wait is not None or (job.is_awaited and job.command.blocks)
 
 
 def _runs_alone(command: Command, arguments: list[bytes]) -> bool:

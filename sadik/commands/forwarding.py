@@ -121,7 +121,7 @@ class Forwarding:
         self._message_bytes_max = max(2 * limits.set_bytes_max, _MESSAGE_BYTES_MIN)
         self._loop = asyncio.get_running_loop()
         self._is_stopped = False
-        coordinator.run_calls = self._run_calls
+        coordinator.run_calls, coordinator.return_calls = self._run_calls, self._return_calls
         coordinator.run_command = self._run_command
         coordinator.run_write = self._run_write
 
@@ -379,6 +379,18 @@ class Forwarding:
             clients, ForwardedCommands(partial(_packed, clients, self._message_bytes_max), answer), sent
         )
 
+    def _return_calls(
+        self, clients: list[CallsOfClient], sent: SentFingerprints | None, answer: Answer
+    ) -> None:
+        """Answer a message with writes without running it. Its sender retries for clients that still wait."""
+        find = self._server.executor.admission.find
+        commands = [words for client in clients for words in client.commands]
+        rows = [_NODE_COMMANDS.get(words[0]) or find(words) for words in commands if words]
+        if any(row and row.writes for row in rows):
+            answer(pack([NOT_RUN] * len(commands)))
+        else:
+            self._run_calls(clients, sent, answer)
+
     def _run_command(
         self, bucket: bytes, protocol: int, arguments: list[bytes], quorums: RequestOptions | None = None
     ) -> Awaitable[bytes]:
@@ -401,12 +413,12 @@ class Forwarding:
     ) -> None:
         count, pipelines, sessions = message.count, [], {}
         # The replies must fit into one message. The sender repeats the commands that have not run.
-        budget = ReplyBudget(REPLIES_BYTES, count)
+        budget, now_ns = ReplyBudget(REPLIES_BYTES, count), monotonic_ns(self._coordinator.store.clock)
         for client in clients:
             place = client.bucket, client.protocol, client.options, client.origin, client.is_monitored
             if place not in sessions:
                 sessions[place] = Session.of_node(*place)
-            pipeline = Pipeline(sessions[place], budget, count, 0)
+            pipeline = Pipeline(sessions[place], budget, count, now_ns)
             pipeline.is_sent, pipeline.is_part, pipeline.sent = True, client.is_part, sent
             pipelines.append(pipeline)
             for words in client.commands:

@@ -321,7 +321,8 @@ class TransactionLoop:
         ):
             # The node has stood still. Two turns later it has read the links, which may tell of a takeover.
             self._has_polled, call_soon = True, asyncio.get_running_loop().call_soon
-            call_soon(call_soon, self._go_on, True)
+            if not self._coordinator.waking.holds(partial(self._go_on, True)):
+                call_soon(call_soon, self._go_on, True)
             return True
         transaction, done = self._transaction, self._on_told
         if self._has_messages or (self._has_events and transaction.log):

@@ -7,6 +7,7 @@ clients have their turn in between. In MULTI and in a script a command is never 
 from __future__ import annotations
 
 from collections.abc import Hashable, Iterator
+from functools import partial
 from typing import Final
 
 from sadik.commands.admission import job_of
@@ -44,6 +45,8 @@ async def run_in_parts(call: Call) -> Reply:
         len(job.arguments[at]) > ELEMENT_BYTES_MAX for at in command.element_positions(job.arguments)
     ):
         raise long_element_error()
+    # The parts are dropped if the client times out.
+    call.session.on_end = partial(session.end, is_lost=True)
     replies: list[Reply] = []
     for words in _by_size(job):
         parts = [job_of(session, command, one) for one in _by_coordinator(call, words)]

@@ -13,7 +13,7 @@ Source: Marzullo, Owicki, "Maintaining the Time in a Distributed System" (1983),
 from __future__ import annotations
 
 from sadik.env.clock import Clock
-from sadik.ids import NodeId
+from sadik.ids import NodeId, node_of
 
 _MS = 1_000_000
 
@@ -63,8 +63,13 @@ class MemberHealth:
         now_ms = self._clock.monotonic_ns() // _MS
         return [*self._final_ms.values(), *(least + now_ms for least, _ in self._clocks.values())]
 
-    def ahead_ms(self) -> int:
+    def ahead_ms(self, me: str = "") -> int:
         """The least offset of this node's clock from the cluster's time; negative if it is behind."""
         own = self._clock.wall_ms() - self._clock.monotonic_ns() // _MS
-        others = [max(least - own, 0) + min(most - own, 0) for least, most in self._clocks.values()]
-        return -sorted([0, *others])[len(others) // 2]
+        # The processes of a node share its clock, which counts once.
+        offsets = {
+            node_of(process): max(least - own, 0) + min(most - own, 0)
+            for process, (least, most) in self._clocks.items()
+        }
+        offsets[node_of(me)] = 0
+        return -sorted(offsets.values())[(len(offsets) - 1) // 2]

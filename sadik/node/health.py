@@ -94,7 +94,7 @@ class NodeHealth:
         self.look()
 
     def _clock_trouble(self) -> ClockError | None:
-        ahead_ms = self.member_health.ahead_ms()
+        ahead_ms = self.member_health.ahead_ms(self.node)
         if abs(ahead_ms) <= self._offset_max_ms:
             return None
         side = "ahead of" if ahead_ms > 0 else "behind"

@@ -259,6 +259,7 @@ class Node:
             members=self.members,
             peers=self.peers,
             links=self.transport,
+            waking=self.coordinator.waking,
             stored=stored,
             store=self._store,
         )

@@ -11,6 +11,7 @@ import base64
 import hashlib
 import json
 from dataclasses import dataclass, field
+from types import SimpleNamespace
 
 from sadik.commands.sibling_values import ReadOutcome
 from sadik.errors import InvalidContext, LimitReached
@@ -46,6 +47,9 @@ class FakeCoordinator:
         self.fault: Exception | None = None
         self.gate: asyncio.Event | None = None
         self.is_ready = True
+        self.waking = SimpleNamespace(
+            **dict.fromkeys(("holds", "is_holding", "is_timeout"), lambda *_: False)
+        )
         self.trouble = ""
         self.calls: list[tuple[object, ...]] = []
         self.facts: dict[str, object] = {"node_id": "n1", "engine": {"keys": 3}}

@@ -32,6 +32,11 @@ def test_a_node_is_right_or_wrong_by_the_median_of_all_clocks() -> None:
     assert abs(health_of({N2: 3_600_000, N3: 3_600_000})[0].ahead_ms() + 3_600_000) <= 2
 
 
+def test_the_processes_of_a_node_count_as_one_clock() -> None:
+    assert health_of({N2: 0, N3: -2000, "n3~2": -2000, "n3~3": -2000})[0].ahead_ms(N1) == 0
+    assert health_of({"n1~2": 0, "n1~3": 0, N2: -2000, N3: -2000})[0].ahead_ms(N1) > 1990
+
+
 def test_of_two_clocks_the_one_behind_is_right() -> None:
     """What it writes is taken by both."""
     assert abs(health_of({N2: -2000})[0].ahead_ms() - 2000) <= 2

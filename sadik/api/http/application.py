@@ -125,6 +125,8 @@ class Application:
                     _check_framing(request)
                     target = resolve(request.raw_path.encode(errors="surrogateescape"))
                     route = target.route
+                    if request.method not in ("GET", "HEAD"):
+                        await connection.admit_write(is_cancellable=route in _KEY_ROUTES)
                     user = await self._authorize(request, target)
                     self._check_request(request, target)
                     self._take(request, target, user)

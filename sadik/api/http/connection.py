@@ -23,7 +23,8 @@ from aiohttp.streams import EMPTY_PAYLOAD, StreamReader
 from sadik.api.http.instruments import HttpInstruments
 from sadik.api.http.limits import HEADERS_MAX, PIPELINE_MAX, HttpLimits
 from sadik.api.http.probes import ProbeConnection, Probes
-from sadik.api.http.problems import ProblemError, answer_of, render
+from sadik.api.http.problems import ProblemError, answer_of, busy, render
+from sadik.node.takeover.waking import Waking
 
 _READ_BYTES: Final = 64 << 10
 """Buffered bytes of a body at which aiohttp stops reading from the socket (it allows twice that)."""
@@ -45,6 +46,7 @@ class ConnectionSet:
     limits: HttpLimits
     probes: Probes
     instruments: HttpInstruments
+    waking: Waking
     open: dict[HttpConnection, None] = field(default_factory=dict)
     lingering: int = 0
 
@@ -95,6 +97,8 @@ class HttpConnection(web.RequestHandler):
         self._lingering: asyncio.TimerHandle | None = None
         self.active = False
         self.head_since_s = 0.0
+        self._received_s = 0.0
+        self._write: asyncio.Task[object] | None = None
         self._body: StreamReader = EMPTY_PAYLOAD
         """The last request's body: until it is complete, incoming bytes belong to no head."""
 
@@ -112,9 +116,10 @@ class HttpConnection(web.RequestHandler):
     def data_received(self, data: bytes) -> None:
         if self.refused:
             return
+        self._received_s = self._now_s()
         if not self.active and data and self._body.is_eof():
             if not self.head_since_s:
-                self.head_since_s = self._now_s()
+                self.head_since_s = self._received_s
             self._head_bytes += len(data)
         super().data_received(data)
         if self._messages:
@@ -136,6 +141,22 @@ class HttpConnection(web.RequestHandler):
             self._connections.lingering -= 1
         del self._connections.open[self]
         super().connection_lost(exc)
+        waking, waited_ns = self._connections.waking, int((self._now_s() - self._received_s) * 1e9)
+        if self._write is not None and (waking.is_holding() or waking.is_timeout(waited_ns)):
+            self._write.cancel()
+
+    async def admit_write(self, *, is_cancellable: bool) -> None:
+        """Hold a write while the node resumes from a pause. Raises ``ProblemError`` if its client has left.
+
+        Args:
+            is_cancellable: Cancel the request if its client times out later, and may retry at another node.
+        """
+        resumed = asyncio.Event()
+        if self._connections.waking.holds(resumed.set):
+            await resumed.wait()
+            if self._socket is None:
+                raise busy("the client left while the node was paused")
+        self._write = asyncio.current_task() if is_cancellable else None
 
     def on_request_start(self) -> None:
         """Note that a complete request head has reached its handler."""
@@ -144,7 +165,7 @@ class HttpConnection(web.RequestHandler):
         self._head_bytes = 0
 
     def on_request_end(self) -> None:
-        self.active = False
+        self.active, self._write = False, None
 
     def refuse(self, problem: ProblemError) -> None:
         """Send an error outside of any request, and close the connection.

@@ -88,7 +88,7 @@ class HttpServer:
         probes = Probes(coordinator.ready, full, self.instruments.refuse_connection, self._limits.linger_s)
         # These refusals are not counted, because the metric is about the connection limit.
         self._probes = Probes(coordinator.ready, only_probes, lambda: None, self._limits.linger_s)
-        self.connections = ConnectionSet(self._limits, probes, self.instruments)
+        self.connections = ConnectionSet(self._limits, probes, self.instruments, coordinator.waking)
         self.probe_address: Address | None = None
         self.application = Application(
             coordinator,

@@ -107,6 +107,12 @@ class Batcher:
         """Run the input of all connections in rounds: one batch, then the other commands."""
         taken = buffers = self.window.take()
         arrived_ns = self.window.arrived_ns
+        is_late = monotonic_ns(self._clock) > self._coordinator.batches.awake_until_ns
+        if is_late and self._coordinator.waking.is_holding():
+            for buffer in taken:
+                buffer.owner.read_ahead()
+                self._coordinator.waking.holds(buffer.owner.wake)
+            return
         try:
             for _ in range(_ROUNDS_PER_TURN):
                 batch, runs = self._batch, self._runs
@@ -248,6 +254,8 @@ class Batcher:
         """Send the replies of a run that has failed or unfinished operations."""
         first, stop = runs.stops[number - 1] if number else 0, runs.stops[number]
         buffer = runs.lanes[number]
+        if buffer.owner.ended:
+            buffer.owner.server.has_given_up(buffer.owner.session, runs.arrived_ns)
         leftovers = Leftovers(batch, first, stop, resp3=buffer.resp3, now_ms=wall_ms(self._clock))
         if leftovers.rest:
             buffer.owner.defer(leftovers.rest, first=True)

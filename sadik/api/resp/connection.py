@@ -8,6 +8,10 @@ A client that does not read its replies gets no more of them, but its input is s
 whole pipeline before they read the first reply. The client is cut off once so much input waits, or so many
 replies, and it still reads nothing.
 
+A client may close its side and still read the replies, as ``nc`` does. But in a cluster, a client that closes
+during a pause of the node or after a long wait has *given up*. It may have retried at another node, so its
+remaining input is dropped (``node/takeover/waking.py``).
+
 After a protocol error a connection *lingers*: the server closes its own side behind the error, and drops
 further input until the next tick. Closing at once, with input unread, would make the operating system reset
 the connection. A client that is sending a value that is too long has more time: it would see a broken pipe
@@ -45,6 +49,8 @@ _TOO_LONG = ("Protocol error: invalid bulk length", "Protocol error: too big req
 """The protocol errors that occur while the client is still sending its request."""
 _BACKLOG_BYTES = 64 * 1024
 """Input that may wait for a later turn while more is read."""
+_HELD_BYTES = 8 << 20
+"""Input that is read after a pause in search of its end. Socket buffers hold less."""
 
 
 class ConnectionOwner(Protocol):
@@ -60,7 +66,11 @@ class ConnectionOwner(Protocol):
 
     def on_open(self, connection: RespConnection) -> None: ...
 
+    def on_eof(self, connection: RespConnection) -> None: ...
+
     def on_close(self, connection: RespConnection) -> None: ...
+
+    def has_given_up(self, session: Session, begun_ns: int) -> bool: ...
 
     def allowance_of(self, session: Session) -> Allowance | None: ...
 
@@ -84,6 +94,7 @@ class RespConnection(asyncio.BaseProtocol):
         lingering: Input is read only to be dropped, until a tick without any, or for ``linger_ticks``.
         ended: The client has closed its side, or sent a protocol error: the connection closes once earlier
             input has run.
+        eof_ns: The time at which the client has closed its side, or 0.
         backlogged: Input beyond the limit waits to run, so no more is read.
         blocked: The client does not read its replies, so none of its input runs.
         buffer: The input, its parser, and a direct way to the socket. The event loop calls its ``receive``.
@@ -102,6 +113,8 @@ class RespConnection(asyncio.BaseProtocol):
         "closing",
         "data_received",
         "ended",
+        "eof_ns",
+        "has_given_up",
         "held",
         "is_metered",
         "linger_ticks",
@@ -130,7 +143,8 @@ class RespConnection(asyncio.BaseProtocol):
         self.uses_batch = False
         self.is_metered = False
         self.rests = False
-        self.ended = False
+        self.ended = self.has_given_up = False
+        self.eof_ns = 0
         self.blocked = False
         self.backlogged = False
         self.closing = False
@@ -163,6 +177,7 @@ class RespConnection(asyncio.BaseProtocol):
             return False
         # Input from before the end is still run and answered; then the server closes.
         self.ended = True
+        self.server.on_eof(self)
         self.update_buffer()
         self.wake()
         return True
@@ -240,7 +255,7 @@ class RespConnection(asyncio.BaseProtocol):
         buffer.needs_attention = True
         buffer.ignores_input = self.closing
         if self.closing or self.ended:
-            self.session.end(is_lost=self.lost)
+            self.session.end(is_lost=self.lost or self.has_given_up)
         buffer.is_fast = self.uses_batch and not (
             buffer.waiting
             or self.closing
@@ -353,6 +368,20 @@ class RespConnection(asyncio.BaseProtocol):
         self.lingering = False
         self.update_buffer()
         self._finish()
+
+    def give_up(self) -> None:
+        """Drop the input of a client that has timed out."""
+        self.has_given_up = True
+        self.close_after_replies()
+
+    def read_ahead(self) -> None:
+        """Keep reading while the input is held after a pause, because its end may follow."""
+        if self.closing or self.blocked:
+            return
+        if self.buffer.buffered() > _HELD_BYTES:
+            self.limit_backlog()
+        elif self.backlogged:
+            self.end_backlog()
 
     def linger_after_replies(self, error: str) -> None:
         """Run no more input; once the remaining replies are sent, close this side and drop further input.

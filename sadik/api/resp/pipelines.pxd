@@ -64,4 +64,4 @@ cdef bint _confirms(Command command) except -1
 @cython.locals(pipeline=Pipeline)
 cdef list _unanswered(list pipelines)
 @cython.locals(job=Job)
-cdef bint _may_change_session(Pipeline pipeline) except -1
+cdef bint _ends_blocking(Pipeline pipeline) except -1

@@ -199,7 +199,7 @@ class Pipelines:
     ) -> None:
         """Run parts of one connection's fast-path commands, and hand over their replies."""
         pipeline = Pipeline(session, ReplyBudget(self._reply_bytes_max, None), partial(_hand_over, done), 0)
-        pipeline.is_part = True
+        pipeline.is_part, pipeline.begun_ns = True, monotonic_ns(self._clock)
         for words in commands:
             self._executor.add(pipeline, words, False, False)
         self._executor.submit(pipeline)
@@ -325,7 +325,7 @@ class Pipelines:
         if round_.in_flight:
             buffer.waiting = False
         if (
-            (pipeline.is_closed and _may_change_session(pipeline))
+            (pipeline.is_closed and not _ends_blocking(pipeline))
             or not connection.uses_batch
             or session.queue is not None
             or session.tracker is not None
@@ -338,6 +338,8 @@ class Pipelines:
                 round_.window.on_answered(
                     awaited, round_.buffers, round_.arrived_ns, monotonic_ns(self._clock)
                 )
+        if session.has_ended and not _ends_blocking(pipeline):
+            connection.server.has_given_up(session, pipeline.begun_ns)
         if session.close_after_reply:
             connection.close_after_replies()
         elif round_.in_flight and buffer.needs_attention:
@@ -371,10 +373,10 @@ def _unanswered(pipelines: list[Pipeline]) -> list[Pipeline]:
     return [pipeline for pipeline in pipelines if not pipeline.owner.is_answered]
 
 
-def _may_change_session(pipeline: Pipeline) -> bool:
-    """False if a pipeline ends with a blocking command. Such a command changes no login or bucket."""
+def _ends_blocking(pipeline: Pipeline) -> bool:
+    """Whether a pipeline ends with a blocking command, which waits on purpose and changes no session."""
     job = pipeline.jobs[-1] if pipeline.jobs else None
-    return job is None or job.command is None or not job.command.blocks
+    return job is not None and job.command is not None and job.command.blocks
 
 
 def _may_take_long(job: Job) -> bool:

@@ -9,13 +9,13 @@ lost it, or until it gives up by itself. So neither a node that returns nor one 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from typing import Annotated, Final, NamedTuple
 
 import msgspec
 
 from sadik.comms.messages import Name, Packed
-from sadik.ids import NodeId, node_of
+from sadik.ids import NodeId, is_node_majority, node_of
 
 HOLD_NS: Final = 10_000_000_000
 """The time after a switch in which a master stays although it is degraded.
@@ -89,12 +89,14 @@ class Election:
         if choice is not None:
             is_lost = self._is_lost(choice, candidates, successor, now_ns)
             self.choice = msgspec.structs.replace(choice, is_lost=is_lost)
-            votes = [
-                told is not None and told.is_lost and told.rank == choice.rank
-                for process, told in others.items()
-                if node_of(process) != choice.node
+            voters = {process: told for process, told in others.items() if node_of(process) != choice.node}
+            agreed = [
+                process
+                for process, told in voters.items()
+                if told and told.is_lost and told.rank == choice.rank
             ]
-            if not (is_lost and (choice.node == self._node or _is_majority([is_lost, *votes]))):
+            is_agreed = is_node_majority([self._node, *agreed], [self._node, *voters])
+            if not (is_lost and (choice.node == self._node or is_agreed)):
                 return
         epoch = 1 if choice is None else choice.epoch + 1
         self._choose(Choice(epoch, successor, candidates[successor].address), now_ns)
@@ -119,7 +121,3 @@ def _successor(candidates: Mapping[NodeId, Candidate], master: str) -> NodeId | 
     return min(
         candidates, key=lambda node: (not candidates[node].is_healthy, node <= master, node), default=None
     )
-
-
-def _is_majority(votes: Collection[bool]) -> bool:
-    return 2 * sum(votes) > len(votes)

@@ -241,6 +241,21 @@ class RespServer:
             connection.send(error(reply.value))
             connection.close_after_replies()
 
+    def on_eof(self, connection: RespConnection) -> None:
+        """Note that a client has closed its side."""
+        connection.eof_ns = self._clock.monotonic_ns()
+        if self.coordinator.waking.is_holding():
+            connection.give_up()
+
+    def has_given_up(self, session: Session, begun_ns: int) -> bool:
+        """Check whether a client has timed out on its request from ``begun_ns``, and drop its input if so."""
+        connection = self._connections.get(session.id)
+        if connection is None:
+            return session.is_lost and self.coordinator.has_others
+        if self.coordinator.waking.is_timeout(connection.eof_ns - begun_ns):
+            connection.give_up()
+        return connection.has_given_up
+
     def on_close(self, connection: RespConnection) -> None:
         """Forget a connection."""
         self.tracking.stop(connection.session)

@@ -25,7 +25,7 @@ from sadik.comms.peers import Peers
 from sadik.comms.transport import Frame, Identity
 from sadik.env.clock import Clock
 from sadik.errors import ProtocolError
-from sadik.ids import NodeId
+from sadik.ids import NodeId, is_node_majority
 from sadik.kernels import digest
 from sadik.node.buckets.registry import Bucket
 from sadik.node.changes.expiry_checks import ExpiredRecord, ExpiryChecks
@@ -140,7 +140,7 @@ class Endings:
         self._send(sorted(self._linked), events)
 
     def _on_link_up(self, peer: Identity) -> None:
-        was_cut_off = 2 * (len(self._linked) + 1) <= len(self._batches.view.nodes)
+        was_cut_off = not is_node_majority([self._batches.node, *self._linked], self._batches.view.nodes)
         self._linked.add(peer.node)
         if not self.is_on:
             return

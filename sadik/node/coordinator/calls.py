@@ -29,6 +29,7 @@ from sadik.node.data.remote_copies import KeyFingerprint, SentFingerprints
 from sadik.node.exact.conditions import Condition
 from sadik.node.quorums.names import Quorum
 from sadik.node.quorums.options import RequestOptions
+from sadik.node.takeover.waking import Waking
 
 TICK_MS: Final = 50
 """A coordinator looks this often for overdue requests, and repeats misrouted ones."""
@@ -156,15 +157,18 @@ class CommandForwarder:
 
     Attributes:
         run_command, run_calls, run_write: Run the commands of CALL, CALLS and WRITE. The executor sets them.
+        return_calls: Takes the place of ``run_calls`` for a message that may have waited through a pause.
         keep_links_alive, after_messages: ``Peers.keep_alive`` and ``Peers.after_messages``.
         pause: ``Links.pause``.
         under_way: The numbers of the messages that have no answer yet.
     """
 
-    def __init__(self, batches: Batches, peers: Peers) -> None:
+    def __init__(self, batches: Batches, peers: Peers, waking: Waking) -> None:
+        self.waking = waking
         self.batches, self._clock = batches, batches.health.clock
         self.run_command: RunCommand = _no_server
         self.run_calls: RunCalls = _no_server
+        self.return_calls: RunCalls = _no_server
         self.run_write: RunWrite = _no_server
         self.keep_links_alive, self.after_messages = peers.keep_alive, peers.after_messages
         self.pause = peers.pause
@@ -275,7 +279,8 @@ class CommandForwarder:
         self.batches.check_layout(peer, request.layout)
         tag = request.tag or request.layout
         sent = SentFingerprints(peer, tag, request.fingerprints) if request.fingerprints else None
-        self.run_calls(request.clients, sent, answer)
+        is_stale = monotonic_ns(self._clock) > self.batches.awake_until_ns and self.waking.is_stale(peer)
+        (self.return_calls if is_stale else self.run_calls)(request.clients, sent, answer)
 
     def _serve_write(self, peer: NodeId, payload: bytes) -> Awaitable[bytes]:
         request = decoded(payload, WriteRequest)

@@ -60,6 +60,7 @@ from sadik.node.replication.interface import Replication
 from sadik.node.replication.quorum import QuorumReplication
 from sadik.node.room import UsageMeter
 from sadik.node.takeover.service import Takeover
+from sadik.node.takeover.waking import Waking
 from sadik.node.whole_buckets.changes import LEVEL, BucketChanges
 from sadik.node.whole_buckets.flushing import BucketFlusher
 from sadik.node.whole_buckets.one_coordinator import OneCoordinator
@@ -169,12 +170,15 @@ class Coordinator(CommandForwarder):
             exact=self.exact,
             instruments=instruments,
         )
+        waking = Waking(config.peers, batches, peers)
         self._collections = CollectionReader(batches, store, hints, peers)
         self.limit_hits = LimitHits(store.clock)
         self.load_collection = self._collections.indexed
-        self.exact_records = ExactRecords(self.exact, store, peers, self.load_collection, batches.deadline_ns)
+        self.exact_records = ExactRecords(
+            self.exact, store, peers, self.load_collection, batches.deadline_ns, waking.is_stale
+        )
         routing = Routing(lambda: batches.routes, store.buckets, self.exact_records.owner)
-        super().__init__(batches, peers)
+        super().__init__(batches, peers, waking)
         self.holder, self.earlier_coordinator = routing.holder, routing.earlier_coordinator
         # The bound methods save a call for each batch.
         self.submit = batches.submit
@@ -182,7 +186,7 @@ class Coordinator(CommandForwarder):
         self.health = self.batches.health
         self.route = routing.route
         self.on_link_down = self.batches.on_link_down
-        self._forwards = ForwardService(self.batches, peers, instruments)
+        self._forwards = ForwardService(self.batches, peers, waking, instruments)
         self._stale_reads = instruments.stale_reads
         self.evicted = instruments.evicted
         self.loans = Loans(self.batches.now_ns, 2 * config.limits.request_timeout_ms)
@@ -286,6 +290,7 @@ class Coordinator(CommandForwarder):
         self.notices.stop()
         self.pauses.stop()
         self.takeover.stop()
+        self.waking.stop()
         self.conversions.stop()
         self._exact_replication.stop()
         if self._ticker is not None:
@@ -351,6 +356,7 @@ class Coordinator(CommandForwarder):
 
     def _tick(self) -> None:
         self._ticker = asyncio.get_running_loop().call_later(TICK_MS / 1000, self._tick)
+        self.waking.on_tick()
         self.limits.refresh()
         timeout_ms = self._timeout_ms + self.limits.request_extra_ms
         self.batches.set_timeout(timeout_ms)

@@ -24,8 +24,9 @@ from sadik.kernels import batch as columns
 from sadik.kernels import packets, quorum
 from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.flight import Flight
-from sadik.node.coordinator.refusals import encode_failures
+from sadik.node.coordinator.refusals import encode_failures, leave
 from sadik.node.instruments import CoordinatorInstruments
+from sadik.node.takeover.waking import Waking
 
 log = logging.getLogger("sadik.coordinator")
 
@@ -38,9 +39,11 @@ _FORWARD_REPLY: Final = Kind.FORWARD | REPLY
 class ForwardService:
     """Runs the operations that other nodes forward, and sends them the answers."""
 
-    def __init__(self, batches: Batches, peers: Peers, instruments: CoordinatorInstruments) -> None:
+    def __init__(
+        self, batches: Batches, peers: Peers, waking: Waking, instruments: CoordinatorInstruments
+    ) -> None:
         self._batches = batches
-        self._peers = peers
+        self._peers, self._waking = peers, waking
         self._forwarded, self._clock = instruments.forwarded_in, batches.health.clock
         self._waiting: Messages = []
         # The batches that messages wait for, each with the number of its runs that have no answer.
@@ -57,11 +60,23 @@ class ForwardService:
         self._run_waiting()
 
     def _run_waiting(self) -> None:
+        if self._waiting and monotonic_ns(self._clock) > self._batches.awake_until_ns:
+            self._return_stale()
         if self._waiting and not self._awaited:
             messages, self._waiting = self._waiting, []
             self._run(messages)
 
-    def _run(self, messages: Messages) -> None:
+    def _return_stale(self) -> None:
+        """Leave the operations that may have waited through a pause to their senders, which retry them."""
+        messages, self._waiting, fresh = self._waiting, [], []
+        for message in messages:
+            if self._waking.is_stale(message[0]):
+                self._run([message], True)
+            else:
+                fresh.append(message)
+        self._waiting = fresh + self._waiting
+
+    def _run(self, messages: Messages, is_stale: bool = False) -> None:
         batches, refusal = self._batches, None
         try:
             batch, stops, timeouts_ms, layouts = packets.decode_operations(
@@ -91,7 +106,10 @@ class ForwardService:
         done = partial(self._reply, messages, stops)
         flight = Flight(batch, stops, done, now_ns, now_ns + timeout_ms * 1_000_000)
         self._awaited[batch] = len(messages)
-        if refusal is None:
+        if is_stale:
+            leave(batch, 0)
+            batches.ask(flight, 0)
+        elif refusal is None:
             batches.run(flight, _PEER)
         else:
             batches.refuse(flight, refusal)

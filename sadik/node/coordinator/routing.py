@@ -37,6 +37,30 @@ def mode_of(bucket: Bucket) -> Mode | None:
     return "one" if bucket.properties.updates == "one" else None
 
 
+class Topology(NamedTuple):
+    """The broken links between running nodes, as far as this node knows them.
+
+    Attributes:
+        indirect: The nodes that are down for this node, but that other nodes connect it to.
+        demoted: Those of them that are passed over.
+        broken: The two ends of each broken link.
+    """
+
+    indirect: frozenset[NodeId] = frozenset()
+    demoted: frozenset[NodeId] = frozenset()
+    broken: frozenset[frozenset[NodeId]] = frozenset()
+
+    def links(self, view: View) -> npt.NDArray[np.bool_]:
+        """Whether two running nodes are linked, by their numbers. A link without a report counts as up."""
+        is_live = np.array(view.up, dtype=np.bool_) | _among(view.nodes, self.indirect)
+        links = is_live[:, None] & is_live
+        numbers = {node: number for number, node in enumerate(view.nodes)}
+        for first, second in self.broken:
+            if first in numbers and second in numbers:
+                links[numbers[first], numbers[second]] = links[numbers[second], numbers[first]] = False
+        return links
+
+
 class Choice(NamedTuple):
     """All that decides on the coordinator of each key.
 
@@ -50,6 +74,7 @@ class Choice(NamedTuple):
     passed_over: frozenset[NodeId] = frozenset()
     missing: frozenset[NodeId] = frozenset()
     modes: Mapping[bytes, Mode] = {}
+    topology: Topology = Topology()
 
     def rule(self, bucket: Bucket) -> tuple[Targets, int | None, bool]:
         """A bucket's replicas, the number of its one coordinator or None, and whether any replica will do.
@@ -61,22 +86,35 @@ class Choice(NamedTuple):
         if mode != "one" or not targets.everywhere:
             return targets, None, mode == "anywhere"
         first = int.from_bytes(digest.digest(bucket.name)[:8], "big")
-        order = [(first + step) % count for step in range(count)]
-        live = [number for number in order if view.up[number] or view.nodes[number] in self.missing]
-        able = [number for number in live if view.nodes[number] not in self.passed_over]
-        return targets, next(iter(able or live), None), False
+        order = np.array([[(first + step) % count for step in range(count)]], dtype=np.uint16)
+        leader = int(self._best(order, np.array([NOBODY], dtype=np.uint16))[0])
+        return targets, None if leader == NOBODY else leader, False
 
     def coordinators(self, targets: Targets, leader: int | None = None) -> Numbers:
         """The coordinator of each partition's updates. That is a fallback if no primary is left."""
         if leader is not None:
             return np.full_like(targets.coordinator, leader)
-        nodes, chosen = self.view.nodes, targets.coordinator.copy()
-        is_live = np.array(self.view.up, dtype=np.bool_) | _among(nodes, self.missing)
-        for eligible in (is_live, is_live & ~_among(nodes, self.passed_over))[: 1 + bool(self.passed_over)]:
-            for column in reversed(range(targets.n)):
-                primaries = targets.primaries[:, column]
-                np.copyto(chosen, primaries, where=eligible[primaries])
-        return chosen
+        return self._best(targets.primaries, targets.coordinator)
+
+    def linked(self) -> Choice:
+        """The choice among the nodes that this node has links to."""
+        return self._replace(missing=frozenset(), topology=Topology())
+
+    def _best(self, primaries: Numbers, otherwise: Numbers) -> Numbers:
+        """The first running primary of each row that is not passed over.
+
+        If all are passed over, one that is linked to a majority of its row is preferred.
+        """
+        nodes, topology = self.view.nodes, self.topology
+        if not primaries.size:
+            return otherwise
+        is_live = np.array(self.view.up, dtype=np.bool_) | _among(nodes, self.missing | topology.indirect)
+        ranks = (is_live * np.where(_among(nodes, self.passed_over | topology.demoted), 1, 3))[primaries]
+        if topology.broken:
+            counts = topology.links(self.view)[primaries[:, :, None], primaries[:, None, :]].sum(axis=2)
+            ranks[(ranks == 1) & (2 * counts > primaries.shape[1])] = 2
+        best = primaries[np.arange(len(primaries)), ranks.argmax(axis=1)]
+        return np.where(ranks.any(axis=1), best, otherwise)
 
 
 def _among(nodes: Collection[NodeId], some: Collection[NodeId]) -> npt.NDArray[np.bool_]:
@@ -87,12 +125,14 @@ class Updaters(NamedTuple):
     """The coordinators of one bucket's updates, by partition.
 
     Attributes:
-        chosen: The coordinator, or NOBODY if no node can be reached.
+        chosen: The coordinator, or the best linked node if it has no link to this one; NOBODY without any.
         waits: The updates must wait, because the coordinator is changing or out of reach.
+        relays: For updates that would wait, a peer that has a link to their coordinator; else NOBODY.
     """
 
     chosen: Numbers
     waits: npt.NDArray[np.bool_]
+    relays: Numbers
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,7 +151,6 @@ class Routes:
         tag: A number that is equal at two nodes if they have the same view.
         refilling: The number of nodes that answer, and have lost their data.
         unreached: While there are such nodes, the number of nodes that do not answer.
-        up_elsewhere: The nodes that are down for this node, while a linked node still reaches them.
     """
 
     choice: Choice
@@ -124,13 +163,16 @@ class Routes:
     tag: int = 0
     refilling: int = 0
     unreached: int = 0
-    up_elsewhere: frozenset[NodeId] = frozenset()
     _updaters: dict[object, Updaters] = field(default_factory=dict, compare=False)
     _tables: dict[object, quorum.Table] = field(default_factory=dict, compare=False)
 
     @property
     def view(self) -> View:
         return self.choice.view
+
+    @property
+    def indirect(self) -> frozenset[NodeId]:
+        return self.choice.topology.indirect
 
     def widened(self, sizes: QuorumSizes, n: int) -> QuorumSizes:
         """Let a read wait for one more replica for each that is being refilled, as far as replicas answer."""
@@ -151,15 +193,20 @@ class Routes:
             for one, (then, leading, was_anywhere) in zip(self.earlier, rules[1:], strict=True):
                 is_kept &= (one.coordinators(then, leading) == one.view.me) & (was_anywhere <= is_anywhere)
             waits = (chosen == view.me) & ~is_kept
-            if self.up_elsewhere:
-                # A fallback would miss the updates that such a primary runs for the other nodes.
-                is_fallback = (chosen == view.me) & (targets.primaries != view.me).all(axis=1)
-                waits |= _among(view.nodes, self.up_elsewhere)[targets.primaries].any(axis=1) & is_fallback
-            if self.choice.missing:
-                waits |= np.isin(chosen, np.flatnonzero(_among(view.nodes, self.choice.missing)))
-                linked = self.choice._replace(missing=frozenset())
-                chosen = linked.coordinators(targets, linked.rule(bucket)[1])
-            self._updaters[rules] = Updaters(chosen, waits)
+            relays, missing, indirect = np.full_like(chosen, NOBODY), self.choice.missing, self.indirect
+            if missing or indirect:
+                for side in (targets, targets.also or targets):
+                    # A quorum with fallbacks would miss the updates that such a primary runs for other nodes.
+                    has_indirect = _among(view.nodes, indirect)[side.primaries].any(axis=1)
+                    waits |= (chosen == view.me) & has_indirect & (side.live_primaries <= side.n // 2)
+                for number in np.flatnonzero(_among(view.nodes, indirect - missing)):
+                    peers = np.flatnonzero(self.choice.topology.links(view)[number] & view.up)
+                    relays[chosen == number] = peers[0] if len(peers) else NOBODY
+                is_unlinked = np.isin(chosen, np.flatnonzero(_among(view.nodes, missing | indirect)))
+                waits |= is_unlinked
+                linked = self.choice.linked()
+                chosen = np.where(is_unlinked, linked.coordinators(targets, linked.rule(bucket)[1]), chosen)
+            self._updaters[rules] = Updaters(chosen, waits, relays)
         return self._updaters[rules]
 
     def table(self, bucket: Bucket, *, forwards_updates: bool) -> quorum.Table:
@@ -172,7 +219,7 @@ class Routes:
         if (rules, forwards_updates) not in self._tables:
             view, (targets, _, is_anywhere), updaters = self.view, rules[0], None
             if not (is_anywhere or view.alone):
-                chosen, waits = self.updaters(bucket)
+                chosen, waits, _ = self.updaters(bucket)
                 updaters = np.where(waits, np.uint16(NOBODY), chosen).tobytes()
             also = targets.also
             holders = view.coordinators(targets, self.avoided) if self.avoided else targets.coordinator

@@ -118,6 +118,7 @@ class ExactRecords:
 
     Args:
         deadline_ns: Gives the end of a request with some options.
+        is_stale: ``Waking.is_stale``.
     """
 
     def __init__(
@@ -127,7 +128,9 @@ class ExactRecords:
         peers: Peers,
         load: Load,
         deadline_ns: Callable[[RequestOptions], int],
+        is_stale: Callable[[NodeId], bool],
     ) -> None:
+        self._is_stale = is_stale
         self._buckets = exact.buckets
         self._store = store
         self._peers = peers
@@ -275,6 +278,8 @@ class ExactRecords:
         request: OwnerRequest = decoded(payload, OwnerRequest)  # type: ignore[arg-type]
         if request.bucket not in self._buckets:
             raise Misrouted("the node does not know of the exact bucket yet; nothing was done")
+        if isinstance(request, Clear) and self._is_stale(peer):
+            raise Misrouted("the node was paused; nothing was done")
         if request.partition >= len(self._buckets[request.bucket].roles):
             raise InvalidRequest(f"there is no partition {request.partition}")
         deadline_ns = self._now_ns() + request.timeout_ms * 1_000_000

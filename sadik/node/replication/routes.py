@@ -10,6 +10,7 @@ from typing import Final
 from sadik.errors import Misrouted
 from sadik.ids import NodeId
 from sadik.kernels import digest
+from sadik.members.view import NOBODY
 from sadik.node.buckets.facts import Bucket
 from sadik.node.buckets.properties import are_updates_anywhere
 from sadik.node.coordinator.batches import Batches
@@ -48,7 +49,7 @@ class BucketRoutes:
         )
         self.shift = 16 - view.partition_bits
         self.nodes: dict[int, NodeId | None] = {}
-        may_wait = bool(routes.earlier or routes.is_leaving or routes.choice.missing or routes.up_elsewhere)
+        may_wait = bool(routes.earlier or routes.is_leaving or routes.choice.missing or routes.indirect)
         self.waits: list[bool] = routes.updaters(bucket).waits.tolist() if may_wait else []
         self.single_need = _ONE_NODE if are_updates_anywhere(bucket.properties) else _COORDINATOR
 
@@ -80,7 +81,10 @@ class RouteCache:
         partition = _partition_of(known, key)
         node = self._node_of(known, key, partition, need)
         if is_single and known.waits and known.waits[partition]:
-            raise Misrouted(_CHANGING)
+            relay = int(known.routes.updaters(bucket).relays[partition])
+            if is_sent or relay == NOBODY:
+                raise Misrouted(_CHANGING)
+            return known.routes.view.nodes[relay]
         if is_sent and node is not None and node in known.routes.disagreeing:
             raise Misrouted(_CHANGING)
         return node

@@ -7,7 +7,7 @@
    node.
 3. **A coordinator that learns that it is passed over acknowledges no update** that lacks its quorum then,
    unless the key has no conflict (``conflicts.py``). For an update that a passed-over node has begun, any
-   change of the terms counts so.
+   change of the terms or of the broken links counts so.
 
 A node without a majority waits only for the nodes that it reaches, as a side of a split must. A cluster with
 a node of an earlier version does not wait at all, because that node tells no view.
@@ -69,9 +69,11 @@ class Agreement:
         before, only_passes_over = self.terms, _only_passes_over(self.terms, terms)
         if (self.earlier or not only_passes_over) and self.choice not in self.earlier:
             self.earlier += (self.choice,)
+        has_other_links = choice.topology != self.choice.topology
         self.terms, self.choice = terms, choice
         if terms == before:
-            return Change.NONE
+            # Among passed-over primaries the links decide which one coordinates.
+            return Change.DOUBT if has_other_links and terms.is_passed_over(self._me) else Change.NONE
         self.tag = _tag_of(terms)
         if before.is_passed_over(self._me) or terms.is_passed_over(self._me):
             return Change.DOUBT

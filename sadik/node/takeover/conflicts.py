@@ -83,14 +83,15 @@ class EarlierUpdates:
     def _rivals(self, flight: Flight, routes: Routes) -> dict[NodeId, list[int]]:
         """The other primaries of a batch's updates, each with its operations.
 
-        A node that is down, and has been passed over all the time, has coordinated nothing.
+        A node that no node reaches, and that has been passed over all the time, has coordinated nothing.
         """
         view, now, rivals = routes.view, self._batches.routes, dict[NodeId, list[int]]()
         for i in _updates_of(flight.batch):
             bucket, partition = flight.bucket(i), view.partition_of(flight.batch.digest(i))
             for node in () if bucket.is_exact else view.owners(partition, bucket.properties.n, bucket.name):
                 epoch = routes.epochs.get(node, 0)
-                is_out = epoch % 2 and epoch == now.epochs.get(node) and not self._peers.is_up(node)
+                is_running = self._peers.is_up(node) or node in now.indirect
+                is_out = epoch % 2 and epoch == now.epochs.get(node) and not is_running
                 if node != self._batches.node and not is_out:
                     rivals.setdefault(node, []).append(i)
         return rivals

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import msgspec
+
 from sadik.comms.messages import Packed, Unsigned
 from sadik.ids import NodeId
 
@@ -39,6 +41,7 @@ class ToldView(Packed, frozen=True):
         reason: Why the sender is passed over, as far as it knows.
         is_refilling: The sender has lost its data, and does not have all of it again yet.
         fence, changes: See ``node/data/fence.py``.
+        distances: The hops to nodes that the sender reaches only through other nodes (``reachability.py``).
     """
 
     terms: Terms
@@ -50,6 +53,7 @@ class ToldView(Packed, frozen=True):
     is_refilling: bool = False
     fence: Unsigned = 0
     changes: Unsigned = 0
+    distances: dict[NodeId, Unsigned] = msgspec.field(default_factory=dict)
 
 
 class ConflictsRequest(Packed, frozen=True):

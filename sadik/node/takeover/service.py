@@ -19,7 +19,7 @@ from sadik.comms.messages import MESSAGE_CHARACTERS_MAX, decoded, encode
 from sadik.comms.peers import Peers
 from sadik.config import ClusterConfig
 from sadik.errors import InvalidRequest, StorageError
-from sadik.ids import NodeId, node_of
+from sadik.ids import NodeId, is_node_majority, node_of
 from sadik.kernels import digest
 from sadik.members.membership import Membership
 from sadik.members.persistence import reading
@@ -34,6 +34,8 @@ from sadik.node.takeover.absence import OVERLOADED, SUSPECTED, Absence
 from sadik.node.takeover.agreement import Agreement, Change, merged, passing_over
 from sadik.node.takeover.conflicts import EarlierUpdates
 from sadik.node.takeover.messages import Terms, ToldView
+from sadik.node.takeover.reachability import distances, distances_to_report, topology_of
+from sadik.node.takeover.waking import TICK_NS, Waking
 
 log = logging.getLogger("sadik.members")
 
@@ -41,7 +43,6 @@ EPOCHS: Final = "epochs"
 """The name of the stored value with the epochs."""
 
 _MS: Final = 1_000_000
-_TICK_NS: Final = 50 * _MS
 _POLL_S: Final = 0.004
 """The time between two looks while commands wait, or earlier updates are under way."""
 _LINK_ROUND_TRIPS: Final = 6
@@ -79,6 +80,7 @@ class Takeover:
         members: Membership,
         peers: Peers,
         links: Links,
+        waking: Waking,
         stored: Mapping[str, bytes],
         store: Callable[[str, bytes], None],
     ) -> None:
@@ -89,7 +91,7 @@ class Takeover:
         self._me, self._health, self._now_ns = batches.node, batches.health, batches.now_ns
         self._patience_ns, self._timeout_ns = config.takeover_ms * _MS, config.peer_timeout_ms * _MS
         self._backdating = backdating
-        self._loop = asyncio.get_running_loop()
+        self._loop, self._waking = asyncio.get_running_loop(), waking
         self._view = view = batches.view
         self._modes: dict[bytes, Mode] = {}
         self._stamps: dict[bytes, int] = {}
@@ -181,7 +183,6 @@ class Takeover:
     def on_tick(self, now_ns: int) -> None:
         self._note_stall(now_ns)
         self._ticked_ns = now_ns
-        self._batches.awake_until_ns = now_ns + _TICK_NS + self._patience_ns // 4
         overdue = self._links.find_overdue(now_ns)
         is_anyone_out = overdue or self._overdue or self._agreement.choice.passed_over or self.is_passed_over
         if is_anyone_out or not self._is_settled or self._batches.overload():
@@ -192,7 +193,7 @@ class Takeover:
 
     def _note_stall(self, now_ns: int) -> None:
         """Note that the next tick is late, because this process has stood still."""
-        if now_ns - self._ticked_ns > _TICK_NS + self._patience_ns:
+        if now_ns - self._ticked_ns > TICK_NS + self._patience_ns:
             self._woke_ns = now_ns
             self._absence.note_unwell(now_ns)
 
@@ -231,6 +232,7 @@ class Takeover:
         if self._heard.get(self._me, 0) > self._agreement.terms.epochs.get(self._me, 0):
             # An even epoch that this node has not made comes from an earlier run.
             self._heard = passing_over(self._heard, [self._me])
+            self._waking.probe()
         is_news = before is not None and not told.terms.has_facts_of(before.terms)
         if is_news and not told.terms.has_facts_of(self._agreement.terms):
             self._members.catch_up(node)
@@ -337,7 +339,7 @@ class Takeover:
         return [node for node, is_up in pairs if is_up == are_up and node != self._me]
 
     def _is_majority(self, others: Collection[NodeId]) -> bool:
-        return 2 * (len(others) + (self._view.me >= 0)) > len(self._view.nodes)
+        return is_node_majority([self._me, *others], self._view.nodes)
 
     def _linking_ns(self) -> int:
         """The time within which a link to a healthy node comes up."""
@@ -386,15 +388,16 @@ class Takeover:
         waits = is_linking or self._is_majority(up)
         missing = [one for one in down if waits and not terms.is_passed_over(one)]
         passed_over = filter(terms.is_passed_over, [*up, self._me])
-        return Choice(view, frozenset(passed_over), frozenset(missing), self._modes)
+        peers = self._peer_views()
+        reached = {self._me: tuple(self._reached())} if view.me >= 0 else {}
+        reached |= {peer: told.reached for peer, told in peers.items()}
+        topology = topology_of(reached, distances(down, peers.values(), len(view.nodes)), terms)
+        return Choice(view, frozenset(passed_over), frozenset(missing), self._modes, topology)
 
-    def _up_elsewhere(self) -> frozenset[NodeId]:
-        """The nodes that are down, and that a peer reaches. A side of a split ignores them."""
-        peers, told = self._reached(), self._agreement.told
-        down = frozenset(self._others(are_up=False))
-        if not (down and self._is_majority(peers)):
-            return frozenset()
-        return down.intersection([node for one in peers if one in told for node in told[one].reached])
+    def _peer_views(self) -> dict[NodeId, ToldView]:
+        """The views of the nodes that are up. An overdue node counts, because it may still confirm updates."""
+        told = self._agreement.told
+        return {peer: told[peer] for peer in self._others(are_up=True) if peer in told}
 
     def _degraded(self) -> frozenset[NodeId]:
         """The linked nodes that take no writes or stop. An earlier version says so by gossip."""
@@ -454,8 +457,9 @@ class Takeover:
 
     def _is_needed(self) -> bool:
         """Whether some key may have no primary that is in."""
-        others = [node for node in self._view.nodes if node != self._me]
-        return sum(map(self._agreement.terms.is_passed_over, others)) >= min(2, len(others))
+        others = [node for node in self._view.nodes if node_of(node) != node_of(self._me)]
+        demoted = {*map(node_of, filter(self._agreement.terms.is_passed_over, others))}
+        return len(demoted) >= min(2, len({*map(node_of, others)}))
 
     def _is_behind(self) -> bool:
         return not self.is_complete() or any(self._me in one.hinted for one in self._agreement.told.values())
@@ -478,6 +482,9 @@ class Takeover:
             self._is_refilling,
             fence=self._backdating.fence,
             changes=self._backdating.changes,
+            distances=distances_to_report(
+                self._others(are_up=False), self._peer_views(), len(self._view.nodes)
+            ),
         )
         if told != self._told:
             self._told = told
@@ -497,7 +504,6 @@ class Takeover:
             agreement.terms.epochs,
             agreement.terms.layout if is_mixed else agreement.tag,
             *self._refill_counts(),
-            frozenset() if is_mixed else self._up_elsewhere(),
         )
         health.troubled = degraded
         if choice.passed_over != health.degraded:

@@ -220,7 +220,8 @@ def test_two_nodes_with_different_layouts_refuse_and_nothing_is_done() -> None:
     """
 
     async def story() -> None:
-        async with cluster(5) as one:
+        # No node is demoted meanwhile, which would leave the operations to the handlers.
+        async with cluster(5, peers={"peer_timeout_ms": 5000}) as one:
             keys = [b"key-%d" % number for number in range(100)]
             rotated(one, "n1")
             replies = await one.answer(one.submit("n1", [(SET, key, b"v") for key in keys]))

@@ -288,7 +288,7 @@ def test_a_node_whose_first_link_is_to_a_fallback_waits_for_its_other_links(is_s
 )
 @pytest.mark.parametrize("place", [3, 6])
 def test_no_fallback_updates_a_key_whose_primaries_other_nodes_still_reach(place, update, expected):
-    """The first fallback refuses. A later one forwards to the first, which still has its links."""
+    """The fallback relays the update through a peer that has a link to the coordinator."""
 
     async def story():
         async with serving(7, "plain") as nodes:
@@ -297,11 +297,7 @@ def test_no_fallback_updates_a_key_whose_primaries_other_nodes_still_reach(place
             assert await nodes.caller(primaries[0])("SET", "lock", "theirs", "NX") is not None
             await nodes.isolate(order[place], *primaries)
             await nodes.pass_s(1)
-            reply = await client(*words)
-            if place == 3:
-                assert "nothing was done" in reply.text
-            else:
-                assert reply == expected
+            assert await client(*words) == expected
             assert await nodes.caller(order[4])("SET", "lock", "third", "NX") is None
             # Fallbacks take over once no node reaches a primary.
             for name in primaries:

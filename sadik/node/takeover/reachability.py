@@ -1,0 +1,46 @@
+"""Derives from the peers' views which links are broken, and which nodes are up beyond them.
+
+Distances spread as in distance-vector routing, limited by the number of nodes. A node reports a distance only
+if one of its peers needs it, so a crash or a clean network partition causes no extra messages.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+
+from sadik.ids import NodeId
+from sadik.node.coordinator.routing import Topology
+from sadik.node.takeover.messages import Terms, ToldView
+
+
+def distances(down: Collection[NodeId], views: Collection[ToldView], node_count: int) -> dict[NodeId, int]:
+    """The number of hops to each node in ``down`` that the sender of one of the views can reach."""
+    found = {}
+    for node in down:
+        paths = [1 if node in view.reached else view.distances.get(node, node_count) for view in views]
+        if (hops := 1 + min(paths, default=node_count)) < node_count:
+            found[node] = hops
+    return found
+
+
+def distances_to_report(
+    down: Collection[NodeId], peers: Mapping[NodeId, ToldView], node_count: int
+) -> dict[NodeId, int]:
+    """The distances by way of peers that another peer has no link to."""
+    if not down:
+        return {}
+    common = set(peers).intersection(*[(peer, *view.reached) for peer, view in peers.items()])
+    return distances(down, [view for peer, view in peers.items() if peer not in common], node_count)
+
+
+def topology_of(
+    reached: Mapping[NodeId, Collection[NodeId]], indirect: Collection[NodeId], terms: Terms
+) -> Topology:
+    """Combine the nodes that this node and each of its peers reach. Either end can declare a link broken."""
+    live = {*reached, *indirect}
+    broken = [
+        frozenset((node, other))
+        for node, others in reached.items()
+        for other in live.difference(others, [node])
+    ]
+    return Topology(frozenset(indirect), frozenset(filter(terms.is_passed_over, indirect)), frozenset(broken))

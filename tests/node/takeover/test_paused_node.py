@@ -1,0 +1,141 @@
+"""A node that resumes after a pause serves the clients that still wait, and none that have left."""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from urllib.parse import quote
+
+import pytest
+
+from sadik.sim import testbed
+from sadik.sim.node import HTTP_PORT, RESP_PORT
+
+PUT = "PUT /v1/kv/0/@ HTTP/1.1\r\nHost: localhost\r\nContent-Length: 3\r\n\r\nold"
+WRITES = [
+    "SET @ old",
+    "INCR @",
+    "GETSET @ old",
+    "RPUSH @ old",
+    "MULTI\r\nINCR @\r\nEXEC",
+    "EVAL \"return redis.call('INCR', KEYS[1])\" 1 @",
+    "INCR @\r\nGET other",
+    PUT,
+]
+
+
+@pytest.fixture(autouse=True)
+def _with_http(monkeypatch):
+    monkeypatch.setattr(testbed, "SimCluster", partial(testbed.SimCluster, with_http=True))
+
+
+async def send(node, request: str, key: str = ""):
+    reader, writer = await asyncio.open_connection(node.host, HTTP_PORT if request == PUT else RESP_PORT)
+    text = request.replace("@", quote(key)) if request == PUT else request.replace("@", key) + "\r\n"
+    writer.write(text.encode())
+    return reader, writer
+
+
+async def ask(node, request: str) -> bytes:
+    """Send a request like ``nc``, which closes its side at once."""
+    reader, writer = await send(node, request)
+    writer.write_eof()
+    reply = await reader.read()
+    writer.close()
+    return reply
+
+
+async def coordinator_and_peer(bed, *, is_consistent: bool = False):
+    """The coordinator of the keys with the tag ``{k}``, and a node that forwards to it."""
+    if is_consistent:
+        await ask(bed.nodes[0], """SADIK.BUCKET SET '{"consistent": true}'""")
+    await bed.sleep(1)
+    name = bed.nodes[0].node.coordinator.route(b"0", b"{k}") or bed.nodes[0].name
+    others = [node for node in bed.nodes if node.name != name]
+    return bed.cluster.nodes[name], max(
+        others, key=lambda node: node.node.coordinator.holder(b"0", b"{k}") == name
+    )
+
+
+def play(story, size: int = 3) -> None:
+    testbed.measure(story, testbed.steady(nodes=size, partitions=8))
+
+
+@pytest.mark.parametrize("is_consistent", [False, True])
+@pytest.mark.parametrize(
+    ("fault", "seconds", "size"),
+    [("pause", 0.6, 3), ("pause", 3, 3), ("paused peer", 0.6, 3), ("paused peer", 3, 4), ("stall", 0.6, 4)],
+)
+def test_only_the_writes_of_clients_that_still_wait_are_run(fault, seconds, size, is_consistent):
+    async def story(bed):
+        paused, peer = await coordinator_and_peer(bed, is_consistent=is_consistent)
+        entry = paused if fault == "pause" else peer
+        # Blind writes need no particular node.
+        writes = WRITES if fault == "pause" or is_consistent else WRITES[1:-1]
+        await ask(peer, "INCR {k}")
+        if fault == "stall":
+            bed.slow(paused, link_ms=1000 * seconds)
+        else:
+            paused.pause()
+        sending = [send(entry, write, f"{{k}}{at}") for at, write in enumerate(writes)]
+        (reader, patient), *leaving = await asyncio.gather(send(entry, "INCR {k}"), *sending)
+        await bed.sleep(0.02)
+        bed.slow(paused)
+        await bed.sleep(0.3)
+        for _, writer in leaving:
+            writer.close()
+        await bed.sleep(seconds - 0.32)
+        paused.resume()
+        reply = await reader.readline()
+        patient.close()
+        assert (
+            b"may have been applied" in reply
+            if (fault, seconds) == ("paused peer", 3)
+            else reply == b":2\r\n"
+        )
+        await bed.sleep(1)
+        for at, write in enumerate(writes):
+            assert await ask(paused, f"EXISTS {{k}}{at}") == b":0\r\n", write
+
+    play(story, size)
+
+
+@pytest.mark.parametrize("is_forwarded", [False, True])
+def test_an_update_that_a_pause_interrupts_is_not_retried_for_a_client_that_has_left(is_forwarded):
+    async def story(bed):
+        paused, peer = await coordinator_and_peer(bed)
+        await bed.set_properties(r=3)
+        for node in bed.nodes:
+            bed.slow(node, link_ms=10 * (node not in (paused, peer)))
+        _, writer = await send(peer if is_forwarded else paused, "GETSET {k} old")
+        await bed.sleep(0.008)
+        assert len(paused.node.coordinator.batches), "the update waits for its read quorum"
+        paused.pause()
+        await bed.sleep(1)
+        writer.close()
+        assert await ask(peer, "SET {k} new") == b"+OK\r\n"
+        paused.resume()
+        await bed.sleep(0.5)
+        assert await ask(peer, "GET {k}") == b"$3\r\nnew\r\n"
+
+    play(story)
+
+
+def test_a_client_that_closes_its_side_at_once_is_served_although_its_coordinator_pauses():
+    async def story(bed):
+        paused, peer = await coordinator_and_peer(bed)
+        paused.pause()
+        asyncio.get_running_loop().call_later(0.6, paused.resume)
+        assert await ask(peer, "INCR {k}\r\nGETSET {k} 5\r\nINCR {k}") == b":1\r\n$1\r\n1\r\n:6\r\n"
+
+    play(story)
+
+
+def test_a_single_node_runs_all_input_after_a_pause():
+    async def story(bed):
+        (node,) = bed.nodes
+        node.pause()
+        asyncio.get_running_loop().call_later(1, node.resume)
+        assert await ask(node, "INCR k") == b":1\r\n"
+
+    play(story, 1)
