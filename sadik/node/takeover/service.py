@@ -395,7 +395,7 @@ class Takeover:
         return Choice(view, frozenset(passed_over), frozenset(missing), self._modes, topology)
 
     def _peer_views(self) -> dict[NodeId, ToldView]:
-        """The views of the nodes that are up. An overdue node counts, because it may still confirm updates."""
+        """The views of the nodes that are up. An overdue node counts, as it may still confirm updates."""
         told = self._agreement.told
         return {peer: told[peer] for peer in self._others(are_up=True) if peer in told}
 

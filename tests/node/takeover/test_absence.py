@@ -1,0 +1,27 @@
+"""The time for which a demoted node stays out."""
+
+from sadik.node.takeover.absence import STARTS, Absence
+
+S = 1_000_000_000
+
+
+def ends_at(absence, at_ns, *, is_behind=False):
+    return absence.is_over(at_ns, is_behind=is_behind) and not absence.is_over(at_ns - 1, is_behind=is_behind)
+
+
+def test_a_starting_node_waits_only_to_catch_up():
+    absence = Absence(S // 10, 5 * S)
+    assert absence.reason == STARTS
+    assert ends_at(absence, 5 * S)
+    absence.note_unwell(6 * S)
+    assert ends_at(absence, 36 * S, is_behind=True)
+
+
+def test_the_wait_doubles_with_each_relapse_and_resets_after_a_healthy_period():
+    absence, now_ns = Absence(S // 10, 0), 0
+    for healthy_s, wait_s in [(0, 1), (63, 2), (1, 4), (1, 8), (1, 16), (1, 32), (1, 64), (1, 64), (64, 1)]:
+        absence.begin("slow", now_ns + healthy_s * S)
+        now_ns += (healthy_s + wait_s) * S
+        assert absence.reason == "slow"
+        assert ends_at(absence, now_ns)
+        absence.end(now_ns)

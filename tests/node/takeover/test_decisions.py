@@ -1,0 +1,435 @@
+"""Each condition by which one node demotes others, steps aside, returns and waits. Its peers are scripted."""
+
+from __future__ import annotations
+
+import logging
+from types import SimpleNamespace
+
+import msgspec
+import pytest
+
+from sadik.comms.messages import decoded, encode
+from sadik.config import ClusterConfig
+from sadik.kernels import batch as columns
+from sadik.node.buckets.registry import BucketProperties
+from sadik.node.coordinator.routing import Choice, Routes
+from sadik.node.coordinator.touched import TouchedKeys
+from sadik.node.takeover.absence import OVERLOADED, STARTS, SUSPECTED
+from sadik.node.takeover.messages import Terms, ToldView
+from sadik.node.takeover.service import EPOCHS, Takeover
+from tests.network import pass_ms
+from tests.node.takeover.fakes import MS, FakeFlight, FakePeers, in_virtual_time, now_ns, view_of
+
+
+def bucket(updates, stamp=1):
+    return SimpleNamespace(is_exact=False, properties=BucketProperties(updates=updates), stamp=stamp)
+
+
+class Scripted:
+    """Node ``a``. This one object stands for its batches, links, membership and all other neighbours."""
+
+    def __init__(self, nodes="abc", down="", **buckets):
+        self.node, self.nodes, self.down, self.now_ns = "a", nodes, set(down), now_ns
+        self.view = view_of(nodes, down)
+        self.routes, self.touched, self.peers = Routes(Choice(self.view)), TouchedKeys(), FakePeers()
+        self.health = SimpleNamespace(reason="", trouble=None, is_stopping=False, degraded=frozenset())
+        self.health.member_health = SimpleNamespace(degraded=frozenset())
+        self.health.clocks_ms, self.fence, self.changes = list, 7, 8
+        self.quorums = self.unanswered = self
+        self.flying, self.misrouted, self.waiting, self.overdue, self.silent = [], [], [], [], set()
+        self.events, self.suspected, self.stored, self.is_overloaded = [], [], {}, False
+        self.by_name = {name.encode(): value for name, value in buckets.items()}
+        self.get = self.by_name.get
+        for name in ("probe", "catch_up", "lose_needless", "on_tick", "merge_fence", "raise_fence"):
+            setattr(self, name, lambda *arguments, name=name: self.events.append((name, *arguments)))
+        parts = dict.fromkeys(
+            ("batches", "buckets", "exact", "hints", "members", "links", "waking", "backdating"), self
+        )
+        self.takeover = Takeover(
+            ClusterConfig(), **parts, peers=self.peers, stored={}, store=self.stored.__setitem__
+        )
+
+    def linked(self):
+        return [node for node in self.nodes if node not in ("a", *self.down)]
+
+    def is_silent(self, node):
+        return node in self.silent or node in self.overdue
+
+    def find_overdue(self, now_ns):
+        return list(self.overdue)
+
+    def slowest_ns(self):
+        return 10 * MS
+
+    def overload(self):
+        return self.is_overloaded
+
+    def tell_view(self, payload):
+        self.told = decoded(payload, ToldView)
+
+    def on_routes(self, routes):
+        self.routes = routes
+
+    def on_health(self, unfit, suspected):
+        self.unfit = unfit
+        self.suspected += suspected
+
+    # The script.
+
+    @property
+    def demoted(self):
+        return "".join(filter(self.told.terms.is_passed_over, self.nodes))
+
+    def hear(self, peer, epochs=(), *, without=(), layout=None, **fields):
+        """A peer tells a view that agrees with this node's, except as given."""
+        own = self.told.terms
+        terms = Terms(own.epochs | dict(epochs), layout or own.layout, own.buckets)
+        reached = tuple(node for node in self.nodes if node not in (peer, *without))
+        self.take_view(
+            peer, encode(msgspec.structs.replace(ToldView(terms, True, reached, (), False, ""), **fields))
+        )
+
+    def agree(self):
+        for peer in self.linked() * 2:
+            self.hear(peer, without=self.down)
+        return self
+
+    def see(self, down="", mark=1):
+        self.down = set(down)
+        self.takeover.on_view(view_of(self.nodes, down, mark))
+        for node in down:
+            self.peers.on_down(node, "closed")
+
+    def begin_update(self):
+        self.flying.append(FakeFlight(self.routes, columns.Batch()))
+        return self.flying[-1]
+
+    async def tick(self, milliseconds=50):
+        for _ in range(milliseconds // 50):
+            await pass_ms(50)
+            self.takeover.on_tick(now_ns())
+
+
+async def healthy(nodes="abc"):
+    node = Scripted(nodes).agree().agree()
+    await node.tick(2100)
+    assert not (node.demoted)
+    assert not (node.routes.earlier)
+    return node
+
+
+@pytest.mark.parametrize(
+    ("nodes", "overdue", "silent", "is_demoted"),
+    [
+        ("abc", "b", "", True),
+        ("abc", "b", "c", False),
+        ("abcd", "bc", "", False),
+        ("bcd", "b", "", False),
+        (["a", "b", "b~2", "c"], ["b", "b~2"], "", True),
+        (["a", "a~2", "a~3", "b", "c"], "bc", "", False),
+    ],
+)
+@in_virtual_time
+async def test_only_a_member_with_a_majority_of_nodes_demotes_overdue_peers(
+    nodes, overdue, silent, is_demoted
+):
+    node = await healthy(nodes)
+    node.overdue, node.silent = list(overdue), set(silent)
+    await node.tick()
+    assert ("lose_needless", node.overdue, now_ns() - 400 * MS) in node.events
+    await node.tick()
+    assert node.demoted == "".join(sorted(node.suspected)) == "".join(overdue) * is_demoted
+    assert node.unfit == node.routes.avoided == node.health.degraded == set(node.suspected)
+    assert not {*overdue} & {*node.told.reached}
+    node.overdue = []
+    await node.tick()
+    assert node.told.reached == tuple(node.linked())
+
+
+@pytest.mark.parametrize("doubt", ["none", "stall", "stall before a tick", "demoted"])
+@in_virtual_time
+async def test_a_lost_link_demotes_its_peer_at_once_unless_this_node_may_be_at_fault(doubt):
+    node = await healthy()
+    await pass_ms(151 if "stall" in doubt else 150)
+    if doubt == "stall before a tick":
+        await node.tick(2050)
+    if doubt == "demoted":
+        node.hear("c", {"a": 3})
+    node.see(down="b")
+    assert ("b" in node.demoted) == (doubt == "none") == (not node.routes.choice.missing)
+    assert node.routes.indirect == {"b"}
+    await node.tick(2050)
+    assert ("b" in node.demoted) == (doubt == "none")
+    await node.tick()
+    assert node.takeover.reasons()["b"] == "it is down"
+
+
+@in_virtual_time
+async def test_a_node_that_nobody_reaches_is_demoted_at_once_and_that_is_stored(caplog):
+    caplog.set_level(logging.INFO, "sadik.members")
+    node = Scripted(down="b").agree()
+    assert decoded(node.stored[EPOCHS], Terms).epochs == {"a": 2, "b": 1}
+    assert caplog.messages == ["node a coordinates its keys again", "node b is demoted"]
+
+
+@in_virtual_time
+async def test_a_minority_waits_for_missing_nodes_only_shortly_after_its_first_link():
+    node = Scripted("abcde", down="bcde")
+    assert not node.routes.choice.missing
+    await node.tick(1000)
+    assert node.demoted == "a"
+    node.see(down="cde")
+    await node.agree().tick(2050)
+    node.see(down="cde")
+    assert node.routes.choice.missing == {*"cde"}
+    await node.tick()
+    assert not (node.routes.choice.missing)
+    assert not (node.demoted)
+
+
+@pytest.mark.parametrize(
+    ("view", "returns"),
+    [
+        ({}, True),
+        ({"without": "a"}, False),
+        ({"reached": ("a", "b", "d")}, False),
+        ({"layout": 2}, False),
+        ({"layout": 2, "epochs": {"c": 1}}, True),
+        ({"hinted": ("a",)}, False),
+        ({"hinted": ("b",)}, True),
+        ({"hinted": ("a",), "epochs": {"b": 1}}, False),
+        ({"hinted": ("a",), "epochs": {"b": 1, "c": 1}}, True),
+    ],
+)
+@in_virtual_time
+async def test_a_starting_node_returns_once_it_is_in_touch_and_up_to_date_or_needed(view, returns):
+    node = Scripted(down="bc")
+    assert node.takeover.reasons() == {"a": STARTS}
+    node.down.clear()
+    node.hear("b")
+    node.hear("c", **view)
+    node.see()
+    assert ("a" not in node.demoted) == returns
+
+
+@pytest.mark.parametrize("setback", ["none", "stall", "trouble", "incomplete"])
+@in_virtual_time
+async def test_a_suspected_node_returns_after_a_healthy_second(setback):
+    node = await healthy(["a", "b", "b~2", "c"])
+    assert ("probe",) not in node.events
+    node.hear("c", {"a": 4, "b": 1, "b~2": 1})
+    assert (node.told.terms.epochs["a"], node.told.reason, node.events.count(("probe",))) == (5, SUSPECTED, 1)
+    assert "a" not in node.routes.avoided
+    node.takeover.is_complete = lambda: setback != "incomplete"
+    node.health.reason = "full" * (setback == "trouble")
+    await (pass_ms if setback == "stall" else node.tick)(200)
+    node.health.reason = ""
+    await node.tick(750)
+    assert "a" in node.demoted
+    await node.tick()
+    assert ("a" in node.demoted) == bool(node.told.reason) == (setback != "none")
+
+
+@in_virtual_time
+async def test_a_relapse_counts_from_the_latest_return():
+    node = await healthy()
+    await pass_ms(64_000)
+    await node.tick()
+    for epoch, demoted in ((3, ""), (5, "a")):
+        node.hear("b", {"a": epoch})
+        await node.tick(1000)
+        assert node.demoted == demoted
+
+
+@pytest.mark.parametrize("cause", ["stopping", "trouble", "overload"])
+@in_virtual_time
+async def test_a_node_ends_its_updates_before_it_steps_aside(cause):
+    node = await healthy()
+    update, health = node.begin_update(), node.health
+    node.is_overloaded, health.is_stopping = cause == "overload", cause == "stopping"
+    if node.is_overloaded:
+        await node.tick()
+    else:
+        health.reason, health.trouble = cause, "full" if cause == "trouble" else None
+        health.on_change()
+    assert (node.routes.is_leaving, node.demoted, node.told.is_degraded) == (True, "", cause == "trouble")
+    update.tally.waiting = 0
+    await pass_ms(4)
+    assert (node.routes.is_leaving, node.demoted, node.told.is_degraded) == (False, "a", cause != "overload")
+    assert node.takeover.reasons() == {"a": health.reason or OVERLOADED}
+    assert health.troubled == {*"a" * (cause != "overload")}
+    health.reason = "another text"
+    health.on_change()
+    assert node.told.reason == (health.reason if node.is_overloaded else cause)
+
+
+@pytest.mark.parametrize(("nodes", "demoted"), [("a", ""), ("abc", "a")])
+@in_virtual_time
+async def test_an_idle_node_steps_aside_at_once_unless_it_is_alone(nodes, demoted):
+    node = await healthy(nodes)
+    assert bool(node.told.terms.epochs) == bool(demoted)
+    node.begin_update().tally.waiting, node.health.reason = 0, "full"
+    node.health.on_change()
+    assert node.demoted == demoted
+    node.takeover.on_view(view_of("a"))
+    assert not node.demoted
+
+
+@in_virtual_time
+async def test_gained_keys_wait_for_a_lagging_peer_until_it_is_demoted():
+    node = await healthy()
+    update = node.begin_update()
+    node.see(mark=2)
+    assert (node.told.is_drained, update.held_runs, node.routes.disagreeing) == (False, None, {*"bc"})
+    update.tally.waiting = 0
+    node.hear("b")
+    node.hear("c", is_drained=False)
+    await node.tick(2050)
+    assert (len(node.routes.earlier) > 0, node.touched.is_recording, node.demoted) == (True, True, "")
+    await node.tick()
+    assert (node.demoted, node.told.is_drained) == ("c", True)
+    node.hear("b")
+    await node.tick(100)
+    assert node.routes.earlier, "a demoted peer gets a moment, too"
+    await node.tick()
+    assert not node.routes.earlier
+
+
+@in_virtual_time
+async def test_gained_keys_do_not_wait_for_a_demoted_peer_that_is_silent():
+    node = await healthy()
+    node.hear("b", {"c": 1})
+    node.begin_update().tally.waiting, node.silent = 0, {"c"}
+    node.see(mark=2)
+    assert node.told.is_drained
+    node.hear("b")
+    assert not node.routes.earlier
+
+
+@pytest.mark.parametrize("is_demoted", [False, True])
+@pytest.mark.parametrize(
+    "news", [{}, {"epochs": {"a": 5}}, {"epochs": {"c": 1}}, {"layout": 2}, {"without": "c"}]
+)
+@in_virtual_time
+async def test_updates_are_doubted_after_a_demotion_and_on_any_news_while_demoted(news, is_demoted):
+    node = await healthy()
+    node.hear("b", {"a": 2 + is_demoted})
+    update, node.peers.deliveries = node.agree().begin_update(), 0
+    node.hear("b", **news)
+    is_doubted = bool(news and node.takeover.is_passed_over)
+    assert (update.held_runs is not None) == is_doubted
+    assert node.peers.deliveries == (is_doubted or "layout" in news)
+    node.hear("b", **news)
+    assert node.events.count(("catch_up", "b")) == ("layout" in news)
+
+
+@in_virtual_time
+async def test_replies_that_precede_the_news_of_a_demotion_count():
+    node = await healthy()
+    update = node.begin_update()
+    node.peers.deliver = lambda: (setattr(update.tally, "waiting", 0), node.begin_update())
+    node.hear("b", {"a": 3})
+    assert [flight.held_runs for flight in node.flying] == [None, None]
+
+
+@in_virtual_time
+async def test_beside_an_earlier_version_only_degraded_nodes_lose_their_keys():
+    node = await healthy("abcd")
+    assert (node.routes.is_checked, node.routes.tag == 1) == (True, False)
+    node.peers.on_down("b", "restarts")
+    assert not node.routes.is_checked
+    node.health.member_health.degraded, node.overdue = frozenset("bc"), ["b"]
+    node.hear("d", is_degraded=True)
+    node.see(mark=2)
+    await node.tick()
+    assert (node.routes.choice.passed_over, node.routes.tag) == ({*"bd"}, 2)
+    assert not (node.demoted)
+    assert not (node.routes.earlier)
+    assert not (node.routes.disagreeing)
+    assert not (node.suspected)
+
+
+@in_virtual_time
+async def test_a_peer_that_steps_aside_gives_its_reason_and_is_not_suspected():
+    node = await healthy()
+    node.waiting = ["b", "c"]
+    node.hear("stranger", {"c": 1})
+    node.hear("b", {"b": 1}, reason="full")
+    assert (node.takeover.reasons(), node.suspected, node.told.hinted) == ({"b": "full"}, [], ("b",))
+    node.hear("c", without="b")
+    assert node.suspected == ["b"]
+    node.overdue = ["b"]
+    await node.tick()
+    node.hear("c")
+    assert node.takeover.reasons() == {"b": "it is not responding"}
+    node.hear("b", reason="full")
+    assert node.takeover.reasons() == {"b": "full"}
+
+
+@in_virtual_time
+async def test_fences_travel_with_the_views_and_rise_with_new_terms():
+    node = await healthy()
+    node.events.clear()
+    node.hear("b", fence=3, changes=4)
+    node.see(mark=2)
+    assert node.events == [("merge_fence", 3, 4), ("raise_fence", [])]
+    assert (node.told.fence, node.told.changes) == (7, 8)
+
+
+@in_virtual_time
+async def test_refilling_and_unreached_nodes_count_once_each():
+    node = await healthy(["a", "b", "b~2", "c", "c~2", "d"])
+    node.see(down=["c", "c~2"])
+    assert (node.routes.refilling, node.routes.unreached) == (0, 0)
+    for peer in ("b", "b~2"):
+        node.hear(peer, is_refilling=True)
+    node.takeover.on_refill(is_under_way=True)
+    assert (node.routes.refilling, node.routes.unreached, node.told.is_refilling) == (2, 1, True)
+
+
+@in_virtual_time
+async def test_the_terms_follow_the_buckets_that_have_a_mode():
+    node = Scripted(kept=bucket("one"))
+    digests = [node.told.terms.buckets]
+    for changed in (
+        bucket("spread"),
+        bucket("one"),
+        bucket("one"),
+        bucket("one", 2),
+        bucket("anywhere", 2),
+        bucket("spread"),
+    ):
+        node.by_name[b"0"] = changed
+        node.takeover.on_bucket(b"0")
+        digests.append(node.told.terms.buckets)
+    assert [*map(digests.index, digests)] == [0, 0, 2, 2, 4, 5, 0]
+    assert node.routes.choice.modes == {b"kept": "one"}
+
+
+@pytest.mark.parametrize("event", ["deadline", "answer", "routes", "overdue", "stop"])
+@in_virtual_time
+async def test_a_held_command_resumes_once(event):
+    node, resumed = await healthy(), []
+    node.silent, node.misrouted, begun_ns = {"b"}, ["batch"], now_ns()
+    node.takeover.hold(lambda: resumed.append((now_ns() - begun_ns) // MS), begun_ns + 40 * MS, "b")
+    await pass_ms(10)
+    if event == "answer":
+        node.silent.clear()
+    elif event == "routes":
+        node.hear("c", {"b": 1})
+    elif event == "overdue":
+        node.overdue = ["b"]
+    elif event == "stop":
+        node.takeover.stop()
+    await pass_ms(50)
+    assert resumed == {"deadline": [40], "routes": [10], "stop": []}.get(event, [12])
+    assert any(name == "on_tick" for name, *_ in node.events) == (event in ("routes", "overdue"))
+
+
+@in_virtual_time
+async def test_next_routes_waits_only_while_the_routes_are_current():
+    node = await healthy()
+    for routes, waited_ms in ((None, 0), (node.routes, 20)):
+        begun_ns = now_ns()
+        await node.takeover.next_routes(routes, begun_ns + 20 * MS)
+        assert now_ns() - begun_ns == waited_ms * MS
