@@ -174,7 +174,7 @@ class Ledger:
         for number, renewal in enumerate(self._renewals):
             deadline_ms = renewal.start_ms + self.ttl_ms - self._margin_ms
             is_too_early = renewal.until_ms + self.ttl_ms + self._margin_ms < write.start_ms
-            later = [one for one in self._renewals[number + 1 :] if one.until_ms < deadline_ms]
+            later = [one for one in self._renewals[number + 1 :] if one.done and one.end_ms < deadline_ms]
             if not is_too_early and (not later or self._may_begin_anew(later, deadline_ms)):
                 earliest_ms = min(earliest_ms, deadline_ms)
         return earliest_ms

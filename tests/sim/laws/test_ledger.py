@@ -75,6 +75,7 @@ def judged(story: str, *, skew_ms=0, sloppy=(), split=(), troubled=(), propertie
         ("added 0 a, renewed 10, read 1100 a", Law.ENDS),
         ("added 0 a, renewed 10, renewed 800, read 1700", Law.KEPT),
         ("added 0 a, renewed 10, renewed? 800, read 1100, read 1200 a", None),
+        ("added 0 a, renewed 10, renewed~ 800, read 1100", None),
         ("added 0 a, renewed 10, renewed? 800, read 2100 a", Law.ENDS),
         ("added 0 a, renewed 10, added 1100 b, read 2500 b", None),
         ("added 0 a, renewed 10, added 1100 b, read 2500", Law.KEPT),

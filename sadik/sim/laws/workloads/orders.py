@@ -35,9 +35,11 @@ class Orders(Workload):
         ]
 
     async def _process(self, home: str, client: Client) -> None:
+        # A fault wakes this thread. The first command should arrive after the fault has struck.
+        await self.trial.wait(self.rng.uniform(0, 0.15))
         client.preferred_node = home
         order = self.ledger(self.unique("order:"))
-        kind = self.rng.choice((STRING, STRING, HASH, SET, SORTED_SET))
+        kind = self.rng.choice((*[STRING] * 4, HASH, SET, SORTED_SET))
         self._orders.append((order, kind))
         steps = [("open", ""), ("", "open"), *[("open", "paid")] * (kind is STRING)]
         for state in self.rng.choice(steps):
