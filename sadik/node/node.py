@@ -637,6 +637,9 @@ class Node:
         self.evictor.on_view(view)
 
     def _on_bucket(self, name: bytes) -> None:
+        if self.buckets.leaving and self.buckets.get(name).is_exact:
+            # A strongly consistent bucket has no floor that would hide its flushed records.
+            self.trees.drop_leaving(self.engine)
         self.members.local_change()
         self.coordinator.on_bucket(name)
         self.collector.reviver.on_bucket(name)

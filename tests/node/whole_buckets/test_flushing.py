@@ -135,3 +135,21 @@ def test_elements_of_a_node_that_missed_the_flush_are_visible(searched_at_once, 
             assert await caller("HKEYS", "used") == ["new"]
 
     run(story())
+
+
+def test_flushed_keys_stay_gone_when_the_bucket_becomes_strongly_consistent():
+    """A large bucket is removed in the background, and only its floor hides it until then."""
+
+    async def story():
+        async with serving(2, "plain") as nodes:
+            caller, keys = nodes.caller("n1"), range(1200)
+            await caller("MSET", *(word for key in keys for word in (key, "old")))
+            slots = bool(nodes.node("n1").buckets.get(BUCKET).properties.slots)
+            for name in nodes.names:
+                nodes.node(name).trees.build_step = lambda engine, buckets: False
+            assert await caller("FLUSHDB") == OK
+            assert nodes.node("n1").trees.leaving
+            assert (await set_properties(caller, consistent=True, slots=slots))["consistent"]
+            assert await caller("EXISTS", *keys[:20]) == 0
+
+    run(story())
