@@ -20,7 +20,9 @@ class Protocol(NamedTuple):
 
 
 PROTOCOLS = {
-    "takeover": Protocol("node/takeover/*.py", "node/takeover/test_*.py", "node/test_sick_node.py"),
+    "takeover": Protocol(
+        "node/takeover/*.py node/data/fence.py", "node/takeover/test_*.py", "node/test_sick_node.py"
+    ),
     "conversion": Protocol(
         "node/conversions/*.py",
         "node/conversions/test_*.py",

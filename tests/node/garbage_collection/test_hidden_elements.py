@@ -6,6 +6,7 @@ import pytest
 
 from sadik.ids import stamp_at
 from sadik.kernels import typed
+from sadik.node.data.pages import page_of
 from sadik.node.garbage_collection import revival, sweeping
 from tests.node.garbage_collection.crafted import (
     NOW,
@@ -169,3 +170,10 @@ def test_a_late_flush_revives_the_keys_whose_elements_it_has_spared(node, value,
     node.plant(value, fields=[field])
     node.reviver.on_bucket(node.bucket.name)
     assert len(node.shared) == revived
+
+
+@pytest.mark.parametrize(
+    ("name", "kind"), [(b"key\x02field", typed.HASH), (b"other\x02field", 0), (b"key", 0)]
+)
+def test_only_its_own_elements_revive_a_key(name, kind):
+    assert revival.newer_kind(page_of([(bytes(16), name, set_of(string(60)))]), b"key", 0, NOW) == kind
