@@ -48,7 +48,12 @@ _CAUSES: Final = {
     "proof": ("repair",),
 }
 """The acts that bring about a protocol or one of its steps. The workloads cause the others."""
-_SENSITIVE_WORKLOADS: Final = {"update write": "journals", "pause": "orders", "isolate": "flushes"}
+_SENSITIVE_WORKLOADS: Final = {
+    "update write": "journals",
+    "pause": "orders",
+    "isolate": "flushes",
+    "break_links": "counters",
+}
 """The workload that best shows the harm of an act, or of a fault at a step. Most such trials get it."""
 
 

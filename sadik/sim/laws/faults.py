@@ -238,10 +238,10 @@ class Faults:
         links = list(combinations(self._trial.ports, 2))
         if not links:
             return False
-        if target or rng.random() < 0.6:
+        if target or rng.random() < 0.7:
             name = target or rng.choice(list(self._trial.ports))
             links = [link for link in links if name in link]
-            count = max(1, len(links) - rng.choice((1, 1, 1, 2)))
+            count = max(len(links) - rng.choice((1, 1, 1, 2)), (len(links) + 1) // 2)
         else:
             count = min(rng.randint(1, len(links)) for _ in range(2))
         paths = [
@@ -250,7 +250,7 @@ class Faults:
             for path in rng.sample([link, link[::-1]], rng.choice((1, 2, 2, 2)))
         ]
         with self._outages.during(paths), self._cut(paths):
-            await self._trial.wait(rng.choice((0, 2, 2)))
+            await self._trial.wait(rng.choice((2, 3, 4)))
             await self._past_timeouts(rng)
         return True
 

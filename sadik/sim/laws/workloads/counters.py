@@ -17,13 +17,14 @@ _COUNTERS: Final[dict[str, tuple[Words, Words]]] = {
     "views": (("INCR", "views"), ("GET", "views")),
     "stock": (("HINCRBY", "stock", "apples", 1), ("HGET", "stock", "apples")),
     "votes": (("ZINCRBY", "votes", 1, "ann"), ("ZSCORE", "votes", "ann")),
+    **{key: (("INCR", key), ("GET", key)) for key in map("id:{}".format, range(6))},
 }
 """The increment and the read of each counter."""
 _HIT: Final = "local n = redis.call('incr', KEYS[1]) redis.call('pexpire', KEYS[1], ARGV[1]) return n"
 
 
 class Counters(Workload):
-    """A counter, a field and a score that several clients raise by one."""
+    """Counters, a field and a score that several clients raise by one."""
 
     name = "counters"
 
@@ -32,7 +33,14 @@ class Counters(Workload):
         self._increments: dict[str, list[Call]] = {key: [] for key in _COUNTERS}
 
     def threads(self) -> list[Thread]:
-        return [self.repeat(self._count, 0.15) for _ in range(2)]
+        return [self.repeat(self._count, 0.15), self.repeat(self._count_everywhere, 0.8)]
+
+    async def _count_everywhere(self, client: Client) -> None:
+        """Raise all counters at all nodes at once, which exposes a key that has two coordinators."""
+        commands = [increment for increment, _ in _COUNTERS.values()]
+        for calls in await asyncio.gather(*(client.pipeline(commands, node) for node in self.trial.ports)):
+            for key, call in zip(_COUNTERS, calls, strict=True):
+                self._increments[key].append(call)
 
     async def _count(self, client: Client) -> None:
         key = self.rng.choice(list(_COUNTERS))
