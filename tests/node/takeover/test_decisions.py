@@ -433,3 +433,12 @@ async def test_next_routes_waits_only_while_the_routes_are_current():
         begun_ns = now_ns()
         await node.takeover.next_routes(routes, begun_ns + 20 * MS)
         assert now_ns() - begun_ns == waited_ms * MS
+
+
+@in_virtual_time
+async def test_a_node_reports_only_its_own_demotion():
+    node, reports = await healthy(), []
+    node.takeover.on_demoted = lambda: reports.append(node.demoted)
+    node.hear("b", {"c": 1})
+    node.hear("b", {"a": 3})
+    assert reports == ["ac"]
