@@ -44,8 +44,8 @@ def buckets():
     rng = random.Random(1)
     return [
         (one.workloads, msgspec.convert(PLACEMENTS[one.placements[0]] | one.properties, BucketProperties))
-        for _ in range(3000)
-        for one in draw_buckets(rng, rng.sample(list(WORKLOADS), 3))
+        for _ in range(1500)
+        for one in draw_buckets(rng, rng.sample(list(WORKLOADS), len(WORKLOADS)))
     ]
 
 
