@@ -53,6 +53,7 @@ _SENSITIVE_WORKLOADS: Final = {
     "pause": "orders",
     "isolate": "flushes",
     "break_links": "counters",
+    "rolling_restart": "sessions",
 }
 """The workload that best shows the harm of an act, or of a fault at a step. Most such trials get it."""
 
