@@ -264,7 +264,7 @@ def count(payloads):
         total = (total + of_rank[i]) * 0.5
     total += REGISTERS * sigma(of_rank[0] / <double>REGISTERS)
     estimate = alpha * REGISTERS * REGISTERS
-    if estimate >= total * COUNT_MAX:
+    if estimate >= total * <double>COUNT_MAX:
         # No real set of elements gives such registers.
         return COUNT_MAX
     estimate /= total
