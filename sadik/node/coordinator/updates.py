@@ -165,12 +165,13 @@ class Updates:
     def _run(self, part: Flight, routes: Routes, question: Flight, news: News) -> None:
         """Run the writes after the quorum read, for the keys whose local records are now up to date."""
         batches, batch = self._batches, part.batch
-        if monotonic_ns(self._store.clock) >= part.deadline_ns and not question.batch.errors:
+        now_ns = monotonic_ns(self._store.clock)
+        if now_ns >= part.deadline_ns and not question.batch.errors:
             batches.refuse(
                 part, Unavailable(f"reading the old value took all of the request's time; {UNREAD}")
             )
-        elif batches.routes is not routes:
-            # Another node may coordinate the keys now.
+        elif batches.routes is not routes or now_ns > batches.awake_until_ns:
+            # Another node may coordinate the keys now. After a pause, that news may still be in a socket.
             refusals.leave(batch, 0)
         elif unknown := self._unfit_keys(batch, question, news):
             for index in range(batch.count):
