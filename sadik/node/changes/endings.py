@@ -94,6 +94,7 @@ class Endings:
         self._linked: set[NodeId] = set()
         self._heard: set[NodeId] = set()
         self._returned_ns: int | None = None
+        self._rejoined_ns = 0
         self._deferred: deque[tuple[Bucket, ExpiredRecord]] = deque(maxlen=_EVENTS_MAX)
         # By the hash of an event, its latest number and the node that has announced it.
         self._known: dict[int, tuple[int, NodeId]] = {}
@@ -145,7 +146,7 @@ class Endings:
         if not self.is_on:
             return
         if was_cut_off:
-            self._returned_ns = self._clock.monotonic_ns()
+            self._returned_ns = self._rejoined_ns = self._clock.monotonic_ns()
         # The report shares its frame with this node's LISTEN, which leaves in the next turn.
         asyncio.get_running_loop().call_soon(self._send, [peer.node], list(self._reported))
 
@@ -219,6 +220,9 @@ class Endings:
         while self._waiting and now_ns - self._waiting[0][0] > wait_ns:
             if self._is_open((first := self._waiting.popleft())[1]):
                 self._waiting_long.append(first)
+        if now_ns - self._rejoined_ns < 2 * wait_ns:
+            # This node may have missed renewals, so the replicas that know the true expiry go first.
+            return
         for _ in range(min(len(self._waiting_long), _CHECKS_PER_TICK)):
             since_ns, ending = self._waiting_long[0]
             is_due = ending.ended_ms <= self._rerouted_ms or now_ns - since_ns > _LONG_WAIT_MS * 1_000_000
