@@ -47,6 +47,7 @@ BACKGROUND_KINDS: Final = frozenset(
         *(Kind.CHALLENGE, Kind.HELLO, Kind.WELCOME, Kind.REFUSE, Kind.PING, Kind.PONG),
         *(Kind.GOSSIP, Kind.GOSSIP | REPLY, Kind.EXCHANGE, Kind.EXCHANGE | REPLY),
         *(Kind.VOTE, Kind.VOTE | REPLY, Kind.MOVES, Kind.MOVES | REPLY),
+        *(Kind.CONFLICTS, Kind.CONFLICTS | REPLY),
     }
 )
 """The kinds of background frames. A scenario shows some of them after ``listen``."""
