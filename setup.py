@@ -61,9 +61,10 @@ OPTIMISE = ["-O3", "-g0", "-DNDEBUG", "-fno-plt", "--param=builtin-expect-probab
 DIAGNOSTICS = [
     # GCC 14 rejects these, so a build with any other compiler must fail on them too.
     "-Werror=incompatible-pointer-types",
-    "-Werror=int-conversion",
     "-Werror=implicit-function-declaration",
     "-Werror=implicit-int",
+    # Cython's overflow checks pass the operands of a pointer subtraction as integers.
+    "-Wno-int-conversion" if DEBUG else "-Werror=int-conversion",
     # Clang would warn about each option that only GCC has.
     "-Wno-unused-command-line-argument",
     "-Wno-unknown-warning-option",
