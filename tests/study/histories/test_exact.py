@@ -38,9 +38,9 @@ def test_the_shipped_code_keeps_all_models(run):
     verdicts = verdicts_of(run)
     assert {one.word for one in verdicts} == {"kept"}
     assert verdicts[0].judged > 10
-    assert verdicts[-1].judged == len(
-        {key for one in run.exact if one.outcome == "done" for key in exact.keys_of(one)}
-    )
+    checked = [one for one in run.exact if one.outcome == "done"]
+    checked += [one for one in run.exact if one.outcome == "unknown" and not exact.is_read(one)]
+    assert verdicts[-1].judged == len({key for one in checked for key in exact.keys_of(one)})
 
 
 def test_a_wrong_reply_breaks_linearizability_and_its_counter_example_does_so_again(run):
