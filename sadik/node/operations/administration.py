@@ -354,7 +354,9 @@ class Administration:
         view, remaining = self._members.view, {node.zone for node in plan.after.nodes}
         zones = view.layout.zones
         present = {zones[node] for node, up in zip(view.nodes, view.up, strict=True) if up or not force}
-        for properties, bucket in () if plan.refusal else self._buckets.samples().items():
+        if plan.refusal or present <= remaining:
+            return plan
+        for properties, bucket in self._buckets.samples().items():
             sites = {*sites_of(properties.n)} if isinstance(properties.n, str) else set()
             if sites & present and not sites & remaining:
                 subject = f"{self._named(bucket)} (n={properties.n})" if names_buckets else "a bucket"
