@@ -76,7 +76,11 @@ class Story:
         held = self.data.setdefault(bucket, {})
         action = rng.random()
         if action < 0.1:
-            assert await self.call(entry, bucket, b"FLUSHDB") == b"+OK\r\n"
+            reply = await self.call(entry, bucket, b"FLUSHDB")
+            if is_absent and self.one.node(entry).buckets.get(bucket).properties.n < 3 and b"needs" in reply:
+                assert NOTHING_DONE.encode() in reply
+                return
+            assert reply == b"+OK\r\n"
             held.clear()
             self.doubted = {place for place in self.doubted if place[0] != bucket}
         elif action < 0.2:

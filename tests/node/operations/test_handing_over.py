@@ -60,8 +60,9 @@ def test_next_coordinator_begins_when_the_replicas_have_the_last_write() -> None
             await writer.send(["INCR", key])
             await nodes.wait_until(lambda: nodes.holds("n1", key))
             stopping = asyncio.ensure_future(nodes.node("n1").hand_over.begin())
-            nodes.loop.call_later(0.3, nodes.network.heal)
-            await nodes.pass_s(0.1)
+            # After --takeover-ms the links would count as broken, and the write's outcome would be unknown.
+            nodes.loop.call_later(0.08, nodes.network.heal)
+            await nodes.pass_s(0.03)
             assert await nodes.caller(second)("INCR", key) == 2
             assert await writer.take() == [1]
             await stopping
