@@ -244,7 +244,7 @@ def replay(
     unwritten: list[OSError] = []
 
     def tell(line: str) -> None:
-        if not unwritten and not sim_tables.is_hidden(line, hidden):
+        if not unwritten and (line := sim_tables.visible_part(line, hidden)):
             try:
                 print(line)
             except OSError as error:

@@ -241,17 +241,16 @@ def hidden_kinds(*, disk: bool, noise: bool) -> tuple[str, ...]:
     return (*(() if disk else _DISK), *(() if noise else _NOISE))
 
 
-def is_hidden(line: str, hidden: tuple[str, ...]) -> bool:
-    """Whether a trace line is hidden: by its kind, or because it has only routine frames such as pings."""
+def visible_part(line: str, hidden: tuple[str, ...]) -> str:
+    """A trace line without routine frames such as pings; empty if none is left, or its kind is hidden."""
     kind, _, text = line[12:].partition(" ")
     if kind in hidden:
-        return True
+        return ""
     if kind != "send" or "connect" not in hidden:
-        return False
-    sent = text.strip().partition("  ")[2]
-    return all(
-        one.startswith((*_NOISY_FRAMES, *_NOISY_WORDS)) or one.endswith(" bytes") for one in sent.split(" + ")
-    )
+        return line
+    sent, routine = text.lstrip().partition("  ")[2], (*_NOISY_FRAMES, *_NOISY_WORDS)
+    kept = [part for part in sent.split(" + ") if not (part.startswith(routine) or part.endswith(" bytes"))]
+    return line.removesuffix(sent) + " + ".join(kept) if kept else ""
 
 
 # Plans.

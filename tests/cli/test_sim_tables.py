@@ -19,5 +19,5 @@ from sadik.cli import sim_tables
     ],
 )
 def test_what_comes_and_goes_whatever_happens_is_left_out(line, hidden):
-    assert sim_tables.is_hidden(line, sim_tables.hidden_kinds(disk=False, noise=False)) is hidden
-    assert not sim_tables.is_hidden(line, sim_tables.hidden_kinds(disk=True, noise=True))
+    assert (not sim_tables.visible_part(line, sim_tables.hidden_kinds(disk=False, noise=False))) is hidden
+    assert sim_tables.visible_part(line, sim_tables.hidden_kinds(disk=True, noise=True)) == line
