@@ -1,7 +1,7 @@
 """The choice of a coordinator for updates: operations whose answer depends on the old value.
 
 Clients act on such answers. A client that gets 1 from INCR sets the expiry, and one that gets 0 from SETNX
-does not hold the lock. So each node sends the updates of a key to its first primary that is not passed over,
+does not hold the lock. So each node sends the updates of a key to its first primary that is not demoted,
 which does them one after the other. In a bucket with ``updates=one`` one node gets the updates of all keys,
 as long as each node holds all keys. ``node/takeover`` keeps that order while the coordinator changes.
 """
@@ -42,7 +42,7 @@ class Topology(NamedTuple):
 
     Attributes:
         indirect: The nodes that are down for this node, but that other nodes connect it to.
-        demoted: Those of them that are passed over.
+        demoted: Those of them that are demoted.
         broken: The two ends of each broken link.
     """
 
@@ -66,7 +66,7 @@ class Choice(NamedTuple):
 
     Attributes:
         passed_over: The nodes that are up, and coordinate only the keys that have no other primary left.
-        missing: The nodes that are down, and not passed over yet. Their keys wait.
+        missing: The nodes that are down, and not demoted yet. Their keys wait.
         modes: The ``mode_of`` each bucket that has one.
     """
 
@@ -101,9 +101,9 @@ class Choice(NamedTuple):
         return self._replace(missing=frozenset(), topology=Topology())
 
     def _best(self, primaries: Numbers, otherwise: Numbers) -> Numbers:
-        """The first running primary of each row that is not passed over.
+        """The first running primary of each row that is not demoted.
 
-        If all are passed over, one that is linked to a majority of its row is preferred.
+        If all are demoted, one that is linked to a majority of its row is preferred.
         """
         nodes, topology = self.view.nodes, self.topology
         if not primaries.size:
@@ -143,7 +143,7 @@ class Routes:
         earlier: The choices since the last one that all nodes have confirmed. This node begins updates of a
             key only if it coordinates the key in all of them.
         avoided: The nodes that get reads and blind writes only if no other replica can.
-        is_leaving: This node begins no updates, because it is about to be passed over.
+        is_leaving: This node begins no updates, because it is about to be demoted.
         is_checked: This node runs a forwarded update only if it is the coordinator. An earlier version would
             not learn of a better choice.
         disagreeing: The nodes that know another layout or other buckets. An update could circle among them.

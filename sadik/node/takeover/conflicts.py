@@ -83,7 +83,7 @@ class EarlierUpdates:
     def _rivals(self, flight: Flight, routes: Routes) -> dict[NodeId, list[int]]:
         """The other primaries of a batch's updates, each with its operations.
 
-        A node that no node reaches, and that has been passed over all the time, has coordinated nothing.
+        A node that no node reaches, and that has been demoted all the time, has coordinated nothing.
         """
         view, now, rivals = routes.view, self._batches.routes, dict[NodeId, list[int]]()
         for i in _updates_of(flight.batch):
