@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
+import inspect
 import random
 import socket
 import threading
@@ -197,6 +198,11 @@ def _refuse(what: str) -> NoReturn:
 
 def _unwind(work: Any) -> None:
     """End the coroutine of a dead task, by raising ``Abandoned`` at each of its awaits."""
+    if inspect.iscoroutine(work) and inspect.getcoroutinestate(work) == inspect.CORO_CREATED:
+        # Python would warn that the coroutines among its arguments were never awaited.
+        for argument in inspect.getcoroutinelocals(work).values():
+            if isinstance(argument, Coroutine):
+                _unwind(argument)
     for _ in range(_CLEANUPS_MAX):
         try:
             work.throw(Abandoned())

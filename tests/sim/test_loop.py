@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import inspect
 import random
 import socket
 import threading
@@ -81,6 +82,21 @@ def test_a_killed_process_runs_nothing_any_more_not_even_its_cleanup() -> None:
         return list(found)
 
     assert run(story(), lambda: loop) == []
+
+
+def test_a_task_that_is_killed_before_it_starts_leaves_no_unawaited_coroutine() -> None:
+    loop, handler = VirtualLoop(), asyncio.sleep(0)
+
+    async def reply(outcome) -> None:
+        await outcome
+
+    async def story() -> None:
+        process = Process("victim")
+        loop.spawn(process, reply(handler))
+        loop.kill(process)
+
+    run(story(), lambda: loop)
+    assert inspect.getcoroutinestate(handler) == inspect.CORO_CLOSED
 
 
 def test_a_paused_process_does_later_what_was_due_meanwhile() -> None:
