@@ -66,7 +66,7 @@ Three kinds of tests look for a bug:
 - **Seeds** run until the bug breaks a [promise](simulator.md#what-is-checked). They use the profiles in
   which the bug can do harm. The same seed then runs without the bug. If it fails again, it has not found
   the bug.
-- **Claims** are tests on one small cluster (`test_one_cluster*.py` and some in `tests/node/exact`).
+- **Claims** are tests on one small cluster (`test_one_cluster*.py` and some in `tests/features/consistent`).
   They look for bugs that seeds hardly ever reach.
 - **Stories** are tests that send random commands to a small cluster or a kernel, and compare the answers with
   those of a model. `tests/mutants/claims.py` names them. A bug counts as noticed only if `make test` would
@@ -98,9 +98,9 @@ A mutation is one small mistake: `<` in place of `<=`, `or` in place of `and`, `
 negated condition, or a dropped call. After changing a file, use mutations to find its untested lines:
 
 ```sh
-.venv/bin/python -m tests.mutants.mutations sadik/node/access/users.py             # 20 at random
-.venv/bin/python -m tests.mutants.mutations sadik/node/access/users.py --line 138  # only on one line
-.venv/bin/python -m tests.mutants.mutations sadik/node/access/users.py --number 7  # the seventh again
+.venv/bin/python -m tests.mutants.mutations sadik/features/access/users.py             # 20 at random
+.venv/bin/python -m tests.mutants.mutations sadik/features/access/users.py --line 138  # only on one line
+.venv/bin/python -m tests.mutants.mutations sadik/features/access/users.py --number 7  # the seventh again
 ```
 
 Mutations are planted in memory, so no file changes. The file's own tests look for each one first. Then come

@@ -130,4 +130,6 @@ def cap_examples(items: list[pytest.Function]) -> None:
 @pytest.fixture
 def spread_owners(monkeypatch: pytest.MonkeyPatch) -> None:
     """The first primary owns each exact partition, as with several sites. So each node owns some."""
-    monkeypatch.setattr("sadik.node.exact.bucket.with_common_owners", lambda rows, nodes, bucket: rows)
+    monkeypatch.setattr(
+        "sadik.features.consistent.bucket.with_common_owners", lambda rows, nodes, bucket: rows
+    )

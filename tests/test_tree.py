@@ -37,6 +37,7 @@ LAYERS = (
     *("comms", "storage"),
     "members",
     *("node", "client"),
+    "features",
     "backup",
     "commands",
     "api",
@@ -69,41 +70,40 @@ EVENT_LOOP_FILES = (
     "members/commits.py",
     "members/membership.py",
     "node/background.py",
-    "node/operations/handing_over.py",
-    "node/backups/checkpoints.py",
-    "node/backups/copies.py",
-    "node/backups/restoring.py",
-    "node/caches/conditional.py",
-    "node/caches/evictor.py",
-    "node/caches/replicas.py",
-    "node/changes/endings.py",
-    "node/changes/expiry_checks.py",
-    "node/whole_buckets/changes.py",
-    "node/conversions/driver.py",
-    "node/conversions/sender.py",
+    "node/takeover/handing_over.py",
+    "features/backups/checkpoints.py",
+    "features/backups/copies.py",
+    "features/backups/restoring.py",
+    "features/caches/conditional.py",
+    "features/caches/evictor.py",
+    "features/caches/replicas.py",
+    "features/events/endings.py",
+    "features/events/expiry_checks.py",
+    "features/operations/bucket_changes.py",
+    "features/conversions/driver.py",
+    "features/conversions/sender.py",
     "node/barrier.py",
     "node/takeover/service.py",
-    "node/takeover/waking.py",
-    "node/whole_buckets/pauses.py",
-    "node/whole_buckets/flushing.py",
-    "node/coordinator/calls.py",
-    "node/coordinator/coordinator.py",
-    "node/replication/exact.py",
-    "node/exact/records.py",
-    "node/whole_buckets/listing.py",
-    "node/elements/preloading.py",
-    "node/elements/reading.py",
-    "node/elements/watches.py",
-    "node/exact/bucket.py",
-    "node/exact/election.py",
-    "node/exact/cleanup.py",
-    "node/exact/restoring.py",
-    "node/exact/service.py",
-    "node/forgetting/leader.py",
-    "node/forgetting/participant.py",
-    "node/moves/copy_source.py",
-    "node/moves/copying.py",
-    "node/moves/moves.py",
+    "node/coordinator/waking.py",
+    "features/keyspace/pauses.py",
+    "features/keyspace/flushing.py",
+    "features/transactions/calls.py",
+    "features/consistent/replication.py",
+    "features/consistent/records.py",
+    "features/keyspace/listing.py",
+    "features/collections/preloading.py",
+    "features/collections/reading.py",
+    "features/collections/watches.py",
+    "features/consistent/bucket.py",
+    "features/consistent/election.py",
+    "features/consistent/cleanup.py",
+    "features/consistent/restoring.py",
+    "features/consistent/service.py",
+    "node/purging/leader.py",
+    "node/purging/participant.py",
+    "node/rebalancing/copy_source.py",
+    "node/rebalancing/copying.py",
+    "node/rebalancing/moves.py",
     "node/node.py",
     "node/pace.py",
     "node/repair/exchange_rounds.py",
@@ -154,7 +154,11 @@ def module_of(path: Path) -> str:
 
 @cache
 def tree_of(path: Path) -> ast.Module:
-    return ast.parse(path.read_text(), str(path))
+    """Parse a source. Of a ``.pxd`` file only the cimports are kept, as imports."""
+    text = path.read_text()
+    if path.suffix == ".pxd":
+        text = re.sub(r"(?m)^(?!from ).*", "", text).replace(" cimport ", " import ")
+    return ast.parse(text, str(path))
 
 
 def imports_of(path: Path) -> Iterator[tuple[int, str]]:
@@ -220,7 +224,7 @@ def test_every_component_has_its_layer():
 def test_imports_run_one_way():
     """Who may know whom is the architecture; a single import the other way ends it."""
     findings = []
-    for path in SOURCES:
+    for path in [*SOURCES, *PACKAGE.rglob("*.pxd")]:
         for line, target in imports_of(path):
             if target.split(".")[0] == "sadik" and not allowed(module_of(path), target):
                 findings.append(
@@ -244,6 +248,7 @@ def test_imports_run_one_way():
         ("sadik.client.client", "sadik.config", True),
         ("sadik.client.client", "sadik.storage.engine", False),
         ("sadik.node.node", "sadik.client", False),
+        ("sadik.node.node", "sadik.features.caches", False),
         ("sadik.api.process", "sadik.sim.loop", False),
         ("sadik", "sadik.hashing", True),
         ("sadik", "sadik.api.process", False),
@@ -305,6 +310,17 @@ def test_circles_of_imports_stay_small():
         for name, path in paths.items()
     }
     report([f"these import each other: {sorted(one)}" for one in circles_of(imports) if one not in CIRCLES])
+
+
+def test_folders_of_the_core_and_of_the_features_form_no_cycle():
+    """Each folder can be read after those that it imports. A top-level module counts as a folder."""
+    imports: dict[str, set[str]] = {}
+    for path in [*SOURCES, *PACKAGE.rglob("*.pxd")]:
+        if component_of(module_of(path)) in ("node", "features"):
+            folder = ".".join(module_of(path).split(".")[:3])
+            targets = {".".join(target.split(".")[:3]) for _, target in imports_of(path)}
+            imports.setdefault(folder, set()).update(targets - {folder})
+    assert circles_of({folder: targets & imports.keys() for folder, targets in imports.items()}) == []
 
 
 def test_circle_rule_itself():

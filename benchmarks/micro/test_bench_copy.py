@@ -16,8 +16,8 @@ from sadik.env.entropy import SystemEntropy
 from sadik.kernels import digest, packets, versions
 from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.data.store import Store
-from sadik.node.moves.copy_source import PAGE_BYTES, PAGE_KEYS
-from sadik.node.repair.trees import Trees
+from sadik.node.data.trees import Trees
+from sadik.node.rebalancing.copy_source import PAGE_BYTES, PAGE_KEYS
 from sadik.storage.log_engine import LogEngine
 
 LAST = b"\xff" * 16

@@ -26,6 +26,7 @@ from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import digest, frames, packets, replica
 from sadik.members.assignment import place
+from sadik.members.health import MemberHealth
 from sadik.members.layout import Layout
 from sadik.members.layout_node import LayoutNode
 from sadik.members.view import View
@@ -34,11 +35,12 @@ from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.fallback import FallbackCoordinator, read_batch_of
 from sadik.node.data.items import WRITE, hash_names
-from sadik.node.data.replica import ReplicaService
 from sadik.node.data.store import Store
+from sadik.node.data.trees import Trees
+from sadik.node.health import NodeHealth
 from sadik.node.instruments import CoordinatorInstruments
 from sadik.node.repair.hints import HintStore
-from sadik.node.repair.trees import Trees
+from sadik.node.replica.service import ReplicaService
 from sadik.storage.log_engine import LogEngine
 from sadik.storage.memory_engine import MemoryEngine
 from sadik.storage.service import SyncService
@@ -107,7 +109,13 @@ class Node:
         }
         stand_in = FallbackCoordinator(self.store, hints, hint_sync, entropy)
         self.batches = Batches(
-            node=me, config=NodeConfig(), view=view, fallback=stand_in, exact=None, **parts
+            node=me,
+            config=NodeConfig(),
+            view=view,
+            fallback=stand_in,
+            health=NodeHealth(me, self.store, 500, MemberHealth(clock), lambda is_degraded: None),
+            on_behind=lambda node: None,
+            **parts,
         )
         ReplicaService(hint_sync=hint_sync, view=lambda: view, **parts)
         self._keys = numbers()

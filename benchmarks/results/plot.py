@@ -56,9 +56,7 @@ def draw_latencies(
     def y_of(took_s: float) -> float:
         return bottom - (bottom - top) * min(max(math.log10(took_s * 1e4) / 5, 0), 1)
 
-    legend = (
-        "One node is paused (grey). Line: median latency. Dots: late requests, red if they have failed."
-    )
+    legend = "One node is paused (grey). Line: median latency. Dots: late requests, red if they have failed."
     shapes = [label(MARGIN, MARGIN + 8, legend)]
     for column, (name, requests) in enumerate(panels.items()):
         left, scale = MARGIN + 50 + column * PANEL_WIDTH, width / requests[-1][0]

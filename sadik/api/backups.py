@@ -4,20 +4,20 @@ from __future__ import annotations
 
 import os
 
+from sadik.api.full_node import FullNode
 from sadik.api.http.backup_routes import Backups
 from sadik.api.http.lines import Lines
 from sadik.api.resp.server import RespServer
 from sadik.env.entropy import Entropy
 from sadik.env.files import Files
 from sadik.env.worker import Worker
+from sadik.features.backups.checkpoints import Checkpoints, NodeLog
+from sadik.features.backups.restoring import RestoreService
 from sadik.ids import NodeId
-from sadik.node.backups.checkpoints import Checkpoints, NodeLog
-from sadik.node.backups.restoring import RestoreService
-from sadik.node.node import Node
 from sadik.node.pace import Pace
 
 
-def backups_of(node: Node, resp: RespServer, files: Files, entropy: Entropy, worker: Worker) -> Backups:
+def backups_of(node: FullNode, resp: RespServer, files: Files, entropy: Entropy, worker: Worker) -> Backups:
     """The backup services of a node. Stop their checkpoints before the node is closed."""
     checkpoints = Checkpoints(
         os.path.abspath(node.config.data_directory),
@@ -28,7 +28,7 @@ def backups_of(node: Node, resp: RespServer, files: Files, entropy: Entropy, wor
         entropy=entropy,
         worker=worker,
         pace=Pace(node.admission),
-        conversions=node.coordinator.pauses.mark,
+        conversions=node.pauses.mark,
     )
     restoring = RestoreService(
         me=NodeId(node.identity.node_id),
@@ -37,11 +37,20 @@ def backups_of(node: Node, resp: RespServer, files: Files, entropy: Entropy, wor
         peers=node.peers,
         sync=node.sync,
         pace=Pace(node.admission),
-        writing=node.coordinator.pauses.writing,
-        exact=node.coordinator.exact_records,
+        writing=node.pauses.writing,
+        exact=node.exact_records,
         proofs=node.proofs,
         cluster_id=node.identity.cluster_id,
     )
     limit = node.config.limits.value_bytes_max
-    lines = Lines(node.coordinator, resp.values, resp.run, resp.find_refused, node.clock, limit)
+    lines = Lines(
+        node.buckets,
+        node.capabilities,
+        node.listing,
+        resp.values,
+        resp.run,
+        resp.find_refused,
+        node.clock,
+        limit,
+    )
     return Backups(checkpoints, restoring, lines, node.administration.processes)

@@ -9,14 +9,14 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
+from sadik.api.full_node import FullNode
 from sadik.api.metric_tables import Labelled, MetricTable, by_label, export_table
 from sadik.comms.messages import BULK, DATA
+from sadik.features.consistent.report import summarize_roles
 from sadik.ids import node_of, stamp_ms
 from sadik.members.distances import round_trips
 from sadik.metrics.registry import Registry
-from sadik.node.exact.report import summarize_roles
 from sadik.node.instruments import REPLICA_SECONDS
-from sadik.node.node import Node
 from sadik.node.quorums.staleness import OPERATIONS, TimeHistogram, predict
 
 LINKS_MAX: Final = 1024
@@ -27,7 +27,7 @@ _FATES: Final = ("accepted", "welcomed", "refused", "broken", "timed_out", "disp
 _LANES: Final = {DATA: "data", BULK: "bulk"}
 
 
-def export_cluster(registry: Registry, node: Node) -> None:
+def export_cluster(registry: Registry, node: FullNode) -> None:
     """Declare the metrics of other nodes and of repair; the coordinator declares its own."""
     for table in (
         _links,
@@ -47,7 +47,7 @@ def export_cluster(registry: Registry, node: Node) -> None:
         export_table(registry, partial(table, node))
 
 
-def _links(node: Node) -> MetricTable:
+def _links(node: FullNode) -> MetricTable:
     labels = ("peer", "lane")
     times_ns = round_trips(node.transport.statistics(), node.members.view.layout.zones)
     port = node.transport.port_statistics()
@@ -95,7 +95,7 @@ def _links(node: Node) -> MetricTable:
     }
 
 
-def _calls(node: Node) -> MetricTable:
+def _calls(node: FullNode) -> MetricTable:
     calls = node.peers.statistics()
     return {
         "sadik_calls_total": (calls.calls, "Control requests sent to other nodes."),
@@ -114,7 +114,7 @@ def _calls(node: Node) -> MetricTable:
     }
 
 
-def _members(node: Node) -> MetricTable:
+def _members(node: FullNode) -> MetricTable:
     gossip = node.members.statistics()
     view = node.members.view
     nodes = {*map(node_of, view.nodes)}
@@ -155,7 +155,7 @@ def _members(node: Node) -> MetricTable:
     }
 
 
-def _moves(node: Node) -> MetricTable:
+def _moves(node: FullNode) -> MetricTable:
     moves = node.moves.statistics()
     return {
         "sadik_layout_step": (
@@ -184,7 +184,7 @@ def _moves(node: Node) -> MetricTable:
     }
 
 
-def _hints(node: Node) -> MetricTable:
+def _hints(node: FullNode) -> MetricTable:
     hints = node.hints.statistics()
     now_ms = node.clock.wall_ms()
     engine = node.hint_engine.statistics()
@@ -213,7 +213,7 @@ def _hints(node: Node) -> MetricTable:
     }
 
 
-def _replay(node: Node) -> MetricTable:
+def _replay(node: FullNode) -> MetricTable:
     replay = node.replay.statistics()
     return {
         "sadik_hint_replay_owners": (len(replay.delivering), "Nodes to which hints are being delivered."),
@@ -232,7 +232,7 @@ def _replay(node: Node) -> MetricTable:
     }
 
 
-def _trees(node: Node) -> MetricTable:
+def _trees(node: FullNode) -> MetricTable:
     trees = node.trees.statistics()
     return {
         "sadik_trees_partitions": (trees.partitions, "Partitions of the cluster."),
@@ -246,7 +246,7 @@ def _trees(node: Node) -> MetricTable:
     }
 
 
-def _exchange(node: Node) -> MetricTable:
+def _exchange(node: FullNode) -> MetricTable:
     exchange = node.exchange.statistics()
     total = exchange.total
     return {
@@ -290,14 +290,14 @@ def _exchange(node: Node) -> MetricTable:
     }
 
 
-def _flights(node: Node) -> MetricTable:
+def _flights(node: FullNode) -> MetricTable:
     return {
         "sadik_flights": (
-            len(node.coordinator.batches),
+            len(node.batches),
             "Batches that still wait for the answer of a replica.",
         ),
         "sadik_flights_bytes": (
-            node.coordinator.batches.bytes_held,
+            node.batches.bytes_held,
             "Memory that these batches take, about.",
         ),
         "sadik_flights_bytes_max": (
@@ -307,8 +307,8 @@ def _flights(node: Node) -> MetricTable:
     }
 
 
-def _exact(node: Node) -> MetricTable:
-    exact = node.coordinator.exact
+def _exact(node: FullNode) -> MetricTable:
+    exact = node.exact
     standings = [summarize_roles(bucket) for bucket in exact.buckets.values()]
     return {
         "sadik_exact_partitions_owned": (
@@ -336,7 +336,7 @@ def _exact(node: Node) -> MetricTable:
     }
 
 
-def _garbage_collection(node: Node) -> MetricTable:
+def _garbage_collection(node: FullNode) -> MetricTable:
     collector = node.collector
     return {
         "sadik_sibling_keys": (
@@ -357,7 +357,7 @@ def _garbage_collection(node: Node) -> MetricTable:
     }
 
 
-def _staleness(node: Node) -> MetricTable:
+def _staleness(node: FullNode) -> MetricTable:
     instruments = node.instruments
     reads = sum(instruments.read_seconds.counts)
     taken = {
@@ -379,7 +379,7 @@ def _staleness(node: Node) -> MetricTable:
     }
 
 
-def _last_hour(node: Node) -> MetricTable:
+def _last_hour(node: FullNode) -> MetricTable:
     reads, stale, *times = node.instruments.last_hour.growth()
     ranges = [(one, str(bound)) for one in OPERATIONS for bound in (*REPLICA_SECONDS, "+Inf")]
     return {

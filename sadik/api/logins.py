@@ -31,9 +31,9 @@ from sadik.env.clock import Clock
 from sadik.env.entropy import Entropy
 from sadik.env.worker import Done, Work
 from sadik.errors import InvalidRequest, Overloaded, Unavailable
+from sadik.features.access.rights import OPERATOR, User
+from sadik.features.access.users import NAME, Account, UserRegistry
 from sadik.metrics.registry import Registry
-from sadik.node.access.rights import OPERATOR, User
-from sadik.node.access.users import NAME, Account, UserRegistry
 from sadik.node.background import computed
 
 log = logging.getLogger("sadik.logins")

@@ -1,7 +1,7 @@
 """Finds the limit on a node's memory, measures the use, and frees caches near the limit.
 
-The measure is the memory that the system has given to the node, without mapped files. ``node/memory.py`` has
-the effect of the limit.
+The measure is the memory that the system has given to the node, without mapped files. ``node/data/memory.py``
+has the effect of the limit.
 """
 
 from __future__ import annotations
@@ -14,14 +14,14 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Final, NamedTuple
 
+from sadik.api.full_node import FullNode
 from sadik.config import MIB, NodeConfig
 from sadik.env import platforms
 from sadik.errors import InvalidRequest
+from sadik.features.collections.collection_cache import ORDER_BYTES
 from sadik.ids import PROCESSES_MAX
 from sadik.node.buckets.facts import ELEMENTS
-from sadik.node.elements.collection_cache import ORDER_BYTES
-from sadik.node.memory import OVERFULL_SHARE
-from sadik.node.node import Node
+from sadik.node.data.memory import OVERFULL_SHARE
 
 log = logging.getLogger("sadik.memory")
 
@@ -121,7 +121,7 @@ class MemoryWatch:
 
     def __init__(
         self,
-        node: Node,
+        node: FullNode,
         budget: MemoryBudget,
         shared: SharedUse | None = None,
         measure: Callable[[], int | None] = platforms.private_bytes,
@@ -152,7 +152,7 @@ class MemoryWatch:
             was_full = limit.is_full
             limit.note(used, bytes_max)
             if limit.is_full != was_full:
-                self._node.coordinator.health.look()
+                self._node.health.look()
                 if was_full:
                     log.info("the memory has room again, and the node takes all writes")
                 else:
@@ -189,7 +189,7 @@ class MemoryWatch:
 
     def _order_reserve(self, records: int) -> int:
         """The memory that the order of the largest collection will take, if it is not loaded yet."""
-        cache = self._node.store.collection_cache
+        cache = self._node.collections.cache
         if ORDER_BYTES * records <= cache.bytes_max:
             # The node loads such an order even if it is overfull.
             return 0
@@ -205,7 +205,7 @@ class MemoryWatch:
             return False
         if ages := began_ns >= self._ageing_ns:
             self._ageing_ns = began_ns + _COLD_NS
-        self._node.store.collection_cache.shed(wanted_bytes, ages=ages)
+        self._node.collections.cache.shed(wanted_bytes, ages=ages)
         # A refused request stays in a cycle with its error, however large its values are.
         gc.collect(2 if ages and self._node.store.memory.is_full else 1)
         platforms.release_free_memory()

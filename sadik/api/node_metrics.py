@@ -9,16 +9,16 @@ from prometheus_client.core import InfoMetricFamily, Metric
 
 import sadik
 from sadik.api.cluster_metrics import export_cluster
+from sadik.api.full_node import FullNode
 from sadik.api.metric_tables import MetricTable, by_label, export_table
 from sadik.api.overview.usage import longest_queues
 from sadik.env.platforms import resident_bytes
 from sadik.metrics.instruments import SECONDS, CounterChild, HistogramChild
 from sadik.metrics.registry import Registry
-from sadik.node.node import Node
 from sadik.storage.service import SyncService
 
 
-def export_node(registry: Registry, node: Node) -> None:
+def export_node(registry: Registry, node: FullNode) -> None:
     """Declare the metrics of storage, durability, clock, buckets, background work and the cluster."""
     seconds = registry.histogram(
         "sadik_storage_sync_seconds", "Duration of syncs to disk, of data and of hints.", SECONDS, ("store",)
@@ -43,7 +43,7 @@ def _observe(sync: SyncService, seconds: HistogramChild, failures: CounterChild)
     sync.on_sync = on_sync
 
 
-def _identity(node: Node) -> Iterator[Metric]:
+def _identity(node: FullNode) -> Iterator[Metric]:
     statistics = node.engine.statistics()
     yield InfoMetricFamily(
         "sadik_node",
@@ -58,7 +58,7 @@ def _identity(node: Node) -> Iterator[Metric]:
     )
 
 
-def _storage(node: Node) -> MetricTable:
+def _storage(node: FullNode) -> MetricTable:
     statistics = node.engine.statistics()
     return {
         "sadik_storage_keys": (statistics.keys, "Keys in the index, with tombstones."),
@@ -93,7 +93,7 @@ def _storage(node: Node) -> MetricTable:
     }
 
 
-def _queues(node: Node) -> MetricTable:
+def _queues(node: FullNode) -> MetricTable:
     queues = longest_queues(node)
     return {
         "sadik_longest_queue_elements": (
@@ -107,7 +107,7 @@ def _queues(node: Node) -> MetricTable:
     }
 
 
-def _jobs(node: Node) -> MetricTable:
+def _jobs(node: FullNode) -> MetricTable:
     jobs = node.background.statistics()
     return {
         "sadik_job_steps_total": (
@@ -125,7 +125,7 @@ def _jobs(node: Node) -> MetricTable:
     }
 
 
-def _process(node: Node) -> MetricTable:
+def _process(node: FullNode) -> MetricTable:
     memory = node.store.memory
     return {
         "sadik_clock_ahead_milliseconds": (
@@ -138,7 +138,7 @@ def _process(node: Node) -> MetricTable:
         ),
         "sadik_buckets": (len(node.buckets.summary), "Buckets that have been written to."),
         "sadik_ready": (
-            int(node.coordinator.ready()),
+            int(node.readiness.ready()),
             "1 while `/ready` is 200: default quorums can be met, and no other node should be asked instead.",
         ),
         "sadik_memory_bytes": (resident_bytes(), "Memory of the process, without mapped files."),
@@ -147,11 +147,11 @@ def _process(node: Node) -> MetricTable:
             "The limit on the memory of all processes of the node together; 0 if there is none.",
         ),
         "sadik_limit_hits_total": (
-            by_label("limit", node.coordinator.limit_hits.counts),
+            by_label("limit", node.limit_hits.counts),
             "Clients cut off, scripts stopped and tracked keys dropped, by the limit that they hit.",
         ),
         "sadik_collection_disk_reads_total": (
-            node.store.collection_cache.disk_reads,
+            node.collections.cache.disk_reads,
             "Long names and values of elements that were not in the cache of collections.",
         ),
         "sadik_memory_full": (

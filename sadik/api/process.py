@@ -27,6 +27,7 @@ from sadik.api import descriptors, memory
 from sadik.api.backups import backups_of
 from sadik.api.disk import disk_of, export_disk
 from sadik.api.free_ports import try_ports
+from sadik.api.full_node import FullNode
 from sadik.api.http import whole_node
 from sadik.api.http.server import HttpServer
 from sadik.api.logins import Logins
@@ -52,14 +53,14 @@ from sadik.env.names import HostNames
 from sadik.env.service_manager import notify
 from sadik.env.slow_links import SlowLinks, cut_sites
 from sadik.env.worker import ThreadWorker, Worker
+from sadik.features.access.quotas import Quotas
 from sadik.ids import NodeId
 from sadik.members.bootstrap import JoinAnswer, SeedLinks, join, open_members
 from sadik.members.state import MemberTable
 from sadik.metrics.registry import Registry
 from sadik.node import identity as births
-from sadik.node.access.quotas import Quotas
+from sadik.node.directory import EngineOpener
 from sadik.node.identity import IdentityRecord
-from sadik.node.node import EngineOpener, Node
 from sadik.settings import Address, doubt_about_secret
 from sadik.storage.engine import Engine
 from sadik.storage.installed import HINTS, EngineSetup, open_installed, opener_of
@@ -286,7 +287,7 @@ class Outside(NamedTuple):
 class Serving:
     """A running node; addresses are the bound ones, and None where it does not listen."""
 
-    node: Node
+    node: FullNode
     registry: Registry
     resp: RespServer
     resp_address: Address
@@ -325,7 +326,7 @@ async def assemble(
     birth, shared_state = joined
     # Metrics of the process are only read over HTTP.
     registry = Registry(process=with_http)
-    node = Node.open(
+    node = FullNode.open(
         config,
         open_engine=open_engine,
         open_hint_engine=open_hint_engine,
@@ -367,9 +368,9 @@ async def assemble(
         check_level=node.members.check_level,
         old_secret=config.old_secret,
     )
-    quotas = Quotas(node, registry)
+    quotas = Quotas(node, node.users, registry)
     resp = RespServer(
-        node.coordinator,
+        node,
         config,
         clock=clock,
         instruments=RespInstruments(registry),
@@ -401,7 +402,7 @@ async def assemble(
         )
         node.administration.overview = overview.shared
         node.administration.cut_sites = partial(cut_sites, config.slow_links)
-        whole_node.serve(node.administration, node.coordinator, registry)
+        whole_node.serve(node.administration, node.about, registry)
         cleanup.callback(overview.stop)
         backups = backups_of(node, resp, files, entropy, worker)
         cleanup.callback(backups.checkpoints.stop)
@@ -409,7 +410,7 @@ async def assemble(
         tracer.taps.append(partial(trace_hooks.tap, resp.batcher, resp.executor))
         cleanup.callback(tracer.stop)
         http = HttpServer(
-            node.coordinator,
+            node,
             config,
             registry,
             run=resp.run,
@@ -506,7 +507,7 @@ async def serve(
         outside = Outside(clock, entropy, files, worker, certificates, names)
         serving = await assemble(config, outside, cleanup, joined=joined, events=events, drained=drained)
         node = serving.node
-        node.on_fault = lambda reason: stop.set()
+        node.members.on_fault.subscribe(lambda reason: stop.set())
         if node.members.fault:
             stop.set()
         # Objects that live as long as the process are kept out of every later garbage collection.

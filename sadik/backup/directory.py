@@ -17,9 +17,9 @@ import msgspec
 from sadik.decoding import DECODE_ERRORS
 from sadik.env.files import Files
 from sadik.errors import CorruptRecord, DirectoryLocked, WrongFormat
+from sadik.features.processes import process_directories
 from sadik.members.persistence import ALIVE
 from sadik.node import identity
-from sadik.node.processes import process_directories
 from sadik.storage.engine import Engine
 from sadik.storage.manifest import MANIFEST_FILE
 from sadik.storage.segment_file import replace_file

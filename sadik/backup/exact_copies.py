@@ -10,13 +10,13 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
+from sadik.features.consistent.hard_state import stored_states
+from sadik.features.consistent.restoring import Piece, marked
+from sadik.features.consistent.voting import DOUBTED, INCOMPLETE, SOUND, Position
 from sadik.kernels import typed, versions
 from sadik.node.buckets.registry import ELEMENTS, BucketRegistry
 from sadik.node.data.items import EXCHANGE, Item, encode_items
-from sadik.node.data.ranges import LAST_DIGEST, digest_range, range_of
-from sadik.node.exact.hard_state import stored_states
-from sadik.node.exact.restoring import Piece, marked
-from sadik.node.exact.voting import DOUBTED, INCOMPLETE, SOUND, Position
+from sadik.node.ranges import LAST_DIGEST, digest_range, range_of
 from sadik.storage.engine import Engine, Entry
 
 PACKET_RECORDS: Final = 1024

@@ -14,9 +14,9 @@ from typing import Final
 
 from sadik.backup.exact_copies import ExactCopies, packets_of, pieces_in
 from sadik.errors import CorruptRecord
+from sadik.features.conversions.exact_form import above, in_exact_form
 from sadik.kernels import packets, versions
 from sadik.node.buckets.registry import ELEMENTS, BucketRegistry
-from sadik.node.conversions.exact_form import above, in_exact_form
 from sadik.node.data.items import Item, encode_items
 from sadik.node.data.pages import items_of
 from sadik.node.repair import hint_records

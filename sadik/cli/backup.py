@@ -38,9 +38,9 @@ from sadik.cli.session import CliSession, RemoteCommand, people
 from sadik.env.clock import SystemClock
 from sadik.env.files import SystemFiles
 from sadik.errors import CorruptRecord, SadikError, WrongFormat
+from sadik.features.backups.copies import DIRECTORY as COPIES
+from sadik.features.processes import whole_nodes
 from sadik.ids import node_of
-from sadik.node.backups.copies import DIRECTORY as COPIES
-from sadik.node.processes import whole_nodes
 from sadik.plurals import counted
 from sadik.storage.manifest import MANIFEST_FILE, Manifest
 from sadik.storage.segment_file import HEADER_BYTES, SegmentHeader, segment_name, write_whole

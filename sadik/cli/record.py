@@ -20,7 +20,7 @@ from sadik.cli.remote import Document, Remote, RemoteError
 from sadik.cli.session import CliSession, RemoteCommand
 from sadik.env.entropy import SystemEntropy
 from sadik.errors import InvalidRequest
-from sadik.node.processes import whole_nodes
+from sadik.features.processes import whole_nodes
 from sadik.plurals import counted
 from sadik.settings import Setting
 

@@ -19,9 +19,9 @@ from sadik.commands.session import CommandError, Session
 from sadik.commands.unsupported import CLUSTER_COMMANDS, NO_CLUSTER, unknown_command_error
 from sadik.commands.values import Reply, Status
 from sadik.errors import LimitReached, SadikError
-from sadik.node.access.rights import OPERATOR
+from sadik.features.access.rights import OPERATOR
+from sadik.features.transactions.interface import REPLICA
 from sadik.node.quorums.options import DEFAULT
-from sadik.node.replication.interface import REPLICA
 
 KEY_BYTES_MAX: Final = 65535
 LOADING: Final = "LOADING the node cannot serve data yet"

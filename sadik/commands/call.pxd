@@ -6,8 +6,8 @@ from sadik.commands.job cimport Job, Pipeline
 from sadik.kernels.native cimport typed
 from sadik.kernels.native.collection_index cimport CollectionIndex
 from sadik.node.data.records cimport Record
-from sadik.node.data.remote_copies cimport RemoteCopies
-from sadik.node.data.transaction cimport Transaction
+from sadik.features.collections.remote_copies cimport RemoteCopies
+from sadik.features.transactions.transaction cimport Transaction
 
 
 cdef list _NO_RECORDS

@@ -18,15 +18,15 @@ from sadik.commands.lookups import COUNTED_KEYS
 from sadik.commands.session import CommandError, Session
 from sadik.commands.values import Reply
 from sadik.errors import Misrouted, SadikError
+from sadik.features.transactions.interface import ANY_NODE, LENDER, REPLICA
+from sadik.features.transactions.transaction import Transaction
 from sadik.kernels import collection_index as kernel
 from sadik.kernels import typed
 from sadik.node.data.records import Record
-from sadik.node.data.transaction import Transaction
-from sadik.node.replication.interface import ANY_NODE, LENDER, REPLICA
 
 if TYPE_CHECKING:
     from sadik.commands.services import Services
-    from sadik.node.replication.interface import Replication
+    from sadik.features.transactions.interface import Replication
 
 ELEMENT_BYTES_MAX: Final = 65535
 _SEED_MULTIPLIER: Final = 0x9E3779B97F4A7C15
@@ -76,7 +76,7 @@ class Call:
     def _take(self, own: Job) -> None:
         self.arguments, self.options, self.is_nested = own.arguments, own.options, own is not self.job
         if self.transaction is None:
-            self.now_ms: int = self.server.coordinator.store.clock.wall_ms()
+            self.now_ms: int = self.server.node.clock.wall_ms()
         else:
             self.now_ms = self.transaction.now_ms
 
@@ -87,7 +87,7 @@ class Call:
 
     @property
     def replication(self) -> Replication:
-        return self.server.coordinator.replication_of(self.session.bucket)
+        return self.server.node.replication_of(self.session.bucket)
 
     def members(self, kind: int) -> kernel.CollectionIndex | None:
         """The collection of the command's first key (``Transaction.members``)."""
@@ -119,13 +119,13 @@ class Call:
         """Before a pop, give the elements of a key to the clients that wait for them."""
         if self.is_nested or self.pipeline.is_part:
             return
-        watches = self.server.coordinator.watches
+        watches = self.server.node.watches
         if watches.is_awaited(owner.digest):
             self.fetched(owner.digest, partial(watches.until_served, owner.digest))
 
     def note_progress(self) -> None:
         """Call this between the steps of a long command. Raises if its script or EXEC has reached a limit."""
-        self.server.coordinator.keep_links_alive()
+        self.server.node.peers.keep_alive()
         if self.transaction.on_progress is not None:
             self.transaction.on_progress()
 

@@ -14,9 +14,9 @@ from collections.abc import Awaitable, Callable, Hashable, Sequence
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from sadik.commands.values import Reply, Special
-from sadik.node.access.rights import Right
+from sadik.features.access.rights import Right
+from sadik.features.transactions.interface import ANY_NODE, COORDINATOR
 from sadik.node.quorums.options import RequestOptions
-from sadik.node.replication.interface import ANY_NODE, COORDINATOR
 
 if TYPE_CHECKING:
     from sadik.commands.call import Call

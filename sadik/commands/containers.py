@@ -9,7 +9,7 @@ from typing import Final
 from sadik.commands.call import Call
 from sadik.commands.command import Command, Handler
 from sadik.commands.values import Reply, Status
-from sadik.node.access.rights import Right
+from sadik.features.access.rights import Right
 
 _HELP_FLAGS: Final = ("loading", "stale")
 

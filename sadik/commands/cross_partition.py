@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 from sadik.commands.job import Job, Pipeline
 from sadik.commands.services import Services
 from sadik.commands.session import CommandError
-from sadik.node.whole_buckets.scattering import together_command
+from sadik.features.keyspace.scattering import together_command
 
 if TYPE_CHECKING:
     from sadik.commands.call import Call
@@ -27,14 +27,14 @@ def needs_isolation(job: Job) -> bool:
 
 async def switch(server: Services, pipeline: Pipeline) -> None:
     """Give a bucket one coordinator. A forwarded command then goes on to that node."""
-    server.coordinator.one_coordinator.switch(pipeline.bucket)
+    server.node.one_coordinator.switch(pipeline.bucket)
     pipeline.is_sent, pipeline.deadline_ns = False, 0
 
 
 def cross_slot_error(call: Call, keys: str, then: str = "") -> CommandError:
     """The refusal of a command whose ``keys`` cannot change in one commit."""
     name = call.session.bucket
-    properties = call.server.coordinator.properties(name)
+    properties = call.server.node.buckets.properties(name)
     where = "" if properties.slots or properties.tags else " in a bucket with the property tags or slots"
     if properties.consistent:
         fault = f"in an exact bucket, {keys} must be in one partition"

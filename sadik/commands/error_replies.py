@@ -19,8 +19,8 @@ from sadik.errors import (
     StorageFull,
     Unavailable,
 )
+from sadik.features.keyspace.requests import NOTHING_DONE
 from sadik.node.health import UNREAD
-from sadik.node.whole_buckets.requests import NOTHING_DONE
 
 log = logging.getLogger("sadik.resp")
 

@@ -13,9 +13,9 @@ from sadik.commands.datatypes.strings import parse_set_options
 from sadik.commands.keyspace.keys import selected_bucket
 from sadik.commands.values import Reply
 from sadik.comms.messages import decoded
+from sadik.features.collections.stream_records import CONSUMERS, group_prefix, id_in
+from sadik.features.transactions.calls import WriteRequest
 from sadik.kernels import typed
-from sadik.node.coordinator.calls import WriteRequest
-from sadik.node.elements.stream_records import CONSUMERS, group_prefix, id_in
 
 if TYPE_CHECKING:
     from sadik.commands.call import Call

@@ -14,16 +14,16 @@ from msgspec.structs import replace
 from sadik.commands.command import AwaitedHandler, Partial
 from sadik.commands.event_rules import COMPOSED, RULES, CommandEffect, KeyEvent
 from sadik.commands.values import Failure, Reply
-from sadik.node.coordinator.calls import CallOrigin
+from sadik.features.transactions.calls import CallOrigin
 
 if TYPE_CHECKING:
     from sadik.commands.call import Call
     from sadik.commands.job import Job, Pipeline
-    from sadik.node.changes.events import KeyEvents
-    from sadik.node.changes.notices import ChangeNotices
+    from sadik.features.events.events import KeyEvents
+    from sadik.features.events.notices import ChangeNotices
+    from sadik.features.transactions.transaction import Transaction
     from sadik.node.data.items import Item
     from sadik.node.data.records import Record
-    from sadik.node.data.transaction import Transaction
 
 _CONVERSION_COMMANDS: Final = ("sadik.dump", "sadik.fill")
 """Commands that cause no events if an earlier version sends them to convert a bucket."""
@@ -103,7 +103,7 @@ async def run_composed(call: Call, handler: AwaitedHandler) -> Reply:
         session.origin = origin
     if reply != 0 and not isinstance(reply, Failure):
         for one in COMPOSED[name](call):
-            call.server.coordinator.events.announce(*one)
+            call.server.node.events.announce(*one)
     return reply
 
 

@@ -12,7 +12,6 @@ from sadik.commands.statistics cimport CommandFigures, SlowLog
 from sadik.commands.values cimport size_of
 from sadik.env.clock cimport monotonic_ns, wall_ms
 from sadik.metrics.children cimport CounterChild
-from sadik.node.coordinator.coordinator cimport Coordinator
 
 cdef Py_ssize_t _JOBS_MAX
 
@@ -29,7 +28,7 @@ cdef class Executor:
     cdef bint _is_due
     cdef dict _holders
     cdef set _tasks
-    cdef Coordinator _coordinator
+    cdef object _services
     cdef public Forwarding forwarding
 
     cpdef Job admit(self, Session session, arguments)

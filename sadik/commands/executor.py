@@ -39,9 +39,9 @@ from sadik.config import NodeConfig
 from sadik.env.clock import Clock, monotonic_ns, wall_ms
 from sadik.env.entropy import random_uint64
 from sadik.errors import LimitReached
+from sadik.features.transactions.interface import COORDINATOR
 from sadik.ids import NodeId
 from sadik.node.quorums.options import DEFAULT
-from sadik.node.replication.interface import COORDINATOR
 
 _JOBS_MAX: Final = JOBS_MAX
 # Knuth's linear congruential generator of 64 bits.
@@ -68,7 +68,7 @@ class Executor:
         self.commit_order = CommitOrder()
         self._seed = 0
         self._server = server
-        self._coordinator = server.coordinator
+        self._services = server.node
         self._instruments = server.instruments
         self._figures, self._slow_log = server.instruments.figures, server.instruments.slow_log
         self._ok_replies = server.instruments.ok_replies
@@ -133,7 +133,7 @@ class Executor:
             return
         elif command.blocks:
             job.is_awaited = pipeline.may_wait and runs_alone
-            if job.is_awaited and command.tries_first and self._coordinator.takes_transactions:
+            if job.is_awaited and command.tries_first and self._services.capabilities.takes_transactions:
                 try_first(self._server.waiting, pipeline.session, job)
         elif command.is_on_watches:
             watching.prepare(self._server, pipeline, job)
@@ -148,7 +148,7 @@ class Executor:
 
     def _order_events(self, job: Job) -> None:
         """Send a blind write with events to its key's coordinator, so that the events have one order."""
-        if job.writes and self._coordinator.events.of_fast_writes:
+        if job.writes and self._services.events.of_fast_writes:
             job.need, job.context = COORDINATOR, None
 
     def _run_within_budget(self, pipeline: Pipeline, job: Job) -> Reply:
@@ -181,7 +181,7 @@ class Executor:
 
     def draw_seed(self) -> int:
         """64 random bits for one command. Only the first call takes entropy, which costs a system call."""
-        seed = self._seed or random_uint64(self._coordinator.entropy)
+        seed = self._seed or random_uint64(self._services.entropy)
         self._seed = (seed * _MULTIPLIER + _INCREMENT) & _UINT64_MAX
         return self._seed
 
@@ -198,7 +198,7 @@ class Executor:
 
     def _returns(self, pipeline: Pipeline) -> bool:
         """Return forwarded writes that a pause has interrupted to their sender; False if they continue."""
-        waking, on_spent = self._coordinator.waking, pipeline.budget.on_spent
+        waking, on_spent = self._services.waking, pipeline.budget.on_spent
         if not (pipeline.session.from_node and on_spent and waking.has_paused_since(pipeline.begun_ns)):
             return False
         jobs = [job for job in pipeline.jobs if job.reply is NOT_RUN]
@@ -235,8 +235,8 @@ class Executor:
         """Begin the next stage of all pipelines that wait."""
         if not self._queue:
             return
-        is_late = monotonic_ns(self._clock) > self._coordinator.batches.awake_until_ns
-        if is_late and self._coordinator.waking.holds(self.flush):
+        is_late = monotonic_ns(self._clock) > self._services.batches.awake_until_ns
+        if is_late and self._services.waking.holds(self.flush):
             self._queue = [pipeline for pipeline in self._queue if not self._returns(pipeline)]
             return
         queue, self._queue = self._queue, []
@@ -257,7 +257,7 @@ class Executor:
                 loop.start()
             return
         # The questions of the loops share their frames with the forwarded commands.
-        self._coordinator.peers.hold()
+        self._services.peers.hold()
         try:
             for node, runs in elsewhere.items():
                 self._server.pubsub.before_forward(node)
@@ -265,7 +265,7 @@ class Executor:
             for loop in loops.values():
                 loop.start()
         finally:
-            self._coordinator.peers.flush()
+            self._services.peers.flush()
 
     def _stage(self, router: Router, pipeline: Pipeline) -> dict[NodeId | None, list[Job]]:
         """The next commands of a pipeline, by node. Empty if it has ended, waits, or goes on in a task."""
@@ -398,14 +398,14 @@ class Executor:
                 await wait()
             else:
                 if job.options is not DEFAULT:
-                    self._coordinator.check_options(pipeline.bucket, job.options)
+                    self._services.routing.check_options(pipeline.bucket, job.options)
                 job.then = None
                 if self.taps:
                     self._tap(pipeline)
                 call = Call(self._server, pipeline, pipeline.session, None, job, job)
                 handler, has_events = (
                     job.command.awaited or run_in_parts,
-                    self._coordinator.events.of_commands,
+                    self._services.events.of_commands,
                 )
                 job.finish(await (run_composed(call, handler) if has_events else handler(call)))
                 pipeline.budget.left -= size_of(job.reply)

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from sadik.errors import LimitReached
-from sadik.node.data.remote_copies import Unread
-from sadik.node.data.transaction import Transaction
-from sadik.node.exact.expiry import check_entry
+from sadik.features.collections.remote_copies import Unread
+from sadik.features.consistent.expiry import check_entry
+from sadik.features.transactions.transaction import Transaction
 
 
 def check_script_memory(bytes_max: int, size: int) -> None:

@@ -6,7 +6,6 @@ from sadik.commands.replies cimport is_reply
 from sadik.commands.session cimport Session
 from sadik.commands.values cimport Encoded, size_of
 from sadik.env.clock cimport monotonic_ns
-from sadik.node.coordinator.coordinator cimport Coordinator
 
 
 cdef Py_ssize_t _FINGERPRINTED_KEYS_MAX
@@ -26,18 +25,17 @@ cdef class Forwarding:
     cdef object _server, _executor, _timeout_ms, _loop
     cdef object _add_command, _enqueue, _flush, _resume, _message_bytes_max
     cdef bint _is_stopped
-    cdef Coordinator _coordinator
+    cdef object _services
 
     @cython.locals(job=Job, messages=dict, is_shared=bint)
     cpdef send(self, node, list runs)
     cdef _send(self, node, list runs)
-    @cython.locals(coordinator=Coordinator)
     cpdef _request(self, node, list clients, timeout_ms, fingerprints, done)
     @cython.locals(pipeline=Pipeline, job=Job, jobs=list, session=Session, commands=list, clients=list)
     cdef list _clients_of(self, list runs)
     @cython.locals(pipeline=Pipeline, job=Job, jobs=list, answers=list, first=Py_ssize_t, at=Py_ssize_t)
     cdef _take_replies(self, node, list runs, list replies, bint is_in_time, bint is_lost)
-    @cython.locals(pipeline=Pipeline, job=Job, jobs=list, keys=dict, by_bucket=dict, fingerprints=list, coordinator=Coordinator)
+    @cython.locals(pipeline=Pipeline, job=Job, jobs=list, keys=dict, by_bucket=dict, fingerprints=list)
     cdef list _fingerprints_of(self, node, list runs)
     cdef _words_of(self, Job job, set scripts)
     @cython.locals(pipeline=Pipeline, pipelines=list, sessions=dict)

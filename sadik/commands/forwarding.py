@@ -49,11 +49,12 @@ from sadik.config import LimitsConfig
 from sadik.env.awaiting import result_of, settle
 from sadik.env.clock import monotonic_ns
 from sadik.errors import ProtocolError, SadikError, Unavailable
+from sadik.features.collections.remote_copies import KeyFingerprint, SentFingerprints
+from sadik.features.transactions.calls import CallsOfClient, WriteRequest
+from sadik.features.transactions.interface import REPLICA, THIS_NODE
 from sadik.ids import NodeId
-from sadik.node.coordinator.calls import TICK_MS, CallsOfClient, WriteRequest
-from sadik.node.data.remote_copies import KeyFingerprint, SentFingerprints
+from sadik.node.coordinator.batches import TICK_MS
 from sadik.node.quorums.options import DEFAULT, RequestOptions
-from sadik.node.replication.interface import REPLICA, THIS_NODE
 
 _NODE_COMMANDS: Final = {row.word.upper(): row for row in (native.WRITE, watching.MARK, *dumps.ROWS)}
 """Commands that only nodes send."""
@@ -113,7 +114,7 @@ class Forwarding:
 
     def __init__(self, server: Services, executor: PipelineRunner, limits: LimitsConfig) -> None:
         self._server = server
-        self._coordinator = coordinator = server.coordinator
+        self._services = services = server.node
         self._executor = executor
         self._add_command, self._resume = executor.add, executor.resume
         self._enqueue, self._flush = executor.enqueue, executor.flush
@@ -121,9 +122,9 @@ class Forwarding:
         self._message_bytes_max = max(2 * limits.set_bytes_max, _MESSAGE_BYTES_MIN)
         self._loop = asyncio.get_running_loop()
         self._is_stopped = False
-        coordinator.run_calls, coordinator.return_calls = self._run_calls, self._return_calls
-        coordinator.run_command = self._run_command
-        coordinator.run_write = self._run_write
+        services.forwarder.run_calls, services.forwarder.return_calls = self._run_calls, self._return_calls
+        services.forwarder.run_command = self._run_command
+        services.forwarder.run_write = self._run_write
 
     def stop(self) -> None:
         """Drop the replies to the messages under way, because their clients are gone."""
@@ -133,11 +134,11 @@ class Forwarding:
 
     def send(self, node: NodeId, runs: list[Run]) -> None:
         """Have a node run some commands, and resume their pipelines then."""
-        if self._coordinator.peers.is_silent(node):
+        if self._services.peers.is_silent(node):
             self._hold_back(node, runs)
             return
         messages: dict[object, list[Run]] = {}
-        is_shared = self._coordinator.takes_transactions
+        is_shared = self._services.capabilities.takes_transactions
         for number, run in enumerate(runs):
             job = run[1][0]
             # A message is answered as a whole, so a command with a time limit of its own travels alone.
@@ -154,14 +155,14 @@ class Forwarding:
     def _hold_back(self, node: NodeId, runs: list[Run]) -> None:
         """Have commands routed again once a silent node has answered, or the routes have changed."""
         for pipeline, jobs in runs:
-            pipeline.deadline_ns = pipeline.deadline_ns or self._coordinator.deadline_ns(jobs[0].options)
+            pipeline.deadline_ns = pipeline.deadline_ns or self._services.batches.deadline_ns(jobs[0].options)
             release = partial(self._release, node, pipeline, jobs)
-            self._coordinator.takeover.hold(release, pipeline.deadline_ns, node)
+            self._services.takeover.hold(release, pipeline.deadline_ns, node)
 
     def _release(self, node: NodeId, pipeline: Pipeline, jobs: list[Job]) -> None:
         if self._is_stopped:
             return
-        if monotonic_ns(self._coordinator.store.clock) >= pipeline.deadline_ns > 0:
+        if monotonic_ns(self._services.clock) >= pipeline.deadline_ns > 0:
             pipeline.deadline_ns = 0
             for job in jobs:
                 job.finish(refusal(Unavailable(f"node {node} does not answer; nothing was done")))
@@ -170,10 +171,10 @@ class Forwarding:
     def _send(self, node: NodeId, runs: list[Run]) -> None:
         timeout_ms = max(self._timeout_ms, _LENGTHY_MS) if _is_lengthy(runs[0][1]) else self._timeout_ms
         timeout_ms = (
-            runs[0][1][0].options.timeout_ms or timeout_ms + self._coordinator.limits.request_extra_ms
+            runs[0][1][0].options.timeout_ms or timeout_ms + self._services.peers.limits.request_extra_ms
         )
         done = partial(
-            self._on_replies, node, runs, monotonic_ns(self._coordinator.store.clock) + timeout_ms * 500_000
+            self._on_replies, node, runs, monotonic_ns(self._services.clock) + timeout_ms * 500_000
         )
         try:
             self._request(node, self._clients_of(runs), timeout_ms, self._fingerprints_of(node, runs), done)
@@ -194,7 +195,7 @@ class Forwarding:
             node,
             runs,
             replies,
-            monotonic_ns(self._coordinator.store.clock) <= halfway_ns,
+            monotonic_ns(self._services.clock) <= halfway_ns,
             isinstance(outcome, SadikError),
         )
 
@@ -224,9 +225,9 @@ class Forwarding:
 
     def _fingerprints_of(self, node: NodeId, runs: list[Run]) -> list[KeyFingerprint]:
         """This node's fingerprints of the keys that the commands read. All runs have the same quorums."""
-        coordinator, fingerprints = self._coordinator, []
+        services, fingerprints = self._services, []
         by_bucket: dict[bytes, dict[bytes, None]] = {}
-        for pipeline, jobs in runs if coordinator.takes_transactions else ():
+        for pipeline, jobs in runs if services.capabilities.takes_transactions else ():
             if pipeline.bucket not in by_bucket:
                 by_bucket[pipeline.bucket] = {}
             keys = by_bucket[pipeline.bucket]
@@ -235,8 +236,8 @@ class Forwarding:
                     for key in job.keys:
                         keys[key] = None
         for name, keys in by_bucket.items():
-            bucket, job = coordinator.store.bucket(name), runs[0][1][0]
-            fingerprints += coordinator.replication_of(name).fingerprints_of(
+            bucket, job = services.store.bucket(name), runs[0][1][0]
+            fingerprints += services.replication_of(name).fingerprints_of(
                 bucket, list(keys), job.options, node
             )
         return fingerprints
@@ -296,8 +297,8 @@ class Forwarding:
             for job in jobs if is_lost else ():
                 job.need = THIS_NODE
             return is_lost
-        coordinator = self._coordinator
-        replication, routes = coordinator.replication_of(pipeline.bucket), coordinator.batches.routes
+        services = self._services
+        replication, routes = services.replication_of(pipeline.bucket), services.batches.routes
         if replication.is_linearizable or not all(is_node_refusal(reply) for _, reply in writes):
             return False
         if node in pipeline.refusers:
@@ -305,16 +306,18 @@ class Forwarding:
             return False
         pipeline.refusers += (node,)
         keys = [job.written[0] for job, _ in writes]
-        if all(coordinator.holder(pipeline.bucket, key, None, pipeline.refusers) == node for key in keys):
+        if all(
+            services.routing.holder(pipeline.bucket, key, None, pipeline.refusers) == node for key in keys
+        ):
             return False
         if node not in routes.avoided and any(job.need != REPLICA for job, _ in writes):
             # Updates go elsewhere once the node has stepped aside. It does that after its own have ended.
             deadline_ns = (
-                monotonic_ns(self._coordinator.store.clock)
+                monotonic_ns(self._services.clock)
                 + 2 * TICK_MS * 1_000_000
-                + coordinator.limits.extra_ns()
+                + services.peers.limits.extra_ns()
             )
-            jobs[0].wait = partial(coordinator.takeover.next_routes, routes, deadline_ns)
+            jobs[0].wait = partial(services.takeover.next_routes, routes, deadline_ns)
         return True
 
     def _request(
@@ -326,12 +329,14 @@ class Forwarding:
         done: ReplyCallback,
     ) -> None:
         """Send commands in the form that all members take."""
-        coordinator = self._coordinator
-        if coordinator.takes_transactions or (coordinator.takes_calls and not _is_write(clients[0])):
+        services = self._services
+        if services.capabilities.takes_transactions or (
+            services.capabilities.takes_calls and not _is_write(clients[0])
+        ):
             count = 0
             for client in clients:
                 count += len(client.commands)
-            coordinator.forward_calls(
+            services.forwarder.forward_calls(
                 node, clients, timeout_ms, fingerprints, partial(_unpack, node, count, done)
             )
         else:
@@ -344,7 +349,7 @@ class Forwarding:
         try:
             if _is_write(client):
                 request = decoded(client.commands[0][2], WriteRequest)
-                replies.append(await self._coordinator.forward_write(node, request, timeout_ms))
+                replies.append(await self._services.forwarder.forward_write(node, request, timeout_ms))
             else:
                 for words in client.commands:
                     replies.append(await self._reply_in_resp(node, client, words, timeout_ms))
@@ -357,7 +362,7 @@ class Forwarding:
         self, node: NodeId, client: CallsOfClient, words: list[bytes], timeout_ms: int
     ) -> Reply:
         try:
-            data = await self._coordinator.forward_command(
+            data = await self._services.forwarder.forward_command(
                 node, client.bucket, client.protocol, words, timeout_ms, client.options
             )
         except SadikError as failure:
@@ -366,7 +371,7 @@ class Forwarding:
 
     async def ask(self, node: NodeId, words: list[bytes], timeout_ms: int, bucket: bytes = b"0") -> Reply:
         """The reply of a given node to a command. Raises the errors of ``ReplyCallback``."""
-        timeout_ms += self._coordinator.limits.request_extra_ms
+        timeout_ms += self._services.peers.limits.request_extra_ms
         clients = [CallsOfClient(bucket, 3, [words])]
         replies: list[Reply] = await result_of(partial(self._request, node, clients, timeout_ms, ()))
         return replies[0]
@@ -413,7 +418,7 @@ class Forwarding:
     ) -> None:
         count, pipelines, sessions = message.count, [], {}
         # The replies must fit into one message. The sender repeats the commands that have not run.
-        budget, now_ns = ReplyBudget(REPLIES_BYTES, count), monotonic_ns(self._coordinator.store.clock)
+        budget, now_ns = ReplyBudget(REPLIES_BYTES, count), monotonic_ns(self._services.clock)
         for client in clients:
             place = client.bucket, client.protocol, client.options, client.origin, client.is_monitored
             if place not in sessions:
@@ -428,7 +433,7 @@ class Forwarding:
         for pipeline in pipelines:
             self._enqueue(pipeline)
         # The commands of all messages share their transactions.
-        self._coordinator.after_messages(self._flush)
+        self._services.peers.after_messages(self._flush)
         message.count(None)
 
     def _add(self, pipeline: Pipeline, words: list[bytes]) -> None:

@@ -1,12 +1,12 @@
-"""The commands that a node with a full memory refuses (``node/memory.py``)."""
+"""The commands that a node with a full memory refuses (``node/data/memory.py``)."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
 from sadik.commands.job import Job
+from sadik.node.data.memory import MemoryLimit, adds_data
 from sadik.node.data.records import Record
-from sadik.node.memory import MemoryLimit, adds_data
 
 
 def check_growth(job: Job, changed: Sequence[Record], memory: MemoryLimit) -> None:

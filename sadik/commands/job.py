@@ -12,9 +12,9 @@ from sadik.commands.command import Command, Handler, Partial
 from sadik.commands.error_replies import UNKNOWN, doubted
 from sadik.commands.session import Session
 from sadik.commands.values import NOT_RUN, Failure, Reply
+from sadik.features.collections.remote_copies import SentFingerprints
 from sadik.ids import NodeId
 from sadik.kernels import collection_index as kernel
-from sadik.node.data.remote_copies import SentFingerprints
 from sadik.node.quorums.options import DEFAULT
 
 JOBS_MAX: Final = 512

@@ -11,7 +11,7 @@ from operator import itemgetter
 from typing import Final
 
 from sadik.commands.session import Session
-from sadik.node.coordinator.calls import CallOrigin
+from sadik.features.transactions.calls import CallOrigin
 
 KeyChoice = Callable[[list[bytes]], list[bytes]]
 

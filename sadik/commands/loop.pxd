@@ -9,12 +9,11 @@ from sadik.commands.session cimport Session
 from sadik.commands.values cimport size_of
 from sadik.env.clock cimport monotonic_ns
 from sadik.node.coordinator.batches cimport Batches
-from sadik.node.coordinator.coordinator cimport Coordinator
 from sadik.node.data.batch_store cimport BatchStore
 from sadik.node.data.records cimport Record
-from sadik.node.data.remote_copies cimport RemoteCopies
-from sadik.node.data.transaction cimport Transaction
-from sadik.node.memory cimport MemoryLimit
+from sadik.features.collections.remote_copies cimport RemoteCopies
+from sadik.features.transactions.transaction cimport Transaction
+from sadik.node.data.memory cimport MemoryLimit
 
 
 cdef Py_ssize_t _CHANGES_MAX, _AHEAD_KEYS, _AHEAD_KEYS_OF_COMMAND
@@ -37,7 +36,7 @@ cdef class TransactionLoop:
     cdef TransactionLoop _next
     cdef Py_ssize_t _ran_max
     cdef bint _is_renewed, _is_ended, _has_authors, _has_events, _has_messages, _is_update, _has_polled
-    cdef Coordinator _coordinator
+    cdef object _services
 
     @cython.locals(pipeline=Pipeline, job=Job, jobs=list, deadline_ns=int64_t)
     cpdef start(self)

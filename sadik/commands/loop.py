@@ -31,11 +31,11 @@ from sadik.commands.session import CommandError
 from sadik.commands.values import NOT_RUN, Failure, Reply, size_of
 from sadik.env.clock import monotonic_ns
 from sadik.errors import MemoryFull, Misrouted, SadikError, Unavailable
-from sadik.node.coordinator.calls import TICK_MS
-from sadik.node.data.remote_copies import RemoteCopies, SentFingerprints, Unloaded, Unread
-from sadik.node.data.transaction import Transaction
+from sadik.features.collections.remote_copies import RemoteCopies, SentFingerprints, Unloaded, Unread
+from sadik.features.transactions.interface import COORDINATOR, CommitOutcome
+from sadik.features.transactions.transaction import Transaction
+from sadik.node.coordinator.batches import TICK_MS
 from sadik.node.quorums.options import RequestOptions
-from sadik.node.replication.interface import COORDINATOR, CommitOutcome
 
 _CHANGES_MAX: Final = 2048
 """The most changes in one run. It then takes no further command, so other clients get a turn."""
@@ -70,14 +70,14 @@ class TransactionLoop:
     ) -> None:
         self.runs: list[Run] = []
         self._server = server
-        self._coordinator = server.coordinator
-        coordinator = self._coordinator
-        self._batches, self._store = coordinator.batches, coordinator.store
+        self._services = server.node
+        services = self._services
+        self._batches, self._store = services.batches, services.store
         self._bucket = bucket
         self._options = options
         self._holders = holders
         self._resume = resume
-        self._replication = coordinator.replication_of(bucket)
+        self._replication = services.replication_of(bucket)
         self._state = self._replication.state(self._store.bucket(bucket))
         self._copies = RemoteCopies()
         self._sent: SentFingerprints | None = None
@@ -93,7 +93,7 @@ class TransactionLoop:
         self._is_renewed = self._is_ended = self._has_authors = self._has_messages = False
         self._is_update = self._has_polled = False
         self._ordered: OrderedCommit | None = None
-        self._has_events = coordinator.events.of_commands
+        self._has_events = services.events.of_commands
 
     def start(self) -> None:
         deadline_ns = self._batches.deadline_ns(self._options)
@@ -150,7 +150,7 @@ class TransactionLoop:
 
     def _is_routed(self) -> bool:
         """Whether this node is still the right one for the commands."""
-        if self._coordinator.replication_of(self._bucket) is not self._replication:
+        if self._services.replication_of(self._bucket) is not self._replication:
             return False
         state = self._replication.state(self._store.bucket(self._bucket))
         return state is self._state or state == self._state
@@ -227,7 +227,7 @@ class TransactionLoop:
         if job.events is not None:
             job.events.undo(0)
         elif self._has_events:
-            job.events = JobEvents(self._coordinator.events, job)
+            job.events = JobEvents(self._services.events, job)
         if pipeline.session.origin is not None and pipeline.session.origin.client:
             self._has_authors = True
         hits, misses = transaction.hits, transaction.misses
@@ -321,7 +321,7 @@ class TransactionLoop:
         ):
             # The node has stood still. Two turns later it has read the links, which may tell of a takeover.
             self._has_polled, call_soon = True, asyncio.get_running_loop().call_soon
-            if not self._coordinator.waking.holds(partial(self._go_on, True)):
+            if not self._services.waking.holds(partial(self._go_on, True)):
                 call_soon(call_soon, self._go_on, True)
             return True
         transaction, done = self._transaction, self._on_told
@@ -353,9 +353,7 @@ class TransactionLoop:
                 instruments = self._server.instruments
                 instruments.count_lookups(transaction.bucket, transaction.hits, transaction.misses)
             if self._has_authors:
-                name_authors(
-                    self._coordinator.notices, transaction, zip(self._ran_in, self._ran, strict=True)
-                )
+                name_authors(self._services.notices, transaction, zip(self._ran_in, self._ran, strict=True))
             has_failures = bool(outcome.of_writes)
             for at, job in enumerate(self._ran):
                 pipeline = self._ran_in[at]
@@ -452,7 +450,7 @@ def _deletes_later(job: Job) -> bool:
 
 
 async def _load(server: Services, pipeline: Pipeline, job: Job, wanted: Unloaded) -> None:
-    collection = await server.coordinator.load_collection(wanted.key, wanted.kind, wanted.floor)
+    collection = await server.node.collection_reader.indexed(wanted.key, wanted.kind, wanted.floor)
     job.loaded = {**(job.loaded or {}), wanted.key.digest: collection}
     pipeline.deadline_ns = 0
 

@@ -26,16 +26,16 @@ from sadik.commands.error_replies import refusal
 from sadik.commands.values import OK, Failure, Reply
 from sadik.comms.messages import Packed, decoded, encode
 from sadik.errors import InvalidRequest, Misrouted
+from sadik.features.access.rights import Right, refuse_spare
+from sadik.features.consistent.voting import Ballot
+from sadik.features.keyspace.messages import KeyExplanation, ReplicaView
+from sadik.features.transactions.calls import WriteReply, WriteRequest
+from sadik.features.transactions.conditions import ANY, Condition, failed, version_of
 from sadik.ids import stamp_ms
 from sadik.kernels import typed, versions
-from sadik.node.access.rights import Right, refuse_spare
-from sadik.node.coordinator.calls import WriteReply, WriteRequest
+from sadik.node.buckets.quorum_names import Quorum
 from sadik.node.data.records import require_values
-from sadik.node.exact.conditions import ANY, Condition, failed, version_of
-from sadik.node.exact.voting import Ballot
-from sadik.node.quorums.names import Quorum
 from sadik.node.quorums.options import DEFAULT, RequestOptions, parse_options
-from sadik.node.whole_buckets.messages import KeyExplanation, ReplicaView
 
 _QUORUMS: Final = frozenset({"r", "w", "pr", "pw"})
 _READ_OPTIONS: Final = frozenset({"r", "pr", "timeout_ms"})
@@ -82,7 +82,7 @@ def get(call: Call) -> Reply:
     values: Reply = [
         [value.payload, stamp_ms(value.stamp), value.expires_at_ms] for value in record.siblings()
     ]
-    reply: list[Reply] = [call.server.coordinator.encode_context(record), values]
+    reply: list[Reply] = [call.server.node.contexts.encode(record), values]
     if len(call.arguments) > 2 and _RESOLVE in map(bytes.upper, call.arguments[2:]):
         try:
             reply.append(call.transaction.resolved(record))
@@ -118,7 +118,7 @@ def delete(call: Call) -> Reply:
     if collection is not None and list(_covers(call)) != [(record.kind, collection.fingerprint)]:
         return None
     record.delete()
-    return call.server.coordinator.encode_context(record)
+    return call.server.node.contexts.encode(record)
 
 
 def _write(
@@ -134,7 +134,7 @@ def _write(
         record.put(payload, when, metadata=metadata, covers=covers)
     if len(record.siblings()) > (payload is not None):
         return None
-    return call.server.coordinator.encode_context(record)
+    return call.server.node.contexts.encode(record)
 
 
 def write(call: Call) -> Reply:
@@ -147,7 +147,7 @@ def write(call: Call) -> Reply:
         request.condition.check(record)
     covers: versions.Entries | None = ()
     if request.context:
-        covers = call.server.coordinator.decode_context(request.context, record)
+        covers = call.server.node.contexts.decode(request.context, record)
     elif record.readable and typed.is_typed(record.stored):
         # A counter or a collection has no siblings. A later write ends it.
         covers = None
@@ -222,13 +222,13 @@ def _condition(call: Call, options: list[bytes]) -> bytes | None:
 def _covers(call: Call) -> versions.Entries:
     """The versions that the context of a write covers; none for the empty one."""
     context = call.arguments[2]
-    return call.server.coordinator.decode_context(context, call.record) if context else ()
+    return call.server.node.contexts.decode(context, call.record) if context else ()
 
 
 async def explain(call: Call) -> Reply:
     """SADIK.EXPLAIN key: its replicas, and the version that each of them has."""
     key = call.arguments[1]
-    explanation = await call.server.coordinator.explain(call.session.bucket, key)
+    explanation = await call.server.node.keyspace.explain(call.session.bucket, key)
     return _explanation(explanation)
 
 
@@ -284,7 +284,7 @@ def use(call: Call) -> Reply:
     """SADIK.USE bucket: the bucket of this connection's later commands, 1 to 255 bytes."""
     bucket = call.arguments[1]
     # Reading the properties checks the name, and creates nothing.
-    call.server.coordinator.properties(bucket)
+    call.server.node.buckets.properties(bucket)
     refuse_spare(bucket)
     call.session.bucket = bucket
     return OK
@@ -302,7 +302,7 @@ def quorum(call: Call) -> Reply:
 
 def layout(call: Call) -> Reply:
     """SADIK.LAYOUT: the nodes of each partition as JSON, for clients that send a key's requests there."""
-    return msgspec.json.encode(call.server.coordinator.about.client_layout(call.session.bucket))
+    return msgspec.json.encode(call.server.node.about.client_layout(call.session.bucket))
 
 
 _READ: Final = ("readonly", "fast")

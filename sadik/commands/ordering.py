@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Hashable
 
 from sadik.commands.job import Job
+from sadik.features.transactions.interface import Replication
 from sadik.node.buckets.registry import Bucket
-from sadik.node.replication.interface import Replication
 
 
 class PipelineStages:

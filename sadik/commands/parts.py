@@ -76,7 +76,7 @@ def _by_coordinator(call: Call, words: list[bytes]) -> list[list[bytes]]:
     command = call.job.command
     if command.element_at or not command.writes:
         return [words]
-    bucket, replication = call.server.coordinator.store.buckets.get(call.session.bucket), call.replication
+    bucket, replication = call.server.node.buckets.get(call.session.bucket), call.replication
     parts: dict[Hashable, list[bytes]] = {}
     for at in command.key_positions(words):
         parts.setdefault(replication.part_group(bucket, words[at]), words[:1]).extend(

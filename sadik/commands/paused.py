@@ -1,4 +1,4 @@
-"""Holds back commands while the writes to their bucket are paused (``node/whole_buckets/pauses.py``).
+"""Holds back commands while the writes to their bucket are paused (``features/keyspace/pauses.py``).
 
 A write waits for the end of the pause. A read waits only while a conversion switches to its copy.
 """
@@ -10,8 +10,8 @@ import asyncio
 from sadik.commands.job import Job, Pipeline
 from sadik.commands.services import Services
 from sadik.errors import Misrouted
+from sadik.features.keyspace.pauses import PATIENCE_MS, being_converted
 from sadik.node.buckets.registry import Bucket
-from sadik.node.whole_buckets.pauses import PATIENCE_MS, being_converted
 
 
 def is_held_back(bucket: Bucket, pipeline: Pipeline, job: Job) -> bool:
@@ -28,8 +28,8 @@ def is_held_back(bucket: Bucket, pipeline: Pipeline, job: Job) -> bool:
 
 async def wait_for_pause_end(server: Services, pipeline: Pipeline, job: Job) -> None:
     """Return when a command may run. Raises ``Unavailable`` if the pause lasts too long."""
-    coordinator, name = server.coordinator, pipeline.bucket
-    bucket = coordinator.store.buckets.get(name)
+    services, name = server.node, pipeline.bucket
+    bucket = services.buckets.get(name)
     if pipeline.session.from_node:
         # The bucket will have other coordinators, so the client's node must choose again.
         raise Misrouted(str(being_converted(name)))
@@ -37,6 +37,6 @@ async def wait_for_pause_end(server: Services, pipeline: Pipeline, job: Job) -> 
     try:
         async with asyncio.timeout((job.options.timeout_ms or PATIENCE_MS) / 1000):
             while is_held_back(bucket, pipeline, job):
-                await coordinator.pauses.next_change(name)
+                await services.pauses.next_change(name)
     except TimeoutError:
         raise being_converted(name) from None

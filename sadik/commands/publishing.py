@@ -20,7 +20,7 @@ from sadik.commands.session import CommandError
 if TYPE_CHECKING:
     from sadik.commands.job import Job
     from sadik.commands.services import Services
-    from sadik.node.replication.interface import CommitOutcome
+    from sadik.features.transactions.interface import CommitOutcome
 
 _CHANNEL_BYTES_MAX: Final = 65535
 _WORD: Final = b"publish"

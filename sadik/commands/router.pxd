@@ -3,7 +3,6 @@ cimport cython
 from sadik.commands.command cimport Command
 from sadik.commands.job cimport Job, Pipeline
 from sadik.node.buckets.facts cimport Bucket
-from sadik.node.coordinator.coordinator cimport Coordinator
 
 
 cdef int _STAGE_KEYS_MAX, _REPLICA, _COORDINATOR
@@ -19,7 +18,7 @@ cdef class KeyRoutes:
 cdef class Router:
     cdef object _server, _name, _replication, _route
     cdef bint _is_local, _is_paused, _is_undecided
-    cdef Coordinator _coordinator
+    cdef object _services
     cdef Bucket _bucket
 
     @cython.locals(key_count=Py_ssize_t, job=Job, at=Py_ssize_t, is_local=bint, taken=list, routes=KeyRoutes, stage=dict)

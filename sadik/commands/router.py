@@ -22,13 +22,13 @@ from sadik.commands.publishing import may_publish
 from sadik.commands.services import Services
 from sadik.commands.values import NOT_RUN
 from sadik.errors import Misrouted, SadikError
+from sadik.features.transactions import interface
+from sadik.features.transactions.interface import Replication
 from sadik.ids import NodeId
 from sadik.node.buckets.facts import Bucket
-from sadik.node.coordinator.calls import TICK_MS
+from sadik.node.coordinator.batches import TICK_MS
 from sadik.node.coordinator.routing import Routes
 from sadik.node.quorums.options import DEFAULT
-from sadik.node.replication import interface
-from sadik.node.replication.interface import Replication
 
 _STAGE_KEYS_MAX: Final = 2048
 """A transaction ends at about this size, so further commands would be routed and sent in vain."""
@@ -57,7 +57,7 @@ class Router:
 
     def __init__(self, server: Services) -> None:
         self._server = server
-        self._coordinator = server.coordinator
+        self._services = server.node
         self._name: bytes | None = None
         self._is_local = self._is_paused = self._is_undecided = False
 
@@ -93,14 +93,14 @@ class Router:
                 break
             try:
                 if job.options is not DEFAULT:
-                    self._coordinator.check_options(pipeline.bucket, job.options)
+                    self._services.routing.check_options(pipeline.bucket, job.options)
                 job.node = None if is_local else self._node_of(pipeline, job)
             except SadikError as failure:
                 if taken:
                     break
                 if not isinstance(failure, Misrouted):
                     raise
-                routes_now = self._coordinator.batches.routes
+                routes_now = self._services.batches.routes
                 job.wait = partial(_wait_for_coordinator, self._server, pipeline, job, routes_now, failure)
                 break
             if job.is_awaited or (taken and not _fits(taken[0], job, is_local)):
@@ -136,8 +136,8 @@ class Router:
         return stage
 
     def _open(self, name: bytes) -> None:
-        self._bucket: Bucket = self._coordinator.store.bucket(name)
-        self._replication: Replication = self._coordinator.replication_of(name)
+        self._bucket: Bucket = self._services.store.bucket(name)
+        self._replication: Replication = self._services.replication_of(name)
         self._name, self._is_local = name, self._replication.is_local(self._bucket)
         self._route, self._is_paused = self._replication.route, self._bucket.is_paused
         self._is_undecided = self._bucket.is_undecided
@@ -147,7 +147,7 @@ class Router:
         if self._is_paused and is_held_back(self._bucket, pipeline, job):
             return partial(wait_for_pause_end, self._server, pipeline, job)
         may_cross = self._is_undecided and len(job.keys) > 1 and job.writes and needs_isolation(job)
-        if may_cross and self._coordinator.one_coordinator.is_needed(self._bucket, job.keys):
+        if may_cross and self._services.one_coordinator.is_needed(self._bucket, job.keys):
             return partial(switch, self._server, pipeline)
         return None
 
@@ -166,7 +166,7 @@ class Router:
         together = job.keys if is_transaction and replication.is_linearizable else job.written
         # An earlier version's choice holds. Otherwise the keys may have parted since the sender has chosen.
         is_chosen = pipeline.is_sent and not (
-            job.need >= _COORDINATOR and self._coordinator.batches.routes.is_checked
+            job.need >= _COORDINATOR and self._services.batches.routes.is_checked
         )
         is_whole = len(together) < 2 or (command.cuts_keys and replication.is_one_part(bucket))
         if not is_whole and (replication.is_linearizable or not is_chosen):
@@ -190,10 +190,10 @@ class Router:
             need = _COORDINATOR
         node = self._route(bucket, key, need, job.options, pipeline.is_sent)
         if pipeline.refusers and need == _REPLICA and not replication.is_linearizable:
-            node = self._coordinator.holder(bucket.name, key, job.context, pipeline.refusers)
+            node = self._services.routing.holder(bucket.name, key, job.context, pipeline.refusers)
         elif job.context and not replication.is_linearizable:
-            node = self._coordinator.holder(bucket.name, key, job.context)
-        if is_transaction and node is not None and not self._coordinator.takes_transactions:
+            node = self._services.routing.holder(bucket.name, key, job.context)
+        if is_transaction and node is not None and not self._services.capabilities.takes_transactions:
             # An earlier version runs a transaction as one step only in an exact bucket, without scripts.
             job.is_awaited = not replication.is_linearizable or _has_script(job)
         return node
@@ -203,15 +203,15 @@ async def _wait_for_coordinator(
     server: Services, pipeline: Pipeline, job: Job, routes: Routes, cause: Misrouted
 ) -> None:
     """Return when a coordinator or an owner has changed. Raises ``cause`` if the command's time is over."""
-    coordinator = server.coordinator
-    pipeline.deadline_ns = pipeline.deadline_ns or coordinator.deadline_ns(job.options)
-    until_ns = coordinator.batches.now_ns() + TICK_MS * 1_000_000
+    services = server.node
+    pipeline.deadline_ns = pipeline.deadline_ns or services.batches.deadline_ns(job.options)
+    until_ns = services.batches.now_ns() + TICK_MS * 1_000_000
     if until_ns >= pipeline.deadline_ns:
         raise cause
-    if coordinator.is_exact(pipeline.bucket):
+    if services.buckets.is_exact(pipeline.bucket):
         # The command may now go by way of any replica that knows the owner.
         pipeline.is_sent = False
-    await coordinator.takeover.next_routes(routes, until_ns)
+    await services.takeover.next_routes(routes, until_ns)
 
 
 def _has_script(job: Job) -> bool:

@@ -5,6 +5,32 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 from typing import TYPE_CHECKING, Any, Protocol
 
+from sadik.comms.peers import Peers
+from sadik.env.clock import Clock
+from sadik.env.entropy import Entropy
+from sadik.features.capabilities import Capabilities
+from sadik.features.collections.local import LocalCollections
+from sadik.features.collections.reading import CollectionReader
+from sadik.features.collections.watches import Watches
+from sadik.features.events.events import KeyEvents
+from sadik.features.events.notices import ChangeNotices
+from sadik.features.keyspace.one_coordinator import OneCoordinator
+from sadik.features.keyspace.pauses import WritePauses
+from sadik.features.keyspace.requests import BucketRequests
+from sadik.features.limit_hits import LimitHits
+from sadik.features.operations.status_documents import StatusDocuments
+from sadik.features.transactions.calls import CommandForwarder
+from sadik.features.transactions.interface import Replication
+from sadik.node.barrier import Barrier
+from sadik.node.buckets.registry import BucketRegistry
+from sadik.node.coordinator.batches import Batches
+from sadik.node.coordinator.contexts import Contexts
+from sadik.node.coordinator.routing import Routing
+from sadik.node.coordinator.waking import Waking
+from sadik.node.data.store import Store
+from sadik.node.health import NodeHealth
+from sadik.node.takeover.service import Takeover
+
 if TYPE_CHECKING:
     from sadik.commands.command import Command
     from sadik.commands.instruments import RespInstruments
@@ -15,7 +41,6 @@ if TYPE_CHECKING:
     from sadik.commands.waiting import BlockedClients
     from sadik.config import RespConfig
     from sadik.ids import NodeId
-    from sadik.node.coordinator.coordinator import Coordinator
 
 
 class AdmissionInterface(Protocol):
@@ -82,16 +107,49 @@ class PubSubInterface(Protocol):
     def count_receivers(self, channel: bytes, bucket: bytes, *, is_sharded: bool) -> int: ...
 
 
+class NodeServices(Protocol):
+    """The services of the core and of the features that commands use."""
+
+    clock: Clock
+    entropy: Entropy
+    store: Store
+    buckets: BucketRegistry
+    peers: Peers
+    batches: Batches
+    routing: Routing
+    contexts: Contexts
+    health: NodeHealth
+    waking: Waking
+    takeover: Takeover
+    barrier: Barrier
+    capabilities: Capabilities
+    collections: LocalCollections
+    collection_reader: CollectionReader
+    watches: Watches
+    forwarder: CommandForwarder
+    one_coordinator: OneCoordinator
+    events: KeyEvents
+    notices: ChangeNotices
+    pauses: WritePauses
+    keyspace: BucketRequests
+    about: StatusDocuments
+    limit_hits: LimitHits
+
+    def replication_of(self, bucket: bytes) -> Replication: ...
+
+
 class Services(Protocol):
     """The part of a server that commands see; ``RespServer`` explains the members."""
 
-    coordinator: Coordinator
     limits: RespConfig
     value_bytes_max: int
     clock_offset_max_ms: int
     instruments: RespInstruments
     waiting: BlockedClients
     scripts: ScriptStore
+
+    @property
+    def node(self) -> NodeServices: ...
 
     @property
     def underway_ms(self) -> int: ...

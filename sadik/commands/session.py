@@ -9,12 +9,12 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Protocol
 
 from sadik.errors import SadikError
-from sadik.node.access.rights import OPERATOR, User
+from sadik.features.access.rights import OPERATOR, User
 from sadik.node.quorums.options import RequestOptions
 
 if TYPE_CHECKING:
-    from sadik.node.access.quotas import Allowance
-    from sadik.node.coordinator.calls import CallOrigin
+    from sadik.features.access.quotas import Allowance
+    from sadik.features.transactions.calls import CallOrigin
 
 
 class CommandError(SadikError):

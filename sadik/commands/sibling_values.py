@@ -20,12 +20,12 @@ from sadik.commands.session import Session
 from sadik.commands.values import Failure, Reply, Special
 from sadik.comms.messages import decoded
 from sadik.errors import LimitReached
+from sadik.features.transactions.calls import WriteReply, WriteRequest
+from sadik.features.transactions.conditions import Condition, version_of
+from sadik.features.transactions.interface import THIS_NODE
 from sadik.kernels import digest, versions
-from sadik.node.coordinator.calls import WriteReply, WriteRequest
 from sadik.node.data.records import Record
-from sadik.node.exact.conditions import Condition, version_of
 from sadik.node.quorums.options import RequestOptions
-from sadik.node.replication.interface import THIS_NODE
 
 T = TypeVar("T")
 
@@ -72,7 +72,7 @@ class SiblingValues:
         """Whether a list or stream ends with its next positions and values, and these."""
         job = Job(ENTRIES, [b"SADIK.ENTRIES", record.key, b"%d" % record.kind, position], [record.key])
         job.written = job.keys
-        job.need = ENTRIES.need if self._server.coordinator.has_newest_level() else THIS_NODE
+        job.need = ENTRIES.need if self._server.node.capabilities.has_newest_level() else THIS_NODE
         reply = await self._run(record.bucket, job)
         if isinstance(reply, Failure):
             native.write_reply_or_raise(reply)
@@ -106,7 +106,7 @@ class SiblingValues:
             record = call.record
             has_version = call.replication.is_linearizable or record.view.total is not None
             version = version_of(record) if has_version else b""
-            return ReadOutcome(record.siblings(), call.server.coordinator.encode_context(record), version)
+            return ReadOutcome(record.siblings(), call.server.node.contexts.encode(record), version)
 
         return await self.look(bucket, [key], options, read)
 
@@ -129,7 +129,7 @@ class SiblingValues:
                 may have happened.
             Unavailable: Too few replicas have stored the write in time, as durably as their mode promises.
         """
-        self._server.coordinator.check_options(bucket, options)
+        self._server.node.routing.check_options(bucket, options)
         # This raises the error of a key that is too long.
         digest.address_name(bucket, key)
         if payload is not None and len(payload) > (limit := self._server.value_bytes_max):

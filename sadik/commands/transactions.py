@@ -35,9 +35,9 @@ from sadik.commands.session import CommandError, Session
 from sadik.commands.values import NO_ARRAY, NOT_RUN, OK, Failure, Reply, size_of
 from sadik.comms.messages import Packed, decoded, encode
 from sadik.errors import LimitReached, SadikError
-from sadik.node.access.rights import Right
+from sadik.features.access.rights import Right
+from sadik.features.transactions.interface import COORDINATOR, LENDER
 from sadik.node.quorums.options import DEFAULT
-from sadik.node.replication.interface import COORDINATOR, LENDER
 
 _DEFERRED_COMMANDS: Final = frozenset({"echo", "ping", "time", "unwatch", *PUBLISHES})
 """Commands without keys that may run after the other commands of their transaction."""
@@ -84,7 +84,7 @@ def _keeping_alive(server: Services, commands: list[_Item]) -> Iterator[_Item]:
     """Yield the commands of a transaction. Signs of life leave meanwhile, so nobody suspects this node."""
     for first in range(0, len(commands), _ALIVE_EVERY):
         if first:
-            server.coordinator.keep_links_alive()
+            server.node.peers.keep_alive()
         yield from commands[first : first + _ALIVE_EVERY]
 
 
@@ -111,7 +111,7 @@ def prepare(server: Services, pipeline: Pipeline, job: Job) -> None:
         is_blind &= one.is_blind
         if one.options is not DEFAULT and replace(one.options, ttl_ms=None) != job.options:
             # One step has one set of quorums. An exact bucket has its majority in any case.
-            job.is_awaited = not server.coordinator.replication_of(session.bucket).is_linearizable
+            job.is_awaited = not server.node.replication_of(session.bucket).is_linearizable
         if one.writes:
             written.update(dict.fromkeys(one.written))
     job.keys = list(keys | written)
@@ -186,7 +186,7 @@ def run_as_one_step(call: Call) -> Reply:
             return
         if not call.replication.is_linearizable:
             raise NeedsTask
-        server.coordinator.keep_links_alive()
+        server.node.peers.keep_alive()
         size_max = check_footprint(transaction, used_first, log_first, 4 * transaction.read_bytes_max, True)
 
     confinement = Confinement(call, job.written[0])

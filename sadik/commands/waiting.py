@@ -1,8 +1,8 @@
 """Clients that wait for an element of a list, a sorted set or a stream.
 
 A client waits at the node that it talks to, in a queue for each of its keys. The node asks the key's
-coordinator once to tell it of elements (``node/elements/watches.py``). The first clients of the queue then
-try their pops. So a waiting client costs only memory, and no other node holds anything for it.
+coordinator once to tell it of elements (``features/collections/watches.py``). The first clients of the queue
+then try their pops. So a waiting client costs only memory, and no other node holds anything for it.
 
 A client with several keys takes an element only from its first key that has one, and only in its turn there.
 """
@@ -20,9 +20,8 @@ from weakref import WeakValueDictionary
 
 from sadik.commands.session import CommandError, Session
 from sadik.env.clock import Clock
+from sadik.features.collections.watches import Watched, Watches
 from sadik.kernels import typed
-from sadik.node.coordinator.coordinator import Coordinator
-from sadik.node.elements.watches import Watched
 
 T = TypeVar("T")
 
@@ -97,9 +96,9 @@ class BlockedClients:
         count: Their number.
     """
 
-    def __init__(self, coordinator: Coordinator, clock: Clock) -> None:
+    def __init__(self, watches: Watches, clock: Clock) -> None:
         self.count = 0
-        self._coordinator = coordinator
+        self._watches = watches
         self._clock = clock
         self._queues: dict[Watched, _WaitQueue] = {}
         self._by_client: dict[int, _BlockedClient] = {}
@@ -212,7 +211,7 @@ class BlockedClients:
 
     def _watch(self, queue: _WaitQueue) -> None:
         """Tell the coordinator of the oldest client once all turns are over, or that nobody waits."""
-        watches = self._coordinator.watches
+        watches = self._watches
         if not queue.waiters:
             del self._queues[queue.place]
             watches.end(queue.place)

@@ -1,7 +1,7 @@
 """WATCH: EXEC runs only if the watched keys are unchanged.
 
 WATCH gets a *mark* of each key from the key's coordinator, and the mark lasts until the key changes
-(``node/changes/marks.py``). An EXEC that is one step compares the marks in that step.
+(``features/collections/marks.py``). An EXEC that is one step compares the marks in that step.
 
 Any other EXEC takes a *guard* of each watched key at the key's coordinator, compares the marks, runs its
 commands, and gives the guards back. A transaction that meets another one's guard fails. So of two
@@ -29,10 +29,10 @@ from sadik.commands.services import Services
 from sadik.commands.session import CommandError, Session
 from sadik.commands.values import OK, Failure, Reply, unwrapped
 from sadik.errors import LimitReached, SadikError
+from sadik.features.access.rights import Right
+from sadik.features.transactions.interface import COORDINATOR, ONE_NODE, THIS_NODE
 from sadik.kernels import typed
-from sadik.node.access.rights import Right
 from sadik.node.data.records import Record
-from sadik.node.replication.interface import COORDINATOR, ONE_NODE, THIS_NODE
 
 Address = tuple[bytes, bytes]
 """The address of a key: its bucket and its name."""
@@ -55,7 +55,7 @@ def _mark_of(call: Call, record: Record) -> str:
         # shows that a write has left a member as it was.
         with suppress(LimitReached):
             transaction.members(record, record.kind)
-    return call.replication.mark(record, call.server.coordinator.takes_transactions)
+    return call.replication.mark(record, call.server.node.capabilities.takes_transactions)
 
 
 def mark(call: Call) -> Reply:
@@ -65,13 +65,13 @@ def mark(call: Call) -> Reply:
 
 async def _fetch_mark(call: Call, address: Address) -> str:
     """The mark of a key at its coordinator. While versions are mixed, it is made of the key's state."""
-    coordinator, session = call.server.coordinator, _session_for(call, address)
-    bucket = coordinator.store.buckets.get(address[0])
-    found = await coordinator.replication_of(address[0]).remote_mark(bucket, address[1], call.options)
+    services, session = call.server.node, _session_for(call, address)
+    bucket = services.buckets.get(address[0])
+    found = await services.replication_of(address[0]).remote_mark(bucket, address[1], call.options)
     if found is not None:
         return found
     job = job_of(session, MARK, [b"SADIK.MARK", address[1]])
-    if not coordinator.takes_transactions:
+    if not services.capabilities.takes_transactions:
         job.need = THIS_NODE
     return str(raise_if_error((await call.server.executor.run_jobs(session, [job]))[0]))
 
@@ -97,10 +97,10 @@ def _has_mark(call: Call, record: Record, known: str) -> bool:
     The bucket may have got one coordinator since WATCH. The key's coordinator before that still has the mark.
     It reads from R replicas, so it knows of all changes up to this node's own mark.
     """
-    own, coordinator = _mark_of(call, record), call.server.coordinator
-    if own == known or coordinator.store.marks.is_own(known):
+    own, services = _mark_of(call, record), call.server.node
+    if own == known or services.collections.marks.is_own(known):
         return own == known
-    if (earlier := coordinator.earlier_coordinator(record.bucket, record.key)) is None:
+    if (earlier := services.routing.earlier_coordinator(record.bucket, record.key)) is None:
         return False
 
     async def marks() -> tuple[str, Reply]:
@@ -114,14 +114,14 @@ def _has_mark(call: Call, record: Record, known: str) -> bool:
 
 def prepare(server: Services, pipeline: Pipeline, job: Job) -> None:
     """Let the WATCH of one key run as SADIK.MARK. Any other WATCH gets a task."""
-    session, coordinator = pipeline.session, server.coordinator
+    session, services = pipeline.session, server.node
     pipeline.has_watches = True
     if (
         len(job.keys) > 1
         or session.queue is not None
         or len(session.watched) + len(pipeline.jobs) > KEYS_MAX
-        or not coordinator.takes_transactions
-        or coordinator.is_exact(session.bucket)
+        or not services.capabilities.takes_transactions
+        or services.buckets.is_exact(session.bucket)
     ):
         job.is_awaited = pipeline.is_closed = True
     else:

@@ -81,7 +81,7 @@ class Kind(IntEnum):
     """Version sets for repair. They are encoded like SETS, and the sender waits for the reply."""
 
     NEWS = 21
-    """Fingerprints of whole collections; the reply has their deltas (``node/elements/comparison.py``)."""
+    """Fingerprints of collections; the reply has their deltas (``features/collections/comparison.py``)."""
 
     SPREAD = 22
     """Version sets that the receiver merges, and relays to other nodes of its site.
@@ -92,7 +92,7 @@ class Kind(IntEnum):
     """Version sets that the sender relays for a coordinator. The reply goes to the coordinator."""
 
     EXACT = 24
-    """Any message between the replicas of an exact bucket (``node/exact/messages.py``)."""
+    """Any message between the replicas of an exact bucket (``features/consistent/messages.py``)."""
 
     CALL = 32
     """One Redis command with its reply in RESP, while not all members know CALLS (``CallRequest``)."""
@@ -104,15 +104,15 @@ class Kind(IntEnum):
     TRUNCATE = 37
     """FLUSHDB: a bucket's truncation stamp, applied before it is answered."""
     MOVES = 38
-    """Asks a node how far its part of a move is, or limits it (``node/moves/overview.py``)."""
+    """Asks a node how far its part of a move is, or limits it (``features/operations/rebalancing.py``)."""
 
     MEMBERS = 39
-    """Compares two replicas' elements of a collection (``node/elements/reading.py``)."""
+    """Compares two replicas' elements of a collection (``features/collections/reading.py``)."""
     OVERVIEW = 40
     """Asks a node for its report (``api/overview/overview.py``)."""
 
     USE = 41
-    """The sender's request rates and stored bytes, for quotas; no reply (``node/access/quotas.py``)."""
+    """The sender's request rates and stored bytes, for quotas; no reply (``features/access/quotas.py``)."""
 
     STEP = 42
     """Requests of the sender in the last ten seconds; without a reply (``api/overview/history.py``)."""
@@ -123,11 +123,11 @@ class Kind(IntEnum):
     """Calls of command handlers, for the coordinator of their keys (``CallsRequest``)."""
 
     WATCH = 45
-    """Clients of the sender wait for an element; without a reply (``node/elements/watches.py``)."""
+    """Clients of the sender wait for an element; without a reply (``features/collections/watches.py``)."""
     WAKE = 46
     """A collection that the receiver watches has elements; without a reply."""
     OWNER = 47
-    """A request for the owner of an exact partition (``node/exact/records.py``)."""
+    """A request for the owner of an exact partition (``features/consistent/records.py``)."""
 
     GOSSIP = 48
     JOIN = 49
@@ -137,16 +137,16 @@ class Kind(IntEnum):
     STOPPING = 55
     """The sender is about to close its links.
 
-    The reply says that no request of the receiver waits for it (``node/operations/handing_over.py``).
+    The reply says that no request of the receiver waits for it (``node/takeover/handing_over.py``).
     """
     PROCESS = 56
-    """An operator's command for a process of the same node (``node/processes/local_processes.py``)."""
+    """An operator's command for a process of the same node (``features/processes/local_processes.py``)."""
     CLOCK = 59
-    """Asks for the receiver's latest stamp (``node/elements/clocks.py``)."""
+    """Asks for the receiver's latest stamp (``features/collections/clocks.py``)."""
     PAUSE = 60
-    """Pauses the writes to a bucket, or tells its facts (``node/whole_buckets/pauses.py``)."""
+    """Pauses the writes to a bucket, or tells its facts (``features/keyspace/pauses.py``)."""
     EVICT = 61
-    """A step of the eviction of keys from a cache (``node/caches/messages.py``)."""
+    """A step of the eviction of keys from a cache (``features/caches/messages.py``)."""
     CACHE = 62
     """Uses of keys in caches, their floors, or the end of an eviction; without a reply."""
 
@@ -156,11 +156,11 @@ class Kind(IntEnum):
     EXCHANGE = 64
     """Merkle comparison (``node/repair/exchange_messages.py``)."""
     COPY = 65
-    """Asks for all version sets of some partitions, page by page (``node/moves/copy_messages.py``)."""
+    """Asks for all version sets of some partitions, page by page (``node/rebalancing/copy_messages.py``)."""
     PROOF = 66
-    """A step of the proof that deletes may be forgotten (``node/forgetting/messages.py``)."""
+    """A step of the proof that deletes may be forgotten (``node/purging/messages.py``)."""
     CONVERT = 67
-    """A step of the copy of a bucket, or its records (``node/conversions/messages.py``)."""
+    """A step of the copy of a bucket, or its records (``features/conversions/messages.py``)."""
 
     LISTEN = 80
     """The sender has subscribers of channels and wants what is published (``api/resp/pubsub.py``)."""
@@ -172,7 +172,7 @@ class Kind(IntEnum):
     """Commands of the sender's clients, for the receiver's monitors; without a reply."""
 
     FOLLOW = 84
-    """The buckets whose changes the sender wants to hear of (``node/changes/notices.py``)."""
+    """The buckets whose changes the sender wants to hear of (``features/events/notices.py``)."""
     CHANGED = 85
     """Changed keys of a bucket that the receiver follows; without a reply."""
     REDIRECT = 86
@@ -180,11 +180,11 @@ class Kind(IntEnum):
     INVALIDATE = 87
     """Invalidated keys for a client of the receiver; a reply says that the client is gone."""
     SETTINGS = 88
-    """The settings of the cluster after a change (``node/cluster_settings.py``)."""
+    """The settings of the cluster after a change (``features/cluster_settings.py``)."""
     NUMBERS = 89
     """The latest published messages that the sender knows of (``api/resp/pubsub_order.py``)."""
     ANNOUNCED = 90
-    """Expired and evicted keys whose events the sender has published (``node/changes/endings.py``)."""
+    """Expired and evicted keys whose events the sender has published (``features/events/endings.py``)."""
 
     CLUSTER_PORT = 96
     """Asks for a node's cluster port, or withdraws the sender's (``api/resp/cluster_port.py``)."""

@@ -192,8 +192,11 @@ class Peers:
         self._check_free(kind)
         self._served_kinds[kind] = handler
 
+    def serves(self, kind: int) -> bool:
+        return kind in self._delivery.handlers or kind in self._served_kinds
+
     def _check_free(self, kind: int) -> None:
-        if kind in self._delivery.handlers or kind in self._served_kinds:
+        if self.serves(kind):
             raise ValueError(f"kind {kind} has a handler already")
 
     async def call(

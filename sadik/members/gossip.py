@@ -123,11 +123,15 @@ class Gossip:
     """
 
     def __init__(self, shared: Sequence[SharedTable]) -> None:
-        self._shared = tuple(shared)
-        names = [item.name for item in self._shared]
-        assert len(set(names)) == len(names), "each thing is shared once"
+        self._shared: list[SharedTable] = []
+        for table in shared:
+            self.add(table)
         self.levels: dict[NodeId, int] = {}
         self._known: dict[NodeId, _PeerTables] = {}
+
+    def add(self, table: SharedTable) -> None:
+        assert all(table.name != known.name for known in self._shared), "each table is shared once"
+        self._shared.append(table)
 
     def forget(self, node: NodeId) -> None:
         """Drop the state of gossip with a node, because it may have restarted and lost records."""

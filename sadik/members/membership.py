@@ -29,6 +29,7 @@ from sadik.comms.transport import Identity
 from sadik.config import ClusterConfig
 from sadik.env.clock import Clock
 from sadik.env.entropy import Entropy, random_uint64
+from sadik.env.listeners import Listeners
 from sadik.env.worker import Done, Work
 from sadik.errors import InvalidRequest, SadikError, StorageError, Unavailable
 from sadik.ids import NodeId, node_of
@@ -120,11 +121,12 @@ class Membership:
         compute: Callable[[Work, Done], None],
         shared: Sequence[SharedTable] = (),
         seeds: Sequence[Address] = (),
+        level_needed: Callable[[], int] = lambda: 0,
     ) -> None:
         self.facts = facts
         self.me = facts.node
-        self.on_fault: Callable[[str], None] = lambda reason: None
-        self.level_needed: Callable[[], int] = lambda: 0
+        self.on_fault: Listeners[[str]] = Listeners()
+        self.level_needed = level_needed
         self._config = config
         self._peers = peers
         self._transport = transport
@@ -341,9 +343,20 @@ class Membership:
         """The feature level that each node has told last. The table stays current."""
         return self._gossip.levels
 
+    def share(self, table: SharedTable) -> None:
+        """Gossip a further table. Call ``local_change`` after each change of it."""
+        self._gossip.add(table)
+
+    def has_level(self, level: int) -> bool:
+        """Return False if a member has reported a lower feature level. Silent members do not count."""
+        for node, reported in self._gossip.levels.items():
+            if reported < level and node in self.present():
+                return False
+        return True
+
     def check_level(self, level: int, what: str, *, told_only: bool = False) -> None:
         """Raise ``Unavailable`` unless all members have a feature level; see ``Gossip.check_level``."""
-        if told_only and min(self._gossip.levels.values(), default=level) >= level:
+        if told_only and self.has_level(level):
             return
         nodes = self.present() & self._gossip.levels.keys() if told_only else self.present()
         self._gossip.check_level(nodes - {self.me}, level, what)

@@ -1,6 +1,6 @@
 """The proofs of forgetting that a data directory has stored. They reveal an old copy of a disk.
 
-Every member stores a proof before any member forgets deletes by it (``node/forgetting/leader.py``). So a
+Every member stores a proof before any member forgets deletes by it (``node/purging/leader.py``). So a
 directory that lacks such a proof is an old copy. It may hold values whose deletes nobody remembers.
 """
 

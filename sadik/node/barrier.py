@@ -9,17 +9,30 @@ import asyncio
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 
-from sadik.comms.messages import LANES, Kind, encode
+from sadik.comms.messages import LANES, Kind, Packed, decoded, encode
 from sadik.comms.peers import Peers
 from sadik.env.awaiting import until
 from sadik.errors import Unavailable
 from sadik.ids import NodeId, node_of
 from sadik.node.background import wait_all
-from sadik.node.caches.messages import EvictRequest, Probe
 from sadik.node.repair.hints import HintStore
 
 Work = Callable[[], Collection[object]]
 """Gives the pieces of one kind of work that are under way."""
+
+
+class Probe(Packed, frozen=True, tag=2):
+    """A barrier behind all earlier messages of its lane. A node with hinted values refuses it.
+
+    Attributes:
+        without: The hints for this node do not count.
+    """
+
+    without: str = ""
+
+
+class _ProbeRequest(Packed, frozen=True):
+    order: Probe
 
 
 class Barrier:
@@ -27,17 +40,21 @@ class Barrier:
 
     Args:
         batches: The batches that this node coordinates. A read among them may still repair other replicas.
-        commands: Further work for this node's clients, which sends no version set by itself.
     """
 
-    def __init__(self, peers: Peers, hints: HintStore, batches: Work, commands: Sequence[Work]) -> None:
+    def __init__(self, peers: Peers, hints: HintStore, batches: Work) -> None:
         self._peers, self._hints = peers, hints
         self._held: set[object] = set()
-        self._senders, self._commands = (batches, lambda: self._held), commands
+        self._senders = batches, lambda: self._held
+        self._commands: list[Work] = []
         self._draining = asyncio.Lock()
         self._drains_begun = self._drain_done = 0
         self._drained: Collection[NodeId] = ()
         self._drained_without = ""
+
+    def track(self, work: Work) -> None:
+        """Make ``requests_ended`` wait for further client work, which sends no version set by itself."""
+        self._commands.append(work)
 
     @contextmanager
     def under_way(self) -> Iterator[None]:
@@ -76,12 +93,21 @@ class Barrier:
         """
         self.check_hints(without)
         # A probe has the form of a step of eviction, because earlier versions know it as that.
-        call, probe = self._peers.call, encode(EvictRequest(Probe(without)))
+        call, probe = self._peers.call, encode(_ProbeRequest(Probe(without)))
         await wait_all(
             call(node, Kind.EVICT, probe, timeout_ms=timeout_ms, lane=lane)
             for lane in LANES
             for node in others
         )
+
+    def serve_probes(self) -> None:
+        """Answer probes, unless the caches already answer this kind of message."""
+        if not self._peers.serves(Kind.EVICT):
+            self._peers.serve(Kind.EVICT, self._answer)
+
+    def _answer(self, sender: NodeId, payload: bytes) -> bytes:
+        self.check_hints(decoded(payload, _ProbeRequest).order.without)
+        return b""
 
     def check_hints(self, without: str = "") -> None:
         """Answer a probe. Other hints only name a record, and read it when they leave."""

@@ -1,7 +1,7 @@
 """Degraded nodes, which leave the coordination to other replicas.
 
 A node is degraded if its disk takes no writes, its memory is full, its clock is off, or it is about to stop
-(``operations/handing_over.py``).
+(``node/takeover/handing_over.py``).
 
 A degraded node still works as a replica as far as it can, and the other replicas make the quorum. But the
 writes that it coordinates fail. So it steps aside (``node/takeover``), and tells the other nodes. A write is
@@ -16,6 +16,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from sadik.env.listeners import Listeners
 from sadik.errors import (
     ClockError,
     CorruptRecord,
@@ -56,14 +57,21 @@ class NodeHealth:
         on_change: Called when this node, or by gossip another one, has become degraded or well.
     """
 
-    def __init__(self, node: NodeId, store: Store, clock_offset_max_ms: int) -> None:
+    def __init__(
+        self,
+        node: NodeId,
+        store: Store,
+        clock_offset_max_ms: int,
+        member_health: MemberHealth,
+        tell: Callable[[bool], None],
+    ) -> None:
         self.degraded: frozenset[NodeId] = frozenset()
         self.troubled: frozenset[NodeId] = frozenset()
         self.trouble: SadikError | None = None
         self.is_stopping = False
-        self.member_health = MemberHealth(store.clock)
-        self.tell: Callable[[bool], None] = lambda is_degraded: None
-        self.on_change: Callable[[], None] = lambda: None
+        self.member_health = member_health
+        self.tell = tell
+        self.on_change: Listeners[[]] = Listeners()
         self.node = node
         self.clock = store.clock
         self._store = store

@@ -108,3 +108,7 @@ class CoordinatorInstruments:
             self.read_seconds.observe(took_ns / 1e9, reads)
         if writes:
             self.write_seconds.observe(took_ns / 1e9, writes)
+
+    def operations(self) -> float:
+        """Count the client operations that this node has coordinated, or served as a replica."""
+        return self.done.value + self.received[0].value + self.reads_served.value

@@ -1,17 +1,18 @@
-"""One node: builds and connects all parts, starts them, and stops them in reverse order.
+"""The Dynamo node: it builds the core's services, passes events between them, and starts and stops them.
 
-Open: lock the directory, check the identity record, open the engines, load the buckets, draw an actor. Start:
-links, membership, requests, background work. Everything from outside (clock, files, ...) is an argument.
+Everything from outside, such as the clock, files and the network, is an argument. Features attach through
+``hooks.py``.
 
-Over 600 lines, because all parts are connected in one place.
+Over 600 lines, because all services are connected in one place.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from functools import partial
+from typing import Self
 
 from sadik.causality.clock import HybridClock
 from sadik.causality.context import context_key
@@ -21,413 +22,107 @@ from sadik.comms.transport import Identity
 from sadik.config import NodeConfig
 from sadik.env.clock import Clock
 from sadik.env.entropy import Entropy
-from sadik.env.files import Files, Lock
+from sadik.env.files import Files
 from sadik.env.worker import Worker
-from sadik.errors import DirectoryLocked, SadikError, StorageError
+from sadik.errors import StorageError
 from sadik.hashing.address_hash import hash_with
 from sadik.ids import NodeId
-from sadik.kernels import replica
 from sadik.members.bootstrap import NodeFacts, chosen_placement
 from sadik.members.membership import Membership
-from sadik.members.persistence import ALIVE, LAYOUT, STAGED
 from sadik.members.view import View
 from sadik.metrics.registry import Registry
-from sadik.node.access.users import UserRegistry
-from sadik.node.background import BackgroundJob, BackgroundRunner
+from sadik.node import levels, maintenance
+from sadik.node.background import BackgroundRunner, BackgroundWorker, WorkProgress
+from sadik.node.barrier import Barrier
+from sadik.node.buckets.compatibility import level_needed
 from sadik.node.buckets.key_placement import KeyPlacement
 from sadik.node.buckets.registry import Bucket, BucketRegistry
-from sadik.node.caches.evictor import Evictor
-from sadik.node.cluster_settings import ClusterSettings
-from sadik.node.coordinator.coordinator import Coordinator
-from sadik.node.data.items import Item, digest_in
-from sadik.node.data.replica import ReplicaService
+from sadik.node.cluster_state import ClusterState
+from sadik.node.coordinator.batches import TICK_MS, Batches
+from sadik.node.coordinator.contexts import Contexts
+from sadik.node.coordinator.fallback import FallbackCoordinator
+from sadik.node.coordinator.forwards import ForwardService
+from sadik.node.coordinator.readiness import Readiness
+from sadik.node.coordinator.routing import Routing
+from sadik.node.coordinator.waking import Waking
 from sadik.node.data.store import Store
-from sadik.node.elements.preloading import Preloader
-from sadik.node.forgetting.doubted_keys import end_doubt
-from sadik.node.forgetting.horizon import Horizon
-from sadik.node.forgetting.leader import ProofLeader
-from sadik.node.forgetting.participant import ProofParticipant
+from sadik.node.data.trees import Trees
+from sadik.node.directory import DataDirectory, EngineOpener, open_directory
 from sadik.node.garbage_collection.collector import Collector
 from sadik.node.garbage_collection.confirming import ExpiryConfirmer
+from sadik.node.health import NodeHealth
+from sadik.node.hooks import Feature, Retention
 from sadik.node.identity import (
-    CLUSTER_PREFIX,
-    FROM_BACKUP,
     IdentityRecord,
-    check_away,
-    copy_to_engine,
-    found_by,
-    read_or_found,
-    stored_cluster_state,
 )
 from sadik.node.instruments import CoordinatorInstruments
-from sadik.node.moves.cleanup import PartitionCleanup
-from sadik.node.moves.copy_source import CopySource
-from sadik.node.moves.copying import PartitionFetcher
-from sadik.node.moves.moves import MoveService
-from sadik.node.moves.overview import MoveOverview
-from sadik.node.moves.refills import Refill
-from sadik.node.operations.administration import Administration
-from sadik.node.operations.handing_over import HandOver
-from sadik.node.operations.status_documents import StatusDocuments
 from sadik.node.pace import AdmissionController, Pace
+from sadik.node.purging.doubted_keys import end_doubt
+from sadik.node.purging.horizon import Horizon
+from sadik.node.purging.leader import ProofLeader
+from sadik.node.purging.participant import ProofParticipant
+from sadik.node.rebalancing.cleanup import PartitionCleanup
+from sadik.node.rebalancing.copy_source import CopySource
+from sadik.node.rebalancing.copying import PartitionFetcher
+from sadik.node.rebalancing.moves import MoveService
+from sadik.node.rebalancing.refills import Refill
+from sadik.node.repair.delivery import RecordDelivery
+from sadik.node.repair.exchange_comparison import ExchangeProgress
 from sadik.node.repair.exchange_rounds import Exchanges
 from sadik.node.repair.hint_replay import HintReplay
 from sadik.node.repair.hints import HintStore
 from sadik.node.repair.holdings import ExchangeStore
 from sadik.node.repair.oversized import OversizedSets
-from sadik.node.repair.pushes import push, push_missed, share
-from sadik.node.repair.trees import Trees
+from sadik.node.repair.pushes import push
+from sadik.node.replica.service import ReplicaService
+from sadik.node.room import UsageMeter
+from sadik.node.takeover.handing_over import HandOver
 from sadik.node.takeover.service import Takeover
 from sadik.settings import Address
-from sadik.storage.engine import Engine
 from sadik.storage.service import SyncService
 
-_MAINTENANCE_STEP_BYTES = 256 * 1024
-_MAINTENANCE_IDLE_S = 1.0
-_MAINTENANCE_SHARE_MIN = 0.2
-"""The least share of time for compaction under load. If compaction falls behind, the disk fills."""
-_GARBAGE_IDLE_S = 60.0
-_GARBAGE_SHARE = 0.02
-"""The share of time for the garbage collector's walk through all keys, which nobody waits for."""
-_EXPIRED_IDLE_S = 1.0
-_EXPIRED_SHARE_MIN = 0.5
-"""The least share of time for expiry under load. It must keep up with the writes of clients."""
-_CATCH_UP_SHARE = 0.1
-"""The most time for each job that follows a start or an outage, while clients send requests."""
-_TREES_IDLE_S = 1.0
-_EXPIRY_IDLE_S = 60.0
 READ_BYTES_MAX = 16 * 1024 * 1024
 """Stored bytes that one batch may read; operations beyond them wait until its replies are sent."""
 _HORIZON_ALONE = (1 << 64) - 1
 """The horizon of a one-node cluster. No other replica exists, so any clock entry may be forgotten."""
-_CLOCK_SET_MS = 1_735_689_600_000
-"""The beginning of 2025. A wall clock that reads less has not been set yet."""
 _REFILL = "refill"
 """The name of the stored value that keeps ``Exchanges.is_empty`` over a restart."""
 
-EngineOpener = Callable[[NodeConfig, IdentityRecord, Files, Clock, Entropy], Engine]
 TransportMaker = Callable[[NodeConfig, Identity], Links]
 
 
 class Node:
-    """A running node without its client listeners; ``Node.open`` makes it, ``start`` needs the event loop.
-
-    Attributes:
-        identity: The identity record of the data directory.
-        coordinator: The entry point of the APIs.
-        administration: The commands of operators.
-        hand_over: The steps before an orderly ``close``.
-        admission: Sets the share of time for background work.
-        moves_pace: Throttles the moves of partitions.
-    """
+    """A node without features or client listeners. ``open`` creates it on the running event loop."""
 
     def __init__(
         self,
-        *,
         config: NodeConfig,
-        identity: IdentityRecord,
-        engine: Engine,
-        hint_engine: Engine,
-        lock: Lock | None,
+        directory: DataDirectory,
+        *,
         clock: Clock,
         entropy: Entropy,
         worker: Worker,
         make_transport: TransportMaker,
         registry: Registry,
-        kept: Mapping[str, bytes] | None = None,
+        kept: Mapping[str, bytes] | None,
     ) -> None:
-        self.config = config
-        self.identity = identity
-        self.engine = engine
-        self.clock = clock
-        self._lock = lock
-        self._worker = worker
-        hasher = hash_with(identity.hash_label).hasher
-        placement = KeyPlacement(identity.partitions, has_slots=identity.has_slots, hasher=hasher)
-        self.buckets = BucketRegistry(engine, placement)
-        self.users = UserRegistry(engine)
-        settings = ClusterSettings(engine)
-        offset_max_ms = config.limits.clock_offset_max_ms
-        self.hybrid = HybridClock(clock, node=identity.node_id, clock_offset_max_ms=offset_max_ms)
-        self.store = Store(
-            engine,
-            self.buckets,
-            clock=clock,
-            hybrid=self.hybrid,
-            entropy=entropy,
-            read_bytes_max=max(
-                # A client that reads must not be cut off for the replies of one batch.
-                min(READ_BYTES_MAX, config.resp.output_bytes_max // 2),
-                config.limits.value_bytes_max,
-            ),
-            horizon=_HORIZON_ALONE,
-            underway_ms=config.limits.request_timeout_ms + offset_max_ms,
-            clock_offset_max_ms=offset_max_ms,
-            value_bytes_max=config.limits.value_bytes_max,
-            collections_bytes_max=config.limits.collections_bytes_max,
-        )
-        sync, interval_ms = config.storage.sync, config.storage.sync_interval_ms
-        self.sync = SyncService(engine, worker, clock, sync, interval_ms)
-        self.hint_engine = hint_engine
-        self.hint_sync = SyncService(hint_engine, worker, clock, sync, interval_ms)
-        self.background = BackgroundRunner(clock)
-        self.admission = AdmissionController(clock, self._requests)
-        self.moves_pace = Pace(self.admission, bytes_per_second_max=config.peers.move_rate_max)
-        self.collector = Collector(self.store, clock, config.limits.horizon_ms, offset_max_ms)
-        self._horizon = Horizon(config.limits.horizon_ms, config.peers.exchange_interval_ms)
-        me = NodeId(identity.node_id)
-        self.transport = make_transport(config, identity.for_handshake(self.store.actor))
-        self.peers = Peers(self.transport)
-        self._layout_ticket, self._started = 0, False
-        self._joins = bool(kept)
-        stored = stored_cluster_state(engine)
-        self.members = Membership(
-            NodeFacts(
-                cluster=identity.cluster,
-                cluster_id=identity.cluster_id,
-                node=me,
-                directory=identity.directory_id,
-                actor=self.store.actor,
-                founder=identity.founder,
-                await_layout=identity.await_layout,
-                partitions=identity.partitions,
-                hash=identity.hash,
-                host=config.host_label or identity.node_id,
-                zone=config.zone,
-                capacity=config.peers.capacity,
-                shared=config.shared,
-                placement=chosen_placement(config),
-            ),
-            config.peers,
-            peers=self.peers,
-            transport=self.transport,
-            clock=clock,
-            entropy=entropy,
-            stored=stored,
-            told=kept,
-            store=self._store,
-            compute=worker.compute,
-            shared=[self.buckets, self.users, settings],
-            seeds=config.seed_nodes,
-        )
-        self.on_fault: Callable[[str], None] = lambda reason: None
-        self.members.on_fault = lambda reason: self.on_fault(reason)
-        self.buckets.on_change = self._on_bucket
-        self.users.watchers.append(lambda name: self.members.local_change())
-        settings.watchers.append(self.members.local_change)
-        self.buckets.newest = lambda: self.store.bound.at_start
-        self.hints = HintStore(
-            hint_engine,
-            clock,
-            bytes_max=config.peers.hint_bytes_max,
-            age_ms=config.peers.hint_age_ms,
-        )
+        self.config, self.clock, self.entropy = config, clock, entropy
+        self.identity, self.id = directory.identity, NodeId(directory.identity.node_id)
+        self.engine, self.hint_engine = directory.engine, directory.hint_engine
         self.instruments = CoordinatorInstruments(registry)
-        self.coordinator = Coordinator(
-            node=me,
-            config=config,
-            settings=settings,
-            store=self.store,
-            sync=self.sync,
-            peers=self.peers,
-            view=self.members.view,
-            hints=self.hints,
-            hint_sync=self.hint_sync,
-            entropy=entropy,
-            instruments=self.instruments,
-            context_key=context_key(identity.cluster_id),
-            pace=self.moves_pace,
-        )
-        self.coordinator.about = StatusDocuments(
-            identity=identity,
-            config=config,
-            store=self.store,
-            buckets=self.buckets,
-            members=self.members,
-            hints=self.hints,
-            batches=self.coordinator.batches,
-            collector=self.collector,
-        )
-        self.coordinator.join(self.members)
-        self.coordinator.takeover = Takeover(
-            config.peers,
-            backdating=self.store.backdating,
-            batches=self.coordinator.batches,
-            buckets=self.buckets,
-            exact=self.coordinator.exact,
-            hints=self.hints,
-            members=self.members,
-            peers=self.peers,
-            links=self.transport,
-            waking=self.coordinator.waking,
-            stored=stored,
-            store=self._store,
-        )
-        self.hand_over = HandOver(self.coordinator, self.members, self.peers, config)
-        self.replica = ReplicaService(
-            peers=self.peers,
-            view=lambda: self.members.view,
-            store=self.store,
-            sync=self.sync,
-            hints=self.hints,
-            hint_sync=self.hint_sync,
-            instruments=self.instruments,
-        )
-        self.trees = Trees(identity.partitions.bit_length() - 1)
-        self.trees.on_unreadable = self.coordinator.exact.on_unreadable
-        self.collector.collect_exact = self.coordinator.exact.collect
-        self.buckets.on_resize = self.trees.rebuild
-        self.buckets.on_switch = self._on_switch
-        self.buckets.retire = self._retire
-        self.buckets.leaving = self.trees.leaving
-        self.oversized = OversizedSets(engine, self.transport.payload_bytes_max)
-        self.replay = HintReplay(
-            self.hints,
-            oversized=self.oversized,
-            push=self._push_hints,
-            local_sets=self._hinted_sets,
-            primaries_of=self._primaries_of,
-            clock=clock,
-            pace=Pace(self.admission, busy_share_max=_CATCH_UP_SHARE),
-        )
-        holdings = ExchangeStore(
-            engine,
-            self.buckets.get,
-            self.trees,
-            oversized=self.oversized,
-            merge=lambda items: bytes(self.store.merge_items(items)),
-            without_forgotten=self.collector.without_forgotten,
-            hasher=hasher,
-        )
-        self.exchange = Exchanges(
-            holdings,
-            me=me,
-            push=partial(push, self.peers),
-            peers=self.peers,
-            clock=clock,
-            entropy=entropy,
-            interval_ms=config.peers.exchange_interval_ms,
-            # Nodes that disagree on buckets hide different values, so exchange waits for gossip.
-            facts=self.buckets.summary.digest,
-            hints=self.hints,
-            copies=self.buckets.copies,
-            secure=lambda: self.sync.secure(self.store.ticket_last),
-            pace=Pace(self.admission),
-        )
-        self.copies = CopySource(
-            engine,
-            self.buckets,
-            identity.partitions.bit_length() - 1,
-            bytes_max=self.oversized.bytes_max,
-            peers=self.peers,
-            pace=self.moves_pace,
-            clock=clock,
-        )
-        fetcher = PartitionFetcher(
-            me=me,
-            store=self.store,
-            holdings=holdings,
-            sync=self.sync,
-            peers=self.peers,
-            pace=self.moves_pace,
-            clock=clock,
-            begin=self.exchange.begin,
-        )
-        self.moves = MoveService(
-            members=self.members,
-            buckets=self.buckets,
-            fetcher=fetcher,
-            cleanup=PartitionCleanup(
-                oversized=self.oversized,
-                store=self.store,
-                partition_bits=identity.partitions.bit_length() - 1,
-                peers=self.peers,
-                pace=self.moves_pace,
-                clock=clock,
-                entropy=entropy,
-                layout=lambda: self.members.state.layout.mark,
-            ),
-            pace=self.moves_pace,
-            oldest_view=self.coordinator.batches.oldest_view,
-            sync_layout=self._sync_layout,
-            live_bytes=lambda: engine.statistics().live_bytes,
-            clock=clock,
-            stored=stored,
-            store=self._store,
-        )
-        self.moves.usage = self.coordinator.meter.usage
-        conversions = self.coordinator.conversions.progress
-        self.moves.other_work = lambda: [one.work for one in conversions()] + self.background.progress()
-        self.moves.lacks_exact = self.coordinator.exact.lacks
-        self.coordinator.listing.is_complete = lambda: self.exchange.is_complete
-        self.coordinator.takeover.is_complete = self.coordinator.listing.is_complete
-        self._connect_refills(fetcher, was_empty=stored.get(_REFILL) == b"1")
-        self._connect_proofs()
-        self._connect_collector()
-        self.evictor = Evictor(self.coordinator, self.peers, self.moves.is_over)
-        self.evictor.exclusions.drop_copies = self._drop_copies
-        self.proofs.evicted = self.evictor.forgotten
-        self.administration = Administration(
-            overview=MoveOverview(
-                members=self.members,
-                moves=self.moves,
-                peers=self.peers,
-                timeout_ms=config.limits.request_timeout_ms,
-            ),
-            members=self.members,
-            about=self.coordinator.about,
-            peers=self.peers,
-            buckets=self.buckets,
-            hints=self.hints,
-            exchange=self.exchange,
-            wait_hints=self.replay.wait,
-            sync_layout=self._sync_layout,
-            passed_over=self.coordinator.takeover.reasons,
-            timeout_ms=config.limits.request_timeout_ms,
-        )
-        self.members.subscribe(self._on_view)
-        self.peers.watch(lambda peer: None, self.coordinator.on_link_down)
-        self._on_view(self.members.view)
-
-    def _connect_refills(self, fetcher: PartitionFetcher, *, was_empty: bool) -> None:
-        takeover = self.coordinator.takeover
-        refill = partial(Refill, fetcher=fetcher, source=self.copies, peers=self.peers)
-        # An earlier version holds a page back after it has read it, and an eviction would not wait for that.
-        self.exchange.refill = lambda *exchange: None if takeover.has_earlier_version else refill(*exchange)
-        self.exchange.on_empty = self._on_empty
-        # If the layout that the seed has told has this node, its disk was lost.
-        self.exchange.is_empty = was_empty or (self._joins and self.members.view.me >= 0)
-
-    def _on_empty(self, is_empty: bool) -> None:
-        with contextlib.suppress(StorageError):
-            self._store(_REFILL, b"%d" % is_empty)
-        self.coordinator.takeover.on_refill(is_under_way=is_empty)
-
-    def _connect_collector(self) -> None:
-        batches, reviver = self.coordinator.batches, self.collector.reviver
-        self.collector.confirmer = ExpiryConfirmer(batches, self.store)
-        reviver.share = self._share_revived
-        self.store.on_ended = reviver.on_ended
-        self.store.on_gap = self.exchange.note_gap
-
-    def _connect_proofs(self) -> None:
-        record = self.members.proofs
-        self.proofs = ProofParticipant(
-            members=self.members,
-            peers=self.peers,
-            store=self.store,
-            hints=self.hints,
-            exchange=self.exchange,
-            moves=self.moves,
-            barrier=self.coordinator.barrier,
-            has_cleared=self.collector.has_cleared,
-            sync=self._sync_all,
-        )
-        margin_ms = self.config.limits.clock_offset_max_ms + self.store.backdating.reach_ms
-        self.proof_leader = ProofLeader(self.members, self.proofs, margin_ms)
-        self.moves.on_loss = self.proofs.note_loss
-        self.exchange.end_doubt = partial(end_doubt, self.store, record, self.proofs, Pace(self.admission))
-        self.coordinator.forgotten = lambda: record.forgotten.stamp
+        self.background = BackgroundRunner(clock)
+        self.admission = AdmissionController(clock, self.instruments.operations)
+        self._directory, self._worker, self._joins = directory, worker, bool(kept)
+        self._features: list[Feature] = []
+        self._retentions: list[Retention] = []
+        self._workers: list[BackgroundWorker] = []
+        self._ticker: asyncio.TimerHandle | None = None
+        self._build_storage()
+        self._build_membership(make_transport, kept)
+        self._build_request_path()
+        self._build_repair()
+        self._build_rebalancing()
+        self._build_purging()
 
     @classmethod
     def open(
@@ -444,59 +139,25 @@ class Node:
         registry: Registry,
         identity: IdentityRecord | None = None,
         kept: Mapping[str, bytes] | None = None,
-    ) -> Node:
-        """Open the data directory.
+    ) -> Self:
+        """Open the data directory, and build the node. Raises like ``open_directory``.
 
         Args:
-            identity: The record for an empty directory, of a node that joins a cluster.
-            kept: Members and layout of that cluster, as its seed told them.
-        Raises:
-            DirectoryLocked: Another process has it.
-            WrongFormat: It is not this node's, not Sadik's, of a newer format, or was away for too long.
-            CorruptRecord: Members, layout or buckets cannot be read.
-            StorageError, OSError: It cannot be opened.
+            kept: Members and layout of the cluster that a new node joins, as its seed told them.
         """
-        in_memory = config.storage.engine == "memory"
-        with contextlib.ExitStack() as undo:
-            lock: Lock | None = None
-            if in_memory:
-                identity = identity or found_by(config, clock, entropy)
-            else:
-                directory = config.data_directory
-                files.make_directory(directory)
-                try:
-                    lock = files.lock(f"{directory}/LOCK")
-                except BlockingIOError as error:
-                    raise DirectoryLocked(f"{directory} is in use by another process") from error
-                undo.callback(lock.release)
-                identity = read_or_found(
-                    files,
-                    directory,
-                    cluster=config.cluster,
-                    node_id=config.member,
-                    partitions=config.partitions,
-                    engine=config.storage.engine,
-                    clock=clock,
-                    entropy=entropy,
-                    await_layout=config.await_layout,
-                    slots=not config.without_slots,
-                    hash=config.hash,
-                    fresh=identity,
-                )
-            engine = open_engine(config, identity, files, clock, entropy)
-            undo.callback(engine.close)
-            hint_engine = open_hint_engine(config, identity, files, clock, entropy)
-            undo.callback(hint_engine.close)
-            copy_to_engine(files, config.data_directory, identity)
-            if config.storage.accept_loss:
-                engine.accept_loss()
-            check_away(engine, identity, clock, config)
+        directory = open_directory(
+            config,
+            open_engine=open_engine,
+            open_hint_engine=open_hint_engine,
+            files=files,
+            clock=clock,
+            entropy=entropy,
+            identity=identity,
+        )
+        try:
             node = cls(
-                config=config,
-                identity=identity,
-                engine=engine,
-                hint_engine=hint_engine,
-                lock=lock,
+                config,
+                directory,
                 clock=clock,
                 entropy=entropy,
                 worker=worker,
@@ -504,33 +165,322 @@ class Node:
                 registry=registry,
                 kept=kept,
             )
-            if not in_memory:
-                node.coordinator.meter.disk_free_bytes = partial(files.free_bytes, config.data_directory)
-                node.coordinator.meter.segment_bytes_max = config.storage.segment_bytes_max
-            mark = f"{config.data_directory}/{FROM_BACKUP}"
-            is_from_backup = not in_memory and files.exists(mark)
-            if is_from_backup:
-                node.evictor.note_restored()
-            if is_from_backup or config.storage.accept_old_copy:
-                node._note_old_disk()
-            if is_from_backup:
-                files.remove(mark)
-                files.sync_directory(config.data_directory)
-            undo.pop_all()
+            node._subscribe()
+            node._check_disk()
+        except BaseException:
+            directory.close()
+            raise
         return node
 
-    def _note_old_disk(self) -> None:
-        """Record that the disk may lack writes and promises that this node has confirmed.
+    # Construction.
 
-        The record is synced, because the next start has no other word of it.
-        """
-        self.coordinator.exact.discard_votes()
+    def _build_storage(self) -> None:
+        engine, clock, identity, config = self.engine, self.clock, self.identity, self.config
+        limits, storage = config.limits, config.storage
+        hasher, offset_max_ms = hash_with(identity.hash_label).hasher, limits.clock_offset_max_ms
+        self.trees = Trees(identity.partitions.bit_length() - 1)
+        self.buckets = BucketRegistry(
+            engine,
+            KeyPlacement(identity.partitions, has_slots=identity.has_slots, hasher=hasher),
+            node=self.id,
+            retire=self._retire,
+            leaving=self.trees.leaving,
+            newest=lambda: self.store.bound.at_start,
+        )
+        self.hybrid = HybridClock(clock, node=self.id, clock_offset_max_ms=offset_max_ms)
+        self.store: Store = Store(
+            engine,
+            self.buckets,
+            clock=clock,
+            hybrid=self.hybrid,
+            entropy=self.entropy,
+            # A client that reads must not be cut off for the replies of one batch.
+            read_bytes_max=max(
+                min(READ_BYTES_MAX, config.resp.output_bytes_max // 2), limits.value_bytes_max
+            ),
+            horizon=_HORIZON_ALONE,
+            underway_ms=limits.request_timeout_ms + offset_max_ms,
+            clock_offset_max_ms=offset_max_ms,
+            value_bytes_max=limits.value_bytes_max,
+        )
+        self.hints = HintStore(
+            self.hint_engine,
+            clock,
+            bytes_max=config.peers.hint_bytes_max,
+            age_ms=config.peers.hint_age_ms,
+            is_void=self._is_void,
+        )
+        self.sync, self.hint_sync = (
+            SyncService(log, self._worker, clock, storage.sync, storage.sync_interval_ms)
+            for log in (engine, self.hint_engine)
+        )
+        self.meter = UsageMeter(
+            engine, self.store.memory, self._directory.free_bytes, storage.segment_bytes_max
+        )
+        self.cluster_state = ClusterState(engine, self.sync, clock)
+
+    def _build_membership(self, make_transport: TransportMaker, kept: Mapping[str, bytes] | None) -> None:
+        config, identity = self.config, self.identity
+        self.transport = make_transport(config, identity.for_handshake(self.store.actor))
+        self.peers = Peers(self.transport)
+        self.members = Membership(
+            NodeFacts(
+                cluster=identity.cluster,
+                cluster_id=identity.cluster_id,
+                node=self.id,
+                directory=identity.directory_id,
+                actor=self.store.actor,
+                founder=identity.founder,
+                await_layout=identity.await_layout,
+                partitions=identity.partitions,
+                hash=identity.hash,
+                host=config.host_label or identity.node_id,
+                zone=config.zone,
+                capacity=config.peers.capacity,
+                shared=config.shared,
+                placement=chosen_placement(config),
+            ),
+            config.peers,
+            peers=self.peers,
+            transport=self.transport,
+            clock=self.clock,
+            entropy=self.entropy,
+            stored=self.cluster_state.stored,
+            told=kept,
+            store=self.cluster_state.store,
+            compute=self._worker.compute,
+            shared=[self.buckets],
+            seeds=config.seed_nodes,
+            level_needed=partial(level_needed, self.buckets),
+        )
+
+    def _build_request_path(self) -> None:
+        config, store, hints, members, peers = self.config, self.store, self.hints, self.members, self.peers
+        offset_max_ms, key = config.limits.clock_offset_max_ms, context_key(self.identity.cluster_id)
+        self.health = NodeHealth(self.id, store, offset_max_ms, members.health, members.tell_health)
+        self.fallback = FallbackCoordinator(store, hints, self.hint_sync, self.entropy)
+        self.batches = batches = Batches(
+            node=self.id,
+            config=config,
+            store=store,
+            sync=self.sync,
+            peers=peers,
+            view=members.view,
+            hints=hints,
+            fallback=self.fallback,
+            health=self.health,
+            on_behind=members.catch_up,
+            instruments=self.instruments,
+        )
+        self.routing = Routing(
+            lambda: batches.routes, self.buckets, lambda bucket, key: batches.protocol.leader(bucket, key)
+        )
+        self.contexts = Contexts(batches, store, key, lambda: members.proofs.forgotten.stamp)
+        self.readiness = Readiness(batches)
+        self.waking = Waking(config.peers, batches, peers)
+        self._forwards = ForwardService(batches, peers, self.waking, self.instruments)
+        self.replica = ReplicaService(
+            peers=peers,
+            view=lambda: members.view,
+            store=store,
+            sync=self.sync,
+            hints=hints,
+            hint_sync=self.hint_sync,
+            instruments=self.instruments,
+        )
+        self.barrier = Barrier(peers, hints, lambda: batches.quorums.flying)
+
+    def _build_repair(self) -> None:
+        config, store, hints, members, peers = self.config, self.store, self.hints, self.members, self.peers
+        delivery = RecordDelivery(
+            store, self.sync, hints, members, peers, lambda digest: self.exchange.repair_record(digest)
+        )
+        self.oversized = OversizedSets(self.engine, self.transport.payload_bytes_max)
+        self.replay = HintReplay(
+            hints,
+            oversized=self.oversized,
+            push=delivery.push_hints,
+            local_sets=delivery.local_sets,
+            primaries_of=delivery.primaries_of,
+            clock=self.clock,
+            pace=Pace(self.admission, busy_share_max=maintenance.CATCH_UP_SHARE),
+        )
+        self.collector = Collector(
+            store,
+            self.clock,
+            config.limits.horizon_ms,
+            config.limits.clock_offset_max_ms,
+            confirmer=ExpiryConfirmer(self.batches, store),
+            share=delivery.share,
+            collect_exact=lambda entries, now_ms: self.batches.protocol.collect(entries, now_ms),
+        )
+        self._holdings = ExchangeStore(
+            self.engine,
+            self.buckets.get,
+            self.trees,
+            oversized=self.oversized,
+            merge=lambda items: bytes(store.merge_items(items)),
+            without_forgotten=self.collector.without_forgotten,
+            hasher=self.buckets.hasher,
+        )
+        self.exchange: Exchanges = Exchanges(
+            self._holdings,
+            me=self.id,
+            push=partial(push, peers),
+            peers=peers,
+            clock=self.clock,
+            entropy=self.entropy,
+            interval_ms=config.peers.exchange_interval_ms,
+            # Nodes that disagree on buckets hide different values, so anti-entropy waits for gossip.
+            facts=self.buckets.summary.digest,
+            hints=hints,
+            copies=self.buckets.copies,
+            secure=lambda: self.sync.secure(store.ticket_last),
+            pace=Pace(self.admission),
+            refill=self._refill,
+            end_doubt=lambda: end_doubt(store, members.proofs, self.proofs, Pace(self.admission)),
+        )
+        self.takeover = Takeover(
+            config.peers,
+            backdating=store.backdating,
+            batches=self.batches,
+            buckets=self.buckets,
+            hints=hints,
+            members=members,
+            peers=peers,
+            links=self.transport,
+            waking=self.waking,
+            is_complete=lambda: self.exchange.is_complete,
+            stored=self.cluster_state.stored,
+            store=self.cluster_state.store,
+        )
+        self.hand_over = HandOver(self.batches, self.takeover, self._features, members, peers, config)
+        self.add_workers(self.replay, self.exchange)
+
+    def _build_rebalancing(self) -> None:
+        clock, members, peers, bits = self.clock, self.members, self.peers, self.trees.partition_bits
+        self.moves_pace = pace = Pace(self.admission, bytes_per_second_max=self.config.peers.move_rate_max)
+        self.copies = CopySource(
+            self.engine,
+            self.buckets,
+            bits,
+            bytes_max=self.oversized.bytes_max,
+            peers=peers,
+            pace=pace,
+            clock=clock,
+        )
+        self._fetcher = PartitionFetcher(
+            me=self.id,
+            store=self.store,
+            holdings=self._holdings,
+            sync=self.sync,
+            peers=peers,
+            pace=pace,
+            clock=clock,
+            begin=self.exchange.begin,
+        )
+        cleanup = PartitionCleanup(
+            oversized=self.oversized,
+            store=self.store,
+            partition_bits=bits,
+            peers=peers,
+            pace=pace,
+            clock=clock,
+            entropy=self.entropy,
+            layout=lambda: members.state.layout.mark,
+            before_removal=self.fallback.keep_hinted,
+        )
+        self.moves = MoveService(
+            members=members,
+            buckets=self.buckets,
+            fetcher=self._fetcher,
+            cleanup=cleanup,
+            pace=pace,
+            oldest_view=self.batches.oldest_view,
+            sync_layout=self.cluster_state.sync_layout,
+            live_bytes=lambda: self.engine.statistics().live_bytes,
+            # The only replica of a key purges a tombstone at once, so a late hint would bring the value back.
+            has_late_writes=lambda: bool(
+                self.config.process and members.view.has_one_node and self.hints.waiting
+            ),
+            blocker=lambda: self.batches.protocol.rebalancing_blocker(),
+            usage=self.meter.usage,
+            other_work=self._work_in_progress,
+            clock=clock,
+            stored=self.cluster_state.stored,
+            store=self.cluster_state.store,
+        )
+        self.add_workers(self.moves)
+
+    def _build_purging(self) -> None:
+        self._horizon = Horizon(self.config.limits.horizon_ms, self.config.peers.exchange_interval_ms)
+        self.proofs: ProofParticipant = ProofParticipant(
+            members=self.members,
+            peers=self.peers,
+            store=self.store,
+            hints=self.hints,
+            exchange=self.exchange,
+            moves=self.moves,
+            barrier=self.barrier,
+            has_cleared=self.collector.has_cleared,
+            sync=self.sync_all,
+            purged=lambda: dict(sorted(pair for hook in self._retentions for pair in hook.purged().items())),
+        )
+        margin_ms = self.config.limits.clock_offset_max_ms + self.store.backdating.reach_ms
+        self.proof_leader = ProofLeader(self.members, self.proofs, margin_ms)
+        self.add_workers(self.proof_leader)
+
+    def _subscribe(self) -> None:
+        self.buckets.on_change.subscribe(self._on_bucket)
+        self.buckets.on_resize.subscribe(self.trees.rebuild)
+        self.buckets.on_switch.subscribe(self._on_switch)
+        self.store.on_ended.subscribe(self.collector.reviver.on_ended)
+        self.store.on_gap.subscribe(self.exchange.note_gap)
+        self.exchange.on_empty.subscribe(self._on_empty)
+        self.moves.on_loss.subscribe(self.proofs.note_loss)
+        self.members.subscribe(self._on_view)
+        self.peers.watch(lambda peer: None, self.batches.on_link_down)
+        self.barrier.serve_probes()
+
+    def _check_disk(self) -> None:
+        """Take up the stored layout, and record whether the disk may lack acknowledged writes."""
+        view, is_backup = self.members.view, self._directory.is_from_backup()
+        # If the layout that the seed has told has this node, its disk was lost.
+        is_lost = self._joins and view.me >= 0
+        self.exchange.is_empty = is_lost or self.cluster_state.stored.get(_REFILL) == b"1"
+        self._on_view(view)
+        if not (is_backup or self.config.storage.accept_old_copy):
+            return
+        for feature in self._features:
+            feature.on_old_disk(is_backup=is_backup)
         self.proofs.note_loss()
         self.members.proofs.save()
         if self.config.storage.accept_old_copy:
             self.members.proofs.accepts_old_copy = True
-            self.exchange.is_empty = self.members.view.me >= 0 and not self.members.view.has_one_node
+            self.exchange.is_empty = view.me >= 0 and not view.has_one_node
+        # The next start has no other evidence of the old disk.
         self.engine.sync()
+        if is_backup:
+            self._directory.remove_backup_mark()
+
+    # Hooks.
+
+    def add_features(self, *features: Feature) -> None:
+        self._features += features
+
+    def add_retention(self, retention: Retention) -> None:
+        self._retentions.append(retention)
+
+    def add_workers(self, *workers: BackgroundWorker) -> None:
+        """Run background workers from ``start`` to ``close``."""
+        self._workers += workers
+
+    def _is_void(self, owner: NodeId, name: bytes) -> bool:
+        return True in [retention.is_void(owner, name) for retention in self._retentions]
+
+    def _work_in_progress(self) -> list[WorkProgress]:
+        of_features = [work for feature in self._features for work in feature.work_in_progress()]
+        return of_features + self.background.progress()
 
     # Start and stop.
 
@@ -546,36 +496,17 @@ class Node:
         """
         self.sync.start()
         self.hint_sync.start()
-        rate = self.config.storage.compaction_bytes_per_second
-        if rate:
-            for name, step in (
-                ("storage maintenance", self.maintain),
-                ("hint maintenance", partial(_maintain, self.hint_engine, self.hint_sync)),
-            ):
-                self.background.start(
-                    BackgroundJob(
-                        name=name,
-                        step=step,
-                        idle_s=_MAINTENANCE_IDLE_S,
-                        pace=Pace(
-                            self.admission, share_min=_MAINTENANCE_SHARE_MIN, bytes_per_second_max=rate
-                        ),
-                        step_bytes=_MAINTENANCE_STEP_BYTES,
-                    )
+        start, admission = self.background.start, self.admission
+        if rate := self.config.storage.compaction_bytes_per_second:
+            start(maintenance.compaction_job("storage maintenance", self.engine, self.sync, admission, rate))
+            start(
+                maintenance.compaction_job(
+                    "hint maintenance", self.hint_engine, self.hint_sync, admission, rate
                 )
-        slow_pace = Pace(self.admission, share_min=_GARBAGE_SHARE, share_max=_GARBAGE_SHARE)
-        walk_pace = Pace(self.admission, share_min=_CATCH_UP_SHARE, busy_share_max=_CATCH_UP_SHARE)
-        for name, step, idle_s, pace in (
-            ("collection", self.collect, _GARBAGE_IDLE_S, slow_pace),
-            ("expiry", self._expire, _EXPIRED_IDLE_S, Pace(self.admission, share_min=_EXPIRED_SHARE_MIN)),
-            ("first walk", self._walk_first, _EXPIRED_IDLE_S, walk_pace),
-            ("hint expiry", self.hints.expire, _EXPIRY_IDLE_S, Pace(self.admission)),
-        ):
-            self.background.start(BackgroundJob(name, step, idle_s, pace))
-        pace, built = Pace(self.admission, busy_share_max=_CATCH_UP_SHARE), self.trees.part_built
-        self.background.start(
-            BackgroundJob("Merkle trees", self._build_trees, _TREES_IDLE_S, pace, part_done=built)
-        )
+            )
+        for job in maintenance.garbage_jobs(self.collector, self.hints, admission, self.update_horizon):
+            start(job)
+        start(maintenance.tree_job(self.trees, self.store, admission))
         self.members.set_addresses(peer=peer, resp=resp, http=http)
         self.members.start()
         if self._joins:
@@ -583,15 +514,11 @@ class Node:
             self.sync.sync_soon()
             if self.exchange.is_empty:
                 self.proofs.note_loss()
-        for worker in (self.replay, self.exchange, self.moves, self.proof_leader, self.evictor):
-            self.background.start(worker)
-        self.background.start(Preloader(self.coordinator))
-        self._started = True
-        self.coordinator.start()
-
-    def maintain(self) -> bool:
-        """One step of compaction and snapshots; True while there is more to do."""
-        return _maintain(self.engine, self.sync)
+        for worker in self._workers:
+            start(worker)
+        self.cluster_state.is_started = self.readiness.is_open = True
+        self.readiness.was_ready()
+        self._tick()
 
     async def close(self) -> None:
         """Stop the jobs, close the links, make everything durable, close the engines.
@@ -599,13 +526,16 @@ class Node:
         Raises:
             StorageFailed: A sync failed, the last one or one before; everything is closed all the same.
         """
-        self.coordinator.stop()
+        self.readiness.is_open = False
+        if self._ticker is not None:
+            self._ticker.cancel()
+        self.takeover.stop()
+        self.waking.stop()
+        for feature in self._features:
+            feature.stop()
         # Last in, first out; if one step fails, the others take place all the same.
         async with contextlib.AsyncExitStack() as end:
-            if self._lock is not None:
-                end.callback(self._lock.release)
-            end.callback(self.engine.close)
-            end.callback(self.hint_engine.close)
+            end.callback(self._directory.close)
             end.callback(self._worker.close)
             # Closing blocks the loop for a last sync and a snapshot: callbacks that are due run before it.
             end.push_async_callback(asyncio.sleep, 0)
@@ -616,37 +546,71 @@ class Node:
                 self.peers.stop,
                 self.members.stop,
                 self.background.stop,
-                self.coordinator.exact.stop,
+                self.batches.protocol.close,
             ):
                 end.push_async_callback(stop)
 
-    # Changes while it runs.
+    async def sync_all(self) -> None:
+        await self.sync.all_on_disk()
+        await self.hint_sync.all_on_disk()
+
+    def collect(self) -> bool:
+        """Run garbage collection on one page of keys; True while there are more."""
+        self.update_horizon()
+        return self.collector.step()
+
+    # Events.
+
+    @property
+    def request_timeout_ms(self) -> int:
+        """The default timeout, including the allowance for slow links."""
+        return self.config.limits.request_timeout_ms + self.peers.limits.request_extra_ms
+
+    def _tick(self) -> None:
+        self._ticker = asyncio.get_running_loop().call_later(TICK_MS / 1000, self._tick)
+        self.waking.on_tick()
+        self.peers.limits.refresh()
+        self.batches.set_timeout(self.request_timeout_ms)
+        self.health.look()
+        self.batches.on_level(self.members.has_level(levels.FORWARDED_UPDATES))
+        now_ns = self.clock.monotonic_ns()
+        self.takeover.on_tick(now_ns)
+        self.batches.on_tick(now_ns)
+        self._forwards.on_tick()
+        for feature in self._features:
+            feature.on_tick(now_ns)
 
     def _on_view(self, view: View) -> None:
-        self.coordinator.on_view(view)
+        self.batches.on_level(self.members.has_level(levels.FORWARDED_UPDATES))
+        self.takeover.on_view(view)
+        self.peers.compress_for({node for node, site in zip(view.nodes, view.sites, strict=True) if site})
+        self.readiness.was_ready()
         # A node that is alone has nobody to compare with, so its writes need not pay for trees.
         if view.holds_alone and self.store.trees is not None:
             self.store.trees = None
         elif not view.holds_alone and self.store.trees is None:
             self.trees.rebuild()
             self.store.trees = self.trees
-        self._set_horizon()
+        self.update_horizon()
         self.replay.on_view(view)
         self.exchange.on_view(view)
         self.moves.on_view(view)
-        self.evictor.on_view(view)
+        for feature in self._features:
+            feature.on_view(view)
 
     def _on_bucket(self, name: bytes) -> None:
         if self.buckets.leaving and self.buckets.get(name).is_exact:
             # A strongly consistent bucket has no floor that would hide its flushed records.
             self.trees.drop_leaving(self.engine)
         self.members.local_change()
-        self.coordinator.on_bucket(name)
+        self.takeover.on_bucket(name)
+        for feature in self._features:
+            feature.on_bucket(name)
         self.collector.reviver.on_bucket(name)
 
     def _on_switch(self, before: Bucket, bucket: Bucket) -> None:
         """A conversion has given the keys of a bucket other digests."""
-        self.store.collection_cache.clear()
+        self.store.observer.clear()
         self.collector.walk_again()
         self.proofs.suspend()
         if self.store.trees is not None:
@@ -655,26 +619,7 @@ class Node:
             # The disk is from before the conversion.
             self.exchange.note_gap()
 
-    def _drop_copies(self, names: list[bytes]) -> None:
-        """Drop this node's records and hints of some buckets, and have the other replicas refill them."""
-        if not (names := [name for name in names if not self.buckets.get(name).is_exact]):
-            return
-        self.exchange.is_empty = True
-        self.exchange.note_gap()
-        try:
-            self.hints.discard_sets(names)
-            for name in names:
-                self.buckets.truncate(name, 0)
-            # A power cut would turn a lost entry into a flush on all nodes.
-            self.engine.sync()
-        except StorageError as error:
-            self.on_fault(f"the outdated copy of a cache cannot be dropped: {error}")
-            raise
-        self.trees.drop_leaving(self.engine)
-        self.store.collection_cache.clear()
-        self.store.redraw_actor()
-
-    def _set_horizon(self) -> None:
+    def update_horizon(self) -> None:
         self.proofs.check()
         view = self.members.view
         # Exchange skips nodes that hints wait for.
@@ -692,98 +637,13 @@ class Node:
         else:
             self.trees.retire(self.engine, space, n)
 
-    def _hinted_sets(self, digests: Sequence[bytes], bytes_max: int) -> list[bytes | None]:
-        """Read the records that some hints name. A hint stays until an unreadable one is repaired."""
-        found = self.store.sets(digests, bytes_max)
-        for digest in [one for one, stored in zip(digests, found, strict=False) if stored is None]:
-            self.exchange.repair_record(digest)
-        return found
+    def _on_empty(self, is_empty: bool) -> None:
+        with contextlib.suppress(StorageError):
+            self.cluster_state.store(_REFILL, b"%d" % is_empty)
+        self.takeover.on_refill(is_under_way=is_empty)
 
-    async def _push_hints(self, node: NodeId, items: Sequence[Item]) -> bytes:
-        statuses = await self._store_at(node, items)
-        if not any(statuses):
-            return statuses
-        # An old disk may have hints from before a conversion, which no replica will ever take.
-        buckets = [self.buckets.of(name) for _, name, _ in items]
-        return bytes(
-            0
-            if bucket.is_exact
-            or (bucket.generation and not bucket.is_sealed and digest_in(bucket, name) != digest)
-            else status
-            for bucket, (digest, name, _), status in zip(buckets, items, statuses, strict=True)
-        )
-
-    async def _store_at(self, node: NodeId, items: Sequence[Item]) -> bytes:
-        if node != self.coordinator.node_id:
-            return await push_missed(self.peers, self.members.view, node, items)
-        statuses = self.store.merge_items(items)
-        # A set that was known already may not be durable yet, and its hint is removed after this.
-        await self.sync.secure(self.store.ticket_last)
-        return bytes(0 if status <= replica.KNOWN else status for status in statuses)
-
-    def _store(self, name: str, data: bytes) -> None:
-        if name == ALIVE and self.clock.wall_ms() < _CLOCK_SET_MS:
-            # With such a time stored, the next start would refuse the node as down for too long.
-            return
-        ticket = self.engine.system_put(CLUSTER_PREFIX + name.encode(), data)
-        if name in (LAYOUT, STAGED):
-            self._layout_ticket = ticket
-            if self._started:
-                # In every mode: a founder that has lost later layouts would serve as if it were alone.
-                self.sync.sync_soon()
-
-    async def _sync_layout(self) -> None:
-        await self.sync.on_disk(self._layout_ticket)
-
-    async def _sync_all(self) -> None:
-        await self.sync.all_on_disk()
-        await self.hint_sync.all_on_disk()
-
-    def collect(self) -> bool:
-        """Run garbage collection on one page of keys; True while there are more."""
-        self._set_horizon()
-        return self.collector.step()
-
-    def _expire(self) -> bool:
-        self._set_horizon()
-        return self.collector.expire()
-
-    def _walk_first(self) -> bool:
-        self._set_horizon()
-        return self.collector.walk_first()
-
-    def _requests(self) -> float:
-        """The number of client operations that this node has coordinated, or served as a replica."""
-        seen = self.instruments
-        return seen.done.value + seen.received[0].value + seen.reads_served.value
-
-    def _build_trees(self) -> bool:
-        # The steps also retire flushed spaces, which must leave the disk even if no tree is needed.
-        is_needed = self.store.trees is not None or bool(self.trees.leaving)
-        return is_needed and self.trees.build_step(self.engine, self.buckets)
-
-    def _share_revived(self, item: Item) -> None:
-        """Send a revived key to its replicas. Those that are down get a hint, as they do for its elements."""
-        others = [node for node in self._primaries_of(*item[:2]) if node != self.members.me]
-        share(self.peers, others, item)
-        for node in others:
-            if not self.peers.is_up(node):
-                digest, name, _ = item
-                with contextlib.suppress(SadikError):
-                    self.hints.add_keys(node, 1, digest, name, bytes(8), len(name).to_bytes(8, "little"))
-
-    def _primaries_of(self, digest: bytes, name: bytes) -> list[NodeId]:
-        view = self.members.view
-        bucket = name[1 : 1 + name[0]]
-        return list(view.owners(view.partition_of(digest), self.buckets.get(bucket).properties.n, bucket))
-
-
-def _maintain(engine: Engine, sync: SyncService) -> bool:
-    """One step of an engine's background work; True while there is more to do."""
-    more = engine.maintain(_MAINTENANCE_STEP_BYTES)
-    if engine.wants_sync:
-        # Compaction deletes its sources only after its output is durable, in every mode. The sync takes
-        # milliseconds: a wait as long as when there is nothing to do would let garbage pile up.
-        sync.sync_soon()
-        return True
-    return more
+    def _refill(self, peer: NodeId, progress: ExchangeProgress, on_page: Callable[[], None]) -> Refill | None:
+        if self.takeover.has_earlier_version:
+            # That version holds a page back after it has read it, and an eviction would not wait for that.
+            return None
+        return Refill(peer, progress, on_page, fetcher=self._fetcher, source=self.copies, peers=self.peers)

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 
 from sadik.ids import NodeId, node_of
 from sadik.node.buckets.facts import ELEMENTS, Bucket
-from sadik.node.memory import MemoryLimit
+from sadik.node.data.memory import MemoryLimit
 from sadik.storage.engine import Engine
 from sadik.storage.reserve import reserve_of
 
@@ -62,9 +62,14 @@ class Usage(NamedTuple):
 class UsageMeter:
     """Measures this process. ``disk_free_bytes`` gives None without a disk."""
 
-    def __init__(self, engine: Engine, memory: MemoryLimit) -> None:
-        self.disk_free_bytes: Callable[[], int | None] = lambda: None
-        self.segment_bytes_max = 0
+    def __init__(
+        self,
+        engine: Engine,
+        memory: MemoryLimit,
+        disk_free_bytes: Callable[[], int | None],
+        segment_bytes_max: int,
+    ) -> None:
+        self.disk_free_bytes, self.segment_bytes_max = disk_free_bytes, segment_bytes_max
         self._engine, self._memory = engine, memory
 
     def usage(self, bucket: Bucket | None = None) -> Usage:

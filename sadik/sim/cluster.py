@@ -13,12 +13,12 @@ from typing import Any
 
 import msgspec
 
+from sadik.api.full_node import FullNode
 from sadik.errors import Unavailable
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import digest, typed, versions
 from sadik.node.buckets.registry import BucketProperties
-from sadik.node.node import Node
 from sadik.node.quorums.options import RequestOptions
 from sadik.sim.elements import shown_elements
 from sadik.sim.exact.steps import EXACT
@@ -141,7 +141,7 @@ class SimCluster:
         partition = view.partition_of(self.shape.digest(key))
         return [str(node) for node in view.preference(partition, len(view.nodes))]
 
-    def holdings(self, node: Node) -> dict[bytes, bytes | None]:
+    def holdings(self, node: FullNode) -> dict[bytes, bytes | None]:
         """A node's version sets of bucket 0, by key; None for an unreadable record."""
         found: dict[bytes, bytes | None] = {}
         bucket = node.buckets.get(BUCKET)
@@ -177,7 +177,7 @@ class SimCluster:
 
     def under_way(self) -> int:
         """Count the unfinished batches at the serving nodes."""
-        return sum(len(one.node.coordinator.batches) for one in self.up())
+        return sum(len(one.node.batches) for one in self.up())
 
     def in_doubt(self) -> list[str]:
         """The serving nodes of the layout whose engines may have lost unknown records."""
@@ -185,7 +185,7 @@ class SimCluster:
 
     def has_loans(self) -> bool:
         """Whether a node that serves hides an element that it has lent."""
-        return not all(one.node.coordinator.loans.is_empty for one in self.up())
+        return not all(one.node.collections.loans.is_empty for one in self.up())
 
     def is_moving(self) -> bool:
         """Whether any serving node still has a layout change in progress."""
@@ -291,7 +291,7 @@ class SimCluster:
         properties = BucketProperties(n=self.shape.n, r=self.shape.r or None, w=self.shape.w or None)
         if properties != BucketProperties():
             properties = msgspec.structs.replace(properties, slots=self.shape.slots or msgspec.UNSET)
-            await self.act(first, lambda node: node.coordinator.set_properties(BUCKET, properties))
+            await self.act(first, lambda node: node.bucket_changes.set_properties(BUCKET, properties))
             await self.wait_until(
                 lambda: all(one.node.buckets.get(BUCKET).properties == properties for one in self.up()),
                 "all know the bucket",
@@ -306,7 +306,7 @@ class SimCluster:
                 lambda: len({one.node.buckets.digest() for one in self.up()}) == 1, "all know the crowd", 600
             )
 
-    async def act(self, node: SimNode, work: Callable[[Node], Any], within_s: float = 30) -> Any:
+    async def act(self, node: SimNode, work: Callable[[FullNode], Any], within_s: float = 30) -> Any:
         """Run an operator's coroutine in a node's process, and return its result."""
         task = self.loop.spawn(node.process, work(node.node), "operator")
         await self.wait_for([task], f"what {node.name} was told to do", within_s)
@@ -326,20 +326,20 @@ def _sync_time_source(time_s: float | Callable[[], float], rng: random.Random) -
     return lambda: rng.expovariate(1 / time_s) if time_s else 0.0
 
 
-async def _join_all(node: Node, names: list[str]) -> None:
+async def _join_all(node: FullNode, names: list[str]) -> None:
     for name in names:
         document = await node.administration.stage({"action": "join", "node": name})
     await node.administration.commit(document["version"], force=False)
 
 
-async def _make_exact(node: Node, n: int) -> None:
+async def _make_exact(node: FullNode, n: int) -> None:
     """Make the exact bucket, and wait until all of its partitions have owners."""
     with suppress(Unavailable):
-        await node.coordinator.set_properties(EXACT, BucketProperties(n=n, consistent=True))
-    await node.coordinator.exact_records.wait_until_open(EXACT, RequestOptions(timeout_ms=20_000))
+        await node.bucket_changes.set_properties(EXACT, BucketProperties(n=n, consistent=True))
+    await node.exact_records.wait_until_open(EXACT, RequestOptions(timeout_ms=20_000))
 
 
-async def _create_idle_buckets(node: Node, count: int) -> None:
+async def _create_idle_buckets(node: FullNode, count: int) -> None:
     """Create ``count`` buckets with one key each."""
     names = [digest.address_name(b"crowd-%05d" % number, b"key") for number in range(count)]
     for first in range(0, count, _BUCKETS_PER_BATCH):
@@ -347,7 +347,7 @@ async def _create_idle_buckets(node: Node, count: int) -> None:
         for name in names[first : first + _BUCKETS_PER_BATCH]:
             assert batch.append(columns.SET, name, b"value")
         answered = asyncio.Event()
-        node.coordinator.submit(batch, [batch.count], partial(_on_answered, answered))
+        node.batches.submit(batch, [batch.count], partial(_on_answered, answered))
         await answered.wait()
         assert set(batch.status[: batch.count]) == {columns.OK}, "the crowd was not written"
 

@@ -11,8 +11,8 @@ from collections.abc import Callable, ItemsView, Iterator, KeysView, ValuesView
 from types import FrameType
 from typing import Any, Final, TypeVar
 
+from sadik.api.full_node import FullNode
 from sadik.ids import NodeId
-from sadik.node.node import Node
 from sadik.sim.loop import PROCESS, Process, VirtualLoop
 
 TOUCHED_MAX: Final = 2500
@@ -47,7 +47,7 @@ class TurnCounter:
         self._touched: dict[str, int] = {}
         self._total = 0
 
-    def begin(self, node: Node) -> None:
+    def begin(self, node: FullNode) -> None:
         """Start counting, because the node now serves."""
         self._is_counting = True
         node.buckets.by_name = CountingDict(node.buckets.by_name, self.touch, "buckets")

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from typing import Final
 
+from sadik.api.full_node import FullNode
 from sadik.kernels import digest, typed
 from sadik.node.buckets.registry import ELEMENTS
 from sadik.node.data.items import digest_in, key_bytes
-from sadik.node.node import Node
 from sadik.sim.witness import BUCKET
 
 _LAST_DIGEST: Final = b"\xff" * digest.DIGEST_BYTES
 _PAGE_ENTRIES: Final = 512
 
 
-def shown_elements(node: Node, now_ms: int) -> dict[bytes, tuple[bytes, typed.View]]:
+def shown_elements(node: FullNode, now_ms: int) -> dict[bytes, tuple[bytes, typed.View]]:
     """The live elements of bucket 0 at one node, as (digest, view) by name.
 
     The views leave out deletes and removes, because each node forgets those at its own time.

@@ -10,11 +10,11 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
+from sadik.api.full_node import FullNode
 from sadik.api.process import Outside, Serving, assemble, join_cluster, open_engine, open_hint_engine
 from sadik.config import NodeConfig
 from sadik.errors import SadikError
 from sadik.node.identity import IdentityRecord
-from sadik.node.node import Node
 from sadik.settings import Address
 from sadik.sim.disk import Keep
 from sadik.sim.effort import TurnCounter
@@ -124,7 +124,7 @@ class SimNode:
         return self.process.alive and self.serving is not None
 
     @property
-    def node(self) -> Node:
+    def node(self) -> FullNode:
         assert self.serving is not None, f"{self.name} does not serve"
         return self.serving.node
 
@@ -185,7 +185,7 @@ class SimNode:
                     open_engine=partial(self._open_engine, opener),
                     open_hint_engine=partial(self._open_hint_engine, opener),
                 )
-                serving.node.on_fault = lambda reason: self._stop_with_failure(reason)
+                serving.node.members.on_fault.subscribe(lambda reason: self._stop_with_failure(reason))
                 self._register_actors(serving.node)
                 if self._witness is not None:
                     self.effort.begin(serving.node)
@@ -223,9 +223,9 @@ class SimNode:
         synced = self.config.storage.sync == "always"
         return witness.track_engine(self.name, engine, hinted=hinted, synced=synced)
 
-    def _register_actors(self, node: Node) -> None:
+    def _register_actors(self, node: FullNode) -> None:
         self._store = node.store
-        self._trace.meet(self.name, node.coordinator.fallback.actor, "*")
+        self._trace.meet(self.name, node.fallback.actor, "*")
         self._note_actor()
 
     def _note_actor(self) -> int:
@@ -255,7 +255,7 @@ class SimNode:
     def _on_stored_hint(self, witness: Witness, name: bytes, encoded: Any, digest: bytes) -> None:
         if self.serving is not None:
             node = self.node
-            for actor in actor_and_ephemeral(node.coordinator.fallback.actor):
+            for actor in actor_and_ephemeral(node.fallback.actor):
                 witness.look(
                     self.name,
                     actor,

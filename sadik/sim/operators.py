@@ -8,13 +8,13 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
+from sadik.api.full_node import FullNode
 from sadik.errors import SadikError
+from sadik.features.operations.administration import Administration
 from sadik.ids import NodeId
 from sadik.members.layout import COPYING
 from sadik.members.placements import Placement
 from sadik.node.buckets.registry import BucketProperties
-from sadik.node.node import Node
-from sadik.node.operations.administration import Administration
 from sadik.sim.cluster import NotInTime, SimCluster
 from sadik.sim.exact.steps import EXACT
 from sadik.sim.faults import CrashPoint
@@ -198,7 +198,7 @@ class Operators:
             return task.result()
         return "unknown", "no answer in time", 0
 
-    async def _apply_change(self, node: Node, one: Rearrangement) -> tuple[Outcome, str, int]:
+    async def _apply_change(self, node: FullNode, one: Rearrangement) -> tuple[Outcome, str, int]:
         change: dict[str, Any] = {"action": one.action, "node": self._names[one.node]}
         if one.action == "placement":
             change = {"action": one.action, "placement": one.placement, "vnodes": one.vnodes or None}
@@ -208,7 +208,9 @@ class Operators:
             change["capacity"] = one.capacity
         try:
             if one.action == "resize":
-                await node.coordinator.set_properties(EXACT, BucketProperties(n=one.copies, consistent=True))
+                await node.bucket_changes.set_properties(
+                    EXACT, BucketProperties(n=one.copies, consistent=True)
+                )
                 return "done", "", 0
             document = await change_layout(node.administration, change, commits=one.commits)
         except SadikError as error:

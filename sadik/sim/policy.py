@@ -62,8 +62,8 @@ class _PolicyHedgeDelays(HedgeDelays):
 def install(policy: Policy, machine: SimNode) -> None:
     """Let a copy of the policy decide for a node that has just started, before clients connect."""
     assert machine.serving is not None
-    own, coordinator = deepcopy(policy), machine.node.coordinator
-    quorums = coordinator.batches.quorums
+    own, node = deepcopy(policy), machine.node
+    quorums = node.batches.quorums
     # These parts are not meant to be replaced. The tests of this module notice when they move.
     differences: Any = quorums.differences
     batcher: Any = machine.serving.resp.batcher
@@ -76,5 +76,5 @@ def install(policy: Policy, machine: SimNode) -> None:
     differences.repair = repair_if_wanted
     quorums.hedge, quorums.near_hedge = _PolicyHedgeDelays(own), _PolicyHedgeDelays(own)
     batcher.window = BatchWindow(
-        batcher._turn, lambda: coordinator.has_others and own.gathers(), machine.clock
+        batcher._turn, lambda: node.batches.has_others and own.gathers(), machine.clock
     )

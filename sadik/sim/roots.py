@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import numpy as np
 
-from sadik.node.node import Node
-from sadik.node.repair.trees import Trees
+from sadik.api.full_node import FullNode
+from sadik.node.data.trees import Trees
 from sadik.sim.history import Root
 
 _ROOT_BYTES = 16
 
 
-def merkle_roots(node: Node) -> tuple[Root, ...]:
+def merkle_roots(node: FullNode) -> tuple[Root, ...]:
     """The kept and the rebuilt root of each partition that has a tree and is not empty."""
     kept, fresh = node.trees, Trees(node.trees.partition_bits)
     partitions = np.arange(kept.partitions, dtype=np.uint32).tobytes()

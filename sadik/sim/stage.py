@@ -260,7 +260,7 @@ class Stage:
         """Give display names to the current actors of all serving nodes."""
         for node, names in product(self._cluster.up(), (self._names, self._log.names)):
             names.meet(node.name, node.node.store.actor)
-            names.meet(node.name, node.node.coordinator.fallback.actor, "*")
+            names.meet(node.name, node.node.fallback.actor, "*")
 
     def _on_stored(self, node: str, actor: int, key: bytes, encoded: Buffer, *rest: Any) -> None:
         self._name_actors()

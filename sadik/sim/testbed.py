@@ -27,10 +27,10 @@ import msgspec
 import numpy as np
 import numpy.typing as npt
 
+from sadik.api.full_node import FullNode
 from sadik.errors import InvalidRequest
 from sadik.kernels import versions
 from sadik.node.buckets.registry import BucketProperties
-from sadik.node.node import Node
 from sadik.settings import Address
 from sadik.sim.balancer import balance
 from sadik.sim.bottlenecks import Bottleneck, BottleneckLatency
@@ -151,7 +151,7 @@ def measure(
             _recordings[-1].append(history)
 
 
-async def _repair(node: Node) -> None:
+async def _repair(node: FullNode) -> None:
     status = node.administration.repair(None)
     while status["running"]:
         await asyncio.sleep(0.1)
@@ -297,7 +297,7 @@ class Testbed:
     async def set_properties(self, bucket: bytes = BUCKET, /, **properties: Any) -> None:
         """Give a bucket its quorums (``n``, ``r``, ``w``, ...), and wait until all nodes know them."""
         wanted = msgspec.structs.replace(BucketProperties(n=self.cluster.shape.n), **properties)
-        await self.cluster.act(self.nodes[0], lambda node: node.coordinator.set_properties(bucket, wanted))
+        await self.cluster.act(self.nodes[0], lambda node: node.bucket_changes.set_properties(bucket, wanted))
         stored = self.nodes[0].node.buckets.get(bucket).properties
         await self.cluster.wait_until(
             lambda: all(one.node.buckets.get(bucket).properties == stored for one in self.cluster.up()),
@@ -502,7 +502,7 @@ class Testbed:
             SadikError: The plan does not fit, or too few nodes agree.
         """
 
-        async def operate(node: Node) -> None:
+        async def operate(node: FullNode) -> None:
             changes = [("join", one) for one in join] + [("leave", one) for one in leave]
             plans = [
                 await node.administration.stage({"action": how, "node": one.name}) for how, one in changes

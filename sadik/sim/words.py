@@ -18,12 +18,7 @@ import msgspec
 from sadik.comms.compression import unpacked
 from sadik.comms.messages import REPLY, ErrorMessage, Kind, decoded
 from sadik.errors import CorruptRecord, ProtocolError
-from sadik.kernels import batch as columns
-from sadik.kernels import digest, frames, packets, versions
-from sadik.kernels.buffers import Buffer, Hasher
-from sadik.node.coordinator.calls import CallRequest, CallsRequest
-from sadik.node.coordinator.relays import Passed, RelayRequest
-from sadik.node.exact.messages import (
+from sadik.features.consistent.messages import (
     DECODER,
     Ask,
     Compare,
@@ -36,8 +31,13 @@ from sadik.node.exact.messages import (
     NoOwner,
     Round,
 )
-from sadik.node.exact.voting import CONDITIONS, Position
-from sadik.node.moves.copy_messages import decode_page, decode_request
+from sadik.features.consistent.voting import CONDITIONS, Position
+from sadik.features.transactions.calls import CallRequest, CallsRequest
+from sadik.kernels import batch as columns
+from sadik.kernels import digest, frames, packets, versions
+from sadik.kernels.buffers import Buffer, Hasher
+from sadik.node.coordinator.relays import Passed, RelayRequest
+from sadik.node.rebalancing.copy_messages import decode_page, decode_request
 from sadik.node.repair.exchange_messages import decode_question, unpack
 from sadik.sim.history import FaultKind
 from sadik.sim.witness import BUCKET, address_of

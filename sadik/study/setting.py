@@ -15,7 +15,7 @@ from sadik.config import VNODES_MAX, SyncMode
 from sadik.env.imports import PYTHON
 from sadik.errors import InvalidRequest, SadikError
 from sadik.members.placements import BALANCED, Placement
-from sadik.node.quorums.names import Quorum
+from sadik.node.buckets.quorum_names import Quorum
 from sadik.sim.applications import APPLICATIONS, Application, AuditedLoad
 from sadik.sim.bottlenecks import Bottleneck
 from sadik.sim.guest_engine import check_engine

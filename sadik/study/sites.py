@@ -25,7 +25,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
-from sadik.node.quorums.names import Quorum
+from sadik.node.buckets.quorum_names import Quorum
 from sadik.sim.load import Load, Mixed
 from sadik.sim.testbed import Testbed, measure, steady
 from sadik.study.interface import Cell, Options, Plot, Table

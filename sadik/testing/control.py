@@ -96,5 +96,5 @@ class _PeerFilter:
         return (
             all(node.transport.is_up(NodeId(other), lane) for other in order.sees for lane in LANES)
             and up <= {*order.sees, self._me}
-            and (not order.serves or (view.layout.is_settled and node.coordinator.ready()))
+            and (not order.serves or (view.layout.is_settled and node.readiness.ready()))
         )

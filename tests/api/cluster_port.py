@@ -11,11 +11,11 @@ from typing import Any
 
 import msgspec
 
+from sadik.api.full_node import FullNode
 from sadik.api.resp.cluster_connection import ClusterConnection
 from sadik.api.resp.server import RespServer
 from sadik.kernels import digest
 from sadik.node.identity import HASH_WITH_SLOTS, IdentityRecord
-from sadik.node.node import Node
 from sadik.settings import Address
 from tests.api.resp_harness import decode
 from tests.api.resp_node import FakeTransport
@@ -63,7 +63,7 @@ class SlotCluster(Cluster):
         record = super()._birth(*arguments)
         return record and msgspec.structs.replace(record, hash=HASH_WITH_SLOTS)
 
-    async def open(self, name: str, **options: Any) -> Node:
+    async def open(self, name: str, **options: Any) -> FullNode:
         node = await super().open(name, **options)
         server = self.lives[name].server = self._serve(self.lives[name])
         server.pubsub.connect(node.peers)

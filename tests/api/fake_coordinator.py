@@ -15,12 +15,12 @@ from types import SimpleNamespace
 
 from sadik.commands.sibling_values import ReadOutcome
 from sadik.errors import InvalidContext, LimitReached
+from sadik.features.keyspace.messages import BucketPage, KeyExplanation, ReplicaView
+from sadik.features.transactions.calls import WriteReply
 from sadik.ids import stamp_at
 from sadik.kernels import versions
 from sadik.node.buckets.registry import BucketProperties, check_properties
-from sadik.node.coordinator.calls import WriteReply
 from sadik.node.quorums.options import RequestOptions
-from sadik.node.whole_buckets.messages import BucketPage, KeyExplanation, ReplicaView
 
 ACTOR = 0xA11CE
 WALL_MS = 1_700_000_000_000
@@ -33,7 +33,7 @@ class Held:
 
 
 class FakeCoordinator:
-    """Answers like a coordinator, from a dictionary.
+    """Stands for a node and its services, and answers from a dictionary.
 
     Attributes:
         fault: While set, raised by the next operations, which then do nothing else.
@@ -50,6 +50,8 @@ class FakeCoordinator:
         self.waking = SimpleNamespace(
             **dict.fromkeys(("holds", "is_holding", "is_timeout"), lambda *_: False)
         )
+        self.about = self.bucket_changes = self.buckets = self.conversions = self
+        self.keyspace = self.listing = self.readiness = self
         self.trouble = ""
         self.calls: list[tuple[object, ...]] = []
         self.facts: dict[str, object] = {"node_id": "n1", "engine": {"keys": 3}}
@@ -90,7 +92,7 @@ class FakeCoordinator:
         await self._begin("delete", bucket, key, context, options)
         return self._change(bucket, key, context, 1, -1, b"", b"")
 
-    async def scan(self, bucket: bytes, cursor: int, count: int) -> BucketPage:
+    async def page(self, bucket: bytes, cursor: int, count: int) -> BucketPage:
         self._fail()
         self.calls.append(("scan", bucket, cursor, count))
         keys = sorted(key for held_bucket, key in self.held if held_bucket == bucket)
@@ -109,17 +111,17 @@ class FakeCoordinator:
         check_properties(properties)
         self.bucket_properties[bucket] = properties
 
-    async def cancel_conversion(self, bucket: bytes) -> bool:
+    async def cancel(self, bucket: bytes) -> bool:
         self._fail()
         return bucket == b"converted"
 
-    async def remove_bucket(self, bucket: bytes) -> bool:
-        is_known = bucket in self.buckets()
+    async def remove(self, bucket: bytes) -> bool:
+        is_known = bucket in self.listed()
         self.held = {address: one for address, one in self.held.items() if address[0] != bucket}
         self.bucket_properties.pop(bucket, None)
         return is_known
 
-    def buckets(self) -> list[bytes]:
+    def listed(self) -> list[bytes]:
         self._fail()
         return sorted({bucket for bucket, _ in self.held} | set(self.bucket_properties))
 

@@ -37,10 +37,9 @@ class HeldWorld(World):
         self.held: list[Callable[[], None]] = []
         self.submitted: list[int] = []
         self.commits = 0
-        self.coordinator: Any = world.node.coordinator
-        replication = self.coordinator.replication_of(b"0")
-        self.coordinator.submit = partial(self._submit, self.coordinator.submit)
-        replace_steps(self.coordinator, commit=partial(self._commit, replication.commit))
+        replication = self.node.replication_of(b"0")
+        self.server.batcher._submit = partial(self._submit, self.server.batcher._submit)
+        replace_steps(self.node, commit=partial(self._commit, replication.commit))
 
     def release(self, number: int = 0) -> None:
         """Hand over one answer that is held."""

@@ -208,7 +208,7 @@ async def serving_node() -> AsyncIterator[int]:
     async with running() as world:
         config = NodeConfig(http=HttpConfig(listen=Address("127.0.0.1", 0)))
         server = HttpServer(
-            world.node.coordinator,
+            world.node,
             config,
             Registry(process=False),
             run=world.server.run,

@@ -2,19 +2,19 @@
 
 from __future__ import annotations
 
+from sadik.api.full_node import FullNode
 from sadik.api.logins import Logins
 from sadik.env.clock import Clock, SystemClock
 from sadik.env.worker import Done, Work
+from sadik.features.access.users import UserRegistry
 from sadik.metrics.registry import Registry
-from sadik.node.access.users import UserRegistry
-from sadik.node.node import Node
 from sadik.sim.outside import SeededEntropy
 from sadik.storage.memory_engine import MemoryEngine
 
 
 def logins(
     secret: bytes | None = None,
-    node: Node | None = None,
+    node: FullNode | None = None,
     clock: Clock | None = None,
     pauses: list[float] | None = None,
     old_secret: bytes | None = None,

@@ -80,8 +80,10 @@ class Harness:
 
     def set_properties(self, **properties: Any) -> None:
         """Change database 0."""
-        coordinator = self.world.node.coordinator
-        self._loop.run_until_complete(coordinator.set_properties(b"0", BucketProperties(**properties)))
+        coordinator = self.world.node
+        self._loop.run_until_complete(
+            coordinator.bucket_changes.set_properties(b"0", BucketProperties(**properties))
+        )
 
     def record(self, key: bytes) -> Record:
         return self.world.record(key)

@@ -13,6 +13,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Itera
 from contextlib import asynccontextmanager, contextmanager
 from typing import Any
 
+from sadik.api.full_node import FullNode
 from sadik.api.resp.connection import RespConnection
 from sadik.api.resp.information import ServerFacts
 from sadik.api.resp.server import RespServer
@@ -23,11 +24,9 @@ from sadik.comms.transport import Identity
 from sadik.config import LimitsConfig, LogConfig, NodeConfig, RespConfig, StorageConfig
 from sadik.env.worker import Done, Work
 from sadik.errors import StorageFailed
+from sadik.features.access.users import Account
 from sadik.metrics.registry import Registry
-from sadik.node.access.users import Account
-from sadik.node.coordinator.coordinator import Coordinator
 from sadik.node.data.records import Record
-from sadik.node.node import Node
 from sadik.settings import Address
 from sadik.sim.files import SimFiles
 from sadik.sim.outside import EPOCH_MS, SeededEntropy
@@ -256,7 +255,7 @@ class World:
 
     def __init__(
         self,
-        node: Node,
+        node: FullNode,
         server: RespServer,
         address: Address,
         clock: HandClock,
@@ -347,7 +346,7 @@ async def start_world(
             payload_bytes_max=64 << 20,
         )
 
-    node = Node.open(
+    node = FullNode.open(
         config,
         open_engine=opener("log"),
         open_hint_engine=opener("hints"),
@@ -359,7 +358,7 @@ async def start_world(
         registry=Registry(),
     )
     peer = await node.listen()
-    server, address = await start_server(node.coordinator, config, clock, node)
+    server, address = await start_server(node, config, clock)
     try:
         node.start(peer=str(peer), resp=str(address), http="")
     except BaseException:
@@ -379,16 +378,14 @@ async def settle(server: RespServer) -> None:
             await asyncio.sleep(0)
 
 
-async def start_server(
-    coordinator: Coordinator, config: NodeConfig, clock: HandClock, node: Node | None = None
-) -> tuple[RespServer, Address]:
-    """The RESP face of a coordinator."""
+async def start_server(node: FullNode, config: NodeConfig, clock: HandClock) -> tuple[RespServer, Address]:
+    """The RESP server of a node."""
     facts = ServerFacts(
         node_id="n", cluster="c", started_ms=clock.wall_ms(), run_id="0" * 40, data_directory=DIRECTORY
     )
     instruments = RespInstruments(Registry())
     server = RespServer(
-        coordinator,
+        node,
         config,
         clock=clock,
         instruments=instruments,

@@ -70,7 +70,7 @@ def test_reads_and_writes_are_timed_apart() -> None:
 async def kill(nodes: Cluster, *names: str) -> None:
     for name in names:
         nodes.crash(name)
-    await nodes.wait_until(lambda: sum(nodes.node("n1").coordinator.view.up) == 1, "they are missed")
+    await nodes.wait_until(lambda: sum(nodes.node("n1").batches.view.up) == 1, "they are missed")
 
 
 def test_hints_are_counted_by_owner_until_they_are_delivered() -> None:
@@ -79,7 +79,7 @@ def test_hints_are_counted_by_owner_until_they_are_delivered() -> None:
     async def story() -> None:
         async with cluster(3) as nodes:
             disk = nodes.crash("n3")
-            await nodes.wait_until(lambda: sum(nodes.node("n1").coordinator.view.up) == 2, "n3 is missed")
+            await nodes.wait_until(lambda: sum(nodes.node("n1").batches.view.up) == 2, "n3 is missed")
             for number in range(5):
                 assert (await nodes.set("n1", b"%d" % number, b"x")).ok
             found = scraped(nodes)

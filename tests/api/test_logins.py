@@ -8,8 +8,8 @@ import hashlib
 import pytest
 
 from sadik.errors import Overloaded, Unavailable
-from sadik.node.access.rights import OPERATOR
-from sadik.node.access.users import Account
+from sadik.features.access.rights import OPERATOR
+from sadik.features.access.users import Account
 from sadik.sim.outside import EPOCH_MS
 from tests.api.login_parts import logins
 from tests.api.resp_node import (

@@ -56,7 +56,7 @@ def test_processes_share_one_limit() -> None:
             for other_mib, is_full in ((195, False), (201, True), (195, True), (180, False)):
                 shared.tell(2, other_mib * MIB)
                 await nodes.pass_s(1)
-                assert ("memory" in node.coordinator.trouble) == is_full
+                assert ("memory" in node.readiness.trouble) == is_full
             watch.stop()
 
     run(story())
@@ -66,7 +66,7 @@ def test_collections_leave_their_cache_unless_they_are_large_and_in_use() -> Non
     async def story() -> None:
         async with serving(1, BUCKETS[0]) as nodes:
             node, client = nodes.node("n1"), nodes.caller("n1")
-            index = node.store.collection_cache
+            index = node.collections.cache
             for key, count in (("small", 3), ("cold", 300), ("hot", 300)):
                 await client("RPUSH", key, *["v" * 1000] * count)
                 assert await client("LLEN", key) == count

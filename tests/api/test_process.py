@@ -63,7 +63,7 @@ def test_directory_in_use_leaves_no_thread(tmp_path, monkeypatch) -> None:
     def locked(*_: object, **__: object) -> None:
         raise DirectoryLocked("in use by another process")
 
-    monkeypatch.setattr(process.Node, "open", locked)
+    monkeypatch.setattr(process.FullNode, "open", locked)
     with pytest.raises(DirectoryLocked):
         asyncio.run(process.serve(configuration(str(tmp_path / "data"))))
     assert workers() == before

@@ -21,9 +21,9 @@ from sadik.api.resp.commands.table import COMMANDS
 from sadik.commands.command import Command
 from sadik.commands.session import Session
 from sadik.config import HttpConfig, NodeConfig
+from sadik.features.access.rights import Level, Right, User
+from sadik.features.access.users import Account
 from sadik.metrics.registry import Registry
-from sadik.node.access.rights import Level, Right, User
-from sadik.node.access.users import Account
 from sadik.node.buckets.facts import spare_of
 from sadik.settings import Address
 from tests.api.http_harness import Client as HttpClient
@@ -261,7 +261,7 @@ def test_no_route_does_what_its_user_may_not(name: str) -> None:
         async with serving() as world:
             config = NodeConfig(http=HttpConfig(listen=Address("127.0.0.1", 0)))
             server = HttpServer(
-                world.node.coordinator,
+                world.node,
                 config,
                 Registry(process=False),
                 run=world.server.run,
@@ -330,7 +330,7 @@ def test_no_route_leads_a_user_into_a_spare_bucket():
             assert await client.call(b"GET", b"string") == b"$-1\r\n"
 
             server = HttpServer(
-                node.coordinator,
+                node,
                 NodeConfig(http=HttpConfig(listen=Address("127.0.0.1", 0))),
                 Registry(process=False),
                 run=world.server.run,
@@ -355,9 +355,9 @@ def test_no_route_leads_a_user_into_a_spare_bucket():
                     assert (await request(method, route, token)).status == (403 if is_allowed else 400)
                     assert is_allowed or (await request(method, route, SECRET.decode())).status == 400
             assert b"spare" not in (await request("GET", Route.BUCKETS, token)).body
-            assert node.coordinator.keys_here(spare) == 1
+            assert node.keyspace.keys_here(spare) == 1
             assert (await request("DELETE", Route.BUCKET, SECRET.decode())).status < 300
-            assert node.coordinator.keys_here(spare) == 0
+            assert node.keyspace.keys_here(spare) == 0
             await server.stop(0)
 
     asyncio.run(story())

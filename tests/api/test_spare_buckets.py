@@ -6,11 +6,11 @@ import asyncio
 
 import pytest
 
-from sadik.node.access.rights import Level, Right, User
+from sadik.features.access.rights import Level, Right, User
 from sadik.node.buckets.facts import ConversionPhase, spare_of
 from tests.commands.nodes import serving
+from tests.features.keyspace.stories import filled, set_properties, wait_for_phase
 from tests.node.cluster import run
-from tests.node.whole_buckets.stories import filled, set_properties, wait_for_phase
 
 SPARE = spare_of(b"theirs")
 

@@ -14,9 +14,9 @@ from sadik.backup.merging import Merged
 from sadik.env.clock import SystemClock
 from sadik.env.entropy import SystemEntropy
 from sadik.env.files import SystemFiles
+from sadik.features.backups.restoring import RestoreService
 from sadik.kernels import digest, versions
 from sadik.node import identity
-from sadik.node.backups.restoring import RestoreService
 from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.pace import Pace
 from sadik.sim.files import SimFiles
@@ -49,16 +49,16 @@ def exact_packets(one: Cluster) -> list[bytes]:
 def restoring_at(one: Cluster, name: str) -> RestoreService:
     node = one.node(name)
     return RestoreService(
-        me=node.coordinator.node_id,
+        me=node.id,
         store=node.store,
         view=lambda: node.members.view,
         peers=node.peers,
         sync=node.sync,
         pace=Pace(node.admission),
-        exact=node.coordinator.exact_records,
+        exact=node.exact_records,
         proofs=node.proofs,
         cluster_id=node.identity.cluster_id,
-        writing=node.coordinator.pauses.writing,
+        writing=node.pauses.writing,
     )
 
 

@@ -22,8 +22,8 @@ from tests.backup.every_kind import (
 )
 from tests.cli.virtual import sadik
 from tests.commands.nodes import OK, Error, Nodes
+from tests.features.keyspace.stories import contents, filled, set_properties
 from tests.node.cluster import CountingLoop
-from tests.node.whole_buckets.stories import contents, filled, set_properties
 
 
 @pytest.mark.parametrize(

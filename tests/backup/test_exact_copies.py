@@ -15,17 +15,24 @@ from sadik.backup.verification import verify
 from sadik.env.clock import SystemClock
 from sadik.env.files import SystemFiles
 from sadik.errors import CorruptRecord
+from sadik.features.consistent.voting import DOUBTED, INCOMPLETE, MIXED
 from sadik.ids import NodeId
 from sadik.kernels import digest, packets, versions
 from sadik.node.buckets.registry import BucketProperties, BucketRegistry
-from sadik.node.exact.voting import DOUBTED, INCOMPLETE, MIXED
 from sadik.node.repair.hints import HintStore
 from sadik.sim.files import SimFiles
 from sadik.storage.log_engine import LogEngine
 from sadik.storage.memory_engine import MemoryEngine
 from tests.backup.stories import disk_of, merged_of
+from tests.features.consistent.stories import (
+    at_rest,
+    bucket_at,
+    call,
+    exact_cluster,
+    partition_of,
+    until_served,
+)
 from tests.node.cluster import BUCKET, DIRECTORY, run
-from tests.node.exact.stories import at_rest, bucket_at, call, exact_cluster, partition_of, until_served
 
 OLD = {b"{t}gone": b"deleted later", b"{t}from": b"ten", b"{t}to": b"nothing"}
 NEW = {b"{t}from": b"seven" * 20, b"{t}to": b"three"}

@@ -71,10 +71,10 @@ async def fill(one: Cluster, rng: random.Random, is_first_behind: bool) -> str:
     """Random changes, some with a node cut off; returns a node that knows all."""
     for bucket in BUCKETS[1:-1]:
         properties = BucketProperties(n=rng.choice((2, 3, 4)), lww=rng.random() < 0.3)
-        await one.node("n1").coordinator.set_properties(bucket, properties)
+        await one.node("n1").bucket_changes.set_properties(bucket, properties)
     await one.wait_until(one.is_settled, within_s=60)
     exact = BucketProperties(consistent=True, tags=rng.random() < 0.3)
-    await one.node("n1").coordinator.set_properties(EXACT, exact)
+    await one.node("n1").bucket_changes.set_properties(EXACT, exact)
     there = list(one.names)
     await change_exact(one, rng, there)
     for _ in range(rng.randint(1, 4)):
@@ -135,7 +135,7 @@ async def story(seed: int) -> None:
     async with cluster(rng.choice((1, 2, 3, 5)), partitions=rng.choice((4, 64)), seed=seed + 1) as other:
         for bucket in buckets.names():
             properties = buckets.get(bucket).properties
-            await other.node("n1").coordinator.set_properties(bucket, properties)
+            await other.node("n1").bucket_changes.set_properties(bucket, properties)
             await other.wait_until(other.is_settled, within_s=60)
         for packet in sent:
             told = await restoring_at(other, rng.choice(other.names)).merge(packet)

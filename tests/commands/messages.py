@@ -10,14 +10,14 @@ from typing import Any, NamedTuple
 
 import pytest
 
+from sadik.api.full_node import FullNode
 from sadik.commands.values import Reply, pack
 from sadik.comms.connection import PeerConnection
 from sadik.comms.peers import Answer
 from sadik.env.awaiting import result_of
 from sadik.errors import CorruptRecord, StorageFull
+from sadik.features.transactions.calls import CallsOfClient
 from sadik.ids import NodeId
-from sadik.node.coordinator.calls import CallsOfClient
-from sadik.node.node import Node
 from tests.commands.nodes import Caller, Error, Nodes
 from tests.node.cluster import Cluster, NodeClient
 
@@ -46,7 +46,7 @@ def counted(one: Cluster) -> Counter[int]:
 
 async def ready(one: Cluster) -> None:
     """All nodes have heard of each other's feature level."""
-    await one.wait_until(lambda: all(one.node(name).coordinator.takes_transactions for name in one.names))
+    await one.wait_until(lambda: all(one.node(name).capabilities.takes_transactions for name in one.names))
 
 
 async def served(one: Cluster) -> dict[str, NodeClient]:
@@ -61,7 +61,7 @@ def full_disk(*arguments: object) -> int:
     raise StorageFull("the disk is full")
 
 
-def fill_disk_after_one_commit(node: Node) -> None:
+def fill_disk_after_one_commit(node: FullNode) -> None:
     """A node stores one more transaction, and refuses the later ones."""
     store: Any = node.store
     original = store.commit_batch
@@ -110,8 +110,8 @@ class Forwarded:
         self.sent: list[Sent] = []
         self.instead: dict[str, Reply | Exception] = {}
         self.gate: asyncio.Event | None = None
-        coordinator: Any = one.node(name).coordinator
-        coordinator.forward_calls = partial(self._forward, coordinator.forward_calls)
+        coordinator: Any = one.node(name)
+        coordinator.forwarder.forward_calls = partial(self._forward, coordinator.forwarder.forward_calls)
 
     def _forward(
         self,

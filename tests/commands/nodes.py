@@ -15,8 +15,8 @@ from sadik.node.data.items import digest_in_bucket
 from sadik.sim.outside import NodeClock, SeededEntropy
 from tests.api.resp_harness import encode_words
 from tests.api.resp_node import command
+from tests.features.consistent.stories import at_rest
 from tests.node.cluster import BUCKET, Cluster
-from tests.node.exact.stories import at_rest
 
 BUCKETS = ("plain", "exact")
 WAYS = ("alone", "pipeline", "multi", "eval")

@@ -9,7 +9,7 @@ from sadik.commands.admission import Admission, Oversized
 from sadik.commands.job import Job
 from sadik.commands.session import Session
 from sadik.commands.values import NOT_RUN, Failure, Reply, Status
-from sadik.node.access.rights import Level, User
+from sadik.features.access.rights import Level, User
 from sadik.node.quorums.options import RequestOptions
 from tests.api.resp_harness import Harness
 

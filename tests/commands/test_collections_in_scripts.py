@@ -196,7 +196,7 @@ def test_failed_command_gives_a_collection_back_to_its_script() -> None:
             send = sender(one, "n1")
             await send("SADD", "s", "a", "b")
             await send("HSET", "source", "c", 1, "large", bytes(300_000))
-            one.node("n1").coordinator.replication_of(b"0").set_bytes_max = 1 << 18
+            one.node("n1").replication_of(b"0").set_bytes_max = 1 << 18
             script = """
                 redis.call('sadd', 's', 'd')
                 redis.call('srem', 's', 'a')
@@ -252,7 +252,7 @@ def test_no_key_expires_in_the_middle_of_a_run(monkeypatch: pytest.MonkeyPatch) 
             return b"12345678"
 
         # A script's first random number takes its seed from here.
-        monkeypatch.setattr(world.node.coordinator.entropy, "random_bytes", pass_time)
+        monkeypatch.setattr(world.node.entropy, "random_bytes", pass_time)
         script = "local a = redis.call('get', 'a') math.random() return {a, redis.call('get', 'b')}"
         assert await send("EVAL", script, 0) == [b"1", b"2"]
         assert await send("GET", "b") is None

@@ -46,7 +46,7 @@ def disagreement(passed_over: dict[str, str]) -> Fault:
     """For a while each node passes over another one, so that a key has two coordinators, or none."""
 
     async def fault(nodes: Nodes) -> None:
-        healths = {name: nodes.node(name).coordinator.health for name in passed_over}
+        healths = {name: nodes.node(name).health for name in passed_over}
         for name, health in healths.items():
             health.degraded, health.look = frozenset({passed_over[name]}), lambda: None
         await nodes.pass_s(1.5)
@@ -106,7 +106,7 @@ def test_a_replica_that_has_missed_a_delete_announces_no_expiry() -> None:
     async def story() -> None:
         async with serving(3, "plain") as nodes:
             listener, caller = await subscriber(nodes, "Ex"), nodes.caller("n1")
-            route = nodes.node("n2").coordinator.route
+            route = nodes.node("n2").routing.route
             keys = [key for key in range(30) if route(b"0", b"%d" % key) is not None]
             await caller.pipeline([["SET", key, 1, "EX", 1] for key in keys])
             await nodes.pass_s(0.01)

@@ -12,15 +12,15 @@ import pytest
 
 from sadik.api.resp.commands.table import COMMANDS
 from sadik.commands.event_rules import COMPOSED, RULES
-from sadik.node.access.users import Account
+from sadik.features.access.users import Account
 from sadik.node.quorums.options import DEFAULT
 from tests.api.cluster_port import keys_at, slot_cluster
 from tests.api.resp_harness import SERVERS, Redis, decode, encode_words, running_redis
 from tests.commands.nodes import BUCKETS, OK, WAYS, Error, parse, serving
 from tests.commands.subscribers import SETTING, heard, subscriber
 from tests.commands.walk import FORMS, Command, Walk, forms_in
+from tests.features.processes.stories import arrange
 from tests.node.cluster import run
-from tests.node.processes.stories import arrange
 
 EDGES = """
     SET @s 1 | SET @s 1 | GETEX @s PERSIST | GETEX @s EX 9000 | GETEX @s PERSIST | GETEX @s PXAT 1
@@ -257,7 +257,7 @@ def test_nothing_is_switched_on_beside_an_earlier_version(monkeypatch: pytest.Mo
             assert "need a newer version of Sadik on node n2" in (await call("CLIENT", "TRACKING", "ON")).text
             await nodes.pass_s(1)
             assert await call("CONFIG", "SET", SETTING, "Ex") == OK
-            assert not nodes.node("n1").coordinator.events.classes
+            assert not nodes.node("n1").events.classes
 
     run(story())
 

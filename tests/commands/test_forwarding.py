@@ -17,12 +17,12 @@ async def reply_after(refusal: Failure | SadikError, *replicas: str, n: int = 3)
     It steps aside only after its refusal.
     """
     async with cluster(3) as one:
-        await one.node("n1").coordinator.set_properties(b"0", BucketProperties(n=n))
+        await one.node("n1").bucket_changes.set_properties(b"0", BucketProperties(n=n))
         await one.wait_until(one.is_settled)
         client, (key,) = (await served(one))["n1"], one.keys_of(["n2", *replicas])
         forwarded = Forwarded(one, "n1")
         forwarded.instead["n2"] = refusal
-        one.loop.call_later(0.02, one.node("n2").coordinator.health.note_stop)
+        one.loop.call_later(0.02, one.node("n2").health.note_stop)
         return await client.call(b"SETRANGE", key, b"0", b"x"), [sent.node for sent in forwarded.sent]
 
 

@@ -8,8 +8,8 @@ from collections import Counter
 
 import pytest
 
+from sadik.features.collections import stream_records as records
 from sadik.kernels import typed
-from sadik.node.elements import stream_records as records
 from tests.commands.nodes import OK, Error, Nodes, serving
 from tests.node.cluster import run
 

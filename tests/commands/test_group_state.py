@@ -11,8 +11,8 @@ from sadik.commands.streams import entries as streams
 from sadik.commands.streams import group_admin, group_cursor, group_pending
 from sadik.commands.streams.stream_state import read_stream, stream_items
 from sadik.comms.messages import Kind
+from sadik.features.collections import stream_records as records
 from sadik.kernels import typed
-from sadik.node.elements import stream_records as records
 from tests.commands.messages import counted
 from tests.commands.nodes import OK, Caller, Error, serving
 from tests.node.cluster import cluster, run
@@ -145,7 +145,7 @@ def test_groups_travel_with_their_stream(way):
                 assert await call.pipeline([["RENAME", *keys] for keys in ("sa", "ab", "bs")]) == [OK] * 3
             elif way == "conversion":
                 await call("SADIK.BUCKET", "SET", '{"consistent": true}')
-                await nodes.wait_until(lambda: nodes.node("n1").coordinator.is_exact(b"0"))
+                await nodes.wait_until(lambda: nodes.node("n1").buckets.is_exact(b"0"))
                 await nodes.pass_s(2)
             else:
                 items = stream_items(state_of(await stream_of(nodes, nodes.preference(b"s")[0])), 0)

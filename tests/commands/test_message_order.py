@@ -42,7 +42,7 @@ async def heard(listener: Caller, after_s: float = 0.02) -> list[str]:
 
 def key_at(nodes: Nodes, name: str) -> str:
     """A key that a node coordinates."""
-    route = nodes.node(name).coordinator.route
+    route = nodes.node(name).routing.route
     return next(str(number) for number in count() if route(b"0", b"%d" % number) is None)
 
 
@@ -116,7 +116,7 @@ def test_a_message_does_not_wait_for_a_lost_node(end: str) -> None:
         if end == "link":
             nodes.crash("n2")
         else:
-            health = nodes.node("n3").coordinator.health
+            health = nodes.node("n3").health
             health.degraded, health.look = frozenset({"n2"}), lambda: None
         assert await heard(listener, 0.1 if end != "link" else 2.5) == ["next"]
 

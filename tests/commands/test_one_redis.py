@@ -32,7 +32,7 @@ async def one_redis(count, kind, together, seed=1):
 
 
 def updates_of(nodes):
-    return {nodes.node(name).coordinator.properties(BUCKET).updates or None for name in nodes.names}
+    return {nodes.node(name).buckets.properties(BUCKET).updates or None for name in nodes.names}
 
 
 @pytest.mark.parametrize("declares", [True, False])
@@ -172,9 +172,9 @@ def test_two_moves_of_one_thing_have_one_winner_or_are_refused(count, kind, toge
     async def story():
         async with one_redis(count, kind, together) as nodes:
             first, second = nodes.caller("n1"), nodes.caller(nodes.names[-1])
-            assert len(
-                {nodes.node("n1").coordinator.view.partition_of(nodes.digest(one)) for one in KEYS}
-            ) == (1 if together else 3)
+            assert len({nodes.node("n1").batches.view.partition_of(nodes.digest(one)) for one in KEYS}) == (
+                1 if together else 3
+            )
             for _ in range(5):
                 await first.pipeline([["DEL", "ada"], ["DEL", "cy"], ["SADD", "job", "m"]])
                 rest = ["m"] * (name == "SMOVE")

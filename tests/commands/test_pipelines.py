@@ -151,8 +151,8 @@ def test_nodes_of_earlier_versions_get_one_command_a_message() -> None:
             client = one.connect("n1")
             await ready(one)
             one.node("n1").members._gossip.levels[NodeId("n2")] = 2
-            one.node("n1").coordinator.takes_calls = one.node("n1").coordinator.takes_transactions = False
-            one.node("n1").coordinator.batches.on_level(False)
+            one.node("n1").capabilities.takes_calls = one.node("n1").capabilities.takes_transactions = False
+            one.node("n1").batches.on_level(False)
             found = counted(one)
             client.send(b"".join(command(b"SETNX", b"k%d" % i, b"v") for i in range(30)))
             assert await client.wait(30) == [b":1\r\n"] * 30

@@ -70,7 +70,7 @@ def test_a_pop_goes_on_behind_an_element_that_cannot_be_read():
             client, (key,) = (await served(one))["n1"], one.keys_of(["n1"])
             await filled(client, key, b"a", b"b", b"c")
             store = one.node("n1").store
-            ((position, _),) = store.collection_cache.get(one.digest(key)).collection.entries(1, 2)
+            ((position, _),) = store.observer.get(one.digest(key)).collection.entries(1, 2)
             named = HashedKey.of(store.buckets.get(BUCKET), key, bytes((typed.LIST,)) + position)
             spoil(one, "n1", named.digest)
             client.send(command(b"LPOP", key) * 4)
@@ -225,7 +225,7 @@ def test_commands_that_come_during_a_comparison_keep_their_order():
 def test_a_list_that_cannot_be_read_fails_no_command_on_another_list():
     async def story():
         async with cluster(1) as one:
-            client, index = one.connect("n1"), one.node("n1").coordinator.store.collection_cache
+            client, index = one.connect("n1"), one.node("n1").collections.cache
             await client.call(b"RPUSH", b"large", *[b"v"] * 1000)
             index.clear()
             index._bytes_max, one.node("n1").store.memory.is_overfull = 50_000, True

@@ -37,7 +37,7 @@ class Scene(NamedTuple):
 
 async def spread(one: Cluster, bucket: bytes = b"0") -> None:
     """Keep a coordinator for each partition, whatever transactions come."""
-    await one.node("n1").coordinator.set_properties(bucket, BucketProperties(updates="spread"))
+    await one.node("n1").bucket_changes.set_properties(bucket, BucketProperties(updates="spread"))
     await one.wait_until(lambda: len({one.node(name).buckets.digest() for name in one.names}) == 1)
 
 
@@ -135,7 +135,7 @@ def test_forwarded_command_goes_further_only_as_an_update_to_its_coordinator() -
 
     async def story(scene: Scene) -> None:
         one, client, forwarded, _, far, third = scene
-        run_command = one.node("n1").coordinator.run_command
+        run_command = one.node("n1").forwarder.run_command
         assert await run_command(b"3", 2, [b"append", far, b"value"]) == b":5\r\n"
         assert await run_command(b"3", 3, [b"GETDEL", third]) == b"_\r\n"
         assert await run_command(b"3", 2, [b"MSET", far, b"1", third, b"2"]) == OK

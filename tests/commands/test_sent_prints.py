@@ -124,10 +124,10 @@ def test_fingerprints_do_not_count_for_a_command_that_began_later() -> None:
             early, later, coordinator = (
                 nodes.caller(second),
                 nodes.caller(first),
-                nodes.node(first).coordinator,
+                nodes.node(first),
             )
             assert await later("PING")
-            run_calls, arrive = coordinator.run_calls, nodes.loop.create_future()
+            run_calls, arrive = coordinator.forwarder.run_calls, nodes.loop.create_future()
 
             async def late(clients: object, sent: object) -> bytes:
                 await arrive
@@ -135,7 +135,9 @@ def test_fingerprints_do_not_count_for_a_command_that_began_later() -> None:
                 await later.send(["GETEX", "k", "PERSIST"])
                 return await result_of(partial(run_calls, clients, sent))
 
-            coordinator.run_calls = lambda clients, sent, answer: answer_by(late(clients, sent), answer)
+            coordinator.forwarder.run_calls = lambda clients, sent, answer: answer_by(
+                late(clients, sent), answer
+            )
             await early.send(["PERSIST", "k"])
             await nodes.pass_s(0.1)
             listen = nodes.deafen(first)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from sadik.node.exact import expiry
+from sadik.features.consistent import expiry
 from tests.api.resp_harness import Harness, decode
 from tests.api.resp_node import NIL, array, bulk, command
 from tests.commands.messages import served
@@ -130,7 +130,7 @@ def test_mset_replaces_large_values_in_several_commits(bucket, way):
             assert await caller("SADIK.QUORUM", "W", "1") == OK
             held = []
             mset = ["MSET", *(word for key in keys for word in (key, "v"))]
-            coordinator = nodes.node("n1").coordinator
+            coordinator = nodes.node("n1")
             replication = coordinator.replication_of(b"0")
 
             def noted(transaction, *rest):

@@ -26,7 +26,7 @@ def test_clients_of_all_nodes_are_served_in_the_order_of_their_arrival(nodes):
                 assert decode((await client.wait(1))[0]) == [b"q", b"%d" % number]
                 await one.pass_s(0.02)
             assert await pusher.call(b"EXISTS", b"q") == b":0\r\n"
-            assert not any(len(one.node(name).coordinator.watches) for name in one.names)
+            assert not any(len(one.node(name).watches) for name in one.names)
 
     run(story())
 

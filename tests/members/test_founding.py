@@ -12,9 +12,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from sadik.api.full_node import FullNode
 from sadik.ids import NodeId
 from sadik.members.bootstrap import awaited
-from sadik.node.node import Node
 from sadik.settings import Address
 from sadik.sim.cluster import SimCluster
 from sadik.sim.files import SimFiles
@@ -96,7 +96,7 @@ def simulate(seed: str, story: Callable[[VirtualLoop], Awaitable[None]]) -> None
 async def bring_in(cluster: SimCluster, at: SimNode, *, force: bool = False) -> None:
     """Commit a layout of all, as an operator does at one node."""
 
-    async def join_all(node: Node) -> None:
+    async def join_all(node: FullNode) -> None:
         for name in cluster.nodes:
             if NodeId(name) not in node.members.state.layout.names:
                 document = await node.administration.stage({"action": "join", "node": name})

@@ -16,8 +16,8 @@ from sadik.node import node as assembly
 from sadik.node.coordinator.fallback import FallbackCoordinator
 from sadik.node.data import batch_store, records
 from sadik.node.data.items import HINT
-from sadik.node.data.replica import ReplicaService
 from sadik.node.data.store import Store
+from sadik.node.replica.service import ReplicaService
 from sadik.storage.engine import ABSENT, ERROR
 from sadik.storage.log_engine import LogEngine
 from tests.mutants.mutant import Shim, mutant, overridden, replaced, wrapped_handlers

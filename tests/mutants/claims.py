@@ -1,8 +1,8 @@
 """Runs tests while a mutant is planted in the shipped code.
 
-Some are claims on one small cluster (``test_one_cluster*.py``, and some in ``tests/node/exact``). They take a
-second, and ask for states that seeds seldom reach. Others are random stories beside a model. Of those only
-the examples of a quick run count.
+Some are claims on one small cluster (``test_one_cluster*.py``, and some in ``tests/features/consistent``).
+They take a second, and ask for states that seeds seldom reach. Others are random stories beside a model. Of
+those only the examples of a quick run count.
 """
 
 from __future__ import annotations
@@ -17,6 +17,13 @@ import pytest
 from tests.api import test_accounts_as_a_model
 from tests.api.resp import test_following_moved
 from tests.backup import test_every_kind, test_round_trips
+from tests.features.consistent import (
+    test_catching_up,
+    test_copying,
+    test_endings,
+    test_last_copy,
+    test_rare_states,
+)
 from tests.kernels import test_quorum_sites
 from tests.mutants.mutant import Mutant
 from tests.node import (
@@ -26,9 +33,8 @@ from tests.node import (
     test_refused_members,
     test_time_passes,
 )
-from tests.node.exact import test_catching_up, test_copying, test_endings, test_last_copy, test_rare_states
-from tests.node.forgetting import test_proofs
-from tests.node.moves import test_moves_of_buckets
+from tests.node.purging import test_proofs
+from tests.node.rebalancing import test_moves_of_buckets
 from tests.sim import test_one_cluster, test_one_cluster_moves
 
 _STORIES = {

@@ -12,7 +12,8 @@ from sadik.errors import QuorumMissed
 from sadik.kernels import batch as columns
 from sadik.kernels import quorum
 from sadik.kernels.buffers import Buffer
-from sadik.node.coordinator import batches, coordinator, flight, refusals
+from sadik.node import node as assembly
+from sadik.node.coordinator import batches, flight, refusals
 from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.flight import Flight, ReplicaRequest
 from sadik.node.data.batch_store import BatchSpan
@@ -41,7 +42,7 @@ def a_lost_forward_is_coordinated_again() -> Iterator[None]:
 
         unanswered.give_up = repeat
 
-    with overridden(coordinator, "Batches", __init__=start):
+    with overridden(assembly, "Batches", __init__=start):
         yield
 
 
@@ -139,7 +140,7 @@ def a_node_without_the_key_votes() -> Iterator[None]:
             places[:] = places.replace(bytes((columns.HERE_BLIND,)), bytes((columns.HERE,)))
         return found
 
-    with overridden(coordinator, "Batches", route=vote):
+    with overridden(assembly, "Batches", route=vote):
         yield
 
 
@@ -167,7 +168,7 @@ def properties_are_looked_up_once() -> Iterator[None]:
         batch.spans = spans
         return found
 
-    with overridden(coordinator, "Batches", route=remembered):
+    with overridden(assembly, "Batches", route=remembered):
         yield
 
 

@@ -8,18 +8,18 @@ from typing import Any
 import msgspec
 
 from sadik.commands import transactions
+from sadik.features.collections.marks import WatchMarks
+from sadik.features.consistent import bucket, copying, expiry, following, term, voting
+from sadik.features.consistent.bucket import ExactBucket
+from sadik.features.consistent.copying import CopyReceiver
+from sadik.features.consistent.hard_state import HardState
+from sadik.features.consistent.messages import Confirm
+from sadik.features.consistent.replication import ExactReplication
+from sadik.features.consistent.term import Term
+from sadik.features.consistent.voting import MIXED, SOUND, Voter
 from sadik.ids import stamp_at
-from sadik.node.changes.marks import WatchMarks
-from sadik.node.data.ranges import digest_range
 from sadik.node.data.store import Store
-from sadik.node.exact import bucket, copying, expiry, following, term, voting
-from sadik.node.exact.bucket import ExactBucket
-from sadik.node.exact.copying import CopyReceiver
-from sadik.node.exact.hard_state import HardState
-from sadik.node.exact.messages import Confirm
-from sadik.node.exact.term import Term
-from sadik.node.exact.voting import MIXED, SOUND, Voter
-from sadik.node.replication.exact import ExactReplication
+from sadik.node.ranges import digest_range
 from sadik.storage.log_files import SegmentWriter
 from tests.mutants.mutant import mutant, replaced
 

@@ -14,10 +14,10 @@ from sadik.members.membership import Membership
 from sadik.node import node
 from sadik.node.data import batch_store
 from sadik.node.data.store import Store
-from sadik.node.forgetting.horizon import Horizon
-from sadik.node.forgetting.participant import ProofParticipant
 from sadik.node.garbage_collection import collector
-from sadik.node.moves.moves import MoveService
+from sadik.node.purging.horizon import Horizon
+from sadik.node.purging.participant import ProofParticipant
+from sadik.node.rebalancing.moves import MoveService
 from sadik.node.repair.exchange_rounds import Exchanges
 from sadik.storage.engine import STORED, ReadBatch
 from tests.mutants.mutant import Shim, mutant, replaced, wrapped_handlers
@@ -165,7 +165,7 @@ def a_proof_waits_for_no_hints() -> Iterator[None]:
 @mutant("T1", claims=("test_a_power_cut_after_a_proof_brings_no_deleted_value_back",))
 def a_proof_waits_for_no_sync() -> Iterator[None]:
     """A power cut takes the delete from one replica after the others have forgotten it."""
-    with replaced(node.Node, "_sync_all", _done):
+    with replaced(node.Node, "sync_all", _done):
         yield
 
 

@@ -14,11 +14,11 @@ from sadik.kernels import batch as columns
 from sadik.kernels import versions
 from sadik.members import view
 from sadik.members.layout import SWITCHED, Layout
-from sadik.node.coordinator import coordinator
+from sadik.node import node as assembly
 from sadik.node.data.store import Store
-from sadik.node.moves import moves
-from sadik.node.moves.cleanup import PartitionCleanup
-from sadik.node.moves.copying import PartitionFetcher
+from sadik.node.rebalancing import moves
+from sadik.node.rebalancing.cleanup import PartitionCleanup
+from sadik.node.rebalancing.copying import PartitionFetcher
 from sadik.node.repair.hint_replay import HintReplay
 from tests.mutants.mutant import mutant, overridden, replaced
 
@@ -122,7 +122,7 @@ def a_copy_replaces_newer_values() -> Iterator[None]:
 def a_step_is_reported_while_older_batches_are_under_way() -> Iterator[None]:
     """A node reports that it acts by the new layout as soon as it knows that layout. A write that it sent
     before goes only to the old replicas."""
-    with overridden(coordinator, "Batches", oldest_view=lambda self: self.view.number):
+    with overridden(assembly, "Batches", oldest_view=lambda self: self.view.number):
         yield
 
 

@@ -14,6 +14,8 @@ import msgspec
 
 from sadik.commands.datatypes.strings import always_blind
 from sadik.errors import CorruptRecord, Overloaded
+from sadik.features.keyspace.flushing import BucketFlusher
+from sadik.features.keyspace.listing import BucketLister
 from sadik.ids import stamp_at
 from sadik.kernels import batch as columns
 from sadik.kernels import replica, versions
@@ -22,17 +24,13 @@ from sadik.members.view import View
 from sadik.node import node as assembly
 from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.coordinator import batches
-from sadik.node.coordinator.coordinator import Coordinator
 from sadik.node.coordinator.fallback import FallbackCoordinator
-from sadik.node.coordinator.updates import Updates
+from sadik.node.coordinator.updates import Updates, by_key
 from sadik.node.data import batch_store
-from sadik.node.data.replica import ReplicaService
-from sadik.node.forgetting.horizon import Horizon
+from sadik.node.purging.horizon import Horizon
 from sadik.node.quorums.options import RequestOptions
 from sadik.node.quorums.sizes import QuorumSizes, quorum_sizes_of
-from sadik.node.replication.interface import by_key
-from sadik.node.whole_buckets.flushing import BucketFlusher
-from sadik.node.whole_buckets.listing import BucketLister
+from sadik.node.replica.service import ReplicaService
 from sadik.storage.recovery import LogRecovery
 from sadik.storage.service import SyncService
 from tests.mutants.mutant import Shim, changed_rows, mutant, overridden, replaced, wrapped_handlers
@@ -146,18 +144,18 @@ def pexpire_answers_and_does_nothing() -> Iterator[None]:
 def a_node_that_was_away_takes_no_more_writes() -> Iterator[None]:
     """A node that starts with data on its disk refuses SADIK.PUT, DEL and EXPIRE for ever. It still reads,
     and stores the writes of others."""
-    start, commit = Coordinator.start, Updates.commit
+    start, commit = assembly.Node.start, Updates.commit
 
-    def begin(self: Any) -> None:
+    def begin(self: Any, **addresses: str) -> None:
         self.batches.updates.behind = bool(self.store.engine.scan(b"", b"\xff" * 16, 1))
-        start(self)
+        start(self, **addresses)
 
     def refuse(self: Any, records: Any, *rest: Any) -> Any:
         if getattr(self, "behind", False):
             return by_key(records, Overloaded("the node is not ready yet; nothing was done"))
         return commit(self, records, *rest)
 
-    with overridden(assembly, "Coordinator", start=begin), overridden(batches, "Updates", commit=refuse):
+    with replaced(assembly.Node, "start", begin), overridden(batches, "Updates", commit=refuse):
         yield
 
 

@@ -21,29 +21,31 @@ class Protocol(NamedTuple):
 
 PROTOCOLS = {
     "takeover": Protocol(
-        "node/takeover/*.py node/data/fence.py", "node/takeover/test_*.py", "node/test_sick_node.py"
+        "node/takeover/*.py node/data/fence.py node/coordinator/waking.py",
+        "node/takeover/test_*.py",
+        "node/test_sick_node.py",
     ),
     "conversion": Protocol(
-        "node/conversions/*.py",
-        "node/conversions/test_*.py",
-        "node/whole_buckets/test_*conversion*.py api/test_spare_buckets.py",
+        "features/conversions/*.py",
+        "features/conversions/test_*.py",
+        "features/keyspace/test_*conversion*.py api/test_spare_buckets.py",
     ),
-    "barrier": Protocol("node/barrier.py", "node/test_barrier.py", "node/forgetting/test_proofs.py"),
-    "eviction": Protocol("node/caches/*.py", "node/caches/test_*.py", "commands/test_events.py"),
+    "barrier": Protocol("node/barrier.py", "node/test_barrier.py", "node/purging/test_proofs.py"),
+    "eviction": Protocol("features/caches/*.py", "features/caches/test_*.py", "commands/test_events.py"),
     "expiry": Protocol(
-        "node/garbage_collection/*.py node/exact/expiry.py",
-        "node/garbage_collection/test_*.py node/exact/test_expiry*.py",
-        "node/exact/test_endings.py node/test_bucket_expiry.py node/test_time_passes.py",
+        "node/garbage_collection/*.py features/consistent/expiry.py",
+        "node/garbage_collection/test_*.py features/consistent/test_expiry*.py",
+        "features/consistent/test_endings.py node/test_bucket_expiry.py node/test_time_passes.py",
     ),
     "refill": Protocol(
-        "node/moves/refills.py node/moves/copy_*.py node/moves/copying.py::fetch_page "
+        "node/rebalancing/refills.py node/rebalancing/copy_*.py node/rebalancing/copying.py::fetch_page "
         "node/repair/exchange_comparison.py::_refill",
-        "node/moves/test_refill*.py node/moves/test_copy_*.py",
-        "node/moves/test_copying.py",
+        "node/rebalancing/test_refill*.py node/rebalancing/test_copy_*.py",
+        "node/rebalancing/test_copying.py",
     ),
     "tombstone-proof": Protocol(
-        "node/forgetting/*.py members/proof_record.py",
-        "node/forgetting/test_proofs.py",
+        "node/purging/*.py members/proof_record.py",
+        "node/purging/test_proofs.py",
         "node/test_old_copies.py",
     ),
 }

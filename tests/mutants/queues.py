@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from sadik.commands.datatypes import list_positions, ordered
-from sadik.node.replication.interface import REPLICA
+from sadik.features.transactions.interface import REPLICA
 from tests.mutants.mutant import changed_rows, mutant, replaced
 
 

@@ -7,20 +7,21 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Any
 
+from sadik.api import full_node
 from sadik.commands.call import Call
 from sadik.commands.command import Handler
+from sadik.features.transactions.quorum import QuorumReplication
+from sadik.features.transactions.transaction import Transaction
 from sadik.ids import stamp_ms
 from sadik.kernels import batch as columns
 from sadik.kernels import replica, typed, versions
 from sadik.node import node as assembly
-from sadik.node.coordinator import coordinator, merged_reads, refusals
-from sadik.node.coordinator.coordinator import Coordinator
-from sadik.node.data import batch_store, records
+from sadik.node.coordinator import merged_reads, refusals
+from sadik.node.coordinator.contexts import Contexts
+from sadik.node.data import batch_store, pruning, records
 from sadik.node.data.records import Record
 from sadik.node.data.store import Store
-from sadik.node.data.transaction import Transaction
-from sadik.node.garbage_collection import collector, pruning
-from sadik.node.replication.quorum import QuorumReplication
+from sadik.node.garbage_collection import collector
 from tests.mutants.mutant import Shim, mutant, overridden, replaced, wrapped_handlers
 
 _BEHIND = "test_a_node_that_has_missed_the_end_of_a_history_answers_as_one_that_knows_it"
@@ -70,7 +71,7 @@ def a_collection_in_memory_never_expires() -> Iterator[None]:
 
     def timeless(handler: Handler, call: Call) -> Any:
         (record,) = call.records
-        if call.transaction.store.collection_cache.get(record.digest) is not None:
+        if call.transaction.store.observer.get(record.digest) is not None:
             record.now_ms, record._is_seen = stamp_ms(versions.stamp_max(record.stored)), False
         return handler(call)
 
@@ -90,10 +91,10 @@ def a_total_that_still_grows_is_added_to_others() -> Iterator[None]:
 def a_replaced_value_outlives_its_successor() -> Iterator[None]:
     """A value with an expiry replaces others that expire earlier, and leaves no trace. The node looks only at
     the values that it has. Its client has seen another one, which lives longer and comes back."""
-    decode = Coordinator.decode_context
+    decode = Contexts.decode
     seen: list[versions.Entries] = []
 
-    def noted(self: Coordinator, context: bytes, record: Record) -> versions.Entries:
+    def noted(self: Contexts, context: bytes, record: Record) -> versions.Entries:
         covers = decode(self, context, record)
         seen[:] = [covers] if covers and record.readable else []
         return covers
@@ -103,7 +104,7 @@ def a_replaced_value_outlives_its_successor() -> Iterator[None]:
         return seen.pop() if seen else versions.context(stored)
 
     with (
-        overridden(assembly, "Coordinator", decode_context=noted),
+        overridden(assembly, "Contexts", decode=noted),
         replaced(records, "versions", Shim(versions, context=known)),
     ):
         yield
@@ -130,7 +131,7 @@ def a_collection_in_memory_has_what_the_disk_refused() -> Iterator[None]:
     original = Store._store
 
     def early(self: Store, batch: columns.Batch, *rest: Any) -> int:
-        self.collection_cache.update(batch)
+        self.observer.update(batch)
         return original(self, batch, *rest)
 
     with replaced(Store, "_store", early):
@@ -154,7 +155,7 @@ def a_refused_script_leaves_new_elements_in_memory() -> Iterator[None]:
             members.put(*element)
         return commit(self, transaction, *rest)
 
-    with overridden(coordinator, "QuorumReplication", commit=leaving):
+    with overridden(full_node, "QuorumReplication", commit=leaving):
         yield
 
 

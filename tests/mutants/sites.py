@@ -8,11 +8,11 @@ from typing import Any
 
 from sadik.ids import NodeId
 from sadik.kernels import quorum
-from sadik.node import node as assembly
 from sadik.node.coordinator import quorum_tracker
 from sadik.node.coordinator.fallback import MissedWrites
 from sadik.node.coordinator.flight import ReplicaRequest
 from sadik.node.coordinator.unanswered import UnansweredRequests
+from sadik.node.repair import delivery
 from sadik.node.repair.pushes import push
 from tests.mutants.mutant import mutant, replaced
 
@@ -27,7 +27,7 @@ def neighbours_are_taken_to_have_every_hint() -> Iterator[None]:
             return bytes(len(items))
         return await push(peers, node, items, "hint")
 
-    with replaced(assembly, "push_missed", push_once):
+    with replaced(delivery, "push_missed", push_once):
         yield
 
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Any
 
+from sadik.api import full_node
 from sadik.commands.call import Call
 from sadik.commands.command import Handler
-from sadik.node.coordinator import coordinator
-from sadik.node.data.transaction import Transaction
-from sadik.node.elements.loans import Loans
-from sadik.node.replication.quorum import QuorumReplication
+from sadik.features.collections.loans import Loans
+from sadik.features.transactions.quorum import QuorumReplication
+from sadik.features.transactions.transaction import Transaction
 from tests.mutants.mutant import mutant, overridden, replaced, wrapped_handlers
 
 _BEHIND = "test_an_update_through_a_node_that_is_behind_is_made_of_the_newest_value"
@@ -38,7 +38,7 @@ def _asking_until(asks_max: int) -> Any:
         transaction.asks &= transaction.copies.asks < asks_max
         return transaction
 
-    return overridden(coordinator, "QuorumReplication", begin=content)
+    return overridden(full_node, "QuorumReplication", begin=content)
 
 
 @mutant("Q1", "D2", caught_by=("Q1", "D2"), profiles=("updates",), claims=(_BEHIND,))
@@ -49,7 +49,7 @@ def a_transaction_asks_and_does_not_listen() -> Iterator[None]:
     def deaf(self: QuorumReplication, asking: Any, deadline_ns: int, flight: Any, news: Any) -> None:
         take(self, asking, deadline_ns, flight, {})
 
-    with overridden(coordinator, "QuorumReplication", _take_records=deaf):
+    with overridden(full_node, "QuorumReplication", _take_records=deaf):
         yield
 
 
@@ -74,7 +74,7 @@ def a_transaction_is_not_validated() -> Iterator[None]:
 
         ask(self, transaction, options, deadline_ns, answered, is_update)
 
-    with overridden(coordinator, "QuorumReplication", ask=trusting):
+    with overridden(full_node, "QuorumReplication", ask=trusting):
         yield
 
 

@@ -12,8 +12,8 @@ from sadik.kernels import batch as columns
 from sadik.kernels import typed, versions
 from sadik.node.coordinator import merged_reads, read_repair, routing
 from sadik.node.data.items import Item, key_bytes
+from sadik.node.data.observer import WriteObserver
 from sadik.node.data.store import Store
-from sadik.node.elements.collection_cache import CollectionCache
 from sadik.node.garbage_collection import collector
 from sadik.node.repair.hint_replay import HintReplay
 from tests.mutants.mutant import mutant, replaced
@@ -84,12 +84,12 @@ def an_index_in_memory_misses_the_writes_of_others() -> Iterator[None]:
     merge = Store._merge
 
     def unnoticed(self: Store, batch: columns.Batch) -> int:
-        cache = self.collection_cache
-        self.collection_cache = CollectionCache(self.engine, 0, self._entropy, lambda digest: None, None)
+        cache = self.observer
+        self.set_observer(WriteObserver())
         try:
             return merge(self, batch)
         finally:
-            self.collection_cache = cache
+            self.set_observer(cache)
 
     with replaced(Store, "_merge", unnoticed):
         yield

@@ -19,6 +19,7 @@ from functools import partial
 from types import SimpleNamespace
 from typing import Any, NamedTuple, TypeVar
 
+from sadik.api.full_node import FullNode
 from sadik.api.process import open_engine, open_hint_engine
 from sadik.api.resp.information import ServerFacts
 from sadik.api.resp.server import RespServer
@@ -26,18 +27,17 @@ from sadik.commands.instruments import RespInstruments
 from sadik.commands.sibling_values import SiblingValues
 from sadik.config import ClusterConfig, LimitsConfig, LogConfig, NodeConfig, StorageConfig
 from sadik.errors import CorruptRecord, SadikError
+from sadik.features.access.quotas import Quotas
+from sadik.features.collections.remote_copies import RemoteCopies, Unloaded, Unread
+from sadik.features.transactions.transaction import Transaction
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import collection_index as kernel
 from sadik.kernels import digest, replica, versions
 from sadik.metrics.registry import Registry
 from sadik.node import identity as births
-from sadik.node.access.quotas import Quotas
 from sadik.node.data.records import Record
-from sadik.node.data.remote_copies import RemoteCopies, Unloaded, Unread
-from sadik.node.data.transaction import Transaction
 from sadik.node.identity import IdentityRecord
-from sadik.node.node import Node
 from sadik.node.quorums.options import ANY_ORDER, RequestOptions
 from sadik.settings import Address
 from sadik.sim.files import SimFiles
@@ -190,7 +190,7 @@ class Life:
     """One run of a node."""
 
     def __init__(
-        self, node: Node, files: MortalFiles, disk: SimFiles, clock: NodeClock, worker: DelayedWorker
+        self, node: FullNode, files: MortalFiles, disk: SimFiles, clock: NodeClock, worker: DelayedWorker
     ) -> None:
         self.node = node
         self.files = files
@@ -302,7 +302,7 @@ class Cluster:
                 await first.administration.commit(document["version"], force=False)
         await self.wait_until(self.is_settled, "all have the layout")
 
-    async def open(self, name: str, *, files: SimFiles | None = None, offset_ms: int = 0) -> Node:
+    async def open(self, name: str, *, files: SimFiles | None = None, offset_ms: int = 0) -> FullNode:
         """Start a node on its disk, or on ``files``; on an empty one it is born anew."""
         assert name not in self.lives
         config = self.configs[name]
@@ -312,7 +312,7 @@ class Cluster:
         disk = files or self.disks.get(name) or SimFiles()
         self.disks[name] = disk
         mortal = MortalFiles(disk)
-        node = Node.open(
+        node = FullNode.open(
             config,
             open_engine=self._opener(name, self.engines, open_engine),
             open_hint_engine=self._opener(name, self.hint_engines, _open_hint_engine),
@@ -384,7 +384,7 @@ class Cluster:
 
     async def restart(
         self, name: str, *, files: SimFiles | None = None, offset_ms: int = 0, agreed: bool = True
-    ) -> Node:
+    ) -> FullNode:
         """The next run of a node that has crashed or stopped, on its disk or another one."""
         for task in self._dying:
             await task
@@ -476,22 +476,22 @@ class Cluster:
 
     def is_passed_over(self, name: str) -> bool:
         """Whether any live node passes over a node."""
-        return any(name in life.node.coordinator.takeover.reasons() for life in self.lives.values())
+        return any(name in life.node.takeover.reasons() for life in self.lives.values())
 
     def are_all_in(self) -> bool:
         """Whether each live node coordinates its keys, and no key waits."""
-        routes = [life.node.coordinator.batches.routes for life in self.lives.values()]
+        routes = [life.node.batches.routes for life in self.lives.values()]
         return not any(one.choice.passed_over & self.lives.keys() or one.earlier for one in routes)
 
     @asynccontextmanager
     async def aside(self, *names: str) -> AsyncIterator[None]:
         """Let some nodes step aside, and return afterwards. They go on as replicas."""
         for name in names:
-            self.node(name).coordinator.health.note_stop()
+            self.node(name).health.note_stop()
         await self.turns(20)
         yield
         for name in names:
-            self.node(name).coordinator.health.is_stopping = False
+            self.node(name).health.is_stopping = False
         await self.wait_until(self.are_all_in, "all nodes are back in")
 
     # Waiting.
@@ -517,7 +517,7 @@ class Cluster:
 
     # Requests.
 
-    def node(self, name: str) -> Node:
+    def node(self, name: str) -> FullNode:
         return self.lives[name].node
 
     def submit(
@@ -535,10 +535,10 @@ class Cluster:
         for kind, key, value in operations:
             assert batch.append(kind, digest.address_name(bucket, key), value if kind == SET else b"")
         ends = [batch.count] if stops is None else list(stops)
-        if options is None and self.node(name).coordinator.is_exact(bucket):
+        if options is None and self.node(name).buckets.is_exact(bucket):
             # The operations are no pipeline, which would be left to the handlers.
             options = ANY_ORDER
-        self.node(name).coordinator.submit(
+        self.node(name).batches.submit(
             batch, ends, lambda batch, runs: request.take(ends, batch, runs), options
         )
         return request
@@ -565,15 +565,17 @@ class Cluster:
     ) -> Transaction:
         """A transaction on a node's own replica."""
         node = self.node(name)
-        replication = node.coordinator.replication_of(bucket)
+        replication = node.replication_of(bucket)
         return replication.begin(node.buckets.get(bucket), options, copies or RemoteCopies())
 
     def ask(self, name: str, key: bytes, done: Callable[[bool], None]) -> None:
         """Have a transaction ask R replicas for a key, and do not wait."""
-        coordinator, transaction = self.node(name).coordinator, self.begin(name)
+        coordinator, transaction = self.node(name), self.begin(name)
         transaction.key(key)
         transaction.close()
-        coordinator.replication_of(BUCKET).ask(transaction, NO_OPTIONS, coordinator.deadline_ns(), done)
+        coordinator.replication_of(BUCKET).ask(
+            transaction, NO_OPTIONS, coordinator.batches.deadline_ns(), done
+        )
 
     async def transact(
         self,
@@ -586,8 +588,11 @@ class Cluster:
 
         The function runs again after each question. Errors are raised.
         """
-        coordinator = self.node(name).coordinator
-        replication, deadline_ns = coordinator.replication_of(bucket), coordinator.deadline_ns(options)
+        coordinator = self.node(name)
+        replication, deadline_ns = (
+            coordinator.replication_of(bucket),
+            coordinator.batches.deadline_ns(options),
+        )
         copies, loaded = RemoteCopies(), {}
         while True:
             transaction = self.begin(name, bucket, options, copies)
@@ -608,7 +613,7 @@ class Cluster:
                 replication.ask(transaction, options, deadline_ns, ended.set_result)
                 await ended
             elif isinstance(result, Unloaded):
-                members = await coordinator.load_collection(result.key, result.kind, result.floor)
+                members = await coordinator.collection_reader.indexed(result.key, result.kind, result.floor)
                 loaded[result.key.digest] = members
             elif isinstance(result, SadikError):
                 raise result
@@ -706,10 +711,10 @@ class Cluster:
             data_directory=DIRECTORY,
         )
         if self._has_limits:
-            life.quotas = Quotas(life.node, Registry())
+            life.quotas = Quotas(life.node, life.node.users, Registry())
             life.quotas.start()
         return RespServer(
-            life.node.coordinator,
+            life.node,
             life.node.config,
             clock=life.clock,
             instruments=RespInstruments(Registry()),
@@ -766,7 +771,7 @@ class Cluster:
     def commit_group(self, name: str, key: bytes, bucket: bytes = BUCKET) -> Any:
         """A value that is equal for the keys that a node can change in one commit."""
         node = self.node(name)
-        return node.coordinator.replication_of(bucket).commit_group(node.buckets.get(bucket), key)
+        return node.replication_of(bucket).commit_group(node.buckets.get(bucket), key)
 
     def keys_of(self, primaries: Sequence[str], count: int = 1) -> list[bytes]:
         """Keys whose first primaries are these, in that order."""
@@ -833,7 +838,7 @@ class Cluster:
         def roll_back() -> None:
             digests = [entry.digest for entry in _entries(node.engine)]
             node.engine.remove_many(digests)
-            node.store.collection_cache.remove(digests)
+            node.collections.cache.remove(digests)
             for entry in held:
                 node.engine.put(entry.digest, entry.name, entry.value, entry.space)
             # An actor must hold all that it has written.

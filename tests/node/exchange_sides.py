@@ -21,6 +21,7 @@ from sadik.members.view import View
 from sadik.node.buckets.registry import BucketProperties, BucketRegistry
 from sadik.node.data.items import Item
 from sadik.node.data.store import Store
+from sadik.node.data.trees import Trees
 from sadik.node.pace import AdmissionController, Pace
 from sadik.node.repair import exchange_messages as messages
 from sadik.node.repair.exchange_answers import ExchangeResponder
@@ -29,7 +30,6 @@ from sadik.node.repair.exchange_messages import Begin, decode_question
 from sadik.node.repair.exchange_rounds import Exchanges
 from sadik.node.repair.holdings import ExchangeStore
 from sadik.node.repair.oversized import OversizedSets
-from sadik.node.repair.trees import Trees
 from sadik.sim.outside import SeededEntropy
 from sadik.storage.engine import Entry
 from sadik.storage.memory_engine import MemoryEngine
@@ -369,6 +369,8 @@ class ExchangeCluster:
                 hints=self.hints,
                 secure=partial(asyncio.sleep, 0),
                 pace=Pace(AdmissionController(HandClock(), lambda: 0)),
+                refill=lambda *exchange: None,
+                end_doubt=partial(_accept_loss, side.engine),
                 **options,
             )
         self.show(self.layout, self.names)
@@ -411,3 +413,7 @@ def run(story: Callable[[ExchangeCluster], Awaitable[None]], **options: Any) -> 
             await cluster.stop()
 
     asyncio.run(main())
+
+
+async def _accept_loss(engine) -> None:
+    engine.accept_loss()

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from sadik.causality.clock import HybridClock
+from sadik.features.collections.collection_cache import CollectionCache
 from sadik.kernels import batch as columns
 from sadik.kernels import digest
 from sadik.node.buckets.registry import BucketRegistry
@@ -12,8 +13,8 @@ from sadik.node.coordinator.flight import Flight
 from sadik.node.data.items import Item
 from sadik.node.data.records import Record
 from sadik.node.data.store import Store
+from sadik.node.data.trees import Trees
 from sadik.node.garbage_collection.collector import Collector
-from sadik.node.repair.trees import Trees
 from sadik.sim.outside import SeededEntropy
 from sadik.storage.memory_engine import MemoryEngine
 from tests.clocks import HandClock
@@ -27,7 +28,8 @@ HORIZON_MS = 86_400_000
 
 def store_of(wall: HandClock, horizon: int = EVERYTHING, **options: Any) -> Store:
     engine = options.pop("engine", None) or MemoryEngine()
-    return Store(
+    cache_bytes = options.pop("collections_bytes_max", 256 << 20)
+    store = Store(
         engine,
         BucketRegistry(engine, options.pop("placement", None)),
         clock=wall,
@@ -35,6 +37,12 @@ def store_of(wall: HandClock, horizon: int = EVERYTHING, **options: Any) -> Stor
         entropy=SeededEntropy(1),
         **{"read_bytes_max": 1 << 20, "clock_offset_max_ms": 500, "horizon": horizon, **options},
     )
+    store.set_observer(
+        CollectionCache(
+            engine, cache_bytes, store._entropy, store.note_unreadable, store.buckets.hasher, store.memory
+        )
+    )
+    return store
 
 
 def record_of(store: Store, key: bytes, *element: bytes) -> Record:

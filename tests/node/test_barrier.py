@@ -21,7 +21,8 @@ class Node:
     def __init__(self):
         self.batches, self.commands, self.down, self.probes = set(), set(), set(), []
         self.hints = SimpleNamespace(has_sets=False, waiting=[])
-        self.barrier = Barrier(self, self.hints, lambda: self.batches, [lambda: self.commands])
+        self.barrier = Barrier(self, self.hints, lambda: self.batches)
+        self.barrier.track(lambda: self.commands)
 
     async def call(self, node, kind, payload, *, timeout_ms, lane):
         await pass_ms(10)

@@ -93,7 +93,7 @@ def test_what_is_deleted_after_n_was_lowered_does_not_come_back_from_a_former_re
             first, second = one.preference(KEY, ONE)[:2]
             assert (await one.set(first, KEY, b"deleted", w=3, bucket=ONE)).ok
             with suppress(InvalidRequest):
-                await one.node(first).coordinator.set_properties(ONE, BucketProperties(n=2))
+                await one.node(first).bucket_changes.set_properties(ONE, BucketProperties(n=2))
             await one.pass_s(1)
             assert await one.update(first, KEY, lambda record: record.delete(), bucket=ONE) is None
             await one.pass_s(1)
@@ -121,7 +121,7 @@ def test_what_w_replicas_have_is_there_after_n_was_lowered() -> None:
             await one.pass_s(130)
             await one.heal()
             with suppress(InvalidRequest):
-                await one.node(second).coordinator.set_properties(ONE, BucketProperties(n=1))
+                await one.node(second).bucket_changes.set_properties(ONE, BucketProperties(n=1))
             await one.pass_s(1)
             await one.repair()
             assert (await one.get(second, KEY, bucket=ONE)).value == b"v"
@@ -144,7 +144,7 @@ def test_a_delete_reaches_a_node_that_cannot_take_its_hints() -> None:
             disk.open("/filler", create=True).write_at(bytes(disk.room_bytes() - 2000), 0)
             await one.heal()
             # Their clocks have jumped by hours: each coordinates again once it has heard the others'.
-            healthy = [one.node(name).coordinator.health for name in ("n1", "n2")]
+            healthy = [one.node(name).health for name in ("n1", "n2")]
             await one.wait_until(lambda: all(each.trouble is None for each in healthy))
             for name in ("n1", "n2"):
                 assert (await one.set(name, b"new-" + name.encode(), bytes(5000))).ok
@@ -172,7 +172,7 @@ def test_a_node_that_was_removed_while_it_was_away_stops(is_replaced: bool) -> N
             await operator.commit(plan["version"], force=False)
             operator.remove("n3")
             faults: list[str] = []
-            one.node("n3").on_fault = faults.append
+            one.node("n3").members.on_fault.subscribe(faults.append)
             await one.pass_s(1)
             assert faults == []
             one.network.heal()

@@ -79,7 +79,7 @@ def test_coordinating_a_batch_costs_handles_by_frame_and_nothing_by_operation() 
                     before = Counter(one.made)
                     request = one.submit("n1", operations)
                     turns = 0
-                    while not request.done or len(one.node("n1").coordinator.batches):
+                    while not request.done or len(one.node("n1").batches):
                         await one.turns(1)
                         turns += 1
                     after = Counter(one.made)
@@ -128,11 +128,9 @@ def test_a_flight_leaves_nothing_behind() -> None:
                 operations = [(SET, b"key-%d" % number, bytes(100)) for number in range(2000)]
                 await one.answer(one.submit(name, operations))
                 await one.answer(one.submit(name, [(GET, key, b"") for _, key, _ in operations]))
-            await one.wait_until(
-                lambda: not any(len(one.node(name).coordinator.batches) for name in one.names)
-            )
+            await one.wait_until(lambda: not any(len(one.node(name).batches) for name in one.names))
             for name in one.names:
-                flights = one.node(name).coordinator.batches
+                flights = one.node(name).batches
                 assert flights.bytes_held == 0
                 assert not flights.quorums.asked
 

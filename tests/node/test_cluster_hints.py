@@ -9,10 +9,10 @@ import random
 import pytest
 
 from sadik.errors import Overloaded, QuorumMissed, StorageError, StorageFailed, StorageFull
+from sadik.features.transactions.transaction import Transaction
 from sadik.ids import NodeId
 from sadik.node.buckets.registry import BucketProperties
 from sadik.node.data.items import Item
-from sadik.node.data.transaction import Transaction
 from sadik.node.quorums.options import RequestOptions
 from sadik.node.repair.hint_records import OwnerRange
 from tests.node.cluster import BUCKET, GET, SET, Cluster, cluster, dots, payloads, run
@@ -193,14 +193,14 @@ def test_a_fallback_draws_a_new_actor_when_delivered_hints_are_gone() -> None:
             for name in primaries:
                 one.crash(name)
             await one.wait_until(one.is_agreed)
-            before = one.node(stand_in).coordinator.fallback.actor
+            before = one.node(stand_in).fallback.actor
             assert (await one.set(stand_in, key, b"v")).ok
             assert [actor for actor, _ in dots(one.kept(stand_in, key))] == [before]
             assert before != one.node(stand_in).store.actor
             for name in primaries:
                 await one.restart(name, agreed=False)
             await one.wait_until(one.no_hints, "hints are delivered")
-            assert one.node(stand_in).coordinator.fallback.actor != before
+            assert one.node(stand_in).fallback.actor != before
 
     run(story())
 
@@ -312,7 +312,7 @@ def test_a_hint_is_kept_until_its_owner_has_it_on_disk() -> None:
 
     async def story() -> None:
         async with cluster(5, engine="log") as one:
-            await one.node("n1").coordinator.set_properties(BUCKET, BucketProperties(n=1))
+            await one.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(n=1))
             await one.pass_s(3)
             owner, stand_in = one.preference(b"k")[:2]
             one.crash(owner)
@@ -385,7 +385,7 @@ def test_too_many_requests_that_wait_for_other_nodes_are_refused_as_busy() -> No
             error = await one.update("n1", b"k0", lambda record: record.put(b"v"))
             assert isinstance(error, Overloaded)
             await one.heal()
-            await one.wait_until(lambda: not len(one.node("n1").coordinator.batches))
+            await one.wait_until(lambda: not len(one.node("n1").batches))
             assert (await one.set("n1", b"k", b"v")).ok
 
     run(story())

@@ -50,7 +50,7 @@ def test_what_was_read_too_late_is_not_written() -> None:
     async def story() -> None:
         async with cluster(3) as one:
             assert (await one.set("n1", KEY, b"v", w=3)).ok
-            coordinator = one.node("n1").coordinator
+            coordinator = one.node("n1")
             bucket = one.node("n1").buckets.get(BUCKET)
             (record,) = one.node("n1").store.records([(bucket, KEY)]).values()
             record.put(b"w", -1)
@@ -94,7 +94,7 @@ def test_what_others_have_sent_counts_while_the_last_one_has_not_answered() -> N
                 assert (await one.set("n2", key, key * 300_000, w=3)).ok
                 one.put("n1", key, b"")
             one.cut("n1", "n3")
-            flights = one.node("n1").coordinator.batches
+            flights = one.node("n1").batches
             replies = [await one.get("n1", key) for key in keys]
             assert replies[0].ok
             theirs = {
@@ -147,9 +147,9 @@ async def behind(one: Cluster, name: str) -> AsyncIterator[None]:
     """A node knows only the layout that it founded, as after a power cut or in the moment of a commit."""
     view = one.node(name).members.view
     old = Layout.founded(view.layout.nodes[0], view.layout.partitions, view.layout.replicas)
-    one.node(name).coordinator.on_view(View(view.number + 1, old, NodeId(name), ()))
+    one.node(name).takeover.on_view(View(view.number + 1, old, NodeId(name), ()))
     yield
-    one.node(name).coordinator.on_view(view)
+    one.node(name).takeover.on_view(view)
 
 
 def test_an_http_write_forwarded_by_a_newer_layout_is_not_acknowledged_by_one_node() -> None:
@@ -244,7 +244,7 @@ def test_stored_sets_count_while_the_last_replica_has_not_answered(writes: bool)
                 assert (await one.set("n1", key, b"v" * 1_000_000)).ok
             await one.pass_s(0.1)
             one.cut("n1", "n3")
-            coordinator = one.node("n1").coordinator
+            coordinator = one.node("n1")
             for key in keys:
                 if writes:
                     assert (await one.set("n1", key, b"w")).ok

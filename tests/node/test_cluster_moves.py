@@ -198,7 +198,7 @@ def test_the_oldest_view_is_that_of_the_oldest_batch_under_way() -> None:
 
     async def story() -> None:
         async with cluster(3) as one:
-            batches = one.node("n1").coordinator.batches
+            batches = one.node("n1").batches
             before = batches.view.number
             assert batches.oldest_view() == before
             one.cut("n3")
@@ -223,11 +223,11 @@ def test_requests_on_whole_buckets_while_data_moves() -> None:
             learn(one, without(one, "n5"))
             await one.answer(one.submit("n1", [(SET, key, b"v") for key in KEYS]))
             await one.pass_s(0.1)
-            coordinator = one.node("n1").coordinator
-            assert abs(await coordinator.count(BUCKET) - len(KEYS)) < len(KEYS) / 2
+            coordinator = one.node("n1")
+            assert abs(await coordinator.keyspace.count(BUCKET) - len(KEYS)) < len(KEYS) / 2
             listed, cursor = [], 0
             while True:
-                page = await coordinator.scan(BUCKET, cursor, 50)
+                page = await coordinator.listing.page(BUCKET, cursor, 50)
                 listed += page.keys
                 if not (cursor := page.cursor):
                     break
@@ -235,11 +235,11 @@ def test_requests_on_whole_buckets_while_data_moves() -> None:
             key = next(key for key in KEYS if "n5" in owners(one, key)[0])
             now, following = owners(one, key)
             found = {role: set() for role in ("primary", "next", "fallback")}
-            for replica in (await coordinator.explain(BUCKET, key)).replicas:
+            for replica in (await coordinator.keyspace.explain(BUCKET, key)).replicas:
                 found[replica.role].add((replica.node, replica.state))
             assert found["primary"] == {(node, "stored") for node in now}
             assert found["next"] == {(node, "stored") for node in {*following} - {*now}}
-            await coordinator.flush([BUCKET])
+            await coordinator.bucket_changes.flush([BUCKET])
             assert not any(one.holdings(name) for name in one.names)
 
     run(story())

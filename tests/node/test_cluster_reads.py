@@ -153,7 +153,7 @@ def test_a_read_asks_with_a_fingerprint_and_equal_replicas_send_no_value_back() 
             before = received(one, "n1")
             replies = await one.answer(one.submit("n1", [(GET, key, b"") for key in keys]))
             assert all(reply.value == bytes(10_000) for reply in replies)
-            await one.wait_until(lambda: not len(one.node("n1").coordinator.batches))
+            await one.wait_until(lambda: not len(one.node("n1").batches))
             assert received(one, "n1") - before < 10_000
 
     run(story())
@@ -180,7 +180,7 @@ def test_operations_of_one_batch_on_a_key_take_effect_in_their_order_on_every_re
             ]
             await one.wait_until(one.equal)
             assert one.values("n3", KEY) == [b"9"]
-            await one.wait_until(lambda: not len(one.node("n1").coordinator.batches))
+            await one.wait_until(lambda: not len(one.node("n1").batches))
             assert not any(counter.value for counter in one.node("n1").instruments.repaired.values())
             (first, *_) = await one.answer(one.submit("n2", [(GET, KEY, b""), (SET, KEY, b"x")]))
             assert first.value == b"9"
@@ -229,7 +229,7 @@ def test_a_delete_that_cannot_look_for_its_key_does_not_say_that_nothing_was_don
     async def story() -> None:
         async with cluster(3) as one:
             client = one.connect("n1")
-            await one.node("n1").coordinator.set_properties(BUCKET, BucketProperties(r=3, w=1))
+            await one.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(r=3, w=1))
             assert await client.call(b"SET", b"k", b"v") == b"+OK\r\n"
             await one.isolate("n3")
             reply = await client.call(b"DEL", b"k")

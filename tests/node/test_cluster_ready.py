@@ -8,7 +8,7 @@ from tests.node.cluster import Cluster, cluster, run
 async def lose(nodes: Cluster, *names: str) -> None:
     for name in names:
         nodes.crash(name)
-    core = nodes.node("n1").coordinator
+    core = nodes.node("n1")
     await nodes.wait_until(lambda: sum(core.view.up) == 1, "they are missed")
 
 
@@ -19,10 +19,10 @@ def test_a_node_that_could_serve_is_not_starting_any_more() -> None:
 
     async def story() -> None:
         async with cluster(3) as nodes:
-            coordinator = nodes.node("n1").coordinator
+            coordinator = nodes.node("n1")
             await lose(nodes, "n2", "n3")
-            assert not coordinator.ready()
-            assert coordinator.was_ready()
+            assert not coordinator.readiness.ready()
+            assert coordinator.readiness.was_ready()
             reply = await nodes.connect("n1").call(b"GET", b"key")
             assert reply.startswith(b"-UNAVAILABLE 1 of 2 replicas can be reached")
 
@@ -38,9 +38,9 @@ def test_a_node_that_never_could_is_starting() -> None:
             nodes.crash("n2")
             nodes.crash("n3")
             node = await nodes.restart("n1", files=disk, agreed=False)
-            assert not node.coordinator.was_ready()
+            assert not node.readiness.was_ready()
             await nodes.restart("n2", agreed=False)
-            await nodes.wait_until(node.coordinator.ready, "a majority is back")
-            assert node.coordinator.was_ready()
+            await nodes.wait_until(node.readiness.ready, "a majority is back")
+            assert node.readiness.was_ready()
 
     run(story())

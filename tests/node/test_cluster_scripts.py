@@ -7,8 +7,8 @@ import pytest
 from sadik.api.resp.server import RespServer
 from sadik.sim.files import UNLIMITED
 from tests.api.resp_node import OK, bulk, command
+from tests.features.consistent.stories import exact_cluster, replicas_of
 from tests.node.cluster import cluster, run
-from tests.node.exact.stories import exact_cluster, replicas_of
 
 pytestmark = pytest.mark.usefixtures("spread_owners")
 

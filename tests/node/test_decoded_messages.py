@@ -19,13 +19,13 @@ from sadik.errors import (
     StorageFull,
     Unavailable,
 )
+from sadik.features.collections.comparison import DeltaRequest
+from sadik.features.collections.reading import CollectionRequest
+from sadik.features.keyspace.messages import ScanReply, TruncateRequest
+from sadik.features.transactions.calls import CallRequest
 from sadik.ids import NodeId
-from sadik.node.coordinator.calls import CallRequest
 from sadik.node.coordinator.refusals import decode_failures, encode_failures
 from sadik.node.coordinator.relays import RelayedSets
-from sadik.node.elements.comparison import DeltaRequest
-from sadik.node.elements.reading import CollectionRequest
-from sadik.node.whole_buckets.messages import ScanReply, TruncateRequest
 
 NODE = NodeId("n2")
 ERRORS = [

@@ -18,6 +18,7 @@ from sadik.errors import (
     StorageFull,
 )
 from sadik.ids import NodeId
+from sadik.members.health import MemberHealth
 from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.data.store import Store
 from sadik.node.health import NodeHealth, is_refusal
@@ -40,8 +41,7 @@ def health_of() -> tuple[NodeHealth, HandClock, Store, list[bool]]:
         horizon=0,
         clock_offset_max_ms=500,
     )
-    health = NodeHealth(ME, store, 500)
-    health.tell = told.append
+    health = NodeHealth(ME, store, 500, MemberHealth(clock), told.append)
     return health, clock, store, told
 
 

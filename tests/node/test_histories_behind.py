@@ -199,7 +199,7 @@ def test_a_pipeline_on_one_record_keeps_its_order_at_a_node_that_is_behind(
 
     async def story(*, is_behind: bool) -> list[bytes]:
         async with cluster(3) as one:
-            await one.node("n1").coordinator.set_properties(BUCKET, BucketProperties(lww=lww))
+            await one.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(lww=lww))
             (key,) = one.keys_of(["n1"])
             client, other = one.connect("n1"), one.connect("n2")
 

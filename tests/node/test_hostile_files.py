@@ -39,7 +39,7 @@ def directory() -> tuple[SimFiles, dict[bytes, bytes]]:
 
     async def story() -> tuple[SimFiles, dict[bytes, bytes]]:
         async with cluster(3, engine="log") as one:
-            await one.node("n1").coordinator.set_properties(b"other", BucketProperties(n=2))
+            await one.node("n1").bucket_changes.set_properties(b"other", BucketProperties(n=2))
             client = one.connect("n1")
             for key in KEYS:
                 assert (await one.set("n1", key, b"value of " + key)).ok

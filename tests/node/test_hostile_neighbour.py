@@ -18,11 +18,11 @@ from sadik.api.overview.overview import OverviewService
 from sadik.comms.connection import PeerConnection
 from sadik.comms.messages import REPLY, Kind, encode
 from sadik.errors import SadikError
+from sadik.features.access.quotas import Quotas, UsageMessage
 from sadik.ids import NodeId
 from sadik.kernels import frames
 from sadik.members.bootstrap import JoinRequest
 from sadik.metrics.registry import Registry
-from sadik.node.access.quotas import Quotas, UsageMessage
 from sadik.node.buckets.registry import BucketProperties
 from sadik.node.quorums.options import RequestOptions
 from tests import hostile
@@ -88,7 +88,7 @@ class Talk:
             life.server.monitors.connect(life.node.peers, life.node.members.check_level)
             life.server.sentinel.connect(life.node.identity.cluster_id, life.node.peers)
             life.server.sentinel.open(6000 + int(name[1:]))
-            Quotas(life.node, Registry())
+            Quotas(life.node, life.node.users, Registry())
             one.connect(name).send(command(b"SUBSCRIBE", b"channel"))
             # Database 0 must keep its batches.
             self._monitored.append(one.connect(name))
@@ -100,16 +100,16 @@ class Talk:
         rng = self._rng
         name = rng.choice((SENDER, SENDER, "n1", "n2"))
         node, key = self._cluster.node(name), b"key-%d" % rng.randrange(30)
-        coordinator, administration = node.coordinator, node.administration
+        coordinator, administration = node, node.administration
         match rng.randrange(17):
             case 0:
                 await self._cluster.plain(name).write(
                     BUCKET, key, b"v", context=None, metadata=b"", options=RequestOptions()
                 )
             case 1:
-                await coordinator.explain(BUCKET, key)
+                await coordinator.keyspace.explain(BUCKET, key)
             case 2:
-                await coordinator.flush([BUCKET])
+                await coordinator.bucket_changes.flush([BUCKET])
             case 3:
                 await administration.moves()
             case 4:
@@ -122,7 +122,9 @@ class Talk:
                 document = await administration.stage(change)
                 await administration.commit(document["version"], force=False)
             case 7:
-                await coordinator.set_properties(b"b%d" % rng.randrange(3), BucketProperties(n=2))
+                await coordinator.bucket_changes.set_properties(
+                    b"b%d" % rng.randrange(3), BucketProperties(n=2)
+                )
             case 8:
                 node.exchange.repair(None)
                 for client in self._monitored:
@@ -130,7 +132,9 @@ class Talk:
             case 9:
                 use = encode(UsageMessage({b"b0": rng.randrange(99)}, {b"b0": rng.randrange(99)}))
                 node.peers.send(NodeId("n4"), Kind.USE, node.peers.next_request(), (use,))
-                await coordinator.set_properties(b"cache", BucketProperties(evict=True, bytes_max=2000))
+                await coordinator.bucket_changes.set_properties(
+                    b"cache", BucketProperties(evict=True, bytes_max=2000)
+                )
                 await self._cluster.set(name, key, bytes(3000), bucket=b"cache")
             case 10:
                 # Others keep what is written for it.

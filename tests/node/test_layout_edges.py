@@ -6,12 +6,12 @@ from typing import Any
 
 import pytest
 
+from sadik.api.full_node import FullNode
 from sadik.config import NodeConfig
 from sadik.errors import StorageError, StorageFull
 from sadik.ids import NodeId
 from sadik.members.persistence import MEMBERS
 from sadik.members.state import MEMBERS_MAX, Member, MemberTable
-from sadik.node.node import Node
 from tests.node.cluster import GET, SET, cluster, run
 
 
@@ -91,13 +91,13 @@ def test_who_joins_starts_with_more_members_than_a_disk_keeps(monkeypatch: pytes
     """The cluster tells them before the first start."""
     table = MemberTable()
     add_crowd(table)
-    opened = Node.open.__func__  # type: ignore[attr-defined]
+    opened = FullNode.open.__func__  # type: ignore[attr-defined]
 
-    def told(cls: type[Node], config: NodeConfig, **how: Any) -> Node:
-        node: Node = opened(cls, config, kept={MEMBERS: table.export()}, **how)
+    def told(cls: type[FullNode], config: NodeConfig, **how: Any) -> FullNode:
+        node: FullNode = opened(cls, config, kept={MEMBERS: table.export()}, **how)
         return node
 
-    monkeypatch.setattr(Node, "open", classmethod(told))
+    monkeypatch.setattr(FullNode, "open", classmethod(told))
 
     async def story() -> None:
         async with cluster(2, engine="log") as one:

@@ -11,7 +11,7 @@ from sadik.members.layout import COPYING
 from sadik.members.voting import VOTE_HOLD_MS
 from sadik.node.buckets.registry import BucketProperties
 from tests.node.cluster import BUCKET, GET, SET, Cluster, cluster, run
-from tests.node.moves.stories import Writer, change_layout, check_whole, stored_digests
+from tests.node.rebalancing.stories import Writer, change_layout, check_whole, stored_digests
 
 
 def copies(one: Cluster) -> set[int]:
@@ -38,7 +38,7 @@ def test_change_of_copies_can_be_taken_back() -> None:
             await one.pass_s(0.5)
             for life in one.lives.values():
                 life.node.moves.limit(1000)
-            await one.node("n2").coordinator.set_properties(BUCKET, BucketProperties(n=5))
+            await one.node("n2").bucket_changes.set_properties(BUCKET, BucketProperties(n=5))
             await one.pass_s(0.5)
             await one.node("n3").administration.revert()
             await one.wait_until(one.is_settled, "it ends", within_s=60)
@@ -71,10 +71,10 @@ def test_other_properties_set_apart_do_not_change_the_copies() -> None:
             assert (await one.set("n1", b"k", b"v")).ok
             await one.pass_s(0.5)
             await one.isolate("n6")
-            await one.node("n2").coordinator.set_properties(BUCKET, BucketProperties(n=5))
+            await one.node("n2").bucket_changes.set_properties(BUCKET, BucketProperties(n=5))
             layout = one.node("n1").members.state
             await one.wait_until(lambda: layout.layout.is_settled, "it ends", within_s=60)
-            await one.node("n6").coordinator.set_properties(BUCKET, BucketProperties(ttl_ms=1_000_000))
+            await one.node("n6").bucket_changes.set_properties(BUCKET, BucketProperties(ttl_ms=1_000_000))
             await one.heal()
             await one.pass_s(1)
             assert copies(one) == {5}
@@ -225,7 +225,7 @@ def test_copies_stay_where_another_commit_wins_over_their_change() -> None:
             await one.pass_s(1)
             part_after_votes(one, "n6")
             with pytest.raises(Unavailable):
-                await one.node("n6").coordinator.set_properties(BUCKET, BucketProperties(n=5))
+                await one.node("n6").bucket_changes.set_properties(BUCKET, BucketProperties(n=5))
             await one.pass_s(VOTE_HOLD_MS / 1000)
             await change_layout(one, {"action": "weight", "node": "n2", "capacity": 50}, by="n2")
             state = one.node("n2").members.state
@@ -243,7 +243,7 @@ def test_copies_of_a_bucket_that_is_not_known_here_yet_are_moved_too() -> None:
             *_, stranger = one.preference(b"k", b"new")
             assert (await one.set(one.preference(b"k", b"new")[0], b"k", b"v", bucket=b"new")).ok
             assert not one.node(stranger).buckets.get(b"new").stored
-            await one.node(stranger).coordinator.set_properties(b"new", BucketProperties(n=5))
+            await one.node(stranger).bucket_changes.set_properties(b"new", BucketProperties(n=5))
             assert not one.is_settled()
             await one.wait_until(one.is_settled, within_s=60)
             assert [one.values(name, b"k", b"new") for name in one.names] == [[b"v"]] * 5
@@ -256,12 +256,12 @@ def test_copies_do_not_become_fewer_unnoticed_while_nodes_leave() -> None:
 
     async def story() -> None:
         async with cluster(5, engine="log", partitions=16) as one:
-            await one.node("n1").coordinator.set_properties(BUCKET, BucketProperties(n=5))
+            await one.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(n=5))
             assert (await one.set("n1", b"k", b"v")).ok
             await one.wait_until(one.is_settled, within_s=60)
             leave = [{"action": "leave", "node": name} for name in ("n4", "n5")]
             await change_layout(one, *leave)
             with pytest.raises(InvalidRequest, match="moving"):
-                await one.node("n1").coordinator.set_properties(BUCKET, BucketProperties(n=3))
+                await one.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(n=3))
 
     run(story())

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from sadik.ids import NodeId
 from tests.node.cluster import SET, Cluster, cluster, run
-from tests.node.moves.stories import change_layout, check_whole
+from tests.node.rebalancing.stories import change_layout, check_whole
 
 
 def has_given_back(one: Cluster, name: str) -> bool:

@@ -9,8 +9,8 @@ from dataclasses import replace
 import pytest
 
 from sadik.errors import WrongFormat
+from tests.features.consistent.stories import at_rest, bucket_at, call, exact_cluster, until_served
 from tests.node.cluster import cluster, run
-from tests.node.exact.stories import at_rest, bucket_at, call, exact_cluster, until_served
 
 YEAR_MS = 365 * 86_400_000
 
@@ -75,7 +75,7 @@ def test_the_node_counts_as_incomplete_until_it_has_the_later_writes():
             set_options(one, "n3", accept_old_copy=True)
             node = await one.restart("n3", files=old)
             assert not node.exchange.is_complete
-            assert (await node.coordinator.scan(b"0", 0, 10)).keys == [b"later"]
+            assert (await node.listing.page(b"0", 0, 10)).keys == [b"later"]
             await one.wait_until(lambda: node.exchange.is_complete, "n3 has compared with all")
             assert one.holds("n3", b"later")
 

@@ -15,20 +15,21 @@ from sadik.api.overview import history
 from sadik.api.resp.pubsub import PublishedMessage
 from sadik.comms.messages import Kind
 from sadik.errors import Overloaded
+from sadik.features.access.quotas import UsageMessage
+from sadik.features.collections import comparison, reading
+from sadik.features.consistent import messages as exact
+from sadik.features.keyspace import messages as requests
+from sadik.features.operations import rebalancing as overview
+from sadik.features.transactions import calls
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import digest, packets, replica
 from sadik.members import bootstrap, gossip, layout, move_reports, staging, state, voting
-from sadik.node.access.quotas import UsageMessage
 from sadik.node.buckets import facts
-from sadik.node.coordinator import calls, refusals
+from sadik.node.coordinator import refusals
 from sadik.node.data.batch_store import NOT_STORED
 from sadik.node.data.items import EXCHANGE, HINT, READ_REPAIR, WRITE, encode_items
-from sadik.node.elements import comparison, reading
-from sadik.node.exact import messages as exact
-from sadik.node.moves import overview
 from sadik.node.repair import exchange_messages as messages
-from sadik.node.whole_buckets import messages as requests
 
 TEXT = (Path(__file__).resolve().parents[2] / "docs" / "inside" / "protocol.md").read_text()
 CONTROL = TEXT.split("## Control payloads")[1].split("\n## ")[0]

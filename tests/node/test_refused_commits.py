@@ -61,7 +61,7 @@ def too_late(one: Cluster) -> Callable[[], None]:
     """The deadline passes between the last command and the commit."""
     restores = []
     for life in one.lives.values():
-        coordinator = life.node.coordinator
+        coordinator = life.node
         commit = coordinator.replication_of(BUCKET).commit
         restores.append(replace_steps(coordinator, commit=partial(_late, commit)))
 
@@ -123,7 +123,7 @@ async def story(refuse: Refuse, seed: int) -> None:
     rng = random.Random(seed)
     async with cluster(3, engine="log", seed=seed) as one:
         if refuse is without_quorum:
-            await one.node("n1").coordinator.set_properties(BUCKET, BucketProperties(pw=3))
+            await one.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(pw=3))
             await one.pass_s(0.2)
         client, kind = one.connect("n1"), rng.choice(list(WHOLE))
         for _ in range(rng.randint(0, 12)):

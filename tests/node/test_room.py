@@ -7,8 +7,8 @@ import pytest
 from sadik.errors import InvalidRequest
 from sadik.node.room import INDEX_BYTES, Amount, Room, Usage, shortages
 from tests.commands.nodes import serving
+from tests.features.keyspace.stories import set_properties
 from tests.node.cluster import run
-from tests.node.whole_buckets.stories import set_properties
 
 KEYS, LIMIT = 400, 64 << 20
 
@@ -17,8 +17,8 @@ def leave_room(node, what, records):
     if what == "memory":
         node.store.memory.note(LIMIT - records * INDEX_BYTES, LIMIT)
     else:
-        held = node.coordinator.meter.usage(node.buckets.get(b"0")).held
-        node.coordinator.meter.disk_free_bytes = lambda: records * held.size // held.records
+        held = node.meter.usage(node.buckets.get(b"0")).held
+        node.meter.disk_free_bytes = lambda: records * held.size // held.records
 
 
 async def write(nodes):

@@ -79,12 +79,12 @@ def test_clients_of_all_nodes_do_not_notice_it(harm: Callable[[Cluster], None], 
             for number in range(ROUNDS):
                 count = b"%d" % (2 * nodes + 2 * (number % 2 == 0))
                 assert await clients["n1"].call(b"GET", b"count-%d" % number) == bulk(count)
-            ready = {name: one.node(name).coordinator.ready() for name in one.names}
+            ready = {name: one.node(name).readiness.ready() for name in one.names}
             assert ready == {name: name != SICK for name in one.names}
-            assert one.node(SICK).coordinator.status()["trouble"]
+            assert one.node(SICK).about.status()["trouble"]
             await mend(one)
-            await one.wait_until(one.node(SICK).coordinator.ready, "it is well again")
-            await one.wait_until(lambda: not one.node("n1").coordinator.health.degraded, "all know that")
+            await one.wait_until(one.node(SICK).readiness.ready, "it is well again")
+            await one.wait_until(lambda: not one.node("n1").health.degraded, "all know that")
 
     run(story())
 
@@ -95,7 +95,7 @@ def cut_off(one: Cluster) -> None:
 
 
 def overload(one: Cluster) -> None:
-    one.node(SICK).coordinator.batches.quorums.bytes_held = 1 << 40
+    one.node(SICK).batches.quorums.bytes_held = 1 << 40
 
 
 @pytest.mark.parametrize("harm", [cut_off, overload])
@@ -105,7 +105,7 @@ def test_what_it_refuses_for_other_reasons_another_replica_does(harm: Callable[[
             client = one.connect("n1")
             keys = [key for key in one.keys_of([], 100) if "n1" not in one.preference(key)[:3]]
             # Whoever reaches one node only cannot get two replies from primaries.
-            await one.node("n1").coordinator.set_properties(b"0", BucketProperties(pw=2, pr=2))
+            await one.node("n1").bucket_changes.set_properties(b"0", BucketProperties(pw=2, pr=2))
             await one.pass_s(0.5)
             harm(one)
             await one.pass_s(0.5)
@@ -113,7 +113,7 @@ def test_what_it_refuses_for_other_reasons_another_replica_does(harm: Callable[[
                 for words in ([b"SET", key, b"1"], [b"GET", key], [b"INCR", key], [b"APPEND", key, b"0"]):
                     reply = await client.call(*words)
                     assert not reply.startswith(b"-"), (words, reply)
-            assert one.node("n1").coordinator.health.degraded == {SICK}
+            assert one.node("n1").health.degraded == {SICK}
 
     run(story())
 
@@ -130,8 +130,8 @@ def test_where_all_disks_are_full_nobody_is_worse_than_another() -> None:
             for number in range(50):
                 assert (await client.call(b"SET", b"key-%d" % number, b"v")).startswith(b"-OOM")
             await one.pass_s(0.5)
-            assert all(len(one.node(name).coordinator.health.degraded) == 5 for name in one.names)
-            assert all(one.node(name).coordinator.ready() for name in one.names)
+            assert all(len(one.node(name).health.degraded) == 5 for name in one.names)
+            assert all(one.node(name).readiness.ready() for name in one.names)
             assert await client.call(b"GET", b"key") == bulk(b"v")
 
     run(story())

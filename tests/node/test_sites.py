@@ -32,26 +32,26 @@ def test_a_bucket_says_how_many_copies_each_site_has() -> None:
         async with cluster(6, zones=ZONES) as one:
             for key in KEYS:
                 assert (await one.set("n4", key, b"v")).ok
-            coordinator = one.node("n1").coordinator
+            coordinator = one.node("n1")
             for n, sites in (
                 ("ams=2,fra=1", ["ams", "ams", "fra"]),
                 ("nyc=1", ["nyc"]),
                 (3, ["ams", "fra", "nyc"]),
             ):
-                await coordinator.set_properties(BUCKET, BucketProperties(n=n))
+                await coordinator.bucket_changes.set_properties(BUCKET, BucketProperties(n=n))
                 await one.wait_until(lambda sites=sites: all(placed(one, key) == sites for key in KEYS), 60)
                 for key in KEYS:
                     assert (await one.get("n6", key)).value == b"v"
                 await one.wait_until(one.is_settled, 60)
                 for key in KEYS[:10]:
-                    told = (await coordinator.explain(BUCKET, key)).replicas
+                    told = (await coordinator.keyspace.explain(BUCKET, key)).replicas
                     primaries = {replica.node for replica in told if replica.role == "primary"}
                     assert primaries == {name for name in one.names if one.holds(name, key)}
                     assert {replica.role for replica in told} <= {"primary", "fallback"}
             with pytest.raises(
                 InvalidRequest, match="no node of the layout is in zone rom; there are ams, fra, nyc"
             ):
-                await coordinator.set_properties(BUCKET, BucketProperties(n="rom=1"))
+                await coordinator.bucket_changes.set_properties(BUCKET, BucketProperties(n="rom=1"))
 
     run(story())
 
@@ -62,7 +62,7 @@ def test_a_site_that_is_cut_off_goes_on_with_its_own_quorums() -> None:
     async def story() -> None:
         async with cluster(6, zones=ZONES) as one:
             properties = BucketProperties(n="ams=2,fra=2,nyc=1", r="local", w="local")
-            await one.node("n1").coordinator.set_properties(BUCKET, properties)
+            await one.node("n1").bucket_changes.set_properties(BUCKET, properties)
             await one.wait_until(
                 lambda: all(one.node(name).buckets.get(BUCKET).properties == properties for name in one.names)
             )
@@ -116,7 +116,7 @@ def test_reads_leave_far_replicas_alone_until_near_ones_are_silent() -> None:
 
     async def story() -> None:
         async with cluster(6, zones=ZONES) as one:
-            await one.node("n1").coordinator.set_properties(BUCKET, BucketProperties(n="ams=3,fra=2"))
+            await one.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(n="ams=3,fra=2"))
             for key in KEYS:
                 assert (await one.set("n1", key, b"v")).ok
             await one.wait_until(

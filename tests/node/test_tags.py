@@ -24,7 +24,7 @@ def test_keys_with_one_tag_are_in_one_partition() -> None:
 
     async def story() -> None:
         async with cluster(5) as one:
-            await one.node("n1").coordinator.set_properties(b"0", TAGS)
+            await one.node("n1").bucket_changes.set_properties(b"0", TAGS)
             assert {group(one, key) for key in [*KEYS, b"user:7", b"x{user:7}{y}"]} == {group(one, b"user:7")}
             for key in (b"{}user:7", b"{user:7", b"}user:7{"):
                 others = [key + b"%d" % number for number in range(20)]
@@ -39,7 +39,7 @@ def test_every_node_finds_what_another_one_wrote() -> None:
     async def story() -> None:
         async with cluster(5) as one:
             clients = {name: one.connect(name) for name in one.names}
-            await one.node("n2").coordinator.set_properties(b"0", TAGS)
+            await one.node("n2").bucket_changes.set_properties(b"0", TAGS)
             await one.isolate("n3")
             for number, key in enumerate(KEYS):
                 client = clients[("n1", "n2", "n4", "n5")[number % 4]]
@@ -61,7 +61,7 @@ def test_every_node_finds_what_another_one_wrote() -> None:
 def test_elements_lie_with_their_key() -> None:
     async def story() -> None:
         async with cluster(5) as one:
-            await one.node("n1").coordinator.set_properties(b"0", TAGS)
+            await one.node("n1").bucket_changes.set_properties(b"0", TAGS)
             for number, name in enumerate(one.names):
                 assert await one.connect(name).call(b"HSET", KEYS[0], b"%d" % number, b"v") == b":1\r\n"
             for name in one.names:
@@ -77,7 +77,7 @@ def test_script_changes_keys_with_one_tag() -> None:
     async def story() -> None:
         async with cluster(5) as one:
             client = one.connect("n1")
-            await one.node("n1").coordinator.set_properties(b"0", TAGS)
+            await one.node("n1").bucket_changes.set_properties(b"0", TAGS)
             script = b"for _, key in ipairs(KEYS) do redis.call('set', key, 'v') end return #KEYS"
             assert await client.call(b"EVAL", script, b"40", *KEYS) == b":40\r\n"
             assert await one.connect("n2").call(b"EXISTS", *KEYS) == b":40\r\n"
@@ -89,10 +89,10 @@ def test_script_changes_keys_with_one_tag() -> None:
 def test_tags_change_in_a_bucket_with_keys() -> None:
     async def story() -> None:
         async with cluster(3) as one:
-            client, coordinator = (await served(one))["n1"], one.node("n1").coordinator
+            client, coordinator = (await served(one))["n1"], one.node("n1")
             await client.call(b"SET", b"{t}k", b"v")
             for properties in (TAGS, BucketProperties(), BucketProperties(tags=True, w=3)):
-                await coordinator.set_properties(b"0", properties)
+                await coordinator.bucket_changes.set_properties(b"0", properties)
                 assert {one.node(name).buckets.get(b"0").properties for name in one.names} == {properties}
                 assert await client.call(b"GET", b"{t}k") == bulk(b"v")
 
@@ -104,7 +104,7 @@ def test_tags_need_all_nodes() -> None:
         async with cluster(3) as one:
             await one.isolate("n3")
             with pytest.raises(Unavailable, match="n3 cannot be reached; nothing was done"):
-                await one.node("n1").coordinator.set_properties(b"0", TAGS)
+                await one.node("n1").bucket_changes.set_properties(b"0", TAGS)
             assert not one.node("n1").buckets.get(b"0").properties.tags
 
     run(story())
@@ -113,7 +113,7 @@ def test_tags_need_all_nodes() -> None:
 def test_node_that_starts_again_knows_tags() -> None:
     async def story() -> None:
         async with cluster(3, engine="log") as one:
-            await one.node("n1").coordinator.set_properties(b"0", TAGS)
+            await one.node("n1").bucket_changes.set_properties(b"0", TAGS)
             client = one.connect("n1")
             for key in KEYS:
                 await client.call(b"SET", key, b"v")

@@ -94,7 +94,7 @@ class Asking:
         for name, life in one.lives.items():
             assert life.server is not None
             self._http[name] = HttpServer(
-                life.node.coordinator,
+                life.node,
                 life.node.config,
                 Registry(),
                 run=life.server.run,

@@ -132,7 +132,7 @@ def test_what_was_taken_for_a_collection_is_a_value_again_in_all_sites() -> None
 
     async def story() -> None:
         async with cluster(5, zones=("ams", "ams", "ams", "fra", "fra")) as one:
-            await one.node("n1").coordinator.set_properties(BUCKET, BucketProperties(n="ams=3,fra=2"))
+            await one.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(n="ams=3,fra=2"))
             await one.wait_until(one.is_settled, within_s=60)
             for name in one.names[1:]:
                 one.put(name, b"k", versions.event(b"", (), 7, recent_stamp(one), payload=b"text"))

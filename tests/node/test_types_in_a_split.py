@@ -12,8 +12,8 @@ from tests.node.cluster import Cluster, cluster, run
 
 async def split(one: Cluster) -> None:
     """n1 alone, n2 and n3 together; each side may write."""
-    await one.node("n1").coordinator.set_properties(b"0", BucketProperties(r=1, w=1))
-    await one.wait_until(lambda: all(one.node(n).coordinator.properties(b"0").w == 1 for n in one.names))
+    await one.node("n1").bucket_changes.set_properties(b"0", BucketProperties(r=1, w=1))
+    await one.wait_until(lambda: all(one.node(n).buckets.properties(b"0").w == 1 for n in one.names))
     await one.isolate("n1", "n2", "n3")
 
 

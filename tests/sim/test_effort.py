@@ -51,7 +51,7 @@ def test_a_request_that_walks_through_all_buckets_fails_a_run(monkeypatch: pytes
     covers = native._covers
 
     def careless(call: Any) -> Any:
-        assert all(one.name for one in call.server.coordinator.store.buckets.by_name.values())
+        assert all(one.name for one in call.server.node.store.buckets.by_name.values())
         return covers(call)
 
     monkeypatch.setattr(native, "_covers", careless)

@@ -281,9 +281,7 @@ def test_once_its_hints_are_gone_a_node_has_all_that_it_missed(count: int) -> No
                 assert not [reply for reply in replies if reply.startswith(b"-")]
             await one.heal()
             await one.wait_until(
-                lambda: (
-                    one.no_hints() and not any(len(one.node(name).coordinator.batches) for name in one.names)
-                )
+                lambda: one.no_hints() and not any(len(one.node(name).batches) for name in one.names)
             )
             assert one.differences() == []
 
@@ -350,7 +348,7 @@ def test_a_value_beside_those_of_a_mortal_bucket_stays() -> None:
 
     async def story() -> None:
         async with cluster(3) as one:
-            await one.node("n1").coordinator.set_properties(b"short", BucketProperties(ttl_ms=100_000))
+            await one.node("n1").bucket_changes.set_properties(b"short", BucketProperties(ttl_ms=100_000))
             buckets = [one.node(name).buckets for name in one.names]
             await one.wait_until(lambda: all(known.get(b"short").properties.ttl_ms for known in buckets))
             short, plain = one.connect("n1"), one.connect("n1")
@@ -485,7 +483,9 @@ def test_no_acknowledged_write_is_lost_while_a_buckets_properties_change(seed: i
                     ttl_ms = rng.choice((None, 10_000_000))
                     properties = BucketProperties(n=n, r=r, w=w, lww=rng.random() < 0.5, ttl_ms=ttl_ms)
                     node = one.node(rng.choice(one.names))
-                    changes.append(asyncio.ensure_future(node.coordinator.set_properties(b"0", properties)))
+                    changes.append(
+                        asyncio.ensure_future(node.bucket_changes.set_properties(b"0", properties))
+                    )
                 key, value, name = rng.choice(keys), b"%d" % number, rng.choice(one.names)
                 clients[name].send(command(b"SET", key, value))
                 asked[name] += 1
@@ -521,7 +521,7 @@ def test_a_bucket_asks_for_the_quorums_that_it_was_given_last() -> None:
             # So whoever is not waited for does not have it yet.
             one.delay = lambda: 0.01
             for turn, w in enumerate((1, 3, 1, 2, 3)):
-                await one.node("n1").coordinator.set_properties(b"0", BucketProperties(w=w))
+                await one.node("n1").bucket_changes.set_properties(b"0", BucketProperties(w=w))
                 client.send(command(b"SET", KEY, b"%d" % turn))
                 assert (await client.wait(turn + 1))[-1] == OK
                 assert sum(b"%d" % turn in one.values(name, KEY) for name in one.names) >= w
@@ -536,7 +536,7 @@ def test_new_copies_count_from_the_next_write_on() -> None:
         async with cluster(5) as one:
             client = one.connect("n1")
             assert await client.call(b"SET", KEY, b"before") == OK
-            await one.node("n1").coordinator.set_properties(b"0", BucketProperties(n=5))
+            await one.node("n1").bucket_changes.set_properties(b"0", BucketProperties(n=5))
             await one.wait_until(lambda: {buckets_of(one, name).n for name in one.names} == {5})
             assert await client.call(b"SET", KEY, b"after") == OK
             assert sum(b"after" in one.values(name, KEY) for name in one.names) >= 3

@@ -181,7 +181,7 @@ def test_a_layout_waits_for_requests_that_began_before_it() -> None:
             one.cut("n3", "n2")
             write = one.submit("n3", [(SET, KEY, b"v")])
             await replace(one, "n1", ("n2", "n4"))
-            batches, members = one.node("n3").coordinator.batches, one.node("n3").members
+            batches, members = one.node("n3").batches, one.node("n3").members
             await one.wait_until(lambda: members.state.layout != old)
             while len(batches):
                 report = one.node("n1").members.reports.get(members.me)
@@ -208,7 +208,7 @@ def test_a_layout_takes_no_step_that_a_node_does_not_follow(step: int) -> None:
             await replace(one, "n1", ("n2", "n4"))
             await one.pass_s(5)
             assert {one.node(name).members.state.layout.step for name in one.names} == {step}
-            node.moves._oldest_view = node.coordinator.batches.oldest_view
+            node.moves._oldest_view = node.batches.oldest_view
             await one.wait_until(one.is_settled, within_s=60)
 
     run(story())

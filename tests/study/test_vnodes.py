@@ -11,7 +11,7 @@ from sadik.members.layout_change import LayoutChange
 from sadik.members.layout_node import LayoutNode
 from sadik.members.placements import Placement
 from sadik.members.staging import first_layout
-from sadik.node.moves import copy_source
+from sadik.node.rebalancing import copy_source
 from sadik.sim.testbed import measure, steady
 from sadik.study import Options, vnodes
 from tests.installed import installed

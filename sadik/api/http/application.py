@@ -54,16 +54,22 @@ from sadik.api.traces import Note, Tracer, overriding_method
 from sadik.commands.sibling_values import SiblingValues
 from sadik.env.clock import Clock
 from sadik.errors import InvalidContext, InvalidRequest, LimitReached, SadikError, WrongType
+from sadik.features.access.rights import OPERATOR, Level, Right, User, refuse_spare
+from sadik.features.conversions.driver import Conversions
+from sadik.features.keyspace.listing import BucketLister
+from sadik.features.keyspace.requests import BucketRequests
+from sadik.features.operations.bucket_changes import BucketChanges
+from sadik.features.operations.status_documents import StatusDocuments
 from sadik.metrics import Registry
-from sadik.node.access.rights import OPERATOR, Level, Right, User, refuse_spare
 from sadik.node.buckets.facts import SPARE_PREFIX
+from sadik.node.buckets.registry import BucketRegistry
+from sadik.node.coordinator.readiness import Readiness
 from sadik.node.quorums.options import RequestOptions, parse_options
 
 if TYPE_CHECKING:
+    from sadik.features.access.quotas import Allowance, Quotas
+    from sadik.features.operations.administration import Administration
     from sadik.kernels import versions
-    from sadik.node.access.quotas import Allowance, Quotas
-    from sadik.node.coordinator.coordinator import Coordinator
-    from sadik.node.operations.administration import Administration
 
 _log = logging.getLogger("sadik.http")
 
@@ -84,7 +90,13 @@ class Application:
 
     def __init__(
         self,
-        coordinator: Coordinator,
+        about: StatusDocuments,
+        bucket_changes: BucketChanges,
+        buckets: BucketRegistry,
+        conversions: Conversions,
+        keyspace: BucketRequests,
+        listing: BucketLister,
+        readiness: Readiness,
         administration: Administration | None,
         *,
         registry: Registry,
@@ -101,7 +113,13 @@ class Application:
         self._tracer = tracer
         self._quotas = quotas
         self._backups = backups
-        self._coordinator = coordinator
+        self._about = about
+        self._bucket_changes = bucket_changes
+        self._buckets = buckets
+        self._conversions = conversions
+        self._keyspace = keyspace
+        self._listing = listing
+        self._readiness = readiness
         self._administration = administration
         self._registry = registry
         self._instruments = instruments
@@ -209,12 +227,12 @@ class Application:
             raise ProblemError(405, "METHOD", detail, headers={"Allow": allowed}, close=request.can_read_body)
         if route in _NEEDS_READY and not self._served:
             # Checked until the first success: later a missed quorum is an error of its own request.
-            self._served = self._coordinator.was_ready()
+            self._served = self._readiness.was_ready()
             if not self._served:
                 raise problems.loading()
         if request.method not in ("GET", "HEAD"):
             is_value = route is Route.VALUE
-            is_exact = is_value and self._coordinator.is_exact(target.bucket)
+            is_exact = is_value and self._buckets.is_exact(target.bucket)
             preconditions.check_write(request, is_value=is_value, is_exact=is_exact)
         if route not in (*_ROUTES_IGNORING_QUERY, *_ROUTES_PARSING_QUERY, *_KEY_ROUTES) and target.query:
             raise InvalidRequest(f"{route.template} takes no query parameters")
@@ -276,7 +294,7 @@ class Application:
                 except WrongType:
                     raise await typed_routes.wrong_type(self._run, target) from None
             case Route.KEYS:
-                return _json(await key_pages.answer(self._coordinator, self._run, target))
+                return _json(await key_pages.answer(self._listing, self._run, target))
             case route if route in typed_routes.TYPES:
                 body = await self._json_body(request, self._limits.value_bytes_max, reservation)
                 self._charge_body(target, user, body)
@@ -292,7 +310,7 @@ class Application:
                 piece = trace_routes.answer(self._tracer, target, request.method, body)
                 return _json(piece) if piece is not None else web.Response(status=204)
             case Route.BUCKETS:
-                readable = [name for name in self._coordinator.buckets() if user.may(Right.READ, name)]
+                readable = [name for name in self._buckets.listed() if user.may(Right.READ, name)]
                 return _json({"buckets": [escape(name) for name in readable]})
             case Route.USERS if request.method == "POST":
                 body = await self._json_body(request, self._limits.document_bytes_max, reservation)
@@ -302,17 +320,17 @@ class Application:
             case Route.BUCKET:
                 return await self._bucket(request, target, reservation)
             case Route.CONVERSION:
-                if not await self._coordinator.cancel_conversion(target.bucket):
+                if not await self._conversions.cancel(target.bucket):
                     raise ProblemError(404, "NOTFOUND", "the bucket is not being converted")
                 return web.Response(status=204)
             case Route.STATUS:
-                return _json(await whole_node.status(self._administration, self._coordinator))
+                return _json(await whole_node.status(self._administration, self._about))
             case Route.HEALTH:
                 return _json({"status": "ok"})
             case Route.READY:
-                if not self._coordinator.ready():
-                    raise problems.loading(self._coordinator.trouble)
-                trouble = self._coordinator.trouble
+                if not self._readiness.ready():
+                    raise problems.loading(self._readiness.trouble)
+                trouble = self._readiness.trouble
                 return _json({"status": "ready"} | ({"trouble": trouble} if trouble else {}))
             case Route.METRICS:
                 accepted = ",".join(request.headers.getall("Accept", []))
@@ -325,7 +343,7 @@ class Application:
             case Route.INDEX if _is_browser(request):
                 return _file(request, page.PAGE)
             case Route.INDEX:
-                ready, status = self._coordinator.ready(), self._coordinator.status()
+                ready, status = self._readiness.ready(), self._about.status()
                 body = page.render_text(__version__, ready, status, request.headers.get("Host"))
                 headers = {"Content-Type": "text/plain; charset=utf-8", "Vary": "Accept"}
                 return web.Response(body=body, headers=headers)
@@ -372,9 +390,7 @@ class Application:
         options = parse_options(pair for pair in pairs if pair[0].lower() != "explain")
         if request.method in ("GET", "HEAD"):
             if explain:
-                return _json(
-                    explanations.document(await self._coordinator.explain(target.bucket, target.key))
-                )
+                return _json(explanations.document(await self._keyspace.explain(target.bucket, target.key)))
             return await self._read(request, target, options)
         if explain:
             raise InvalidRequest("explain goes with GET")
@@ -412,7 +428,7 @@ class Application:
         return overriding_method(self, "_value", noted)
 
     async def _read(self, request: web.BaseRequest, target: Target, options: RequestOptions) -> web.Response:
-        is_exact = self._coordinator.is_exact(target.bucket)
+        is_exact = self._buckets.is_exact(target.bucket)
         found = await self._values.read(target.bucket, target.key, options)
         siblings, context = found.siblings, found.context
         headers = {"Vary": "Accept", "Cache-Control": "no-cache"}
@@ -439,19 +455,19 @@ class Application:
         self, request: web.BaseRequest, target: Target, reservation: Reservation
     ) -> web.Response:
         if request.method == "DELETE":
-            if not await self._coordinator.remove_bucket(target.bucket):
+            if not await self._bucket_changes.remove(target.bucket):
                 raise ProblemError(404, "NOTFOUND", "there is no such bucket")
             return web.Response(status=204)
         is_change = request.method in ("PUT", "PATCH")
         if is_change:
             body = await self._body(request, self._limits.document_bytes_max, reservation)
             # The properties are read only now, because they may have changed during the wait for the body.
-            known = self._coordinator.properties(target.bucket) if request.method == "PATCH" else None
+            known = self._buckets.properties(target.bucket) if request.method == "PATCH" else None
             properties = bodies.decode_properties(body, known)
             if self._quotas is not None and (properties.requests_per_second or properties.bytes_max):
                 self._quotas.check_level()
-            await self._coordinator.set_properties(target.bucket, properties)
-        document = bodies.properties_document(self._coordinator.properties(target.bucket))
+            await self._bucket_changes.set_properties(target.bucket, properties)
+        document = bodies.properties_document(self._buckets.properties(target.bucket))
         if not is_change and self._quotas is not None:
             document |= self._quotas.use(b"b" + target.bucket)
         return _json(document)

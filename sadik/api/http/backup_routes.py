@@ -20,9 +20,9 @@ from sadik.errors import InvalidRequest
 
 if TYPE_CHECKING:
     from sadik.api.http.lines import Lines
-    from sadik.node.backups.checkpoints import Checkpoints
-    from sadik.node.backups.restoring import RestoreService
-    from sadik.node.processes.local_processes import LocalProcesses
+    from sadik.features.backups.checkpoints import Checkpoints
+    from sadik.features.backups.restoring import RestoreService
+    from sadik.features.processes.local_processes import LocalProcesses
 
 ROUTES: Final = (Route.CHECKPOINTS, Route.RESTORE, Route.LINES)
 CURSOR_HEADER: Final = "X-Sadik-Cursor"

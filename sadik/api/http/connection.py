@@ -24,7 +24,7 @@ from sadik.api.http.instruments import HttpInstruments
 from sadik.api.http.limits import HEADERS_MAX, PIPELINE_MAX, HttpLimits
 from sadik.api.http.probes import ProbeConnection, Probes
 from sadik.api.http.problems import ProblemError, answer_of, busy, render
-from sadik.node.takeover.waking import Waking
+from sadik.node.coordinator.waking import Waking
 
 _READ_BYTES: Final = 64 << 10
 """Buffered bytes of a body at which aiohttp stops reading from the socket (it allows twice that)."""

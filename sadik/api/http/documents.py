@@ -12,7 +12,7 @@ from msgspec import UNSET, Meta, Struct, UnsetType
 from sadik.api.http.bodies import Siblings
 from sadik.api.http.typed_routes import Score
 from sadik.node.buckets.properties import SIBLINGS_CEILING, Policy
-from sadik.node.quorums.names import Quorum
+from sadik.node.buckets.quorum_names import Quorum
 
 Positive = Annotated[int, Meta(ge=1)]
 Name = Annotated[str, Meta(min_length=1)]

@@ -6,8 +6,8 @@ Ids and stamps are hexadecimal text, because uint64 exceeds the numbers of many 
 from __future__ import annotations
 
 from sadik.api.http.paths import escape
-from sadik.node.exact.voting import Ballot
-from sadik.node.whole_buckets.messages import KeyExplanation, ReplicaView
+from sadik.features.consistent.voting import Ballot
+from sadik.features.keyspace.messages import KeyExplanation, ReplicaView
 
 
 def document(explanation: KeyExplanation) -> dict[str, object]:

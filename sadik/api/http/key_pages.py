@@ -7,9 +7,10 @@ from typing import TYPE_CHECKING, Final
 from sadik.api.http.paths import Target, escape, parse_query
 from sadik.api.http.typed_routes import CommandRunner, run_or_raise
 from sadik.errors import InvalidRequest
+from sadik.features.keyspace.listing import BucketLister
 
 if TYPE_CHECKING:
-    from sadik.node.coordinator.coordinator import Coordinator
+    pass
 
 COUNT_DEFAULT: Final = 100
 COUNT_MAX: Final = 1000
@@ -26,7 +27,7 @@ _SIZE_COMMANDS: Final = {
 }
 
 
-async def answer(coordinator: Coordinator, run: CommandRunner, target: Target) -> dict[str, object]:
+async def answer(listing: BucketLister, run: CommandRunner, target: Target) -> dict[str, object]:
     """The document that answers a request for keys.
 
     Raises:
@@ -37,7 +38,7 @@ async def answer(coordinator: Coordinator, run: CommandRunner, target: Target) -
     keys: list[bytes] = []
     looked, wanted = 0, count
     while True:
-        page = await coordinator.scan(target.bucket, cursor, wanted)
+        page = await listing.page(target.bucket, cursor, wanted)
         keys += [key for key in page.keys if key.startswith(prefix)]
         cursor, looked = page.cursor, looked + max(len(page.keys), 1)
         if not prefix or not cursor or len(keys) >= count or looked >= SEARCHED_KEYS_MAX:

@@ -33,17 +33,18 @@ from sadik.client.replies import ErrorReply
 from sadik.commands.replies import texts_of
 from sadik.decoding import DECODE_ERRORS, from_json, utf8_of
 from sadik.errors import InvalidRequest, LimitReached, SadikError
+from sadik.features.capabilities import Capabilities
+from sadik.features.keyspace.listing import BucketLister, cursor_at, position_of
+from sadik.features.keyspace.pauses import being_converted
 from sadik.kernels import typed
+from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.quorums.options import RequestOptions
-from sadik.node.whole_buckets.listing import cursor_at, position_of
-from sadik.node.whole_buckets.pauses import being_converted
 
 if TYPE_CHECKING:
     from sadik.commands.call import Call
     from sadik.commands.sibling_values import SiblingValues
     from sadik.env.clock import Clock
     from sadik.kernels import versions
-    from sadik.node.coordinator.coordinator import Coordinator
     from sadik.node.data.records import Record
 
 FindRefused = Callable[[bytes, Sequence[list[bytes]]], Awaitable[tuple[int, ErrorReply] | None]]
@@ -96,14 +97,18 @@ class Lines:
 
     def __init__(
         self,
-        coordinator: Coordinator,
+        buckets: BucketRegistry,
+        capabilities: Capabilities,
+        listing: BucketLister,
         values: SiblingValues,
         run: CommandRunner,
         find_refused: FindRefused,
         clock: Clock,
         value_bytes_max: int,
     ) -> None:
-        self._coordinator = coordinator
+        self._buckets = buckets
+        self._capabilities = capabilities
+        self._listing = listing
         self._values = values
         self._run = run
         self._find_refused = find_refused
@@ -127,16 +132,16 @@ class Lines:
                 silence.
         """
         order, page = self.key_order(bucket), await self._page(bucket, cursor, within)
-        if self.key_order(bucket) != order or self._coordinator.store.buckets.get(bucket).stops_reads:
+        if self.key_order(bucket) != order or self._buckets.get(bucket).stops_reads:
             raise being_converted(bucket)
         return page
 
     def key_order(self, bucket: bytes) -> str:
         """A tag that is the same for all pages of an export, unless a conversion has made its cursor void."""
-        return self._coordinator.store.buckets.key_order(bucket)[:8].hex()
+        return self._buckets.key_order(bucket)[:8].hex()
 
     async def _page(self, bucket: bytes, cursor: int, within: bytes | None) -> tuple[bytes, int, bytes]:
-        keys, following = await self._coordinator.scan(bucket, cursor, PAGE_KEYS, asks_all=True)
+        keys, following = await self._listing.page(bucket, cursor, PAGE_KEYS, asks_all=True)
         lines: list[bytes] = []
         size, count, previous = 0, PART_KEYS, None
         while keys:
@@ -173,7 +178,7 @@ class Lines:
         return b"".join(lines), following, b""
 
     def _cursor_of(self, record: Record) -> int:
-        bucket = self._coordinator.store.buckets.get(record.bucket)
+        bucket = self._buckets.get(record.bucket)
         return cursor_at(bucket, position_of(record.digest))
 
     async def _first_scans(self, bucket: bytes, records: Sequence[Record]) -> dict[bytes, _ScannedPage]:
@@ -203,7 +208,7 @@ class Lines:
     def _has_expiries(self) -> bool:
         """Whether fields can have expiries. They cannot while a node has an earlier version."""
         try:
-            self._coordinator.check_field_expiries()
+            self._capabilities.check_field_expiries()
         except SadikError:
             return False
         return True
@@ -351,7 +356,7 @@ class Lines:
         for payload, _ in values:
             check_length("a value", payload, self._value_bytes_max)
         context: bytes | None = None
-        if self._coordinator.is_exact(bucket):
+        if self._buckets.is_exact(bucket):
             # There are no siblings, and no reader must see an older value in between.
             values = values[:1]
         else:

@@ -6,7 +6,7 @@ from typing import cast
 
 from sadik.api.http.openapi_parts import BODY_ERRORS, JSON, Json, get_and_head, problems, reference, responses
 from sadik.api.http.paths import OF_DATA, Route
-from sadik.node.access.rights import Level
+from sadik.features.access.rights import Level
 
 
 def paths() -> Json:

@@ -19,10 +19,10 @@ from sadik.api.http.paths import Route
 from sadik.api.http.problems import ProblemError
 from sadik.config import VNODES_MAX
 from sadik.errors import InvalidRequest
-from sadik.node.access.rights import Right, User
+from sadik.features.access.rights import Right, User
 
 if TYPE_CHECKING:
-    from sadik.node.operations.administration import Administration
+    from sadik.features.operations.administration import Administration
 
 WAIT_MS_DEFAULT: Final = 60_000
 WAIT_MS_MAX: Final = 24 * 3600 * 1000

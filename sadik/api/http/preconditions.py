@@ -12,7 +12,7 @@ from sadik.api.http.bodies import CONTEXT_HEADER, READ_HEADER, entity_tag
 from sadik.api.http.problems import ProblemError
 from sadik.commands.sibling_values import ReadOutcome
 from sadik.errors import ConditionFailed, InvalidRequest
-from sadik.node.exact.conditions import ANY, Condition
+from sadik.features.transactions.conditions import ANY, Condition
 
 _TAG_HEADERS: Final = ("If-Match", "If-None-Match")
 _TIME_HEADERS: Final = ("If-Modified-Since", "If-Unmodified-Since")

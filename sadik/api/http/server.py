@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from aiohttp import web
 
+from sadik.api.full_node import FullNode
 from sadik.api.http.application import Application
 from sadik.api.http.backup_routes import Backups
 from sadik.api.http.connection import ConnectionSet, HttpConnection
@@ -28,9 +29,8 @@ from sadik.metrics import Registry
 from sadik.settings import Address
 
 if TYPE_CHECKING:
-    from sadik.node.access.quotas import Quotas
-    from sadik.node.coordinator.coordinator import Coordinator
-    from sadik.node.operations.administration import Administration
+    from sadik.features.access.quotas import Quotas
+    from sadik.features.operations.administration import Administration
 
 _TLS_REQUIRED: Final = answer_of(
     ProblemError(400, "ERR", "this node speaks TLS: ask it by https, and not by http")
@@ -57,7 +57,7 @@ class HttpServer:
 
     def __init__(
         self,
-        coordinator: Coordinator,
+        node: FullNode,
         config: NodeConfig,
         registry: Registry,
         *,
@@ -85,13 +85,19 @@ class HttpServer:
         )
         full = busy(f"all {self._limits.connections_max} connections are in use")
         only_probes = ProblemError(404, "NOROUTE", "only /health and /ready are answered at this address")
-        probes = Probes(coordinator.ready, full, self.instruments.refuse_connection, self._limits.linger_s)
+        probes = Probes(node.readiness.ready, full, self.instruments.refuse_connection, self._limits.linger_s)
         # These refusals are not counted, because the metric is about the connection limit.
-        self._probes = Probes(coordinator.ready, only_probes, lambda: None, self._limits.linger_s)
-        self.connections = ConnectionSet(self._limits, probes, self.instruments, coordinator.waking)
+        self._probes = Probes(node.readiness.ready, only_probes, lambda: None, self._limits.linger_s)
+        self.connections = ConnectionSet(self._limits, probes, self.instruments, node.waking)
         self.probe_address: Address | None = None
         self.application = Application(
-            coordinator,
+            node.about,
+            node.bucket_changes,
+            node.buckets,
+            node.conversions,
+            node.keyspace,
+            node.listing,
+            node.readiness,
             administration,
             registry=registry,
             instruments=self.instruments,

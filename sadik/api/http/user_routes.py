@@ -15,8 +15,8 @@ from sadik.api.http.operator_routes import RequestBody, conflicts, decode
 from sadik.api.http.paths import unescape
 from sadik.api.logins import Logins
 from sadik.errors import InvalidRequest
-from sadik.node.access.quotas import Quotas
-from sadik.node.access.users import Account
+from sadik.features.access.quotas import Quotas
+from sadik.features.access.users import Account
 from sadik.node.buckets.properties import check_limit
 
 Pattern = Annotated[str, msgspec.Meta(min_length=1)]

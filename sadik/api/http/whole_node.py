@@ -7,14 +7,14 @@ import inspect
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
+from sadik.features.operations.status_documents import StatusDocuments
+from sadik.features.processes import whole_nodes
 from sadik.ids import process_number
 from sadik.metrics.exposition import expose, merge_expositions
 from sadik.metrics.registry import Registry
-from sadik.node.processes import whole_nodes
 
 if TYPE_CHECKING:
-    from sadik.node.coordinator.coordinator import Coordinator
-    from sadik.node.operations.administration import Administration
+    from sadik.features.operations.administration import Administration
 
 Document = Mapping[str, Any]
 
@@ -37,12 +37,12 @@ def _layout_handlers(administration: Administration) -> dict[str, Callable[..., 
     }
 
 
-def serve(administration: Administration, coordinator: Coordinator, registry: Registry) -> None:
+def serve(administration: Administration, about: StatusDocuments, registry: Registry) -> None:
     """Register the handlers by which other processes of the node ask this one."""
     processes = administration.processes
     for name, handler in _layout_handlers(administration).items():
         processes.serve(name, handler)
-    processes.serve("status", coordinator.status)
+    processes.serve("status", about.status)
     processes.serve("metrics", lambda accept: _process_metrics(administration, registry, accept)[0])
     processes.serve("hints", administration.hints)
     processes.serve("wait_hints", administration.wait_hints)
@@ -66,11 +66,11 @@ async def steer(administration: Administration, name: str, *arguments: object) -
     return document
 
 
-async def status(administration: Administration | None, coordinator: Coordinator) -> Document:
+async def status(administration: Administration | None, about: StatusDocuments) -> Document:
     """The status, with the sums of all processes that answer."""
     if administration is None or not administration.processes.names():
-        return coordinator.status()
-    return whole_nodes.status([coordinator.status(), *await administration.processes.ask_live("status")])
+        return about.status()
+    return whole_nodes.status([about.status(), *await administration.processes.ask_live("status")])
 
 
 async def metrics(

@@ -6,11 +6,11 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final, NamedTuple
 from urllib.parse import quote
 
+from sadik.api.full_node import FullNode
 from sadik.api.overview.report import TOGETHER_MAX, BucketShare, NodeReport
+from sadik.features.conversions.driver import ConversionProgress
+from sadik.features.keyspace.scattering import at_risk, is_scattered, together_command
 from sadik.ids import NodeId, node_of
-from sadik.node.conversions.driver import ConversionProgress
-from sadik.node.node import Node
-from sadik.node.whole_buckets.scattering import at_risk, is_scattered, together_command
 from sadik.plurals import counted, duration
 
 LARGE_BYTES: Final = 1 << 30
@@ -73,7 +73,7 @@ def _outgrows(shares: Mapping[NodeId, BucketShare], reports: Mapping[NodeId, Nod
     return ""
 
 
-def findings(node: Node, together: list[TogetherUsage]) -> Findings:
+def findings(node: FullNode, together: list[TogetherUsage]) -> Findings:
     """Level, text and advice of each finding on a bucket."""
     for one in together:
         if one.outgrows:
@@ -96,7 +96,7 @@ def findings(node: Node, together: list[TogetherUsage]) -> Findings:
         )
 
 
-def conversion_findings(node: Node, reports: Mapping[NodeId, NodeReport]) -> Findings:
+def conversion_findings(node: FullNode, reports: Mapping[NodeId, NodeReport]) -> Findings:
     """The progress of each conversion. One that cannot go on is an error."""
     told = {one.bucket: one for report in reports.values() for one in report.conversions}
     for name, bucket in node.buckets.converted.items():

@@ -20,6 +20,7 @@ import msgspec
 import numpy as np
 import numpy.typing as npt
 
+from sadik.api.full_node import FullNode
 from sadik.api.overview.recent import CounterSampler
 from sadik.comms.endpoint import Endpoint
 from sadik.comms.messages import Kind, Message, Packed, decoded, encode
@@ -29,7 +30,6 @@ from sadik.errors import ProtocolError, SadikError
 from sadik.ids import NodeId
 from sadik.members.view import View
 from sadik.metrics.instruments import SECONDS
-from sadik.node.node import Node
 
 log = logging.getLogger("sadik.overview")
 
@@ -86,7 +86,7 @@ class Hour(Packed, frozen=True):
 class RecentHistory:
     """One node's copy of the cluster's last hour. ``look`` is called once a second."""
 
-    def __init__(self, node: Node, clock: Clock, sampler: CounterSampler) -> None:
+    def __init__(self, node: FullNode, clock: Clock, sampler: CounterSampler) -> None:
         self._node = node
         self._clock = clock
         self._sampler = sampler

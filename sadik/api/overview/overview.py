@@ -14,6 +14,7 @@ from typing import Any, Final
 import msgspec
 
 from sadik.api.disk import Disk
+from sadik.api.full_node import FullNode
 from sadik.api.logs import LogEvent
 from sadik.api.overview.buckets import conversion_findings, findings, oversized_findings, together_of
 from sadik.api.overview.events import events_of
@@ -34,7 +35,6 @@ from sadik.errors import ProtocolError, SadikError
 from sadik.ids import NodeId, node_of
 from sadik.members.layout import STEP_NAMES
 from sadik.metrics.instruments import HistogramChild
-from sadik.node.node import Node
 
 SHARED_NS: Final = 1_000_000_000
 TIMEOUT_MS: Final = 1000
@@ -69,7 +69,7 @@ class OverviewService:
 
     def __init__(
         self,
-        node: Node,
+        node: FullNode,
         *,
         clock: Clock,
         requests: Callable[[], Sequence[HistogramChild]],

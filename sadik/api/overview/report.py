@@ -9,6 +9,7 @@ import msgspec
 
 import sadik
 from sadik.api.disk import Disk
+from sadik.api.full_node import FullNode
 from sadik.api.logs import LogEvent
 from sadik.api.overview.build import BUILD
 from sadik.api.overview.health import DataHealth, health_of, live_replicas_of
@@ -17,14 +18,13 @@ from sadik.api.overview.usage import BucketUsage, QueueLength, largest_buckets, 
 from sadik.api.resp.cluster_port import ClusterPort
 from sadik.config import NodeConfig
 from sadik.env.platforms import count_open_files, resident_bytes
+from sadik.features.consistent.report import RoleSummary, SalvagedPartitions, losses_of, summarize_roles
+from sadik.features.conversions.driver import ConversionProgress
 from sadik.members.copies import Copies
 from sadik.members.distances import round_trips
 from sadik.node.buckets.registry import ELEMENTS
-from sadik.node.conversions.driver import ConversionProgress
-from sadik.node.exact.report import RoleSummary, SalvagedPartitions, losses_of, summarize_roles
-from sadik.node.moves.statistics import MoveStatistics
-from sadik.node.node import Node
 from sadik.node.quorums.staleness import OPERATIONS
+from sadik.node.rebalancing.statistics import MoveStatistics
 from sadik.node.repair.oversized import OversizedKey
 
 TOGETHER_MAX: Final = 16
@@ -145,7 +145,7 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def report(
-    node: Node,
+    node: FullNode,
     sampler: CounterSampler,
     *,
     started_ms: int,
@@ -168,7 +168,7 @@ def report(
         sibling_keys=collector.sibling_keys,
         siblings_max=collector.siblings_max,
         read_repairs=sum(counter.value for counter in instruments.repaired.values()),
-        status=node.coordinator.status(),
+        status=node.about.status(),
         hints=node.administration.hints(),
         repair=node.administration.repair_status(),
         moves=node.moves.statistics(),
@@ -181,8 +181,8 @@ def report(
         queues=longest_queues(node),
         together=_shares(node),
         oversized=node.oversized.keys(),
-        conversions=node.coordinator.conversions.progress(),
-        limits_hit=node.coordinator.limit_hits.recent(),
+        conversions=node.conversions.progress(),
+        limits_hit=node.limit_hits.recent(),
         open_files=open_files,
         open_files_max=open_files_max,
         is_open=_is_open(node.config),
@@ -194,12 +194,12 @@ def report(
         health=health_of(node.members.view, node.buckets.samples().items()),
         live_replicas=live_replicas_of(node.members.view, node.buckets.samples().items()),
         processes_wait=node.administration.processes.waits,
-        exact=[summarize_roles(one) for one in node.coordinator.exact.buckets.values()],
-        losses=losses_of(node.coordinator.exact.buckets.values()),
+        exact=[summarize_roles(one) for one in node.exact.buckets.values()],
+        losses=losses_of(node.exact.buckets.values()),
     )
 
 
-def _round_trips_ms(node: Node) -> dict[str, float]:
+def _round_trips_ms(node: FullNode) -> dict[str, float]:
     zones = node.members.view.layout.zones
     if len({*zones.values()}) < 2:
         return {}
@@ -212,7 +212,7 @@ def _is_open(config: NodeConfig) -> bool:
     return config.secret is None and not all(address.is_loopback for address in listeners)
 
 
-def _shares(node: Node) -> list[BucketShare]:
+def _shares(node: FullNode) -> list[BucketShare]:
     view, engine, shares = node.members.view, node.engine, []
     for bucket in node.buckets.together.values():
         partition = (bucket.properties.partition or 0) % view.layout.partitions

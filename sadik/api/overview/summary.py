@@ -15,10 +15,10 @@ from sadik.api.overview.keys import KeyCountEstimate
 from sadik.api.overview.report import NodeReport
 from sadik.commands.client_errors import CLUSTER, cause_of
 from sadik.env.clock import Clock
+from sadik.features.consistent.report import without_majority
 from sadik.ids import NodeId
 from sadik.members.distances import median
 from sadik.metrics.instruments import SECONDS
-from sadik.node.exact.report import without_majority
 from sadik.node.instruments import REPLICA_SECONDS
 from sadik.node.quorums.staleness import OPERATIONS, TimeHistogram, predict
 

@@ -10,8 +10,8 @@ from sadik.api.disk import Disk
 from sadik.api.overview.buckets import Findings
 from sadik.api.resp.cluster_port import machine_of
 from sadik.commands.client_errors import CLUSTER
+from sadik.node.data.memory import FULL
 from sadik.node.health import STOPS
-from sadik.node.memory import FULL
 from sadik.plurals import counted, plural
 from sadik.settings import Address
 

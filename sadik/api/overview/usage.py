@@ -10,15 +10,15 @@ from itertools import chain
 from typing import Any, Final, NamedTuple
 from urllib.parse import quote
 
+from sadik.api.full_node import FullNode
 from sadik.api.overview.keys import keys_of
 from sadik.errors import SadikError
+from sadik.features.collections import stream_records as streams
 from sadik.ids import NodeId
 from sadik.kernels import collection_index as kernel
 from sadik.kernels import typed
 from sadik.node.buckets.facts import ELEMENTS
 from sadik.node.buckets.properties import policy_of
-from sadik.node.elements import stream_records as streams
-from sadik.node.node import Node
 
 _SHOWN_MAX: Final = 20
 _SEEN_MAX: Final = 1000
@@ -55,7 +55,7 @@ class QueueLength(NamedTuple):
     groups: list[GroupLag]
 
 
-def largest_buckets(node: Node) -> list[BucketUsage]:
+def largest_buckets(node: FullNode) -> list[BucketUsage]:
     engine, found = node.engine, []
     for one in node.buckets.some(_SEEN_MAX):
         size = engine.count_bytes(one.space) + engine.count_bytes(one.space | ELEMENTS)
@@ -64,9 +64,9 @@ def largest_buckets(node: Node) -> list[BucketUsage]:
     return nlargest(_SHOWN_MAX, found, key=lambda one: one.size)
 
 
-def longest_queues(node: Node) -> list[QueueLength]:
+def longest_queues(node: FullNode) -> list[QueueLength]:
     """The longest lists and streams among those in this node's memory."""
-    cache, found = node.store.collection_cache, []
+    cache, found = node.collections.cache, []
     queues = [one for one in cache.some(_SEEN_MAX) if one.kind in (typed.LIST, typed.STREAM) and len(one)]
     for one in nlargest(_SHOWN_MAX, queues, key=len):
         bucket, key = node.buckets.of(one.key), one.key[3 + one.key[0] :]
@@ -97,7 +97,7 @@ def _shown(name: bytes) -> str:
     return quote(name[:_NAME_BYTES_MAX], safe="")
 
 
-def bucket_documents(node: Node, parts: Mapping[NodeId, Sequence[BucketUsage]]) -> list[dict[str, Any]]:
+def bucket_documents(node: FullNode, parts: Mapping[NodeId, Sequence[BucketUsage]]) -> list[dict[str, Any]]:
     """The largest buckets of the cluster. Their figures count each key once."""
     by_bucket: dict[bytes, dict[NodeId, BucketUsage]] = defaultdict(dict)
     for name, usages in parts.items():
@@ -107,7 +107,7 @@ def bucket_documents(node: Node, parts: Mapping[NodeId, Sequence[BucketUsage]]) 
     return nlargest(_SHOWN_MAX, documents, key=lambda one: one["bytes"])
 
 
-def _bucket_document(node: Node, name: bytes, parts: Mapping[NodeId, BucketUsage]) -> dict[str, Any]:
+def _bucket_document(node: FullNode, name: bytes, parts: Mapping[NodeId, BucketUsage]) -> dict[str, Any]:
     bucket = node.buckets.get(name)
     properties = bucket.properties
 

@@ -7,9 +7,9 @@ from typing import Any, Final
 
 from sadik.api.overview.report import NodeReport
 from sadik.api.overview.summary import EXACT_SUMS, errors_of, percentiles
+from sadik.features.processes import whole_nodes
+from sadik.features.processes.whole_nodes import Document, Parts, sums
 from sadik.ids import NodeId
-from sadik.node.processes import whole_nodes
-from sadik.node.processes.whole_nodes import Document, Parts, sums
 
 _SUMS: Final = ("cpu", "memory_bytes", "keys", "read_repairs")
 

@@ -1,6 +1,7 @@
 cimport cython
 from libc.stdint cimport int64_t
 
+from sadik.node.coordinator.batches cimport Batches
 from sadik.api.resp.batch_window cimport BatchWindow
 from sadik.api.resp.pipelines cimport Pipelines
 from sadik.commands.instruments cimport RespInstruments
@@ -9,8 +10,7 @@ from sadik.env.clock cimport monotonic_ns, wall_ms
 from sadik.kernels.native cimport resp
 from sadik.kernels.native.batch cimport Batch
 from sadik.kernels.native.resp cimport ClientBuffer, Runs
-from sadik.node.coordinator.coordinator cimport Coordinator
-from sadik.node.data.batch_store cimport BatchSpan
+from sadik.node.data.batch_store cimport BatchSpan, BatchStore
 
 cdef int _ROUNDS_PER_TURN
 cdef object _NEED_INPUT, _COMMAND, _ASIDE
@@ -29,7 +29,10 @@ cdef class Batcher:
     cdef public object on_answered, _clock, _operations_max, _bytes_max, _run_operations_max
     cdef public Py_ssize_t _value_bytes_max
     cdef public bint _loading
-    cdef public Coordinator _coordinator
+    cdef public Batches _batches
+    cdef public object _submit
+    cdef BatchStore _store
+    cdef object _readiness, _waking
     cdef public RespInstruments _instruments
     cdef public Pipelines _pipelines
     cdef Batch _batch

@@ -29,13 +29,17 @@ from sadik.commands.executor import Executor
 from sadik.commands.instruments import RespInstruments
 from sadik.commands.replies import encode
 from sadik.commands.values import Failure, Reply
+from sadik.comms.peers import Peers
 from sadik.config import NodeConfig
 from sadik.env.clock import Clock, monotonic_ns, wall_ms
 from sadik.errors import ProtocolError
 from sadik.kernels import batch as columns
 from sadik.kernels import resp
 from sadik.node.buckets.registry import Bucket
-from sadik.node.coordinator.coordinator import Coordinator
+from sadik.node.coordinator.batches import Batches
+from sadik.node.coordinator.readiness import Readiness
+from sadik.node.coordinator.waking import Waking
+from sadik.node.data.store import Store
 
 log = logging.getLogger("sadik.resp")
 
@@ -75,17 +79,24 @@ class Batcher:
 
     def __init__(
         self,
-        coordinator: Coordinator,
+        batches: Batches,
+        peers: Peers,
+        readiness: Readiness,
+        store: Store,
+        waking: Waking,
         executor: Executor,
         pubsub: PubSub,
         instruments: RespInstruments,
         config: NodeConfig,
         clock: Clock,
     ) -> None:
-        self.window = BatchWindow(self._turn, lambda: self._coordinator.has_others, clock, coordinator.pause)
+        self.window = BatchWindow(self._turn, lambda: self._batches.has_others, clock, peers.pause)
         self.on_answered: Callable[[BatchRuns, columns.Batch, Sequence[int]], None] | None = None
-        self._pipelines = Pipelines(coordinator, executor, pubsub, instruments, config, clock)
-        self._coordinator = coordinator
+        self._pipelines = Pipelines(batches, executor, pubsub, instruments, config, clock)
+        self._batches, self._submit = batches, batches.submit
+        self._readiness = readiness
+        self._store = store
+        self._waking = waking
         self._instruments = instruments
         self._clock = clock
         self._operations_max = config.resp.batch_operations_max
@@ -100,18 +111,18 @@ class Batcher:
     def is_loading(self) -> bool:
         """True until default quorums can be met for the first time. Later each request meets its own."""
         if self._loading:
-            self._loading = not self._coordinator.was_ready()
+            self._loading = not self._readiness.was_ready()
         return self._loading
 
     def _turn(self) -> None:
         """Run the input of all connections in rounds: one batch, then the other commands."""
         taken = buffers = self.window.take()
         arrived_ns = self.window.arrived_ns
-        is_late = monotonic_ns(self._clock) > self._coordinator.batches.awake_until_ns
-        if is_late and self._coordinator.waking.is_holding():
+        is_late = monotonic_ns(self._clock) > self._batches.awake_until_ns
+        if is_late and self._waking.is_holding():
             for buffer in taken:
                 buffer.owner.read_ahead()
-                self._coordinator.waking.holds(buffer.owner.wake)
+                self._waking.holds(buffer.owner.wake)
             return
         try:
             for _ in range(_ROUNDS_PER_TURN):
@@ -154,7 +165,7 @@ class Batcher:
         self._instruments.batch_operations.observe(batch.count)
         runs.unanswered = len(runs.lanes)
         runs.wait()
-        runs.is_far = self._coordinator.submit(batch, runs.stops, partial(self._answer, runs))
+        runs.is_far = self._submit(batch, runs.stops, partial(self._answer, runs))
         if runs.unanswered:
             runs.in_flight = True
             if not runs.is_far:
@@ -173,7 +184,7 @@ class Batcher:
             by_bucket.setdefault(runs.lanes[number].owner.session.bucket, []).append(number)
         for name, some in by_bucket.items():
             try:
-                self._answer_bucket(runs, batch, some, self._coordinator.store.bucket(name))
+                self._answer_bucket(runs, batch, some, self._store.bucket(name))
             except Exception:
                 log.exception("a batch's answers in one bucket were not sent")
 
@@ -267,7 +278,7 @@ class Batcher:
                 protocol = buffer.owner.session.protocol
                 buffer.owner.send(b"".join([encode(reply, protocol) for _, reply in answers]))
             self._count(runs, batch, first, [(name, 1) for name, _ in answers])
-            bucket = self._coordinator.store.bucket(buffer.owner.session.bucket)
+            bucket = self._store.bucket(buffer.owner.session.bucket)
             self._instruments.count_lookups(bucket, leftovers.hits, leftovers.misses)
             for name, reply in answers:
                 if isinstance(reply, Failure):

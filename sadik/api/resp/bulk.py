@@ -10,12 +10,12 @@ from sadik.commands.values import Failure, Reply
 from sadik.env.awaiting import result_of
 from sadik.kernels import batch as columns
 from sadik.kernels import resp
+from sadik.node.coordinator.batches import Batches
 from sadik.node.quorums.options import ANY_ORDER
 
 if TYPE_CHECKING:
     from sadik.commands.services import Services
     from sadik.commands.session import Session
-    from sadik.node.coordinator.coordinator import Coordinator
 
 
 async def find_refused(
@@ -25,7 +25,7 @@ async def find_refused(
 
     Later commands may have been applied, too.
     """
-    if server.coordinator.events.of_fast_writes:
+    if server.node.events.of_fast_writes:
         numbered = enumerate(await server.executor.execute(session, commands))
         return next(((number, reply) for number, reply in numbered if isinstance(reply, Failure)), None)
     limits = server.limits
@@ -56,20 +56,20 @@ async def find_refused(
 
 async def _run(server: Services, session: Session, batch: columns.Batch) -> list[Reply]:
     """Run a batch, and return the replies to its commands; an empty list if all have succeeded."""
-    await answered(server.coordinator, batch)
+    await answered(server.node.batches, batch)
     if max(batch.status) <= columns.NOTHING:
         return []
-    now_ms = server.coordinator.store.clock.wall_ms()
+    now_ms = server.node.clock.wall_ms()
     leftovers = Leftovers(batch, 0, batch.count, resp3=True, now_ms=now_ms)
     replies = await server.executor.execute(session, leftovers.parts + leftovers.rest)
     cut = len(leftovers.parts)
     return [*(reply for _, reply in leftovers.answers(replies[:cut])), *replies[cut:]]
 
 
-async def answered(coordinator: Coordinator, batch: columns.Batch) -> None:
+async def answered(batches: Batches, batch: columns.Batch) -> None:
     """Run a batch whose operations are answered together."""
 
     def submit(done: Callable[[None], None]) -> None:
-        coordinator.submit(batch, [batch.count], lambda batch, runs: done(None), ANY_ORDER)
+        batches.submit(batch, [batch.count], lambda batch, runs: done(None), ANY_ORDER)
 
     await result_of(submit)

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Final, Protocol
 
 from sadik.commands.session import Session
-from sadik.node.limit_hits import LimitHits
-from sadik.node.memory import MemoryLimit
+from sadik.features.limit_hits import LimitHits
+from sadik.node.data.memory import MemoryLimit
 
 _DEFAULT_SHARE: Final = 0.1
 _TIGHT_SHARE: Final = 0.7

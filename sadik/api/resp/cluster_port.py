@@ -24,9 +24,11 @@ from sadik.comms.standing import StandingRequest
 from sadik.comms.transport import Identity, LinkStatistics
 from sadik.env.clock import Clock
 from sadik.errors import InvalidRequest
+from sadik.features.consistent.service import ExactService
 from sadik.ids import NodeId
 from sadik.members.view import Targets, View
-from sadik.node.coordinator.coordinator import Coordinator
+from sadik.node.buckets.registry import BucketRegistry
+from sadik.node.coordinator.batches import Batches
 from sadik.settings import Address
 
 _ASK_MS: Final = 1000
@@ -71,11 +73,13 @@ class ClusterPort:
         is_local: Only clients on this machine reach the address.
     """
 
-    def __init__(self, coordinator: Coordinator, clock: Clock) -> None:
+    def __init__(self, batches: Batches, buckets: BucketRegistry, exact: ExactService, clock: Clock) -> None:
         self.address: Address | None = None
         self.is_local = False
         self._machine = ""
-        self._coordinator = coordinator
+        self._batches = batches
+        self._buckets = buckets
+        self._exact = exact
         self._clock = clock
         self._cluster_id = ""
         self._endpoint: Endpoint[_PortRequest, bytes] | None = None
@@ -109,11 +113,11 @@ class ClusterPort:
     def map_of(self, bucket: bytes, host: str) -> SlotMap:
         """The present map of a bucket, for a client that has reached this node at ``host``."""
         self.look()
-        view, me = self._coordinator.view, self._coordinator.node_id
-        properties = self._coordinator.properties(bucket)
+        view, me = self._batches.view, self._batches.node
+        properties = self._buckets.properties(bucket)
         targets = view.targets(properties.n, bucket)
         partition = (properties.partition or 0) if properties.together else None
-        exact = self._coordinator.exact.buckets.get(bucket)
+        exact = self._exact.buckets.get(bucket)
         order = None if exact is None else exact.owner_order
         place = targets, host, partition, b"" if exact is None else exact.order_id
         found = self._maps.get(place)
@@ -130,7 +134,7 @@ class ClusterPort:
     def _addresses_for(self, host: str) -> dict[NodeId, Address]:
         """The addresses for a client that has reached this node at ``host``."""
         assert self.address is not None, "only clients of the port ask for a map"
-        me = self._coordinator.node_id
+        me = self._batches.node
         found = {
             node: Address(host, one.port) if one.is_everywhere else one
             for node, one in (self._others | {me: self.address}).items()
@@ -145,7 +149,7 @@ class ClusterPort:
 
     def look(self) -> None:
         """Drop the maps if the view or the degraded nodes have changed."""
-        view, degraded = self._coordinator.view, self._coordinator.health.degraded
+        view, degraded = self._batches.view, self._batches.health.degraded
         if view is not self._view or self._degraded.symmetric_difference(degraded):
             self._view, self._degraded = view, frozenset(degraded)
             self._on_change()

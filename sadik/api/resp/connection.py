@@ -10,7 +10,7 @@ replies, and it still reads nothing.
 
 A client may close its side and still read the replies, as ``nc`` does. But in a cluster, a client that closes
 during a pause of the node or after a long wait has *given up*. It may have retried at another node, so its
-remaining input is dropped (``node/takeover/waking.py``).
+remaining input is dropped (``node/coordinator/waking.py``).
 
 After a protocol error a connection *lingers*: the server closes its own side behind the error, and drops
 further input until the next tick. Closing at once, with input unread, would make the operating system reset
@@ -29,15 +29,15 @@ from typing import TYPE_CHECKING, Protocol, cast
 from sadik.commands.admission import Oversized
 from sadik.commands.session import Session
 from sadik.env.tls import TlsStream
+from sadik.features.access.rights import Level
 from sadik.kernels import resp
-from sadik.node.access.rights import Level
 
 if TYPE_CHECKING:
     from sadik.api.resp.client_budget import ClientBudget
     from sadik.commands.instruments import RespInstruments
     from sadik.config import RespConfig
-    from sadik.node.access.quotas import Allowance
-    from sadik.node.changes.events import KeyEvents
+    from sadik.features.access.quotas import Allowance
+    from sadik.features.events.events import KeyEvents
 
 log = logging.getLogger("sadik.resp")
 

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Final
 
 import sadik
+from sadik.api.full_node import FullNode
 from sadik.api.resp.commands.settings import DEFAULTS, bucket_settings
 from sadik.commands.arguments import VALUE_BYTES_MAX_SETTING
 from sadik.commands.command import REDIS_VERSION
@@ -17,7 +18,6 @@ from sadik.config import NodeConfig
 from sadik.env.clock import Clock
 from sadik.env.platforms import machine_bytes, peak_resident_bytes, resident_bytes
 from sadik.node.buckets.registry import ELEMENTS
-from sadik.node.coordinator.coordinator import Coordinator
 
 _CLUSTER: Final = (
     *("cluster_id", "members", "live_members", "layout_version"),
@@ -57,7 +57,7 @@ def settings(config: NodeConfig) -> dict[str, str]:
 def sections(
     facts: ServerFacts,
     instruments: RespInstruments,
-    coordinator: Coordinator,
+    node: FullNode,
     clients: int,
     clients_max: int,
     changed: Sequence[str],
@@ -72,17 +72,17 @@ def sections(
         changed: Settings that CONFIG SET has changed without effect.
         loading: Data commands are still refused; clients that check it wait and ask again.
     """
-    status = coordinator.status()
+    status = node.about.status()
     since_reset = instruments.since_reset
     uptime_s = max(0, (clock.wall_ms() - facts.started_ms) // 1000)
     used = resident_bytes()
     keyspace: dict[str, str | int] = {}
     for database in range(NUMBERED_BUCKETS):
         bucket = str(database).encode()
-        keys = coordinator.keys_here(bucket)
+        keys = node.keyspace.keys_here(bucket)
         if keys:
             # Keys of this node alone: INFO must answer when other nodes do not. DBSIZE counts the cluster's.
-            expires = min(keys, coordinator.about.expiring(bucket))
+            expires = min(keys, node.about.expiring(bucket))
             keyspace[f"db{database}"] = f"keys={keys},expires={expires},avg_ttl=0"
     # INFO changes this field on the port for clients of Redis Cluster.
     cluster: dict[str, str | int] = {"cluster_enabled": 0}
@@ -136,9 +136,9 @@ def sections(
             "instantaneous_input_kbps": f"{instruments.input_s / 1024:.2f}",
             "instantaneous_output_kbps": f"{instruments.output_s / 1024:.2f}",
             "rejected_connections": since_reset(instruments.refused),
-            "expired_keys": coordinator.about.expired() - instruments.expired_at_reset,
-            "evicted_keys": since_reset(coordinator.evicted),
-            "evicted_clients": coordinator.limit_hits.counts["client_buffers"],
+            "expired_keys": node.about.expired() - instruments.expired_at_reset,
+            "evicted_keys": since_reset(node.instruments.evicted),
+            "evicted_clients": node.limit_hits.counts["client_buffers"],
             "keyspace_hits": since_reset(instruments.hits),
             "keyspace_misses": since_reset(instruments.misses),
             "total_error_replies": sum(instruments.errors().values()),
@@ -179,9 +179,9 @@ def error_counts(instruments: RespInstruments, *, with_invented: bool) -> dict[s
     return {f"errorstat_{code}": f"count={count}" for code, count in counts.items()}
 
 
-def memory_of(coordinator: Coordinator, name: bytes) -> dict[str, str | int]:
+def memory_of(node: FullNode, name: bytes) -> dict[str, str | int]:
     """The fields of the section Memory that depend on the connection's bucket."""
-    bucket, count_bytes = coordinator.store.buckets.get(name), coordinator.store.engine.count_bytes
+    bucket, count_bytes = node.buckets.get(name), node.engine.count_bytes
     spaces = (bucket.space, bucket.space | ELEMENTS) if bucket.stored else ()
     fields: dict[str, str | int] = {
         "used_memory_dataset": sum(map(count_bytes, spaces)),
@@ -189,7 +189,7 @@ def memory_of(coordinator: Coordinator, name: bytes) -> dict[str, str | int]:
     }
     if limit := bucket.properties.bytes_max:
         # Alert rules divide the two, so both describe the whole bucket.
-        view, properties = coordinator.view, bucket.properties
+        view, properties = node.batches.view, bucket.properties
         part = (
             1 if properties.together else (view.targets(properties.n).primaries == view.me).any(axis=1).mean()
         )

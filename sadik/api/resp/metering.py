@@ -1,4 +1,4 @@
-"""Checks commands of clients against the limits of their users and buckets (``node/access/quotas.py``).
+"""Checks commands of clients against the limits of their users and buckets (``features/access/quotas.py``).
 
 A command is one request for each key, or element of a collection, that it names. Those that only concern the
 connection or the cluster, such as PING, AUTH and INFO, count nothing.
@@ -24,7 +24,7 @@ from sadik.kernels import batch as columns
 from sadik.kernels import resp
 
 if TYPE_CHECKING:
-    from sadik.node.access.quotas import Allowance, Quotas
+    from sadik.features.access.quotas import Allowance, Quotas
 
 _SCRATCH_OPERATIONS: Final = 1024
 _THROTTLE_PAUSE_S: Final = 0.1

@@ -30,8 +30,8 @@ from sadik.comms.standing import StandingRequest
 from sadik.comms.transport import Frame
 from sadik.env.clock import Clock
 from sadik.errors import ProtocolError
+from sadik.features.access.rights import Right
 from sadik.ids import NodeId
-from sadik.node.access.rights import Right
 from sadik.node.buckets.key_placement import DATABASES
 
 log = logging.getLogger("sadik.resp")

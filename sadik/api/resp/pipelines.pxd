@@ -1,6 +1,7 @@
 cimport cython
 from libc.stdint cimport int64_t
 
+from sadik.node.coordinator.batches cimport Batches
 from sadik.api.resp.batch_window cimport BatchWindow
 from sadik.commands.command cimport Command
 from sadik.commands.executor cimport Executor
@@ -10,7 +11,6 @@ from sadik.commands.session cimport Session
 from sadik.env.clock cimport monotonic_ns, wall_ms
 from sadik.kernels.native.resp cimport ClientBuffer
 from sadik.metrics.children cimport CounterChild, HistogramChild
-from sadik.node.coordinator.coordinator cimport Coordinator
 
 
 cdef Py_ssize_t _FAST_PATH_MAX, _COMMANDS_MAX, _SINGLE_NODE_COMMANDS_MAX
@@ -43,7 +43,7 @@ cdef class Pipelines:
     cdef HistogramChild _latency
     cdef CounterChild _bytes_out
     cdef Py_ssize_t _reply_bytes_max
-    cdef Coordinator _coordinator
+    cdef Batches _batches
 
     @cython.locals(pipeline=Pipeline, client=PipelineClient, round_=PipelineRound, pipelines=list, session=Session, count=Py_ssize_t, together=Py_ssize_t, most=Py_ssize_t)
     cpdef run(self, list commands, BatchWindow window, int64_t arrived_ns, bint loading)

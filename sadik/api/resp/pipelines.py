@@ -27,7 +27,7 @@ from sadik.config import NodeConfig
 from sadik.env.clock import Clock, monotonic_ns, wall_ms
 from sadik.errors import ProtocolError
 from sadik.kernels import resp
-from sadik.node.coordinator.coordinator import Coordinator
+from sadik.node.coordinator.batches import Batches
 
 _COMMANDS_MAX: Final = 2048
 """The most commands of all connections in one round. They take about ten milliseconds."""
@@ -84,14 +84,14 @@ class Pipelines:
 
     def __init__(
         self,
-        coordinator: Coordinator,
+        batches: Batches,
         executor: Executor,
         pubsub: PubSub,
         instruments: RespInstruments,
         config: NodeConfig,
         clock: Clock,
     ) -> None:
-        self._coordinator = coordinator
+        self._batches = batches
         self._executor = executor
         self._pubsub, self._publishers = pubsub, pubsub.publishers
         self._latency, self._bytes_out = instruments.latency, instruments.bytes_out
@@ -106,7 +106,7 @@ class Pipelines:
         """Run a command of each connection, with those behind it that may be under way together."""
         round_, pipelines = PipelineRound(window, arrived_ns), []
         most, now_ms = _COMMANDS_MAX // len(commands), wall_ms(self._clock)
-        count, together = 0, _COMMANDS_MAX if self._coordinator.has_others else _SINGLE_NODE_COMMANDS_MAX
+        count, together = 0, _COMMANDS_MAX if self._batches.has_others else _SINGLE_NODE_COMMANDS_MAX
         for connection, arguments in commands:
             session = connection.session
             session.last_command_ms = now_ms
@@ -151,7 +151,7 @@ class Pipelines:
                     round_.buffers.append(client.buffer)
         round_.unanswered = len(round_.buffers)
         # No turn waits for these commands if they may need another site.
-        if round_.unanswered and not self._coordinator.has_sites:
+        if round_.unanswered and not self._batches.has_sites:
             window.on_sent(round_)
 
     def _fill(
@@ -334,7 +334,7 @@ class Pipelines:
         if client.is_awaited:
             round_.unanswered -= 1
             if not round_.unanswered:
-                awaited = None if self._coordinator.has_sites else round_
+                awaited = None if self._batches.has_sites else round_
                 round_.window.on_answered(
                     awaited, round_.buffers, round_.arrived_ns, monotonic_ns(self._clock)
                 )

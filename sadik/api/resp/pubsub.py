@@ -48,10 +48,10 @@ from sadik.comms.peers import Peers
 from sadik.comms.standing import StandingRequest
 from sadik.comms.transport import Frame, Identity
 from sadik.errors import ProtocolError
+from sadik.features.access.rights import Right
+from sadik.features.events.endings import EventId
 from sadik.ids import NodeId, node_of
 from sadik.kernels import digest
-from sadik.node.access.rights import Right
-from sadik.node.changes.endings import EventId
 
 log = logging.getLogger("sadik.resp")
 

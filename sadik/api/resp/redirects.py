@@ -17,8 +17,8 @@ from sadik.comms.messages import REPLY, Kind, Packed, decoded, encode
 from sadik.comms.peers import Peers
 from sadik.comms.transport import Frame
 from sadik.errors import ProtocolError
+from sadik.features.access.rights import Right
 from sadik.ids import NodeId
-from sadik.node.access.rights import Right
 
 log = logging.getLogger("sadik.resp")
 

@@ -25,6 +25,7 @@ from sadik.comms.endpoint import Endpoint
 from sadik.comms.messages import Kind, Packed
 from sadik.comms.peers import Peers
 from sadik.comms.standing import StandingRequest
+from sadik.comms.time_limits import TimeLimits
 from sadik.comms.transport import Identity
 from sadik.config import NodeConfig
 from sadik.env.awaiting import until
@@ -32,7 +33,10 @@ from sadik.env.clock import Clock
 from sadik.errors import InvalidRequest
 from sadik.ids import NodeId, node_of
 from sadik.kernels import quorum
-from sadik.node.coordinator.coordinator import Coordinator
+from sadik.node.buckets.registry import BucketRegistry
+from sadik.node.coordinator.batches import Batches
+from sadik.node.coordinator.readiness import Readiness
+from sadik.node.coordinator.routing import Routing
 from sadik.node.quorums.sizes import quorum_sizes_of
 from sadik.settings import Address
 
@@ -80,18 +84,26 @@ class Sentinel:
 
     def __init__(
         self,
-        coordinator: Coordinator,
+        batches: Batches,
+        buckets: BucketRegistry,
+        limits: TimeLimits,
+        readiness: Readiness,
+        routing: Routing,
         config: NodeConfig,
         clock: Clock,
         connections: Mapping[int, RespConnection],
         pubsub: PubSub,
     ) -> None:
-        self._coordinator = coordinator
+        self._batches = batches
+        self._buckets = buckets
+        self._limits = limits
+        self._readiness = readiness
+        self._routing = routing
         self._config = config
         self._clock = clock
         self._connections = connections
         self._pubsub = pubsub
-        self._me = coordinator.node_id
+        self._me = batches.node
         self._elections = {name: Election(self._me) for name in config.resp.sentinel_names.split(",")}
         self._peer = config.advertise or config.peer
         is_local = config.resp.sentinel_advertise is None and config.resp.listen.is_loopback
@@ -136,7 +148,7 @@ class Sentinel:
         self._address = ""
         if self._ticker is not None:
             self._update()
-            await until(self._has_handed_over, _WITHDRAW_MS + self._coordinator.limits.extra_ms(2))
+            await until(self._has_handed_over, _WITHDRAW_MS + self._limits.extra_ms(2))
 
     def _has_handed_over(self) -> bool:
         me = node_of(self._me)
@@ -174,7 +186,7 @@ class Sentinel:
 
     def candidates(self, name: str) -> dict[NodeId, Candidate]:
         """The nodes of the layout that have a name and take clients, by this node's knowledge."""
-        view, degraded = self._coordinator.view, self._coordinator.health.degraded
+        view, degraded = self._batches.view, self._batches.health.degraded
         processes = dict(zip(view.nodes, view.up, strict=True))
         unwell = {node_of(one) for one, is_up in processes.items() if not is_up or one in degraded}
         addresses = {process: state.address for process, state in self._voters(name)}
@@ -187,21 +199,20 @@ class Sentinel:
 
     def has_quorum(self) -> bool:
         """Whether this node reaches enough nodes to serve database 0."""
-        coordinator = self._coordinator
-        return coordinator.was_ready() and coordinator.view.live_node_count >= self.nodes_needed()
+        return self._readiness.was_ready() and self._batches.view.live_node_count >= self.nodes_needed()
 
     def nodes_needed(self) -> int:
         """The number of live nodes that the quorums of database 0 need."""
-        properties = self._coordinator.properties(_DATABASE)
+        properties = self._buckets.properties(_DATABASE)
         if properties.consistent:
             return self.node_count() // 2 + 1
-        n = self._coordinator.effective_n(_DATABASE)
+        n = self._routing.effective_n(_DATABASE)
         sizes = quorum_sizes_of(properties, None, n)
         return max(1, *(n // 2 + 1 if size == quorum.EACH else size for size in sizes))
 
     def node_count(self) -> int:
         """The number of nodes in the layout, whether they are up or down."""
-        return len({*map(node_of, self._coordinator.view.nodes)})
+        return len({*map(node_of, self._batches.view.nodes)})
 
     def id_of(self, node: str) -> str:
         """The id of a node. All its processes have the same one."""
@@ -223,7 +234,7 @@ class Sentinel:
         if self._ticker is None:
             return
         now_ns, has_quorum = self._clock.monotonic_ns(), self.has_quorum()
-        unheard = self._linked - self._states.keys() - self._coordinator.health.degraded
+        unheard = self._linked - self._states.keys() - self._batches.health.degraded
         may_decide = has_quorum and not unheard
         self._is_informed |= may_decide
         for name, election in self._elections.items():

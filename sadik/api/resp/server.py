@@ -9,6 +9,7 @@ import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
+from sadik.api.full_node import FullNode
 from sadik.api.listening import Listener, listen
 from sadik.api.logins import Logins
 from sadik.api.resp import information, metering
@@ -41,14 +42,14 @@ from sadik.config import NodeConfig
 from sadik.env.certificates import Certificates
 from sadik.env.clock import Clock
 from sadik.env.ports import SharedPort
+from sadik.features.access.quotas import Allowance, Quotas
+from sadik.features.access.rights import OPERATOR, Right, User
 from sadik.ids import NodeId, stamp_at
 from sadik.kernels import resp
-from sadik.node.access.quotas import Allowance, Quotas
-from sadik.node.access.rights import OPERATOR, Right, User
 from sadik.settings import Address
 
 if TYPE_CHECKING:
-    from sadik.node.coordinator.coordinator import Coordinator
+    pass
 
 _TICK_S: Final = 1.0
 _ASK_MS: Final = 1000
@@ -57,7 +58,7 @@ _TLS_REQUIRED: Final = error("ERR this node speaks TLS: connect with TLS, as red
 
 
 class RespServer:
-    """Serves Redis clients from one coordinator.
+    """Serves Redis clients from one node.
 
     Attributes:
         logins: Tells who a client is.
@@ -79,7 +80,7 @@ class RespServer:
 
     def __init__(
         self,
-        coordinator: Coordinator,
+        node: FullNode,
         config: NodeConfig,
         *,
         clock: Clock,
@@ -89,7 +90,7 @@ class RespServer:
         logins: Logins,
         quotas: Quotas | None = None,
     ) -> None:
-        self.coordinator = coordinator
+        self.node = node
         self.settings = information.settings(config)
         self.limits = config.resp
         self.value_bytes_max = config.limits.value_bytes_max
@@ -97,42 +98,64 @@ class RespServer:
         self._underway_ms = config.limits.request_timeout_ms + config.limits.clock_offset_max_ms
         self.instruments = instruments
         self.logins = logins
-        logins.users.watchers.append(self._on_user)
+        logins.users.on_change.subscribe(self._on_user)
         self._quotas = quotas
         if quotas is not None:
-            quotas.watchers.append(self._on_limits)
+            quotas.on_change.subscribe(self._on_limits)
         self._clock = clock
         self._facts = facts
         self._certificates = certificates
         self._ipv6_only = config.ipv6_only
-        self.budget = ClientBudget(coordinator.store.memory, coordinator.limit_hits)
-        self.waiting = BlockedClients(coordinator, clock)
-        self.scripts = ScriptStore(
-            self.limits, self._ask_others, clock.monotonic_ns, coordinator.store.memory
-        )
+        self.budget = ClientBudget(node.store.memory, node.limit_hits)
+        self.waiting = BlockedClients(node.watches, clock)
+        self.scripts = ScriptStore(self.limits, self._ask_others, clock.monotonic_ns, node.store.memory)
         self.executor = Executor(self, table.COMMANDS, config, clock)
         self.values = SiblingValues(self)
         self._connections: dict[int, RespConnection] = {}
         barrier = InputBarrier(lambda: self.batcher.window.hurry())
         order = MessageOrder(
-            coordinator.node_id,
+            node.id,
             stamp_at(clock.wall_ms()),
             config.limits.request_timeout_ms,
-            lambda: coordinator.health.degraded,
-            lambda: coordinator.keeps_message_order,
+            lambda: node.health.degraded,
+            lambda: node.capabilities.keeps_message_order,
         )
-        self.pubsub = PubSub(self._connections, coordinator.node_id, barrier.add, order)
+        self.pubsub = PubSub(self._connections, node.id, barrier.add, order)
         self.pubsub.may_read = self._may_read
-        self.batcher: Batcher = Batcher(coordinator, self.executor, self.pubsub, instruments, config, clock)
+        self.batcher: Batcher = Batcher(
+            node.batches,
+            node.peers,
+            node.readiness,
+            node.store,
+            node.waking,
+            self.executor,
+            self.pubsub,
+            instruments,
+            config,
+            clock,
+        )
         self.monitors = Monitors(self._connections, self.executor.taps, clock)
         self.saved_ms = facts.started_ms
         self._last_id = 0
-        self.tracking = TrackingTable(coordinator, self._connections)
-        self.events = coordinator.events
-        self.events.publish, self.pubsub.is_first = self.pubsub.publish_event, self.events.endings.note
-        coordinator.settings.watchers.append(self._on_settings)
-        self.cluster = ClusterPort(coordinator, clock)
-        self.sentinel = Sentinel(coordinator, config, clock, self._connections, self.pubsub)
+        self.tracking = TrackingTable(
+            node.batches, node.limit_hits, node.notices, node.peers, node.store, self._connections
+        )
+        self.events = node.events
+        self.events.publish.subscribe(self.pubsub.publish_event)
+        self.pubsub.is_first = self.events.endings.note
+        node.settings.on_change.subscribe(self._on_settings)
+        self.cluster = ClusterPort(node.batches, node.buckets, node.exact, clock)
+        self.sentinel = Sentinel(
+            node.batches,
+            node.buckets,
+            node.peers.limits,
+            node.readiness,
+            node.routing,
+            config,
+            clock,
+            self._connections,
+            self.pubsub,
+        )
         self._has_shared_port = bool(config.process)
         self._listeners: list[Listener] = []
         self._ticker: asyncio.TimerHandle | None = None
@@ -142,7 +165,7 @@ class RespServer:
     @property
     def underway_ms(self) -> int:
         """A write whose stamp is older has ended, whichever node has coordinated it."""
-        return self._underway_ms + self.coordinator.limits.request_extra_ms
+        return self._underway_ms + self.node.peers.limits.request_extra_ms
 
     # Start and stop.
 
@@ -222,8 +245,8 @@ class RespServer:
 
     def on_open(self, connection: RespConnection) -> None:
         """Give a new connection its session, or refuse it beyond ``connections_max``."""
-        coordinator, now_ms = self.coordinator, self._clock.wall_ms()
-        self._last_id = next_id(self._last_id, coordinator.node_id, coordinator.present_members(), now_ms)
+        node, now_ms = self.node, self._clock.wall_ms()
+        self._last_id = next_id(self._last_id, node.id, node.members.present(), now_ms)
         session = Session(
             id=self._last_id,
             address=_address_text(connection.transport.get_extra_info("peername")),
@@ -244,15 +267,15 @@ class RespServer:
     def on_eof(self, connection: RespConnection) -> None:
         """Note that a client has closed its side."""
         connection.eof_ns = self._clock.monotonic_ns()
-        if self.coordinator.waking.is_holding():
+        if self.node.waking.is_holding():
             connection.give_up()
 
     def has_given_up(self, session: Session, begun_ns: int) -> bool:
         """Check whether a client has timed out on its request from ``begun_ns``, and drop its input if so."""
         connection = self._connections.get(session.id)
         if connection is None:
-            return session.is_lost and self.coordinator.has_others
-        if self.coordinator.waking.is_timeout(connection.eof_ns - begun_ns):
+            return session.is_lost and self.node.batches.has_others
+        if self.node.waking.is_timeout(connection.eof_ns - begun_ns):
             connection.give_up()
         return connection.has_given_up
 
@@ -277,7 +300,7 @@ class RespServer:
 
     async def _ask_others(self, *command: bytes) -> list[Reply]:
         """Send a command to all other nodes that are up, and return the replies that come."""
-        view = self.coordinator.view
+        view = self.node.batches.view
         nodes = [node for number, node in enumerate(view.nodes) if number != view.me and view.up[number]]
         return list((await self.ask(nodes, *command)).values())
 
@@ -373,7 +396,7 @@ class RespServer:
         sections = information.sections(
             self._facts,
             self.instruments,
-            self.coordinator,
+            self.node,
             len(self._connections),
             self.limits.connections_max,
             without_effect(self.settings),
@@ -391,7 +414,7 @@ class RespServer:
             listener.keep_alive(seconds)
 
     def reset_statistics(self) -> None:
-        self.instruments.reset(self.coordinator.about.expired())
+        self.instruments.reset(self.node.about.expired())
 
 
 def _address_text(address: object) -> str:

@@ -1,6 +1,6 @@
 """Client-side caching: remembers the keys that connections have read, and tells them of changes.
 
-The node gets a notice of each write from each replica (``node/changes/notices.py``). A notice may overtake
+The node gets a notice of each write from each replica (``features/events/notices.py``). A notice may overtake
 the reply of a read that has still seen the old value. So a key that changes during a read is invalidated
 behind the reply.
 """
@@ -17,18 +17,21 @@ from sadik.api.resp.redirects import Redirects, RedirectTarget
 from sadik.commands.admission import QUEUED
 from sadik.commands.arguments import option_word
 from sadik.commands.replies import push
+from sadik.comms.peers import Peers
 from sadik.env.awaiting import until
-from sadik.node.access.rights import Right
-from sadik.node.changes.notices import FOLLOW_MS, ChangeNotice
-from sadik.node.coordinator.calls import CallOrigin
+from sadik.features.access.rights import Right
+from sadik.features.events.notices import FOLLOW_MS, ChangeNotice, ChangeNotices
+from sadik.features.limit_hits import LimitHits
+from sadik.features.transactions.calls import CallOrigin
+from sadik.node.coordinator.batches import Batches
 from sadik.node.data.items import digest_in_bucket
+from sadik.node.data.store import Store
 
 if TYPE_CHECKING:
     from sadik.api.resp.connection import RespConnection
     from sadik.commands.job import Job
     from sadik.commands.session import Session
     from sadik.ids import NodeId
-    from sadik.node.coordinator.coordinator import Coordinator
 
 CACHING: Final = {b"YES": "optin", b"NO": "optout"}
 """The mode that each word of CLIENT CACHING is for."""
@@ -134,11 +137,24 @@ class TrackingTable:
         keys_max: The oldest keys are invalidated beyond this number, or beyond the table's memory.
     """
 
-    def __init__(self, coordinator: Coordinator, connections: Mapping[int, RespConnection]) -> None:
+    def __init__(
+        self,
+        batches: Batches,
+        limit_hits: LimitHits,
+        notices: ChangeNotices,
+        peers: Peers,
+        store: Store,
+        connections: Mapping[int, RespConnection],
+    ) -> None:
         self.trackers: dict[int, Tracker] = {}
         self.keys_max = KEYS_MAX
-        self.redirects = Redirects(connections, coordinator.peers, self._on_gone, self._on_lost)
-        self._coordinator, self._connections = coordinator, connections
+        self.redirects = Redirects(connections, peers, self._on_gone, self._on_lost)
+        self._batches = batches
+        self._limit_hits = limit_hits
+        self._notices = notices
+        self._peers = peers
+        self._store = store
+        self._connections = connections
         self._readers: OrderedDict[_Address, dict[Tracker, None]] = OrderedDict()
         self._bytes = 0
         self._busy: dict[_Address, dict[Tracker, None]] = {}
@@ -149,7 +165,7 @@ class TrackingTable:
         self._overdue: list[tuple[bytes, bytes, int]] = []
         # By the fingerprint of a record, the client with NOLOOP that has written it.
         self._authors: OrderedDict[int, int] = OrderedDict()
-        coordinator.notices.on_notice = self._on_notice
+        notices.on_notice.subscribe(self._on_notice)
 
     def __len__(self) -> int:
         return len(self._readers)
@@ -167,7 +183,7 @@ class TrackingTable:
         tracker.is_broken = tracker.is_marked = False
         session.origin = CallOrigin(session.id) if noloop else None
         self._use(tracker, session.bucket)
-        await until(self._coordinator.notices.is_confirmed, FOLLOW_MS + self._coordinator.limits.extra_ms())
+        await until(self._notices.is_confirmed, FOLLOW_MS + self._peers.limits.extra_ms())
         tracker.prefixes = prefixes
 
     def stop(self, session: Session) -> None:
@@ -188,7 +204,7 @@ class TrackingTable:
         if tracker.mode == "bcast":
             self._broadcast.setdefault(bucket, {})[tracker] = None
         if len(self._users[bucket]) == 1:
-            self._coordinator.notices.follow(self._users)
+            self._notices.follow(self._users)
 
     def _leave(self, tracker: Tracker, buckets: Iterable[bytes]) -> None:
         count = len(self._users)
@@ -197,7 +213,7 @@ class TrackingTable:
             _remove(self._users, bucket, tracker)
             _remove(self._broadcast, bucket, tracker)
         if len(self._users) < count:
-            self._coordinator.notices.follow(self._users)
+            self._notices.follow(self._users)
 
     # Commands.
 
@@ -215,7 +231,7 @@ class TrackingTable:
         if has_gap:
             self._invalidate_all(tracker)
             return
-        if not all(self._coordinator.view.up):
+        if not all(self._batches.view.up):
             # A fallback keeps writes among its hints, and sends no notice.
             changes |= {address: _UNKNOWN for address in reading if not self._replicas_of(*address)}
         for address in () if tracker.prefixes else reading:
@@ -237,15 +253,15 @@ class TrackingTable:
 
     def shrink(self) -> None:
         """Invalidate the oldest keys while the table is too large."""
-        share = _MEMORY_SHARE * self._coordinator.store.memory.bytes_max
+        share = _MEMORY_SHARE * self._store.memory.bytes_max
         while self._bytes > TABLE_BYTES_MAX or 0 < share < self._bytes or 0 < self.keys_max < len(self):
-            self._coordinator.limit_hits.note("tracked_keys")
+            self._limit_hits.note("tracked_keys")
             (bucket, key), trackers = next(iter(self._readers.items()))
             self._invalidate(next(iter(trackers)), bucket, [key])
 
     def _replicas_of(self, name: bytes, key: bytes) -> int:
         """The number of a key's primaries that are up."""
-        view, bucket = self._coordinator.view, self._coordinator.store.buckets.get(name)
+        view, bucket = self._batches.view, self._store.buckets.get(name)
         targets = view.targets(bucket.properties.n, name)
         if all(view.up):
             return targets.n

@@ -12,13 +12,13 @@ import logging
 from collections.abc import Awaitable, Callable
 from typing import Final
 
+from sadik.api.full_node import FullNode
 from sadik.env.backoff import Backoff, jittered_ns
 from sadik.env.entropy import Entropy
 from sadik.errors import SadikError, StorageFull, Unavailable
+from sadik.features.keyspace.scattering import still_whole, warning
 from sadik.ids import node_of, process_name, process_number
 from sadik.node.buckets.registry import ELEMENTS
-from sadik.node.node import Node
-from sadik.node.whole_buckets.scattering import still_whole, warning
 from sadik.storage.reserve import reserve_of
 
 log = logging.getLogger("sadik.supervisor")
@@ -46,7 +46,7 @@ class Arrangement:
 
     def __init__(
         self,
-        node: Node,
+        node: FullNode,
         wanted: int,
         has_directory: Callable[[int], bool],
         entropy: Entropy,
@@ -157,13 +157,13 @@ class Arrangement:
         self.waits = waits
 
 
-def is_outside(node: Node) -> bool:
+def is_outside(node: FullNode) -> bool:
     """Whether a settled layout gives a process no data, and the process keeps no hints."""
     layout = node.members.state.layout
     return layout.is_settled and node.members.me not in layout.names and not node.hints.statistics().present
 
 
-def is_spare(node: Node) -> bool:
+def is_spare(node: FullNode) -> bool:
     """Whether a process is outside the layout, and has handed all its data to the present replicas."""
     members = node.members
     if not is_outside(node) or not members.reports.is_whole(members.me, members.state.layout.mark):

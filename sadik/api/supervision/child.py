@@ -12,6 +12,7 @@ from typing import Final
 import msgspec
 
 from sadik.api import process
+from sadik.api.full_node import FullNode
 from sadik.api.http import whole_node
 from sadik.api.memory import SharedUse
 from sadik.api.supervision.arrangement import Arrangement, is_outside, is_spare
@@ -19,8 +20,7 @@ from sadik.api.supervision.ports import Ports
 from sadik.config import NodeConfig
 from sadik.env.entropy import SystemEntropy
 from sadik.env.files import SystemFiles
-from sadik.node.node import Node
-from sadik.node.processes.process_directories import directory_of
+from sadik.features.processes.process_directories import directory_of
 
 log = logging.getLogger("sadik.supervisor")
 
@@ -81,7 +81,7 @@ class Child:
         self._state = ChildState()
         self._task: asyncio.Task[None] | None = None
         # The node, and the ticket of its last write, at the moment when it was found to be spare.
-        self._spare: tuple[Node, int] | None = None
+        self._spare: tuple[FullNode, int] | None = None
 
     def run(self, memory: SharedUse) -> int:
         """Serve until SIGTERM, or until the process is spare; returns the exit code.
@@ -98,8 +98,6 @@ class Child:
 
     def _begin(self, serving: process.Serving) -> None:
         node = serving.node
-        # The only replica of a key forgets a delete at once, and a late hint would bring the value back.
-        node.moves.has_late_writes = lambda: node.members.view.has_one_node and bool(node.hints.waiting)
         self._update_state(
             node=node.identity.node_id,
             cluster=node.identity.cluster,
@@ -129,7 +127,7 @@ class Child:
         node, ports = serving.node, self._ports
         until_ns = node.clock.monotonic_ns() + _LINKS_NS
         while node.clock.monotonic_ns() < until_ns:
-            if node.coordinator.ready() or not node.members.view.nodes:
+            if node.readiness.ready() or not node.members.view.nodes:
                 break
             await asyncio.sleep(_POLL_S)
         assert serving.http is not None, "a node of several processes has HTTP"
@@ -137,11 +135,11 @@ class Child:
         await serving.http.share(ports.http, ports.probe)
         self._update_state(is_serving=True)
 
-    async def _arrange(self, node: Node) -> None:
+    async def _arrange(self, node: FullNode) -> None:
         files, root = SystemFiles(), self._config.data_directory
 
         async def disk() -> tuple[int, int]:
-            status = await whole_node.status(node.administration, node.coordinator)
+            status = await whole_node.status(node.administration, node.about)
             return status["live_bytes"], files.free_bytes(root)
 
         arrangement = Arrangement(
@@ -158,7 +156,7 @@ class Child:
             self._update_state(needed=tuple(sorted(arrangement.needed)), is_arranging=is_arranging)
             await asyncio.sleep(_POLL_S if is_arranging else _IDLE_S)
 
-    async def _retire(self, node: Node) -> None:
+    async def _retire(self, node: FullNode) -> None:
         """Serve other processes and nodes until all data has gone to them, then stop."""
         self._update_state(is_serving=True)
         while True:

@@ -11,9 +11,9 @@ from sadik.config import NodeConfig
 from sadik.env.files import Files
 from sadik.env.platforms import count_cores
 from sadik.errors import DirectoryLocked, InvalidRequest, WrongFormat
+from sadik.features.processes import process_directories as directories
 from sadik.ids import PROCESSES_MAX, process_name
 from sadik.node import identity
-from sadik.node.processes import process_directories as directories
 
 log = logging.getLogger("sadik.supervisor")
 

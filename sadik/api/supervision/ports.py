@@ -18,8 +18,8 @@ from sadik.api.process import advertised_at
 from sadik.config import NodeConfig
 from sadik.env.ports import SharedPort
 from sadik.errors import InvalidRequest
+from sadik.features.processes.process_directories import directory_of
 from sadik.ids import NodeId
-from sadik.node.processes.process_directories import directory_of
 from sadik.settings import TCP, Address
 
 log = logging.getLogger("sadik.supervisor")

@@ -19,9 +19,9 @@ from sadik.api.http.line_format import (
 from sadik.commands.replies import texts_of
 from sadik.commands.streams.stream_state import read_stream, stream_items
 from sadik.errors import CorruptRecord
+from sadik.features.collections.stream_records import id_in, is_entry_name
 from sadik.kernels import collection_index, digest, hyperloglog, typed, versions
 from sadik.node.data import amounts
-from sadik.node.elements.stream_records import id_in, is_entry_name
 from sadik.rdb import RdbHash, RdbKey, RdbList, RdbSet, RdbSortedSet, RdbStream, RdbValue
 from sadik.rdb.source import finished
 

@@ -61,9 +61,7 @@ _DIFFERENCES: Final[dict[str, Callable[[Command], bool]]] = {
         row.writes and row.uses_data and (not row.has_one_key or row.count_at > 0)
     ),
     "both sides of a network partition may acquire an NX lock, unless the bucket is strongly consistent "
-    "(docs/consistency.md)": (
-        lambda row: row.name == "set" or row.name.endswith("nx")
-    ),
+    "(docs/consistency.md)": (lambda row: row.name == "set" or row.name.endswith("nx")),
     "two clients may get the same number during a network partition (docs/consistency.md)": lambda row: (
         "incr" in row.name or "decr" in row.name
     ),

@@ -31,9 +31,9 @@ from sadik.commands.keyspace.copying import run
 from sadik.commands.session import CommandError, Session
 from sadik.commands.values import NO_ARRAY, Failure, Reply
 from sadik.commands.waiting import Pops, first_of
+from sadik.features.collections.watches import Watched
+from sadik.features.transactions.interface import ONE_NODE
 from sadik.kernels import typed
-from sadik.node.elements.watches import Watched
-from sadik.node.replication.interface import ONE_NODE
 
 T = TypeVar("T")
 
@@ -81,7 +81,7 @@ async def _first_with_elements(
 ) -> tuple[bytes, Sequence[T]] | None:
     """The first key for which ``attempt`` finds something, with the result. A timeout of None never waits."""
     if timeout_s is not None and call.pipeline.may_wait:
-        call.server.coordinator.check_lists()
+        call.server.node.capabilities.check_lists()
         places = [Watched(call.session.bucket, key, kind) for key in dict.fromkeys(keys)]
         waiting = call.server.waiting
         return await waiting.first(call.session, places, timeout_s, attempt, call.job.has_tried, pops)

@@ -32,9 +32,9 @@ from sadik.commands.datatypes.whole_collections import (
 from sadik.commands.replies import encode, join
 from sadik.commands.session import CommandError
 from sadik.commands.values import Encoded, Reply
+from sadik.features.transactions.interface import COORDINATOR, REPLICA
 from sadik.kernels import collection_index as kernel
 from sadik.kernels import typed
-from sadik.node.replication.interface import COORDINATOR, REPLICA
 
 _STEP: Final = 2000
 """The number of places that one step measures or shows, in a few milliseconds."""

@@ -6,7 +6,7 @@ from sadik.commands.datatypes.field_arguments cimport FieldPlaces, parse_fields,
 from sadik.commands.datatypes.hashes cimport check_kind
 from sadik.kernels.native cimport typed
 from sadik.node.data.records cimport Record
-from sadik.node.data.transaction cimport Transaction
+from sadik.features.transactions.transaction cimport Transaction
 
 cdef Py_ssize_t _PART_FIELDS
 

@@ -53,7 +53,7 @@ def put_field(call: Call, field: Record, value: bytes, when: int) -> None:
 
 def _allow_expiry(call: Call, field: Record) -> None:
     assert field.owner is not None, "a field has a key"
-    call.server.coordinator.check_field_expiries()
+    call.server.node.capabilities.check_field_expiries()
     field.owner.expect_lapse()
 
 

@@ -26,11 +26,11 @@ from sadik.commands.datatypes.whole_collections import last_reply, pick, scan
 from sadik.commands.keyspace.keys import sum_replies
 from sadik.commands.values import OK, Encoded, Reply
 from sadik.errors import WrongType
+from sadik.features.transactions.interface import REPLICA
 from sadik.kernels import collection_index as kernel
 from sadik.kernels import typed
 from sadik.node.data.records import Record
 from sadik.node.quorums.options import DEFAULT, RequestOptions
-from sadik.node.replication.interface import REPLICA
 
 
 def check_kind(record: Record, kind: int) -> None:

@@ -13,8 +13,8 @@ from sadik.commands.command import Command, Handler
 from sadik.commands.datatypes.sorted_set_ranges import ByRank
 from sadik.commands.session import CommandError
 from sadik.commands.values import Encoded, Reply
+from sadik.features.transactions.interface import LENDER
 from sadik.kernels import typed
-from sadik.node.replication.interface import LENDER
 
 _NO_RANK: Final = (
     "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... "

@@ -83,7 +83,7 @@ class OrderedCollection:
         """Make the key a collection, unless it is one."""
         call, owner = self._call, self._owner
         if self.members is None:
-            call.server.coordinator.check_lists()
+            call.server.node.capabilities.check_lists()
             # The last element may be lent, and not removed yet.
             if call.transaction.lent(owner):
                 owner.forget_expiry()

@@ -18,13 +18,13 @@ from sadik.commands.call import Call
 from sadik.commands.datatypes.whole_collections import PART_BYTES, PART_ELEMENTS, stored_payload
 from sadik.commands.lookups import uncounted
 from sadik.errors import SadikError
+from sadik.features.transactions.interface import THIS_NODE
 from sadik.ids import stamp_at
 from sadik.kernels import collection_index as kernel
 from sadik.kernels import typed
 from sadik.members.view import View
 from sadik.node.buckets.properties import are_updates_anywhere
 from sadik.node.quorums.options import RequestOptions
-from sadik.node.replication.interface import THIS_NODE
 
 MANY: Final = 4 * PART_ELEMENTS
 """A smaller range is removed element by element, because it is not worth a proof or a renewal."""
@@ -87,9 +87,9 @@ def _is_only_writer(call: Call, collection: kernel.CollectionIndex) -> bool:
     """False if another node may be changing an element. A renewal would undo that change."""
     if not call.transaction.asks:
         return True
-    coordinator, properties = call.server.coordinator, call.transaction.bucket.properties
+    services, properties = call.server.node, call.transaction.bucket.properties
     return collection.kind != typed.SORTED and not (
-        are_updates_anywhere(properties) or coordinator.health.troubled
+        are_updates_anywhere(properties) or services.health.troubled
     )
 
 
@@ -115,7 +115,7 @@ def _highest_floor(call: Call, collection: kernel.CollectionIndex) -> int:
         return _STAMP_MAX
     # Other nodes may be writing elements that nobody has seen yet.
     latest = stamp_at(call.now_ms - call.server.underway_ms)
-    view = call.server.coordinator.view
+    view = call.server.node.batches.view
     if call.is_nested or not (all(view.up) and view.layout.is_settled):
         return 0
     proven_in, proven = call.fetched(_prove, partial(_prove, call, collection.kind, view, latest))
@@ -134,7 +134,7 @@ async def _prove(call: Call, kind: int, view: View, latest: int) -> tuple[View |
 async def _are_hints_delivered(call: Call, view: View) -> bool:
     others = [node for number, node in enumerate(view.nodes) if number != view.me]
     try:
-        await call.server.coordinator.barrier.probe(others, _ASK_MS)
+        await call.server.node.barrier.probe(others, _ASK_MS)
     except SadikError:
         return False
     return True
@@ -144,7 +144,7 @@ async def _are_replicas_compared(call: Call, kind: int) -> bool:
     executor, session = call.server.executor, uncounted(call.session)
     session.bucket = call.pipeline.bucket
     job = executor.admit(session, [_LENGTHS[kind], call.arguments[1]])
-    count = call.server.coordinator.effective_n(session.bucket)
+    count = call.server.node.routing.effective_n(session.bucket)
     job.options, job.need = RequestOptions(r=count, pr=count), THIS_NODE
     (length,) = await executor.run_jobs(session, [job])
     return isinstance(length, int)

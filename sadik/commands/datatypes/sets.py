@@ -42,10 +42,10 @@ from sadik.commands.keyspace.copying import run
 from sadik.commands.keyspace.keys import sum_replies
 from sadik.commands.session import CommandError
 from sadik.commands.values import Encoded, Reply, Unordered
+from sadik.features.transactions.interface import ONE_NODE, REPLICA
 from sadik.kernels import collection_index as kernel
 from sadik.kernels import typed
 from sadik.node.data.records import Record
-from sadik.node.replication.interface import ONE_NODE, REPLICA
 
 _NOT_POSITIVE: Final = "ERR value is out of range, must be positive"
 

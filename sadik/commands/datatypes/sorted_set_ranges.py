@@ -32,10 +32,10 @@ from sadik.commands.datatypes.whole_collections import (
 )
 from sadik.commands.session import CommandError
 from sadik.commands.values import NO_ARRAY, Encoded, Pairs, Reply
+from sadik.features.transactions.interface import ONE_NODE, REPLICA
 from sadik.kernels import collection_index as kernel
 from sadik.kernels import typed
 from sadik.node.data.records import Record
-from sadik.node.replication.interface import ONE_NODE, REPLICA
 
 
 class ElementRange:

@@ -27,9 +27,9 @@ from sadik.commands.datatypes.whole_collections import (
 from sadik.commands.replies import encode, join
 from sadik.commands.session import CommandError
 from sadik.commands.values import Encoded, Pairs, Reply
+from sadik.features.transactions.interface import REPLICA
 from sadik.kernels import collection_index as kernel
 from sadik.kernels import resp, typed
-from sadik.node.replication.interface import REPLICA
 
 
 def _sum(one: float, other: float) -> float:

@@ -7,7 +7,7 @@ from sadik.commands.values cimport Encoded
 from sadik.kernels.native cimport collection_index as kernel
 from sadik.kernels.native cimport typed
 from sadik.node.data.records cimport Record
-from sadik.node.data.transaction cimport Transaction
+from sadik.features.transactions.transaction cimport Transaction
 
 
 @cython.final

@@ -32,10 +32,10 @@ from sadik.commands.reply_room import ReplyRoom
 from sadik.commands.session import CommandError
 from sadik.commands.values import Encoded, Failure, Joined, Pairs, Reply, size_of
 from sadik.errors import LimitReached, SadikError
+from sadik.features.collections.stream_records import in_copy_order
 from sadik.kernels import collection_index as kernel
 from sadik.kernels import typed
 from sadik.node.data.records import Record
-from sadik.node.elements.stream_records import in_copy_order
 
 PART_ELEMENTS: Final = 1024
 """Elements that change in one commit: some milliseconds of work, in which no other client is served."""

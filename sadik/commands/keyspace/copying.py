@@ -28,8 +28,8 @@ from sadik.commands.keyspace.transfers import BOTH_KEYS_MAY_EXIST, TransferEnd
 from sadik.commands.lookups import uncounted
 from sadik.commands.session import CommandError, Session
 from sadik.commands.values import OK, Reply, unwrapped
+from sadik.features.access.rights import Right
 from sadik.kernels import versions
-from sadik.node.access.rights import Right
 from sadik.node.data.records import Record
 
 _NO_SUCH_KEY: Final = "ERR no such key"
@@ -124,7 +124,7 @@ def copy_with_context(call: Call) -> Reply:
         return None
     collection = call.members(source.kind) if source.kind else None
     entries = None if collection is None else [(source.kind, collection.fingerprint)]
-    return _copy(call, call.server.coordinator.encode_context(source, entries))
+    return _copy(call, call.server.node.contexts.encode(source, entries))
 
 
 def rename_in_one_step(always: bool, call: Call) -> Reply:
@@ -139,7 +139,7 @@ def rename_in_one_step(always: bool, call: Call) -> Reply:
         raise NeedsTask
     while isinstance(reply, Partial):
         assert callable(reply.rest)
-        call.server.coordinator.keep_links_alive()
+        call.server.node.peers.keep_alive()
         reply = reply.rest(call)
     call.transaction.delete(source)
     return reply
@@ -166,7 +166,7 @@ async def _rename(call: Call, *options: bytes) -> bool:
     if call.replication.is_linearizable:
         raise cross_slot_error(call, "both keys", "; nothing was done")
     source, destination = (TransferEnd(call, key, call.session.bucket) for key in (old, new))
-    if call.server.coordinator.takes_dumps() and (pages := await source.read()) and pages[0].kind:
+    if call.server.node.capabilities.takes_dumps() and (pages := await source.read()) and pages[0].kind:
         return await destination.write(pages, not options) and await source.remove(pages, destination)
     for _ in range(_TRIES_MAX):
         context = await run(call, b"SADIK.COPY", old, new, *options)
@@ -186,7 +186,7 @@ def _ends(call: Call, new: bytes, bucket: bytes) -> tuple[TransferEnd, TransferE
     session = call.session
     if not session.user.may(Right.WRITE, bucket):
         raise CommandError(f"NOPERM {session.user.refusal(Right.WRITE, bucket)}")
-    call.server.coordinator.check_transfers()
+    call.server.node.capabilities.check_transfers()
     destination = TransferEnd(call, new, bucket)
     call.server.take_together(destination.session, [[b"SET", new, b""]])
     return TransferEnd(call, call.arguments[1], session.bucket), destination

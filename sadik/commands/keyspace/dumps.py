@@ -33,9 +33,9 @@ from sadik.commands.session import Session
 from sadik.commands.values import Reply
 from sadik.comms.messages import Packed, decoded, encode
 from sadik.errors import InvalidRequest, ProtocolError
+from sadik.features.transactions.interface import LENDER, ONE_NODE, REPLICA
 from sadik.kernels import typed, versions
 from sadik.node.data.records import Record
-from sadik.node.replication.interface import LENDER, ONE_NODE, REPLICA
 
 _ENTRIES_BYTES: Final = 2 << 20
 _LONG_AGO_MS: Final = 1

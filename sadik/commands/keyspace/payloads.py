@@ -17,7 +17,7 @@ from sadik.commands.datatypes.whole_collections import Computation, Steps, last_
 from sadik.commands.keyspace.expiry import invalid_expire_time
 from sadik.commands.session import CommandError
 from sadik.commands.values import OK, Reply
-from sadik.node.replication.interface import LENDER
+from sadik.features.transactions.interface import LENDER
 
 _HINTS: Final = {b"IDLETIME": (INT64_MAX, ""), b"FREQ": (255, " and <= 255")}
 """Hints for Redis' eviction, with their limits. They have no effect."""

@@ -34,9 +34,9 @@ from sadik.commands.reply_room import ReplyRoom
 from sadik.commands.session import CommandError
 from sadik.commands.values import Encoded, Reply, size_of
 from sadik.errors import SadikError
+from sadik.features.transactions.interface import LENDER
 from sadik.kernels import collection_index as kernel
 from sadik.kernels import typed
-from sadik.node.replication.interface import LENDER
 
 STEP: Final = 2048
 """Elements that are sorted, or values that are looked up, in a step of a few milliseconds."""

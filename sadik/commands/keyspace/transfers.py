@@ -18,9 +18,9 @@ from sadik.commands.error_replies import UNKNOWN, raise_if_error
 from sadik.commands.keyspace.dumps import DROP, DUMP, FILL, Dump, PageChanges, dump_in, run_each
 from sadik.commands.session import CommandError
 from sadik.comms.messages import decoded, encode
+from sadik.features.collections.stream_records import GROUPS
+from sadik.features.keyspace.requests import NOTHING_DONE
 from sadik.kernels import typed
-from sadik.node.elements.stream_records import GROUPS
-from sadik.node.whole_buckets.requests import NOTHING_DONE
 
 BOTH_KEYS_MAY_EXIST: Final = "the new key is written, the old one may still be there"
 _INCOMPLETE: Final = "the old key is intact, the new one may be incomplete"

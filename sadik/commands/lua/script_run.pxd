@@ -7,7 +7,7 @@ from sadik.commands.job cimport Job
 from sadik.commands.lua.interpreter cimport Interpreter
 from sadik.commands.lua.script_store cimport ScriptStore
 from sadik.commands.session cimport Session
-from sadik.node.data.transaction cimport Transaction
+from sadik.features.transactions.transaction cimport Transaction
 
 
 cdef Py_ssize_t _ASKS_BEFORE_GUESSING

@@ -26,9 +26,9 @@ from sadik.commands.publishing import check_message
 from sadik.commands.session import CommandError
 from sadik.commands.values import Failure, Reply, size_of, unwrapped
 from sadik.errors import Misrouted, SadikError
+from sadik.features.collections.remote_copies import Unread
+from sadik.features.transactions.interface import COORDINATOR
 from sadik.node.data.records import Record
-from sadik.node.data.remote_copies import Unread
-from sadik.node.replication.interface import COORDINATOR
 
 log = logging.getLogger(LOGGER)
 
@@ -99,7 +99,7 @@ class Confinement:
                 raise NeedsNode(key, COORDINATOR) from None
             if node is not None:
                 raise NeedsNode(key, COORDINATOR)
-        if self._is_undecided and call.server.coordinator.one_coordinator.is_needed(
+        if self._is_undecided and call.server.node.one_coordinator.is_needed(
             self._bucket, (self._first, key)
         ):
             raise NeedsAnswer(None, partial(switch, call.server, call.pipeline))
@@ -171,7 +171,7 @@ class ScriptRun:
             assert isinstance(reply, Failure)
             if reply.value.startswith((_TOO_LONG, _TOO_LARGE)):
                 is_late = reply.value.startswith(_TOO_LONG)
-                call.server.coordinator.limit_hits.note("script_time" if is_late else "script_memory")
+                call.server.node.limit_hits.note("script_time" if is_late else "script_memory")
             raise CommandError(reply.value)
         if self._deferred_deletes:
             transaction.undo(mark, self._deferred_deletes)
@@ -182,7 +182,7 @@ class ScriptRun:
 
     def _check_progress(self) -> None:
         if (failure := self._call.server.scripts.interpreter.overtime()) is not None:
-            self._call.server.coordinator.limit_hits.note("script_time")
+            self._call.server.node.limit_hits.note("script_time")
             raise Unread(CommandError(failure))
         self._check_size()
 
@@ -262,7 +262,7 @@ class ScriptRun:
             log.log(level, "script: %s", text.decode("utf-8", "replace"))
 
     def keep_alive(self) -> None:
-        self._call.server.coordinator.keep_links_alive()
+        self._call.server.node.peers.keep_alive()
 
     # Commands.
 

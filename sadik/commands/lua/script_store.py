@@ -15,7 +15,7 @@ from sadik.commands.lua.script_flags import body_of, flags_of
 from sadik.commands.session import CommandError, Session
 from sadik.commands.values import Failure, Reply, unwrapped
 from sadik.config import GIB, MIB, RespConfig
-from sadik.node.memory import MemoryLimit
+from sadik.node.data.memory import MemoryLimit
 
 SCRIPTS_MAX: Final = 10_000
 """The most scripts that a node keeps. It forgets the least recently used one first."""

@@ -17,8 +17,8 @@ from sadik.commands.lua.script_run import ScriptRun
 from sadik.commands.monitor_text import with_next_script
 from sadik.commands.session import CommandError
 from sadik.commands.values import OK, Reply
-from sadik.node.access.rights import Right
-from sadik.node.replication.interface import COORDINATOR, LENDER
+from sadik.features.access.rights import Right
+from sadik.features.transactions.interface import COORDINATOR, LENDER
 
 _NO_SCRIPT: Final = "NOSCRIPT No matching script. Please use EVAL."
 

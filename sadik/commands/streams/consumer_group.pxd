@@ -4,8 +4,8 @@ from sadik.commands.call cimport Call
 from sadik.kernels.native cimport typed
 from sadik.kernels.native.collection_index cimport CollectionIndex
 from sadik.node.data.records cimport Record
-from sadik.node.elements cimport stream_records as records
-from sadik.node.elements.stream_records cimport GroupProgress
+from sadik.features.collections cimport stream_records as records
+from sadik.features.collections.stream_records cimport GroupProgress
 
 
 @cython.final

@@ -17,12 +17,18 @@ from sadik.commands.datatypes.whole_collections import sum_of_parts
 from sadik.commands.session import CommandError
 from sadik.commands.streams.stream_series import is_settled
 from sadik.commands.values import Reply
+from sadik.features.collections import stream_records as records
+from sadik.features.collections.stream_records import (
+    ID_MAX,
+    EntryGap,
+    EntrySeries,
+    GroupProgress,
+    PendingEntry,
+)
+from sadik.features.transactions.interface import ONE_NODE, REPLICA
 from sadik.kernels import collection_index as kernel
 from sadik.kernels import typed, versions
 from sadik.node.data.records import Record
-from sadik.node.elements import stream_records as records
-from sadik.node.elements.stream_records import ID_MAX, EntryGap, EntrySeries, GroupProgress, PendingEntry
-from sadik.node.replication.interface import ONE_NODE, REPLICA
 
 REFERENCE_OPTIONS: Final = (b"KEEPREF", b"DELREF", b"ACKED")
 """A removal leaves the pending entries of groups, removes them too, or spares what a group needs."""

@@ -1,8 +1,8 @@
 """Streams: entries in the order of their ids. The modules ``group_*.py`` have the consumer groups.
 
-An entry is a record of its own (``node/elements/stream_records.py``). Its name begins with its id, and also
-tells its writer. So two sides of a split may give one id to two entries, and both entries stay. The value is
-the encoded array of the fields.
+An entry is a record of its own (``features/collections/stream_records.py``). Its name begins with its id, and
+also tells its writer. So two sides of a split may give one id to two entries, and both entries stay. The
+value is the encoded array of the fields.
 
 A stream whose newest entry is deleted gets a record with an empty name, which holds that entry's id. So the
 stream still exists, and its ids go on rising.
@@ -40,11 +40,8 @@ from sadik.commands.streams.consumer_group import REFERENCE_OPTIONS
 from sadik.commands.streams.group_trims import GroupTrim
 from sadik.commands.streams.stream_series import link, may_have_state, put_number
 from sadik.commands.values import NO_ARRAY, Encoded, Reply, size_of
-from sadik.kernels import collection_index as kernel
-from sadik.kernels import resp, typed
-from sadik.node.buckets.properties import are_updates_anywhere
-from sadik.node.elements import stream_records as records
-from sadik.node.elements.stream_records import (
+from sadik.features.collections import stream_records as records
+from sadik.features.collections.stream_records import (
     FIRST_ENTRY,
     ID_BYTES,
     ID_MAX,
@@ -52,8 +49,11 @@ from sadik.node.elements.stream_records import (
     NAME_BYTES,
     ranks_of_ids,
 )
-from sadik.node.elements.watches import Watched
-from sadik.node.replication.interface import REPLICA
+from sadik.features.collections.watches import Watched
+from sadik.features.transactions.interface import REPLICA
+from sadik.kernels import collection_index as kernel
+from sadik.kernels import resp, typed
+from sadik.node.buckets.properties import are_updates_anywhere
 
 _PART_MAX: Final = (1 << 64) - 1
 _SEQUENCES: Final = 1 << 64
@@ -134,9 +134,9 @@ def _own_id(call: Call, name: bytes) -> bytes:
 
     XACK and XDEL name an entry by its id alone, so two entries should not share one.
     """
-    coordinator = call.server.coordinator
-    view, properties = coordinator.view, call.transaction.bucket.properties
-    if all(view.up) and not (coordinator.health.troubled or are_updates_anywhere(properties)):
+    services = call.server.node
+    view, properties = services.batches.view, call.transaction.bucket.properties
+    if all(view.up) and not (services.health.troubled or are_updates_anywhere(properties)):
         return name
     # The ranges go to the nodes in turn. The first one is left to a coordinator that suspects nothing.
     number = int.from_bytes(name[8:ID_BYTES]) // _SEQUENCES_OF_NODE
@@ -335,7 +335,7 @@ def delete_ids(call: Call, numbers: list[int]) -> int:
 def place_records(call: Call) -> Reply:
     """SADIK.XPLACE key name value [name value ...]: writes the records of an export."""
     if any(name.startswith(records.STATE) for name in call.arguments[2::2]):
-        call.server.coordinator.check_groups()
+        call.server.node.capabilities.check_groups()
     return place(call, _STREAM, is_record)
 
 
@@ -527,7 +527,7 @@ async def wait_for_entries(call: Call) -> Reply:
 
     found: Sequence[tuple[bytes, Reply]] = await newer(*seen)
     if not found and wanted.block_ms is not None:
-        call.server.coordinator.check_lists()
+        call.server.node.capabilities.check_lists()
         places = [
             Watched(call.session.bucket, key, typed.STREAM, _name_above(last)) for key, last in seen.items()
         ]

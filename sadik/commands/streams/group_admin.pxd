@@ -8,8 +8,8 @@ from sadik.commands.streams.entries cimport id_text, last_id_of, parse_id
 from sadik.commands.streams.group_cursor cimport StreamCounts
 from sadik.kernels.native cimport typed
 from sadik.kernels.native.collection_index cimport CollectionIndex
-from sadik.node.elements cimport stream_records as records
-from sadik.node.elements.stream_records cimport GroupProgress, count_of, ranks_of_ids
+from sadik.features.collections cimport stream_records as records
+from sadik.features.collections.stream_records cimport GroupProgress, count_of, ranks_of_ids
 
 cdef CollectionIndex _stream(Call call, refusal)
 cdef tuple _parse_options(Call call, bint creates)

@@ -28,10 +28,16 @@ from sadik.commands.streams.entries import (
 from sadik.commands.streams.group_cursor import StreamCounts, lag_of
 from sadik.commands.streams.stream_series import put_number, set_entries_added
 from sadik.commands.values import OK, Reply
+from sadik.features.collections import stream_records as records
+from sadik.features.collections.stream_records import (
+    GroupProgress,
+    PendingEntry,
+    count_of,
+    id_in,
+    ranks_of_ids,
+)
 from sadik.kernels import collection_index as kernel
 from sadik.kernels import typed
-from sadik.node.elements import stream_records as records
-from sadik.node.elements.stream_records import GroupProgress, PendingEntry, count_of, id_in, ranks_of_ids
 
 _NO_KEY: Final = "ERR no such key"
 _NO_STREAM: Final = (
@@ -88,7 +94,7 @@ def create(call: Call) -> Reply:
     start = last_id_of(stream.members) if text == b"$" else parse_id(text)
     if find_group(call, call.record, name) is not None:
         raise CommandError("BUSYGROUP Consumer Group name already exists")
-    call.server.coordinator.check_groups()
+    call.server.node.capabilities.check_groups()
     if stream.members is None:
         stream.open()
         stream.write([last_id_record(0)])
@@ -173,7 +179,7 @@ def set_last_id(call: Call) -> Reply:
         raise CommandError(
             "ERR The entries_added specified in XSETID is smaller than the target stream length"
         )
-    call.server.coordinator.check_groups()
+    call.server.node.capabilities.check_groups()
     if added >= 0:
         set_entries_added(call, collection, added)
     if deleted:

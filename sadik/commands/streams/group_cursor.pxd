@@ -3,8 +3,8 @@ cimport cython
 from sadik.commands.streams.consumer_group cimport ConsumerGroup
 from sadik.commands.streams.entries cimport last_id_of
 from sadik.kernels.native.collection_index cimport CollectionIndex
-from sadik.node.elements cimport stream_records as records
-from sadik.node.elements.stream_records cimport GroupProgress, count_of, id_in, ranks_of_ids
+from sadik.features.collections cimport stream_records as records
+from sadik.features.collections.stream_records cimport GroupProgress, count_of, id_in, ranks_of_ids
 
 
 @cython.final

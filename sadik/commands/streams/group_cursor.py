@@ -1,7 +1,7 @@
 """Finds the entries that a consumer group has not delivered, and counts them.
 
 Usually these are the entries above the group's cursor. A *late* entry has reached this node after the cursor
-has passed its id. It lies in a gap (``node/elements/stream_records.py``), and is delivered first.
+has passed its id. It lies in a gap (``features/collections/stream_records.py``), and is delivered first.
 
 This module is compiled (``group_cursor.pxd``).
 """
@@ -17,9 +17,9 @@ from sadik.commands.datatypes.whole_collections import PART_BYTES, PART_ELEMENTS
 from sadik.commands.streams.consumer_group import ConsumerGroup
 from sadik.commands.streams.entries import last_id_of
 from sadik.commands.streams.stream_series import is_settled
+from sadik.features.collections import stream_records as records
+from sadik.features.collections.stream_records import Element, EntryGap, count_of, id_in, ranks_of_ids, tag_in
 from sadik.kernels import collection_index as kernel
-from sadik.node.elements import stream_records as records
-from sadik.node.elements.stream_records import Element, EntryGap, count_of, id_in, ranks_of_ids, tag_in
 
 _GAPS_MAX: Final = 16
 """The most stored gaps that one read examines."""

@@ -6,8 +6,8 @@ from sadik.commands.streams.consumer_group cimport ConsumerGroup, find_group, gr
 from sadik.commands.streams.entries cimport delete_ids, entry_reply, id_text, parse_bound, parse_id
 from sadik.kernels.native cimport typed
 from sadik.kernels.native.collection_index cimport CollectionIndex
-from sadik.node.elements cimport stream_records as records
-from sadik.node.elements.stream_records cimport id_in, ranks_of_ids
+from sadik.features.collections cimport stream_records as records
+from sadik.features.collections.stream_records cimport id_in, ranks_of_ids
 
 cpdef acknowledge(Call call)
 @cython.locals(group=ConsumerGroup)

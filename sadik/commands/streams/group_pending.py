@@ -26,9 +26,9 @@ from sadik.commands.streams.consumer_group import (
 )
 from sadik.commands.streams.entries import delete_ids, entry_reply, id_text, parse_bound, parse_id
 from sadik.commands.values import NO_ARRAY, Reply
+from sadik.features.collections import stream_records as records
+from sadik.features.collections.stream_records import PendingEntry, id_in, ranks_of_ids
 from sadik.kernels import typed
-from sadik.node.elements import stream_records as records
-from sadik.node.elements.stream_records import PendingEntry, id_in, ranks_of_ids
 
 _CLAIMED_DEFAULT: Final = 100
 _LOOKS_PER_CLAIM: Final = 10

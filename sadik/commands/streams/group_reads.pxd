@@ -6,7 +6,7 @@ from sadik.commands.streams.entries cimport by_key, check_may_block, entry_reply
 from sadik.commands.streams.group_cursor cimport EntryPortion, take_undelivered
 from sadik.commands.values cimport size_of
 from sadik.kernels.native cimport typed
-from sadik.node.elements.stream_records cimport count_of, id_in
+from sadik.features.collections.stream_records cimport count_of, id_in
 
 cpdef _parse_after(bytes text)
 cpdef read(Call call)

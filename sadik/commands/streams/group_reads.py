@@ -29,10 +29,10 @@ from sadik.commands.streams.entries import (
 from sadik.commands.streams.group_cursor import EntryPortion, take_undelivered
 from sadik.commands.values import NO_ARRAY, Failure, Reply, size_of
 from sadik.errors import SadikError
+from sadik.features.collections.stream_records import GROUPS, PendingEntry, count_of, id_in
+from sadik.features.collections.watches import Watched
+from sadik.features.transactions.interface import ONE_NODE
 from sadik.kernels import typed
-from sadik.node.elements.stream_records import GROUPS, PendingEntry, count_of, id_in
-from sadik.node.elements.watches import Watched
-from sadik.node.replication.interface import ONE_NODE
 
 _REPLY_BYTES: Final = 4 * PART_BYTES
 """The size at which a reply ends. A reply beyond the output limit would leave entries pending."""

@@ -11,8 +11,8 @@ from sadik.commands.datatypes.ordered import Entry, OrderedCollection
 from sadik.commands.datatypes.whole_collections import PART_ELEMENTS
 from sadik.commands.streams.consumer_group import groups_in
 from sadik.commands.values import Reply
+from sadik.features.collections.stream_records import count_of, id_in, ranks_of_ids
 from sadik.kernels import typed
-from sadik.node.elements.stream_records import count_of, id_in, ranks_of_ids
 
 
 class GroupTrim(NamedTuple):

@@ -1,4 +1,4 @@
-"""Links each new entry of a stream into its node's series (``node/elements/stream_records.py``).
+"""Links each new entry of a stream into its node's series (``features/collections/stream_records.py``).
 
 A series ends after an hour without an entry. Its record goes when no group needs it any more.
 
@@ -10,12 +10,18 @@ from __future__ import annotations
 from typing import Final
 
 from sadik.commands.call import Call
+from sadik.features.collections import stream_records as records
+from sadik.features.collections.stream_records import (
+    ID_BYTES,
+    TAG_BYTES,
+    GroupProgress,
+    encode_numbers,
+    numbers_in,
+)
 from sadik.ids import STAMP_LOGIC_BITS
 from sadik.kernels import collection_index as kernel
 from sadik.kernels import resp, typed
 from sadik.node.data.records import Record
-from sadik.node.elements import stream_records as records
-from sadik.node.elements.stream_records import ID_BYTES, TAG_BYTES, GroupProgress, encode_numbers, numbers_in
 
 _IDLE_MS_MAX: Final = 3_600_000
 _ABOVE_TAGS: Final = b"\xff" * TAG_BYTES
@@ -35,7 +41,7 @@ def may_have_state(call: Call, collection: kernel.CollectionIndex | None) -> boo
     has_state = (
         collection is not None and records.count_of(records.ranks_under(collection, records.STATE)) > 0
     )
-    return has_state or call.server.coordinator.takes_groups()
+    return has_state or call.server.node.capabilities.takes_groups()
 
 
 def put_number(call: Call, name: bytes, number: int) -> None:

@@ -8,10 +8,16 @@ from typing import Final
 from sadik.commands.datatypes.whole_collections import STEP, Steps
 from sadik.commands.replies import texts_of
 from sadik.commands.streams.entries import last_id_of, last_id_record
+from sadik.features.collections import stream_records as records
+from sadik.features.collections.stream_records import (
+    Element,
+    GroupProgress,
+    PendingEntry,
+    encode_numbers,
+    id_in,
+)
 from sadik.kernels import collection_index as kernel
 from sadik.kernels import resp
-from sadik.node.elements import stream_records as records
-from sadik.node.elements.stream_records import Element, GroupProgress, PendingEntry, encode_numbers, id_in
 from sadik.rdb.model import EntryId, RdbConsumer, RdbGroup, RdbPending, RdbStream
 
 _TAG: Final = bytes(records.TAG_BYTES)

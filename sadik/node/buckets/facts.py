@@ -30,7 +30,7 @@ _Number: TypeAlias = Annotated[int, msgspec.Meta(ge=0)]
 
 
 class ConversionPhase(IntEnum):
-    """The progress of a conversion (``node/conversions/driver.py``)."""
+    """The progress of a conversion (``features/conversions/driver.py``)."""
 
     COPYING = 0
     """The keys are copied while clients read and write. In all later phases clients wait."""

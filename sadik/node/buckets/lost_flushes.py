@@ -15,7 +15,7 @@ from typing import Final
 
 from sadik.kernels import versions
 from sadik.node.buckets.facts import ELEMENTS, Bucket
-from sadik.node.data.ranges import LAST_DIGEST
+from sadik.node.ranges import LAST_DIGEST
 from sadik.storage.engine import Engine
 
 _PAGE_KEYS: Final = 512

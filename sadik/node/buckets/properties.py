@@ -8,7 +8,7 @@ import msgspec
 
 from sadik.errors import InvalidRequest
 from sadik.members.copies import Copies, check_copies, count_of
-from sadik.node.quorums.names import Quorum
+from sadik.node.buckets.quorum_names import Quorum
 
 SIBLINGS_CEILING: Final = 64
 LIMIT_MAX: Final = 1 << 60
@@ -32,7 +32,7 @@ class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True, 
     Attributes:
         n: Replicas wanted, or those in each site as text (``members/copies.py``); the effective number is at
             most the nodes of the layout.
-        r, w: Quorum sizes, ``local`` or ``each`` (``node/quorums/names.py``); None is the majority of the
+        r, w: Quorum sizes, ``local`` or ``each`` (``quorum_names.py``); None is the majority of the
             effective n.
         pr, pw: Primaries among them; None is 0.
         lww: Keep only the newest value at merge (last writer wins).
@@ -42,19 +42,19 @@ class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True, 
             earlier versions can read the document.
         slots: The slot of a key in Redis Cluster decides the partition; true, or not there. In a change,
             false switches slots off, and a missing value leaves them as they are.
-        consistent: The bucket is exact (``node/exact``); true, or not there, like ``slots``.
+        consistent: The bucket is exact (``features/consistent``); true, or not there, like ``slots``.
         together: All keys lie in one partition, whatever their tags and slots; true, or not there, like
             ``slots``.
         partition: The partition of a bucket that is together. If a change names none, the node chooses it.
         updates: The coordinator of a key's updates (``node/coordinator/routing.py``). ``spread``: the key's
             first live primary. ``one``: the same node for all keys, while each node holds all keys.
             ``anywhere``: any node that holds the key, so two clients may get the same number. Not there:
-            ``spread``, until a transaction needs ``one`` (``node/whole_buckets/one_coordinator.py``).
+            ``spread``, until a transaction needs ``one`` (``features/keyspace/one_coordinator.py``).
         requests_per_second, bytes_max: Limits for all clients of the cluster together
-            (``node/access/quotas.py``); a number, or absent.
+            (``features/access/quotas.py``); a number, or absent.
         resolver: The name of the function that makes one value of siblings (``causality/resolvers.py``). Not
             there: readers see the newest.
-        evict: At ``bytes_max`` the bucket drops its coldest keys, and refuses no write (``node/caches``);
+        evict: At ``bytes_max`` the bucket drops its coldest keys, and refuses no write (``features/caches``);
             true, or not there. It also drops keys when a node's memory is nearly full.
         eviction: The keys that ``evict`` drops, as in ``maxmemory-policy`` of Redis. Not there: allkeys-lru.
     """

@@ -21,6 +21,7 @@ import msgspec
 
 from sadik.causality import resolvers
 from sadik.decoding import DECODE_ERRORS
+from sadik.env.listeners import Listeners
 from sadik.errors import InvalidRequest, LimitReached, ProtocolError, StorageError
 from sadik.kernels import digest
 from sadik.kernels.buffers import Buffer
@@ -74,33 +75,38 @@ class BucketRegistry:
         on_change: Called with a bucket's name after one of its facts changed, here or elsewhere.
         on_resize: Called after a bucket's N changed.
         on_switch: Called with a bucket as it was and as it is, after its generation has changed.
-        retire: Called with the space that a truncated bucket had, and its N: the engine is to retire it at
-            once, or soon.
+        retire: Has the engine retire the former space of a truncated bucket with some N, now or soon.
         leaving: Such spaces that the engine has not retired yet.
         tagged: The rules by which buckets place their keys (``KeyPlacement.rules``).
         hasher: The hash of the cluster; None for BLAKE3.
-        paused, together, with_one: By name, the buckets whose writes wait, those that are together, and those
-            with ``updates=one``.
-        converted: By name, the buckets with a conversion under way.
-        unbatched: By name, the buckets whose commands no kernel may run: paused ones, and those with a
-            resolver.
+        paused, together, with_one: By name, the buckets that are paused, together, or have ``updates=one``.
+        converted: By name, the buckets with a conversion in progress.
+        unbatched: By name, the buckets that no kernel may serve: paused ones, and those with a resolver.
         caches: By name, the buckets with ``evict``.
         on_caches: Called after a fact of a cache has changed.
         on_use: Takes a bucket with ``evict``, the digests of keys in use, whether some are written, and
             whether they come from another replica.
         resolvers: Makes one value of siblings.
-        newest: Gives a stamp that no value of earlier runs exceeds; until it is set, one beyond all stamps.
+        newest: Gives a stamp that no value of earlier runs exceeds; by default one beyond all stamps.
     """
 
     name: Final = "buckets"
 
-    def __init__(self, engine: Engine, placement: KeyPlacement | None = None) -> None:
-        self.on_change: Callable[[bytes], None] = _ignore
-        self.on_resize: Callable[[], None] = lambda: None
-        self.on_switch: Callable[[Bucket, Bucket], None] = lambda before, bucket: None
-        self.retire: Callable[[int, Copies], None] = lambda space, n: engine.retire(space)
-        self.leaving: Collection[int] = ()
-        self.newest: Callable[[], int] = _highest_stamp
+    def __init__(
+        self,
+        engine: Engine,
+        placement: KeyPlacement | None = None,
+        *,
+        node: str = "",
+        retire: Callable[[int, Copies], None] | None = None,
+        leaving: Collection[int] = (),
+        newest: Callable[[], int] = lambda: 1 << 64,
+    ) -> None:
+        self.on_change: Listeners[[bytes]] = Listeners()
+        self.on_resize: Listeners[[]] = Listeners()
+        self.on_switch: Listeners[[Bucket, Bucket]] = Listeners()
+        self.retire = retire or (lambda space, n: engine.retire(space))
+        self.leaving, self.newest = leaving, newest
         self.summary = TableSummary()
         self._placement = placement or KeyPlacement()
         self.hasher = self._placement.hasher
@@ -118,9 +124,9 @@ class BucketRegistry:
         self.with_one: dict[bytes, Bucket] = {}
         self.unbatched: dict[bytes, Bucket] = {}
         self.caches: dict[bytes, Bucket] = {}
-        self.on_caches: Callable[[], None] = lambda: None
-        self.on_use: Callable[[Bucket, Buffer, bool, bool], None] = lambda *use: None
-        self.resolvers = Resolvers()
+        self.on_caches: Listeners[[]] = Listeners()
+        self.on_use: Listeners[[Bucket, Buffer, bool, bool]] = Listeners()
+        self.resolvers = Resolvers(node)
         self._space_last = 0
         for name, value in engine.system_items():
             if not name.startswith(_PREFIX):
@@ -181,6 +187,12 @@ class BucketRegistry:
             if bucket.properties is not DEFAULTS:
                 bucket.rule = self._placement.rule(bucket.prefix, bucket.properties)
         return bucket
+
+    def properties(self, name: bytes) -> BucketProperties:
+        return self.get(name).properties
+
+    def is_exact(self, name: bytes) -> bool:
+        return name in self.by_name and self.by_name[name].is_exact
 
     def key_order(self, name: bytes) -> bytes:
         """A tag of the order in which a bucket's keys are listed now. A cursor holds for one such order."""
@@ -586,12 +598,3 @@ def _kind_of(bucket: Bucket) -> BucketProperties:
     """The properties of a bucket without ``slots`` and ``updates=one``, which change no quorum."""
     properties, _ = split_updates(bucket.properties)
     return msgspec.structs.replace(properties, slots=msgspec.UNSET) if properties.slots else properties
-
-
-def _ignore(name: bytes) -> None:
-    """Default of ``on_change``."""
-
-
-def _highest_stamp() -> int:
-    """Default of ``newest``: beyond all stamps, so that no foreign truncation drops a whole space."""
-    return 1 << 64

@@ -6,18 +6,17 @@ A node that lacks a resolver still stores and repairs its bucket. Only a read of
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
 from sadik.causality.resolvers import Resolver, load_resolver
 from sadik.errors import InvalidRequest
+from sadik.kernels import versions
 from sadik.node.buckets.facts import Bucket
-from sadik.node.data.records import Record
 
 log = logging.getLogger("sadik.resolvers")
 
-LEVEL: Final = 6
-"""Feature level of nodes that know the property ``resolver``."""
 _REASON_CHARACTERS_MAX: Final = 300
 
 
@@ -28,21 +27,21 @@ class Resolvers:
         node: The name of the node, for errors.
     """
 
-    def __init__(self) -> None:
-        self.node = ""
+    def __init__(self, node: str) -> None:
+        self.node = node
         self._loaded: dict[str, Resolver] = {}
         self._logged: set[str] = set()
 
-    def resolve(self, bucket: Bucket, record: Record) -> bytes | None:
+    def resolve(self, bucket: Bucket, siblings: Callable[[], list[versions.Value]]) -> bytes | None:
         """The one value for the siblings of a key; None without siblings, and with the default resolver.
 
         Raises:
             InvalidRequest: The resolver is missing, has raised an error, or has returned no bytes.
         """
         name = bucket.properties.resolver
-        if not name or len(siblings := record.siblings()) < 2:
+        if not name or len(values := siblings()) < 2:
             return None
-        return self._call(name, [one.payload for one in siblings])
+        return self._call(name, [value.payload for value in values])
 
     def resolve_or_none(self, bucket: Bucket, payloads: list[bytes]) -> bytes | None:
         """The one value for some siblings; None with the default resolver, and with one that fails."""

@@ -17,13 +17,14 @@ cdef object _CLIENT, _ASKED
 
 cdef class Batches:
     cdef readonly QuorumTracker quorums
-    cdef readonly object node, view, routes, health, now_ns, updates, layout_mark, tag
+    cdef readonly object node, view, routes, health, now_ns, updates, layout_mark, tag, protocol
     cdef readonly bint forwards_updates, is_alone, has_earlier
     cdef public object on_behind
     cdef BatchStore _store
-    cdef object _fallback, _exact, _instruments, _timeout_ms
+    cdef object _fallback, _instruments, _timeout_ms
     cdef Py_ssize_t _bytes_max
-    cdef bint _has_others
+    cdef bint _has_replicas
+    cdef public bint has_others, has_sites
     cdef tuple _last_rules
     cdef public int64_t awake_until_ns
     cdef readonly Peers _peers
@@ -41,7 +42,6 @@ cdef class Batches:
     @cython.locals(found=int, last_rules=tuple, span=BatchSpan)
     cpdef route(self, Flight flight, source)
     cdef _rules_of(self, bucket, options)
-    cdef _route_exact(self, Flight flight, BatchSpan span, source)
     cdef _apply(self, Flight flight, source)
     cdef _fail_writes(self, Flight flight, source, error)
     cpdef ask(self, Flight flight, ticket)

@@ -12,7 +12,7 @@ Some operations leave their batch, and their answers come back into it:
 
 - An update needs the old value, so R replicas are asked for its key first (``updates.py``).
 - No primary can be reached, so this node coordinates as a fallback (``fallback.py``).
-- A bucket is exact, so the owner of each partition runs the operations (``node/exact/batches.py``).
+- The bucket has a protocol of its own (``protocol.py``).
 
 Nothing here knows the event loop. The callers bring views, lost links and ticks.
 
@@ -40,15 +40,13 @@ from sadik.node.coordinator import refusals
 from sadik.node.coordinator.differences import DivergentReads
 from sadik.node.coordinator.fallback import FallbackCoordinator, MissedWrites
 from sadik.node.coordinator.flight import Done, Flight
+from sadik.node.coordinator.protocol import BucketProtocol
 from sadik.node.coordinator.quorum_tracker import QuorumTracker
 from sadik.node.coordinator.refusals import encode_failures
 from sadik.node.coordinator.routing import Choice, Routes
 from sadik.node.coordinator.touched import TouchedKeys
 from sadik.node.coordinator.updates import Updates
-from sadik.node.data.batch_store import BatchSpan
 from sadik.node.data.store import Store
-from sadik.node.exact.batches import ExactBatches, leave_to_handlers
-from sadik.node.exact.service import ExactService
 from sadik.node.health import NodeHealth
 from sadik.node.instruments import CoordinatorInstruments
 from sadik.node.quorums.options import RequestOptions
@@ -59,6 +57,8 @@ from sadik.storage.service import SyncService
 Rules = tuple[quorum.Table, int, int, int, int, int, int]
 """The replicas of a bucket, its R, W, PR and PW, and the W and PW of its next replicas."""
 
+TICK_MS: Final = 50
+"""A coordinator looks this often for overdue requests, and repeats misrouted ones."""
 TIMEOUT_MS_MAX: Final = 1 << 40
 """A longer time limit is cut to these 35 years, so that its deadline fits 64 bits."""
 
@@ -82,6 +82,7 @@ class Batches:
         routes: The coordinators in that view.
         layout_mark: ``Layout.mark`` of that view.
         is_alone, tag, has_earlier: ``View.alone``, ``Routes.tag`` and ``Routes.earlier``, for each request.
+        has_others, has_sites: Batches may wait for other nodes, and for other sites.
         touched: The keys that were used since a takeover.
         awake_until_ns: A later time shows that the event loop has stood still since its last tick.
         now_ns: Gives the monotonic time.
@@ -102,13 +103,14 @@ class Batches:
         view: View,
         hints: HintStore,
         fallback: FallbackCoordinator,
-        exact: ExactService,
+        health: NodeHealth,
+        on_behind: Callable[[NodeId], None],
         instruments: CoordinatorInstruments,
     ) -> None:
         self.node = node
-        self.health = NodeHealth(node, store, config.limits.clock_offset_max_ms)
+        self.health = health
         self.now_ns = store.clock.monotonic_ns
-        self.on_behind: Callable[[NodeId], None] = lambda node: None
+        self.on_behind = on_behind
         self.forwards_updates = False
         self._timeout_ms = config.limits.request_timeout_ms
         self._bytes_max = config.peers.in_flight_bytes_max
@@ -118,14 +120,14 @@ class Batches:
         self.awake_until_ns = 0
         self._fallback = fallback
         self._instruments = instruments
-        self._exact = ExactBatches(exact, store, instruments, self._take_own, config.limits.value_bytes_max)
+        self.protocol = BucketProtocol()
         self.quorums = QuorumTracker(
             node=node,
             peers=peers,
             sync=sync,
             hint_sync=fallback.sync,
             missed=MissedWrites(hints, instruments.hints_lost),
-            exact=self._exact,
+            run_protocol=lambda flight, index: self.protocol.run(flight, index, self.view),
             differences=DivergentReads(store, peers, instruments, self.run),
             health=self.health,
             instruments=instruments,
@@ -145,6 +147,9 @@ class Batches:
         """The monotonic time at which a request that begins now is over."""
         timeout_ms = self._timeout_ms if options is None or options.timeout_ms is None else options.timeout_ms
         return monotonic_ns(self._store.clock) + min(timeout_ms, _TIMEOUT_MS_MAX) * 1_000_000
+
+    def set_protocol(self, protocol: BucketProtocol) -> None:
+        self.protocol = protocol
 
     def set_timeout(self, timeout_ms: int) -> None:
         """Change the time limit of requests that bring none."""
@@ -168,7 +173,8 @@ class Batches:
         self.routes, self.view = routes, routes.view
         self.layout_mark = self.view.layout.mark
         self.is_alone, self.tag, self.has_earlier = self.view.alone, routes.tag, bool(routes.earlier)
-        self._has_others = len(self.view.nodes) > 1
+        self._has_replicas = len(self.view.nodes) > 1
+        self.has_others, self.has_sites = not self.is_alone, len(self.view.site_names) > 1
         # The properties of the bucket that was routed last, and the rules that follow from them.
         self._last_rules: tuple[BucketProperties, Rules] | None = None
         self.quorums.on_routes(routes)
@@ -278,7 +284,7 @@ class Batches:
         options, found = flight.options, 0
         for span in flight.batch.spans:
             if span.bucket.is_exact:
-                self._route_exact(flight, span, source)
+                self.protocol.route(flight, span, source, self.view)
                 continue
             last_rules = self._last_rules
             if last_rules is not None and last_rules[0] is span.bucket.properties and options is None:
@@ -308,25 +314,14 @@ class Batches:
             self._last_rules = properties, rules
         return rules
 
-    def _route_exact(self, flight: Flight, span: BatchSpan, source: int) -> None:
-        """Give each operation to the owner of its partition, which may be this node."""
-        if source == _CLIENT and not flight.is_part:
-            leave_to_handlers(flight, span)
-        table = self._exact.table(span.bucket.name, self.view, is_passed=source == quorum.PEER)
-        if not span.first:
-            # The first call tells the tally where the batch comes from.
-            flight.tally.route(0, 0, table, 1, 1, 0, 0, source, False)
-        flight.tally.route(span.first, span.stop, table, 1, 1, 0, 0, quorum.CLIENT, False)
-        flight.is_far |= len(self.view.site_names) > 1
-
     def _apply(self, flight: Flight, source: int) -> int:
         """Do this node's part of a batch; returns the ticket of the write."""
         if flight.stored is None or not flight.batch.has_place(_HERE):
             return 0
         try:
-            has_asked = self._has_others and source == _ASKED
+            has_asked = self._has_replicas and source == _ASKED
             ticket = self._store.apply(
-                flight.batch, flight.stored, self._has_others and not has_asked, has_asked
+                flight.batch, flight.stored, self._has_replicas and not has_asked, has_asked
             )
         except StorageError as error:
             self._fail_writes(flight, source, error)
@@ -386,7 +381,9 @@ class Batches:
 
         def done(answered: columns.Batch, runs: Sequence[int]) -> None:
             failures = encode_failures(answered.errors, 0, answered.count) if answered.errors else b""
-            self._take_own(flight, index, packets.encode_answers(answered, 0, answered.count, failures))
+            self.take_local_answers(
+                flight, index, packets.encode_answers(answered, 0, answered.count, failures)
+            )
 
         part = Flight(
             batch, [batch.count], done, monotonic_ns(self._store.clock), flight.deadline_ns, flight.options
@@ -395,7 +392,7 @@ class Batches:
         flight.open += 1
         return part
 
-    def _take_own(self, flight: Flight, index: bytes, answers: bytes) -> None:
+    def take_local_answers(self, flight: Flight, index: bytes, answers: bytes) -> None:
         """Take the answers of operations that have run apart on this node."""
         self.quorums.take_answers(flight, self.node, index, answers)
 

@@ -46,8 +46,7 @@ class FallbackCoordinator(DotSource):
         self._store = store
         self._hints = hints
         self._entropy = entropy
-        hints.on_sets_lost = self.redraw_actor
-        store.before_leaving = self.keep_hinted
+        hints.on_sets_lost.subscribe(self.redraw_actor)
 
     def redraw_actor(self) -> None:
         self.actor = draw_actor(self._entropy)

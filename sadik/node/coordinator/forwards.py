@@ -25,8 +25,8 @@ from sadik.kernels import packets, quorum
 from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.flight import Flight
 from sadik.node.coordinator.refusals import encode_failures, leave
+from sadik.node.coordinator.waking import Waking
 from sadik.node.instruments import CoordinatorInstruments
-from sadik.node.takeover.waking import Waking
 
 log = logging.getLogger("sadik.coordinator")
 

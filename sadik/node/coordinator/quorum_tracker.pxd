@@ -22,7 +22,7 @@ cdef class QuorumTracker:
     cdef readonly object view, routes, differences, unanswered
     cdef public Py_ssize_t bytes_held
     cdef public list misrouted
-    cdef object _node, _sync, _hint_sync, _missed, _exact, _health, _instruments
+    cdef object _node, _sync, _hint_sync, _missed, _run_protocol, _health, _instruments
     cdef object _nodes, _view_number, _layout, _clock
     cdef dict _replica_seconds
     cdef CounterChild _done, _forwarded

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import logging
 from array import array
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
@@ -37,7 +37,6 @@ from sadik.node.coordinator.relays import Relayed, by_relay, pass_on
 from sadik.node.coordinator.routing import Routes
 from sadik.node.coordinator.unanswered import UnansweredRequests
 from sadik.node.data import items
-from sadik.node.exact.batches import ExactBatches
 from sadik.node.health import NodeHealth
 from sadik.node.instruments import CoordinatorInstruments
 from sadik.storage.service import SyncService
@@ -107,7 +106,7 @@ class QuorumTracker:
         sync: SyncService,
         hint_sync: SyncService,
         missed: MissedWrites,
-        exact: ExactBatches,
+        run_protocol: Callable[[Flight, bytes], None],
         differences: DivergentReads,
         health: NodeHealth,
         instruments: CoordinatorInstruments,
@@ -127,7 +126,7 @@ class QuorumTracker:
         self._hint_sync = hint_sync
         self._awaits_syncs = sync.is_awaited or hint_sync.is_awaited
         self._missed = missed
-        self._exact = exact
+        self._run_protocol = run_protocol
         self._health = health
         self._instruments = instruments
         self._replica_seconds = instruments.replica_seconds
@@ -196,7 +195,7 @@ class QuorumTracker:
             if what == _FORWARD and number == len(nodes):
                 # An answer that comes at once must not end the batch.
                 flight.open += 1
-                self._exact.run(flight, index, self.view)
+                self._run_protocol(flight, index)
                 flight.open -= 1
                 continue
             if what == _FORWARD and peers.is_silent(nodes[number]):

@@ -16,12 +16,14 @@ import numpy as np
 import numpy.typing as npt
 
 from sadik.causality.context import decode_hint
+from sadik.errors import InvalidRequest
 from sadik.ids import NodeId
 from sadik.kernels import digest, quorum
 from sadik.members.view import NOBODY, Targets, View
 from sadik.node.buckets.properties import are_updates_anywhere
 from sadik.node.buckets.registry import Bucket, BucketRegistry
 from sadik.node.data.items import HashedKey
+from sadik.node.quorums.options import RequestOptions
 from sadik.node.quorums.sizes import QuorumSizes
 
 Numbers = npt.NDArray[np.uint16]
@@ -246,7 +248,7 @@ class Routing:
     """Chooses the node for a key by the present routes.
 
     Args:
-        owner: Gives the node for a key of an exact bucket (``ExactRecords.owner``).
+        owner: ``BucketProtocol.leader``.
     """
 
     def __init__(
@@ -305,6 +307,18 @@ class Routing:
             return None
         number = next(iter(fastest or live), int(targets.coordinator[partition]))
         return None if number in (view.me, NOBODY) else view.nodes[number]
+
+    def check_options(self, bucket: bytes, options: RequestOptions) -> None:
+        """Raise ``InvalidRequest`` if a quorum exceeds the effective N."""
+        effective = self.effective_n(bucket)
+        for name in ("r", "w", "pr", "pw"):
+            asked = getattr(options, name)
+            if isinstance(asked, int) and asked > effective:
+                raise InvalidRequest(f"{name}={asked} is more than the {effective} replica(s) of this bucket")
+
+    def effective_n(self, bucket: bytes) -> int:
+        """Replicas a key of the bucket has: min(N, nodes in the layout)."""
+        return self._routes().view.targets(self._buckets.properties(bucket).n, bucket).n
 
 
 def _node_in(view: View, chosen: Numbers, bucket: Bucket, key: bytes) -> NodeId | None:

@@ -12,6 +12,7 @@ from typing import Final
 
 import numpy as np
 
+from sadik.comms.messages import Packed, Unsigned
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 
@@ -23,6 +24,18 @@ _IS_COORDINATED: Final = bytes(place not in (columns.OTHER, columns.END) for pla
 def keys_of(batch: columns.Batch) -> np.ndarray[tuple[int], np.dtype[np.uint64]]:
     """The first 8 bytes of each operation's digest, which a key and its elements share."""
     return np.frombuffer(batch.digests, np.uint64, 2 * batch.count)[::2]
+
+
+class ConflictsRequest(Packed, frozen=True):
+    """CONFLICTS: the keys of some updates that have their quorum. The reply has those that are in conflict.
+
+    Attributes:
+        keys: The first 8 bytes of each key's digest.
+        layout: ``Layout.mark`` of the layout in which the updates have run.
+    """
+
+    keys: bytes
+    layout: Unsigned
 
 
 class TouchedKeys:

@@ -20,7 +20,7 @@ This module is compiled (``updates.pxd``).
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -41,7 +41,6 @@ from sadik.node.data.store import Store
 from sadik.node.health import UNREAD
 from sadik.node.quorums.options import RequestOptions
 from sadik.node.repair.hints import HintStore
-from sadik.node.replication.interface import Failures, by_key
 from sadik.storage.engine import ERROR
 
 if TYPE_CHECKING:
@@ -57,6 +56,14 @@ _STRANGE: Final = quorum.STRANGE
 _SHORT: Final = quorum.SHORT
 _HERE: Final = columns.HERE
 _END: Final = columns.END
+
+Failures = dict[bytes, SadikError]
+"""Errors by the digests of keys."""
+
+
+def by_key(records: Iterable[Record], failure: SadikError) -> Failures:
+    """One error for the keys of some records."""
+    return {(record.owner or record).digest: failure for record in records}
 
 
 class PendingCommit:

@@ -7,12 +7,12 @@ from sadik.kernels.native cimport versions
 from sadik.kernels.native.batch cimport Batch
 from sadik.kernels.native.merkle cimport Forest
 from sadik.node.buckets.facts cimport Bucket
-from sadik.node.changes.feed cimport ChangeFeed
+from sadik.node.data.change_feed cimport ChangeFeed
 from sadik.node.data.records cimport Record, RecordOwner
 from sadik.node.data.stamps cimport Backdating, StampBound
-from sadik.node.elements.collection_cache cimport CollectionCache
-from sadik.node.memory cimport MemoryLimit
-from sadik.node.repair.trees cimport Trees
+from sadik.node.data.observer cimport WriteObserver
+from sadik.node.data.memory cimport MemoryLimit
+from sadik.node.data.trees cimport Trees
 from sadik.storage.losses cimport LossWatch
 
 cdef int64_t _NEVER_MS
@@ -27,7 +27,7 @@ cdef class BatchSpan:
 
 cdef class BatchStore(RecordOwner):
     cdef public object engine, buckets, hybrid, deadlines
-    cdef public CollectionCache collection_cache
+    cdef readonly WriteObserver observer
     cdef public object applied_at, ticket_last, refusal, _entropy, _value_bytes_max
     cdef public Py_ssize_t read_bytes_max
     cdef public MemoryLimit memory

@@ -22,14 +22,14 @@ from sadik.kernels import deadlines, replica, versions
 from sadik.kernels.buffers import Buffer
 from sadik.node.buckets.facts import Bucket
 from sadik.node.buckets.registry import BucketRegistry
-from sadik.node.changes.feed import ChangeFeed
+from sadik.node.data.change_feed import ChangeFeed
 from sadik.node.data.fence import FencedBackdating
 from sadik.node.data.items import hash_names
+from sadik.node.data.memory import MemoryLimit, growing
+from sadik.node.data.observer import WriteObserver
 from sadik.node.data.records import Record, RecordOwner, draw_actor
 from sadik.node.data.stamps import GAP, StampBound
-from sadik.node.elements.collection_cache import CollectionCache
-from sadik.node.memory import MemoryLimit, growing
-from sadik.node.repair.trees import Trees
+from sadik.node.data.trees import Trees
 from sadik.storage.engine import DIGEST_BYTES, ERROR, Engine, ReadBatch
 from sadik.storage.losses import LossWatch
 
@@ -62,7 +62,7 @@ class BatchStore(RecordOwner):
         refusal: Why the engine has refused the latest write; None if it took the write.
         memory: Says whether the node has memory for more data.
         deadlines: Stored keys of which a value will expire.
-        collection_cache: Collections in memory.
+        observer: Sees all changes.
         changes: Tells its listeners of changed keys.
     """
 
@@ -76,7 +76,6 @@ class BatchStore(RecordOwner):
         read_bytes_max: int,
         value_bytes_max: int,
         clock_offset_max_ms: int,
-        collections_bytes_max: int,
     ) -> None:
         self.engine = engine
         self.bound = StampBound(engine, hybrid, clock_offset_max_ms)
@@ -94,12 +93,13 @@ class BatchStore(RecordOwner):
         self._value_bytes_max = value_bytes_max
         self._entropy = entropy
         self.deadlines = deadlines.Deadlines()
-        self.collection_cache = CollectionCache(
-            engine, collections_bytes_max, entropy, self._note_unreadable, buckets.hasher, self.memory
-        )
+        self.observer = WriteObserver()
         self.changes = ChangeFeed(engine)
         self._losses = LossWatch(engine)
         RecordOwner.__init__(self, draw_actor(entropy), 0)
+
+    def set_observer(self, observer: WriteObserver) -> None:
+        self.observer = observer
 
     def lay_out(self, batch: columns.Batch, merging: bool = False) -> None:
         """Fill in the spaces, floors and properties of a batch's buckets.
@@ -185,7 +185,7 @@ class BatchStore(RecordOwner):
         within = int(np.searchsorted(repeated.cumsum(), self.read_bytes_max, side="right"))
         return max(within, 1)
 
-    def _note_unreadable(self, digest: bytes) -> None:
+    def note_unreadable(self, digest: bytes) -> None:
         if self.trees is not None:
             self.trees.note_unreadable(digest)
 
@@ -356,7 +356,7 @@ class BatchStore(RecordOwner):
             # These sets have replaced records that could not be read, and may be older than those were.
             for index in range(stored.taken):
                 if stored.status[index] == ERROR and batch.status[index] == replica.MERGED:
-                    self._note_unreadable(batch.digest(index))
+                    self.note_unreadable(batch.digest(index))
         done = stored.taken
         while done < batch.count:
             # The stored sets may be much larger than the new ones. The rest is merged in parts.
@@ -412,7 +412,7 @@ class BatchStore(RecordOwner):
         self.ticket_last = ticket
         if has_listeners:
             self.changes.tell(batch)
-        self.collection_cache.update(batch)
+        self.observer.update(batch)
         if batch.has_due(0, _NEVER_MS):
             self.deadlines.add(batch.count, batch.digests, batch.due)
         if self.trees is not None:

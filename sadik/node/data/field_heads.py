@@ -14,9 +14,6 @@ from typing import Final
 from sadik.kernels import typed, versions
 from sadik.node.data.amounts import series_start
 
-LEVEL: Final = 8
-"""The feature level of fields that expire."""
-
 _METADATA: Final = struct.Struct("<QQ?")
 """The metadata of a field's head: two stamps (floor and reach, see ``typed.pyi``), and a flag for a value."""
 _EXPIRY_ACTOR: Final = typed.HASH

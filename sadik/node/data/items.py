@@ -79,3 +79,8 @@ def encode_items(items: Sequence[Item], reason: int, owner: bytes = b"") -> byte
 def has_value(view: typed.View) -> bool:
     """Return True if a record holds a string, a counter, or the head of a collection."""
     return bool(view.kind) or view.value is not None or view.total is not None
+
+
+def token_of(digest: bytes) -> int:
+    """The first 64 bits of a digest, which a key and its elements share."""
+    return int.from_bytes(digest[:8], "little")

@@ -15,8 +15,7 @@ from sadik.errors import ClockError, CorruptRecord, LimitReached, WrongType
 from sadik.ids import STAMP_LOGIC_BITS, NodeId
 from sadik.kernels import collection_index as kernel
 from sadik.kernels import typed, versions
-from sadik.node.data import amounts, field_heads
-from sadik.node.garbage_collection import pruning
+from sadik.node.data import amounts, field_heads, pruning
 
 _HIDDEN: Final = (1 << 64) - 1
 _HOUR: Final = 3_600_000 << 16

@@ -7,22 +7,21 @@ The class knows buckets, stamps and the actor, but no clients, peers or quorums.
 from __future__ import annotations
 
 from array import array
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from sadik.causality.clock import WALL_MS_MAX, HybridClock
 from sadik.env.clock import Clock
 from sadik.env.entropy import Entropy
+from sadik.env.listeners import Listeners
 from sadik.errors import LimitReached, StorageError
 from sadik.kernels import batch as columns
 from sadik.kernels import typed, versions
 from sadik.members.copies import Copies
 from sadik.node.buckets.registry import ELEMENTS, Bucket, BucketRegistry
-from sadik.node.changes.marks import WatchMarks
 from sadik.node.data.batch_store import BatchStore
 from sadik.node.data.items import HashedKey, Item, digest_in
-from sadik.node.data.ranges import LAST_DIGEST
 from sadik.node.data.records import Record
-from sadik.node.elements.collection_cache import range_of
+from sadik.node.ranges import LAST_DIGEST, range_of
 from sadik.storage.engine import ERROR, STORED, VALUE_BYTES_MAX, Engine, Entry, by_space
 
 Address = tuple[bytes, ...]
@@ -30,7 +29,6 @@ Address = tuple[bytes, ...]
 
 BucketAddress = tuple[Bucket, *tuple[bytes, ...]]
 """An address that has the ``Bucket`` object in place of the bucket's name."""
-BeforeRemoval = Callable[[bytes, Callable[[Sequence[int]], Sequence[Item]]], Awaitable[None]]
 
 _PAGE_KEYS = 512
 _SEARCH_KEYS = 16
@@ -45,9 +43,6 @@ class Store(BatchStore):
         proven: Every replica durably has every write below this stamp, and no older copy can arrive.
         on_ended: Gets the digests of the keys whose collections a merge has ended.
         on_gap: Called if a merge has brought back a collection whose elements this node may have removed.
-        marks: Tell WATCH whether a key has changed.
-        before_leaving: Awaited before keys are removed because other nodes have them now. It gets their
-            digests, and a function that gives the items of some of them.
     """
 
     def __init__(
@@ -62,18 +57,15 @@ class Store(BatchStore):
         horizon: int,
         clock_offset_max_ms: int,
         value_bytes_max: int = VALUE_BYTES_MAX,
-        collections_bytes_max: int = 256 << 20,
         underway_ms: int = 0,
     ) -> None:
-        limits = read_bytes_max, value_bytes_max, clock_offset_max_ms, collections_bytes_max
+        limits = read_bytes_max, value_bytes_max, clock_offset_max_ms
         super().__init__(engine, buckets, clock, hybrid, entropy, *limits)
         self.backdating.reach_ms = min(underway_ms, WALL_MS_MAX)
         self.horizon = horizon
         self.proven = 0
-        self.before_leaving: BeforeRemoval = _do_nothing
-        self.on_ended: Callable[[Sequence[bytes]], None] = lambda digests: None
-        self.on_gap: Callable[[], None] = lambda: None
-        self.marks = WatchMarks(self.changes, self.collection_cache, self.actor)
+        self.on_ended: Listeners[[Sequence[bytes]]] = Listeners()
+        self.on_gap: Listeners[[]] = Listeners()
 
     def stamps_greatest(self, bucket: Bucket) -> Iterator[int]:
         """The greatest stamp in each page of a bucket.
@@ -106,9 +98,9 @@ class Store(BatchStore):
             self.changes.tell(batch)
         if batch is not None:
             self.refusal = None
-            self.collection_cache.update(batch)
+            self.observer.update(batch)
             self.deadlines.add(batch.count, batch.digests, batch.due)
-        self.collection_cache.remove(removed)
+        self.observer.remove(removed)
         return self.ticket_last
 
     def store_staged(
@@ -253,13 +245,9 @@ class Store(BatchStore):
 
     def has_elements(self, record: Record) -> bool:
         """Whether this node holds a live element of a collection (``RecordOwner``)."""
-        view, bucket = record.view, self.buckets.get(record.bucket)
-        cached = self.collection_cache.get(record.digest)
-        if cached is not None and (cached.collection.key, cached.collection.kind) == (record.name, view.kind):
-            if cached.collection.floor < view.bottom:
-                cached.collection.raise_floor(view.bottom)
-            if cached.collection.floor == view.bottom and cached.collection.expired_at_ms <= record.now_ms:
-                return len(cached.collection) > cached.collection.count_expired(record.now_ms)
+        if (known := self.observer.has_elements(record)) is not None:
+            return known
+        bucket = self.buckets.get(record.bucket)
         return any(name is not None for name in self.search_elements(bucket, record))
 
     def search_elements(self, bucket: Bucket, record: Record, kind: int = 0) -> Iterator[bytes | None]:
@@ -312,11 +300,11 @@ class Store(BatchStore):
         self.engine.remove_many(gone)
         if has_listeners:
             self.changes.tell(None)
-        self.collection_cache.remove(gone)
+        self.observer.remove(gone)
         for space, removed in by_space(entries).items():
-            if not space & ELEMENTS and len(self.collection_cache):
+            if not space & ELEMENTS:
                 for entry in removed:
-                    self.collection_cache.forget_empty(entry.digest)
+                    self.observer.forget_empty(entry.digest)
             if self.trees is not None:
                 n = self.buckets.of(removed[0].name).properties.n
                 fingerprints = [versions.fingerprint(entry.digest, entry.value or b"") for entry in removed]
@@ -327,10 +315,6 @@ class Store(BatchStore):
         """``remove`` for elements in buckets of property ``n``, with their fingerprints (uint64 each)."""
         self.changes.track_removal(digests)
         self.engine.remove_many(digests)
-        self.collection_cache.remove(digests)
+        self.observer.remove(digests)
         if self.trees is not None:
             self.trees.update(n, len(digests), b"".join(digests), fingerprints, bytes(len(fingerprints)))
-
-
-async def _do_nothing(digests: bytes, items: Callable[[Sequence[int]], Sequence[Item]]) -> None:
-    """Default of ``before_leaving``."""

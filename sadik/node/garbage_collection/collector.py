@@ -32,15 +32,14 @@ from sadik.errors import StorageError, StorageFull
 from sadik.ids import stamp_at
 from sadik.kernels import deadlines, typed, versions
 from sadik.node.buckets.registry import ELEMENTS, Bucket
-from sadik.node.data import field_heads
-from sadik.node.data.items import digest_in, has_value, key_bytes
-from sadik.node.data.ranges import LAST_DIGEST
+from sadik.node.data import field_heads, pruning
+from sadik.node.data.items import Item, digest_in, has_value, key_bytes
+from sadik.node.data.pruning import collect
 from sadik.node.data.records import Record
 from sadik.node.data.store import Store
-from sadik.node.garbage_collection import pruning
-from sadik.node.garbage_collection.pruning import collect
 from sadik.node.garbage_collection.revival import Reviver
 from sadik.node.garbage_collection.sweeping import HiddenElements, TombstoneSweeper
+from sadik.node.ranges import LAST_DIGEST
 from sadik.storage.engine import DIGEST_BYTES, Entry, by_space
 
 _PAGE_KEYS = 256
@@ -108,13 +107,23 @@ class Collector:
         confirmer: None for a replica without a node around it.
     """
 
-    def __init__(self, store: Store, clock: Clock, horizon_ms: int, skew_ms: int = 0) -> None:
-        self.confirmer: Confirmer | None = None
-        self.reviver = Reviver(store)
+    def __init__(
+        self,
+        store: Store,
+        clock: Clock,
+        horizon_ms: int,
+        skew_ms: int = 0,
+        *,
+        confirmer: Confirmer | None = None,
+        share: Callable[[Item], None] = lambda item: None,
+        collect_exact: Callable[[Sequence[Entry], int], int] = lambda entries, now_ms: 0,
+    ) -> None:
+        self.confirmer = confirmer
+        self.reviver = Reviver(store, share)
         self._removed = 0
         self.reduced = 0
         self.expired = 0
-        self.collect_exact: Callable[[Sequence[Entry], int], int] = lambda entries, now_ms: 0
+        self.collect_exact = collect_exact
         self._store = store
         self._clock = clock
         self._horizon_ms = horizon_ms

@@ -14,11 +14,11 @@ from typing import Final
 from sadik.errors import StorageError
 from sadik.kernels import typed, versions
 from sadik.node.buckets.registry import ELEMENTS, Bucket
+from sadik.node.data import pruning
 from sadik.node.data.items import Item, digest_in, has_value, key_bytes
 from sadik.node.data.pages import bounds
-from sadik.node.data.ranges import LAST_DIGEST, range_of
 from sadik.node.data.store import Store
-from sadik.node.garbage_collection import pruning
+from sadik.node.ranges import LAST_DIGEST, range_of
 from sadik.storage.engine import PackedScan
 
 _PAGE_KEYS: Final = 512
@@ -46,8 +46,8 @@ class Reviver:
         share: Sends the record of a revived key to its other replicas.
     """
 
-    def __init__(self, store: Store) -> None:
-        self.share: Callable[[Item], None] = lambda item: None
+    def __init__(self, store: Store, share: Callable[[Item], None]) -> None:
+        self.share = share
         self._store = store
         self._floors = {name: bucket.floor for name, bucket in store.buckets.by_name.items()}
         # By flushed bucket, the last element that was searched.

@@ -1,7 +1,7 @@
 cimport cython
 
 from sadik.kernels.native cimport versions
-from sadik.node.data.ranges cimport range_of
+from sadik.node.ranges cimport range_of
 
 @cython.locals(
     digests=bytes, names=bytes, values=bytes, bucket=bytes, name_lengths=list, value_lengths=list, is_exact=bint, is_wanted=bint,

@@ -18,11 +18,11 @@ from sadik.kernels import typed, versions
 from sadik.members.copies import Copies
 from sadik.node.buckets.registry import ELEMENTS, Bucket
 from sadik.node.data.items import KEY_DIGEST_BYTES, digest_in, has_value, key_bytes
-from sadik.node.data.ranges import LAST_DIGEST, range_of
+from sadik.node.data.pruning import is_expired, is_unconfirmed, proof_needed
 from sadik.node.data.store import Store
-from sadik.node.garbage_collection.pruning import is_expired, is_unconfirmed, proof_needed
 from sadik.node.garbage_collection.revival import Reviver, newer_kind
 from sadik.node.garbage_collection.sifting import sift
+from sadik.node.ranges import LAST_DIGEST, range_of
 from sadik.storage.engine import Entry, PackedScan, by_space
 
 _PAGE_KEYS: Final = 512
@@ -109,7 +109,7 @@ class HiddenElements:
     def add(self, key: Entry, bucket: Bucket, since_ms: int, confirmed_ms: int = 0) -> None:
         """Queue a key for the removal of its hidden elements. ``_EndedKey`` explains the times."""
         if not _may_hold_elements(self._store, bucket):
-            self._store.collection_cache.forget_empty(key.digest)
+            self._store.observer.forget_empty(key.digest)
             return
         if (ended := self._keys.get(key.digest)) is None:
             ended = self._keys[key.digest] = _EndedKey(key.name, since_ms)
@@ -195,7 +195,7 @@ class HiddenElements:
             ended.after = after
             self._keys[digest] = ended
             return
-        self._store.collection_cache.forget_empty(digest)
+        self._store.observer.forget_empty(digest)
         if ended.after:
             _remember(self._cleared, digest, ended.bottom)
         if ended.again_ms is not None:

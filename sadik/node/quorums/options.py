@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from sadik.errors import InvalidRequest
-from sadik.node.quorums.names import Quorum
+from sadik.node.buckets.quorum_names import Quorum
 
 _NAMES = ("r", "w", "pr", "pw", "timeout_ms", "ttl_ms")
 _BY_SITE: Final[dict[tuple[str, str], Quorum]] = {

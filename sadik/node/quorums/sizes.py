@@ -11,8 +11,8 @@ from typing import NamedTuple
 from sadik.kernels import quorum
 from sadik.members.copies import count_of
 from sadik.members.view import NOBODY, Targets, View
+from sadik.node.buckets.quorum_names import OF_SITES, Quorum
 from sadik.node.buckets.registry import BucketProperties
-from sadik.node.quorums.names import OF_SITES, Quorum
 from sadik.node.quorums.options import DEFAULT, RequestOptions
 
 

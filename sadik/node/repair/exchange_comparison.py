@@ -31,7 +31,7 @@ from sadik.kernels import digest, merkle, replica, versions
 from sadik.kernels.buffers import Hasher
 from sadik.members.copies import Copies, check_copies, in_order
 from sadik.node.data.items import Item
-from sadik.node.data.ranges import LAST_DIGEST
+from sadik.node.ranges import LAST_DIGEST
 from sadik.node.repair import exchange_messages as messages
 from sadik.node.repair.exchange_messages import Call
 from sadik.node.repair.holdings import ExchangeStore, LocalKey

@@ -24,6 +24,7 @@ from sadik.comms.peers import Peers
 from sadik.env.awaiting import woken
 from sadik.env.clock import Clock
 from sadik.env.entropy import Entropy, random_uint64
+from sadik.env.listeners import Listeners
 from sadik.errors import SadikError, Unavailable
 from sadik.ids import NodeId
 from sadik.members.copies import Copies, Order
@@ -86,7 +87,7 @@ class Exchanges(BackgroundWorker):
         last_complete: The number of the last round that has left out no key and no node of this node's part.
         merges_moving: Rounds also merge the keys that clients are writing to.
         end_doubt: Gives up the regions that the engine cannot read.
-        refill: Makes the copier of pages for one exchange (``moves/refills.py``), if there may be one.
+        refill: Makes the copier of pages for one exchange (``rebalancing/refills.py``), if there may be one.
         on_empty: Called with each new value of ``is_empty``.
     """
 
@@ -105,6 +106,8 @@ class Exchanges(BackgroundWorker):
         facts: Callable[[], bytes],
         hints: HintStore,
         pace: Pace,
+        refill: Callable[[NodeId, ExchangeProgress, Callable[[], None]], PageCopier | None],
+        end_doubt: Callable[[], Awaitable[None]],
         pause_ms: int = PAUSE_MS,
     ) -> None:
         super().__init__("exchange")
@@ -133,11 +136,8 @@ class Exchanges(BackgroundWorker):
         self._rounds = self._exchanges = self._failures = self.whole_rounds = 0
         self.rounds_begun = self.last_complete = self._rounds_when_empty = 0
         self._is_empty = self.merges_moving = False
-        self.on_empty: Callable[[bool], None] = lambda is_empty: None
-        self.refill: Callable[[NodeId, ExchangeProgress, Callable[[], None]], PageCopier | None] = (
-            lambda node, progress, on_page: None
-        )
-        self.end_doubt: Callable[[], Awaitable[None]] = self._accept_loss
+        self.on_empty: Listeners[[bool]] = Listeners()
+        self.refill, self.end_doubt = refill, end_doubt
         self._losses_repaired = self._gaps = self._gaps_filled = 0
         self._resumed_ns = 0
         self._requested_ns: int | None = None
@@ -288,9 +288,6 @@ class Exchanges(BackgroundWorker):
         done = self._round
         is_whole = self.is_complete and all(self._holdings.trees.unreadable.values())
         return bool(self._errors or done.unbuilt or done.keys_moving or done.keys_refused or not is_whole)
-
-    async def _accept_loss(self) -> None:
-        self._holdings.engine.accept_loss()
 
     async def _repair_unreadable(self, *, whole: bool) -> None:
         """Repair this node's unreadable records, or give them up.

@@ -18,7 +18,7 @@ from sadik.errors import CorruptRecord, InvalidRequest
 from sadik.ids import NodeId
 from sadik.kernels import digest
 from sadik.kernels import hints as kernel
-from sadik.node.data.ranges import digest_range
+from sadik.node.ranges import digest_range
 
 _VERSION: Final = 1
 _HEADER: Final = struct.Struct("<BBBBQ16s")

@@ -23,13 +23,14 @@ from dataclasses import dataclass
 from typing import Final, Literal, NamedTuple
 
 from sadik.env.clock import Clock
+from sadik.env.listeners import Listeners
 from sadik.errors import CorruptRecord, LimitReached, StorageError
 from sadik.ids import NodeId
 from sadik.kernels import hints as kernel
 from sadik.kernels import versions
 from sadik.kernels.buffers import Buffer
 from sadik.node.data.items import Item
-from sadik.node.data.ranges import digest_range
+from sadik.node.ranges import digest_range
 from sadik.node.repair.hint_records import Hint, OwnerRange, decode
 from sadik.storage.engine import ABSENT, DIGEST_BYTES, STORED, Engine
 
@@ -130,12 +131,21 @@ class HintStore:
         given_up: The number of refused hints that no other node keeps. The callers count them.
     """
 
-    def __init__(self, engine: Engine, clock: Clock, *, bytes_max: int, age_ms: int) -> None:
+    def __init__(
+        self,
+        engine: Engine,
+        clock: Clock,
+        *,
+        bytes_max: int,
+        age_ms: int,
+        is_void: Callable[[NodeId, bytes], bool] = lambda owner, name: False,
+    ) -> None:
         self._engine = engine
         self._clock = clock
         self._bytes_max = bytes_max
         self._age_ms = age_ms
-        self.on_sets_lost: Callable[[], None] = lambda: None
+        self.on_sets_lost: Listeners[[]] = Listeners()
+        self.is_void = is_void
         self.given_up = 0
         self._owners: dict[NodeId, _HintOwner] = {}
         self._ticket = 0
@@ -150,7 +160,6 @@ class HintStore:
         # The statistics take milliseconds, which the first hint of an outage should not cost.
         self._room = bytes_max - engine.statistics().live_bytes
         # By the first two bytes of a digest, whether a hint may have a set. A partition shares no prefix.
-        self.is_void: Callable[[NodeId, bytes], bool] = lambda owner, name: False
         self._prefixes = bytearray((self.has_sets,)) * _PREFIXES
         self._stored = sum(map(self._count, self._owners.values()))
         self._ended: dict[Ending, int] = {"delivered": 0, "expired": 0, "dropped": 0}

@@ -12,10 +12,10 @@ from sadik.kernels.buffers import Hasher
 from sadik.members.copies import Copies
 from sadik.node.buckets.registry import Bucket
 from sadik.node.data.items import Item
-from sadik.node.data.ranges import digest_range
+from sadik.node.data.trees import Trees, bucket_of
+from sadik.node.ranges import digest_range
 from sadik.node.repair.exchange_messages import PAGE_BYTES_MAX, PAGE_KEYS_MAX, Listing
 from sadik.node.repair.oversized import OversizedSets
-from sadik.node.repair.trees import Trees, bucket_of
 from sadik.storage.engine import DIGEST_BYTES, Engine
 
 WithoutForgotten = Callable[[bytes, bytes, bool], bytes]

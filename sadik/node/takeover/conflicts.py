@@ -21,8 +21,7 @@ from sadik.node.coordinator import refusals
 from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.flight import Flight
 from sadik.node.coordinator.routing import Routes
-from sadik.node.coordinator.touched import keys_of
-from sadik.node.takeover.messages import ConflictsRequest
+from sadik.node.coordinator.touched import ConflictsRequest, keys_of
 
 _UPDATING: Final = (columns.ADD, columns.DELETE, columns.MAKE, columns.CLAIM, columns.APPEND, columns.SCORE)
 

@@ -54,15 +54,3 @@ class ToldView(Packed, frozen=True):
     fence: Unsigned = 0
     changes: Unsigned = 0
     distances: dict[NodeId, Unsigned] = msgspec.field(default_factory=dict)
-
-
-class ConflictsRequest(Packed, frozen=True):
-    """CONFLICTS: the keys of some updates that have their quorum. The reply has those that are in conflict.
-
-    Attributes:
-        keys: The first 8 bytes of each key's digest.
-        layout: ``Layout.mark`` of the layout in which the updates have run.
-    """
-
-    keys: bytes
-    layout: Unsigned

@@ -18,6 +18,7 @@ from sadik.comms.links import Links
 from sadik.comms.messages import MESSAGE_CHARACTERS_MAX, decoded, encode
 from sadik.comms.peers import Peers
 from sadik.config import ClusterConfig
+from sadik.env.listeners import Listeners
 from sadik.errors import InvalidRequest, StorageError
 from sadik.ids import NodeId, is_node_majority, node_of
 from sadik.kernels import digest
@@ -27,15 +28,14 @@ from sadik.members.view import View
 from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.routing import Choice, Mode, Routes, mode_of
+from sadik.node.coordinator.waking import TICK_NS, Waking
 from sadik.node.data.fence import FencedBackdating
-from sadik.node.exact.service import ExactService
 from sadik.node.repair.hints import HintStore
 from sadik.node.takeover.absence import OVERLOADED, SUSPECTED, Absence
 from sadik.node.takeover.agreement import Agreement, Change, merged, passing_over
 from sadik.node.takeover.conflicts import EarlierUpdates
 from sadik.node.takeover.messages import Terms, ToldView
 from sadik.node.takeover.reachability import distances, distances_to_report, topology_of
-from sadik.node.takeover.waking import TICK_NS, Waking
 
 log = logging.getLogger("sadik.members")
 
@@ -66,6 +66,7 @@ class Takeover:
     Attributes:
         is_silent: ``Links.is_silent``.
         is_complete: Tells whether this node has no known loss of data.
+        on_health: Gets the nodes that should not coordinate, and those that were suspected just now.
     """
 
     def __init__(
@@ -75,18 +76,18 @@ class Takeover:
         backdating: FencedBackdating,
         batches: Batches,
         buckets: BucketRegistry,
-        exact: ExactService,
         hints: HintStore,
         members: Membership,
         peers: Peers,
         links: Links,
         waking: Waking,
+        is_complete: Callable[[], bool],
         stored: Mapping[str, bytes],
         store: Callable[[str, bytes], None],
     ) -> None:
         self.is_silent = links.is_silent
-        self.is_complete: Callable[[], bool] = lambda: True
-        self._batches, self._buckets, self._exact, self._hints = batches, buckets, exact, hints
+        self.is_complete = is_complete
+        self._batches, self._buckets, self._hints = batches, buckets, hints
         self._members, self._peers, self._links, self._store = members, peers, links, store
         self._me, self._health, self._now_ns = batches.node, batches.health, batches.now_ns
         self._patience_ns, self._timeout_ns = config.takeover_ms * _MS, config.peer_timeout_ms * _MS
@@ -115,9 +116,10 @@ class Takeover:
         self._woke_ns = self._ticked_ns - self._timeout_ns
         self._is_leaving = self._is_settled = self._is_updating = self._is_stale = self._is_stopped = False
         self._is_refilling = False
-        links.take_view, self._health.on_change = self._on_told, self._update
-        exact.on_places = self._release
-        self.on_demoted: Callable[[], None] = lambda: None
+        links.take_view = self._on_told
+        self._health.on_change.subscribe(self._update)
+        self.on_health: Listeners[[Collection[NodeId], Collection[NodeId]]] = Listeners()
+        self.on_demoted: Listeners[[]] = Listeners()
         peers.watch(lambda peer: None, self._on_link_down)
         self._update()
 
@@ -512,8 +514,8 @@ class Takeover:
             self._batches.on_routes(routes)
             if self.is_passed_over:
                 self.on_demoted()
-            self._release()
-        self._tell_exact(is_mixed)
+            self.retry_held()
+        self._report_health(is_mixed)
 
     def _refill_counts(self) -> tuple[int, int]:
         """``Routes.refilling`` and ``Routes.unreached``. A node holds one replica of a key at most."""
@@ -523,15 +525,15 @@ class Takeover:
         unreached = {*self._view.nodes} - {*reached, self._me} if refilling else ()
         return len({*map(node_of, refilling)}), len({*map(node_of, unreached)})
 
-    def _release(self) -> None:
+    def retry_held(self) -> None:
+        """Resume all held commands, because their routes may have changed."""
         held, self._held = self._held, []
         for one in held:
             self._loop.call_soon(one.resume)
         if self._batches.quorums.misrouted:
             self._loop.call_soon(self._batches.on_tick, self._now_ns())
 
-    def _tell_exact(self, is_mixed: bool) -> None:
-        """Let exact buckets use the same suspicion. Their elections are safe at any moment."""
+    def _report_health(self, is_mixed: bool) -> None:
         agreement = self._agreement
         views = [one for node, one in agreement.told.items() if node not in self._overdue]
         suspected = frozenset(
@@ -541,4 +543,4 @@ class Takeover:
             or any(node not in one.reached and one is not agreement.told.get(node) for one in views)
         )
         newly, self._suspected = suspected - self._suspected, suspected
-        self._exact.on_health(self._health.degraded | self._health.troubled, newly)
+        self.on_health(self._health.degraded | self._health.troubled, newly)

@@ -6,11 +6,11 @@ import asyncio
 from collections.abc import Coroutine, Iterator, Sequence
 from typing import Any, Final
 
+from sadik.features.consistent.bucket import ExactBucket
+from sadik.features.consistent.following import Following
+from sadik.features.consistent.term import Term
+from sadik.features.consistent.voting import CONDITIONS, SOUND
 from sadik.kernels import versions
-from sadik.node.exact.bucket import ExactBucket
-from sadik.node.exact.following import Following
-from sadik.node.exact.term import Term
-from sadik.node.exact.voting import CONDITIONS, SOUND
 from sadik.sim.client import OperationJournal
 from sadik.sim.cluster import SimCluster, entries_of
 from sadik.sim.exact.client import ExactClient
@@ -80,7 +80,7 @@ class ExactBucketChecks:
 
     def count(self, node: SimNode) -> None:
         """Report A2 if a node has salvaged partitions. Called before each run of the node ends."""
-        if self._has_exact_bucket and (salvaged := node.node.coordinator.exact.counts.salvaged):
+        if self._has_exact_bucket and (salvaged := node.node.exact.counts.salvaged):
             self._findings.add("A2", f"{node.name} has salvaged {salvaged} partitions")
 
     # After healing.
@@ -134,7 +134,7 @@ class ExactBucketChecks:
                 self._sometimes.see("watched key changed", int(one.reason.startswith("CHANGED")))
 
     def _buckets(self) -> dict[str, ExactBucket]:
-        found = {node.name: node.node.coordinator.exact.buckets.get(EXACT) for node in self._cluster.up()}
+        found = {node.name: node.node.exact.buckets.get(EXACT) for node in self._cluster.up()}
         return {name: bucket for name, bucket in found.items() if bucket is not None}
 
     def _unsettled_reasons(self) -> Iterator[str]:

@@ -14,7 +14,7 @@ from functools import cache
 from types import ModuleType
 from typing import Final
 
-_PACKAGES: Final = ("sadik.node.", "sadik.commands.", "sadik.backup.", "sadik.api.")
+_PACKAGES: Final = ("sadik.node.", "sadik.features.", "sadik.commands.", "sadik.backup.", "sadik.api.")
 _NAME: Final = re.compile(
     r"_?((PAGE|STEP)_(KEYS|HINTS|RECORDS|ELEMENTS|COLLECTIONS|FIELDS|BYTES)(_MAX)?"
     r"|KEYS_AT_ONCE|KEYS_PAGE|RECORDS_PER_READ|PAGE|LONG_BYTES|KEPT_BYTES)"

@@ -14,10 +14,11 @@ from typing import Final, NamedTuple, get_args, get_type_hints
 
 from sadik.comms.messages import REPLY, Kind, decoded
 from sadik.errors import ProtocolError
+from sadik.features.caches.messages import EvictRequest, Forget, Notice
+from sadik.features.conversions.messages import Action, ConvertRequest, Order, Step
 from sadik.ids import NodeId, node_of
-from sadik.node.caches.messages import EvictRequest, Forget, Notice, Probe
-from sadik.node.conversions.messages import Action, ConvertRequest, Order, Step
-from sadik.node.forgetting.messages import ProofRequest, ProofStep
+from sadik.node.barrier import Probe
+from sadik.node.purging.messages import ProofRequest, ProofStep
 from sadik.node.takeover.messages import ToldView
 from sadik.sim.node import SimNode
 from sadik.sim.trace import EventLog

@@ -54,14 +54,14 @@ def _server(one, name):
         one.connect(name)
         node, resp = life.node, life.server
         _servers[life] = HttpServer(
-            node.coordinator,
+            node,
             node.config,
             Registry(process=False),
             run=resp.run,
             values=resp.values,
             clock=life.clock,
             administration=node.administration,
-            backups=backups_of(node, resp, life.files, node.coordinator.entropy, life.worker),
+            backups=backups_of(node, resp, life.files, node.entropy, life.worker),
             logins=resp.logins,
             client_errors=resp.instruments.client_errors,
         )

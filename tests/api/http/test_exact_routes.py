@@ -6,8 +6,8 @@ import asyncio
 import json
 
 from tests.api.http.exact_nodes import ask, fits, send
+from tests.features.consistent.stories import at_rest, bucket_at, call, exact_cluster, replicas_of
 from tests.node.cluster import cluster, run
-from tests.node.exact.stories import at_rest, bucket_at, call, exact_cluster, replicas_of
 
 LINES = {"Content-Type": "application/x-ndjson"}
 
@@ -167,15 +167,15 @@ def test_export_waits_for_a_majority_after_the_listing():
         async with exact_cluster(3, partitions=1) as one:
             owner = replicas_of(one, b"k")[0]
             await call(one, owner, "SET", "k", "1")
-            coordinator = one.node(owner).coordinator
-            scan = coordinator.scan
+            coordinator = one.node(owner)
+            scan = coordinator.listing.page
 
             async def scan_and_cut(*arguments, **options):
                 page = await scan(*arguments, **options)
                 one.cut(owner)
                 return page
 
-            coordinator.scan = scan_and_cut
+            coordinator.listing.page = scan_and_cut
             assert (await ask(one, owner, "GET", "/v1/lines/0")).status == 503
 
     run(story())

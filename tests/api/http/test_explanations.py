@@ -7,8 +7,8 @@ from rich.console import Console
 from sadik.cli import tables
 from sadik.client.replies import Parser
 from tests.api.http.exact_nodes import ask, fits
+from tests.features.consistent.stories import at_rest, call, exact_cluster, replicas_of, term_of
 from tests.node.cluster import run
-from tests.node.exact.stories import at_rest, call, exact_cluster, replicas_of, term_of
 
 
 async def explained(one, name, bucket="0"):

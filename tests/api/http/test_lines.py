@@ -56,7 +56,9 @@ async def serving() -> AsyncIterator[Bucketful]:
     async with running() as world:
         server = world.server
         lines = Lines(
-            world.node.coordinator,
+            world.node.buckets,
+            world.node.capabilities,
+            world.node.listing,
             server.values,
             server.run,
             server.find_refused,

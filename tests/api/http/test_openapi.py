@@ -22,7 +22,7 @@ from sadik.errors import (
     Unavailable,
     WrongType,
 )
-from sadik.node.access.users import Account
+from sadik.features.access.users import Account
 from sadik.sim.outside import SeededEntropy
 from tests.api.http_harness import Answer, Harness, run
 from tests.api.openapi_checker import Checker, Json

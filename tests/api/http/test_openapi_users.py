@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from sadik.api.http import openapi_users
 from sadik.api.http.paths import OF_DATA, Route
-from sadik.node.access.rights import Level
+from sadik.features.access.rights import Level
 
 
 def test_refusals_are_those_of_rights_and_limits() -> None:

@@ -7,8 +7,8 @@ import asyncio
 import pytest
 
 from tests.api.http.exact_nodes import ask, fits, send
+from tests.features.consistent.stories import at_rest, call, exact_cluster, replicas_of
 from tests.node.cluster import run
-from tests.node.exact.stories import at_rest, call, exact_cluster, replicas_of
 
 KEY = "/v1/kv/0/k"
 

@@ -12,8 +12,8 @@ import pytest
 
 from sadik.api.http import HttpServer
 from sadik.config import HttpConfig
+from sadik.features.access.quotas import Quotas
 from sadik.metrics import Registry
-from sadik.node.access.quotas import Quotas
 from sadik.settings import Address
 from tests.api.http_harness import Answer, Client
 from tests.api.resp_node import World, configuration, running
@@ -53,9 +53,9 @@ def run(story: Callable[[Web], Awaitable[None]]) -> None:
     async def serving() -> AsyncIterator[Web]:
         config = configuration(secret=SECRET, http=HttpConfig(listen=Address("127.0.0.1", 0)))
         async with running(config) as world:
-            quotas = Quotas(world.node, Registry(process=False))
+            quotas = Quotas(world.node, world.node.users, Registry(process=False))
             server = HttpServer(
-                world.node.coordinator,
+                world.node,
                 config,
                 Registry(process=False),
                 run=world.server.run,

@@ -9,15 +9,15 @@ from prometheus_client.parser import text_string_to_metric_families as read_text
 from sadik.api.http import whole_node
 from sadik.errors import InvalidRequest, Unavailable
 from sadik.metrics.registry import Registry
+from tests.features.processes.stories import KEYS, arrange, fill, held
 from tests.node.cluster import Cluster, cluster, run
-from tests.node.processes.stories import KEYS, arrange, fill, held
 
 
 def serve(one: Cluster) -> dict[str, Registry]:
     registries = {name: Registry() for name in one.lives}
     for name, registry in registries.items():
         registry.histogram("sadik_wait_seconds", "Waits.", [1.0]).child.observe(0.5)
-        whole_node.serve(one.node(name).administration, one.node(name).coordinator, registry)
+        whole_node.serve(one.node(name).administration, one.node(name), registry)
     return registries
 
 
@@ -30,7 +30,7 @@ def test_status_hints_and_repair_are_those_of_all_processes() -> None:
             await one.wait_until(one.is_agreed)
             await fill(one)
             asked = one.node("n1~2")
-            status = await whole_node.status(asked.administration, asked.coordinator)
+            status = await whole_node.status(asked.administration, asked.about)
             assert (status["node"], status["processes"], status["keys"]) == ("n1", 3, len(KEYS))
             assert (status["members"], status["live_members"]) == (3, 2)
             kept = sum(one.node(name).hints.statistics().present for name in held(one, "n1"))

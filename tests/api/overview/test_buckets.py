@@ -11,8 +11,8 @@ from sadik.api.overview import buckets
 from sadik.node.buckets.facts import ConversionPhase
 from tests.api.node_reports import by_name, overview_of
 from tests.commands.nodes import serving
+from tests.features.keyspace.stories import begin_slowly, filled, set_properties, wait_for_phase
 from tests.node.cluster import run
-from tests.node.whole_buckets.stories import begin_slowly, filled, set_properties, wait_for_phase
 
 
 def watch(nodes, disk=None):
@@ -89,7 +89,7 @@ def test_a_conversion_under_way_shows_its_progress_at_any_node_and_counts_no_hit
             await filled(nodes)
             hits = [nodes.server(name).instruments.hits.value for name in nodes.names]
             overview, converting = watch(nodes), await begin_slowly(nodes, "n2", 3000, together=True)
-            conversions = nodes.node("n2").coordinator.conversions
+            conversions = nodes.node("n2").conversions
             await nodes.pass_s(1)
             ((level, text, advice),) = map(dict.values, (await looked_at(overview))[1])
             assert (level, "replace" in advice) == ("warning", False)

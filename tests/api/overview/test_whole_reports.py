@@ -8,8 +8,8 @@ import pytest
 
 from sadik.errors import Unavailable
 from tests.api.node_reports import by_name, overview_of
+from tests.features.processes.stories import KEYS, arrange, fill, held
 from tests.node.cluster import cluster, run
-from tests.node.processes.stories import KEYS, arrange, fill, held
 
 
 def texts(document: dict[str, Any]) -> list[str]:

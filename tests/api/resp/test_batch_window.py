@@ -23,7 +23,7 @@ def test_those_who_are_answered_meet_in_one_batch_with_those_who_waited(
 
     async def story() -> None:
         async with running_held() as world:
-            world.coordinator.has_others = world.holds = True
+            world.node.batches.has_others = world.holds = True
             clients = [world.connect() for _ in range(3)]
             for client in clients[:2]:
                 client.send(command(b"SET", b"k", b"1"))
@@ -48,7 +48,7 @@ def test_nobody_is_waited_for_after_a_pause() -> None:
 
     async def story() -> None:
         async with running_held() as world:
-            world.coordinator.has_others = world.holds = True
+            world.node.batches.has_others = world.holds = True
             first, second = world.connect(), world.connect()
             first.send(command(b"SET", b"k", b"1"))
             await world.settle()
@@ -67,7 +67,7 @@ def test_clients_that_take_their_time_are_not_waited_for_again(monkeypatch: pyte
 
     async def story() -> None:
         async with running_held() as world:
-            world.coordinator.has_others = True
+            world.node.batches.has_others = True
             slow, quick = world.connect(), world.connect()
             waited = []
             for _ in range(40):
@@ -95,7 +95,7 @@ def test_a_turn_does_not_wait_for_a_batch_that_is_answered() -> None:
     async def story() -> None:
         async with running_held() as world:
             gathering = world.server.batcher.window
-            world.coordinator.has_others = world.holds = True
+            world.node.batches.has_others = world.holds = True
             gathering._usual_s = 0.01
             first, second = world.connect(), world.connect()
             first.send(command(b"GET", b"a"))

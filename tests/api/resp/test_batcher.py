@@ -354,7 +354,7 @@ class Scripted:
 
     def __init__(self, world: HeldWorld) -> None:
         self.batches: list[tuple[columns.Batch, list[int], Done]] = []
-        world.coordinator.submit = self.submit  # type: ignore[method-assign]
+        world.server.batcher._submit = self.submit  # type: ignore[method-assign]
 
     def submit(self, batch: columns.Batch, stops: list[int], done: Done, options: object = None) -> None:
         batch.link()
@@ -401,7 +401,7 @@ def test_what_a_batch_could_not_do_is_tried_again_with_what_was_sent() -> None:
 
     async def story() -> None:
         async with running_held() as world:
-            plain = world.coordinator.submit
+            plain = world.server.batcher._submit
             scripted, client, other = Scripted(world), world.connect(), world.connect()
             client.send(
                 command(b"SET", b"key", b"value")
@@ -411,7 +411,7 @@ def test_what_a_batch_could_not_do_is_tried_again_with_what_was_sent() -> None:
                 + command(b"ECHO", b"x")
             )
             await world.settle()
-            world.coordinator.submit = plain  # type: ignore[method-assign]
+            world.server.batcher._submit = plain  # type: ignore[method-assign]
             for number in range(20):
                 assert await other.call(b"SET", b"noise%d" % number, bytes(100)) == OK
             again = columns.AGAIN
@@ -531,7 +531,7 @@ def test_loading_node_refuses_ping_and_data_until_it_was_ready_once() -> None:
 
     async def story() -> None:
         async with running_held() as world:
-            world.coordinator.was_ready = lambda: False
+            world.node.readiness.was_ready = lambda: False
             client = world.connect()
             client.send(
                 command(b"GET", b"k")
@@ -546,9 +546,9 @@ def test_loading_node_refuses_ping_and_data_until_it_was_ready_once() -> None:
             assert (await client.call(b"MULTI")) == OK
             assert await client.call(b"GET", b"k") == LOADING
             assert (await client.call(b"EXEC")).startswith(b"-EXECABORT")
-            world.coordinator.was_ready = lambda: True
+            world.node.readiness.was_ready = lambda: True
             assert await client.call(b"SET", b"k", b"v") == OK
-            world.coordinator.was_ready = lambda: False
+            world.node.readiness.was_ready = lambda: False
             client.send(command(b"GET", b"k") + command(b"PING"))
             assert (await client.wait(13))[11:] == [bulk(b"v"), b"+PONG\r\n"]
             assert b"loading:0\r\n" in await client.call(b"INFO", b"persistence")

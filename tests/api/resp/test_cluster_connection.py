@@ -47,7 +47,7 @@ def test_client_with_the_right_map_is_never_redirected_and_nothing_is_passed_on(
             for name in one.names:
                 client = one.client(name)
                 for key in islice(keys_at(owners, name), 10):
-                    assert one.node(name).coordinator.route(b"0", key) is None
+                    assert one.node(name).routing.route(b"0", key) is None
                     assert await client.call(b"SET", key, b"1") == OK
                     assert await client.call(b"INCR", key) == b":2\r\n"
                     assert client.connection.uses_batch

@@ -9,8 +9,16 @@ import pytest
 
 from sadik.commands.replies import texts_of
 from tests.api.resp_node import OK, bulk, command
+from tests.features.consistent.stories import (
+    UNKNOWN,
+    at_rest,
+    call,
+    exact_cluster,
+    owners_of,
+    records_at,
+    replicas_of,
+)
 from tests.node.cluster import cluster, run
-from tests.node.exact.stories import UNKNOWN, at_rest, call, exact_cluster, owners_of, records_at, replicas_of
 
 NIL, ABORTED = b"$-1\r\n", b"*-1\r\n"
 

@@ -46,7 +46,7 @@ def test_layout_and_info_tell_of_the_cluster() -> None:
         async with running() as world:
             client = world.connect()
             layout = await client.call(b"SADIK.LAYOUT")
-            assert json.loads(layout.split(b"\r\n", 1)[1]) == world.node.coordinator.about.client_layout(b"0")
+            assert json.loads(layout.split(b"\r\n", 1)[1]) == world.node.about.client_layout(b"0")
             info = await client.call(b"INFO", b"cluster")
             lines = info.split(b"\r\n")[2:]
             assert lines[0] == b"cluster_enabled:0"

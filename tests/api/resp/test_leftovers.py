@@ -15,7 +15,7 @@ from tests.commands.messages import full_disk
 def test_clients_meet_in_one_batch_and_each_has_its_answer() -> None:
     async def story() -> None:
         async with running_held(configuration(limits={"value_bytes_max": 1000})) as world:
-            world.coordinator.has_others = world.holds = True
+            world.node.batches.has_others = world.holds = True
             clients = [world.connect() for _ in range(3)]
             for number, client in enumerate(clients):
                 client.send(command(b"MSET", b"k%d" % number, b"1", b"l%d" % number, b"2"))
@@ -49,7 +49,7 @@ def test_bytes_behind_the_last_operation_are_no_part_of_its_command() -> None:
                 batch.status[0], batch.errors = columns.FAILED, {0: Unavailable("nothing was read")}
                 done(batch, [0])
 
-            world.coordinator.submit = soiled
+            world.server.batcher._submit = soiled
             assert await world.connect().call(b"EXISTS", b"k") == b"-UNAVAILABLE nothing was read\r\n"
 
     asyncio.run(story())
@@ -71,7 +71,7 @@ def test_second_try_writes_only_what_is_not_done() -> None:
     async def story() -> None:
         async with running_held() as world:
             await fill(world, b"full", b"filled")
-            world.coordinator.has_others = world.holds = True
+            world.node.batches.has_others = world.holds = True
             client, other = world.connect(), world.connect()
             words = (b"a", b"1", b"b", b"3", b"full", b"2", b"filled", b"4", b"full", b"5")
             client.send(command(b"MSET", *words))
@@ -113,7 +113,7 @@ def test_error_of_a_second_try_says_that_other_keys_were_done() -> None:
 def test_second_try_counts_as_the_same_command() -> None:
     async def story() -> None:
         async with running_held() as world:
-            world.coordinator.has_others = True
+            world.node.batches.has_others = True
             client = world.connect()
             await fill(world, b"full", b"filled")
             assert await client.call(b"MSET", b"full", b"1", b"filled", b"2") == OK

@@ -8,9 +8,9 @@ import pytest
 
 from sadik.api.resp.commands import table
 from sadik.api.resp.metering import requests_in
+from sadik.features.access.users import Account
 from sadik.kernels import batch as columns
 from sadik.kernels import resp
-from sadik.node.access.users import Account
 from sadik.node.buckets.registry import BucketProperties
 from tests.node.cluster import Cluster, NodeClient, cluster, run
 

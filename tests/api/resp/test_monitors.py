@@ -11,7 +11,7 @@ import pytest
 from sadik.api.resp.trace_hooks import tap
 from sadik.api.traces import TracedRequest
 from sadik.comms.messages import Kind
-from sadik.node.access.users import Account
+from sadik.features.access.users import Account
 from tests.api.cluster_port import slot_cluster
 from tests.api.resp_harness import Redis
 from tests.api.resp_node import OK, Client, command, configuration, running

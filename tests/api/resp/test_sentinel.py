@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 
+from sadik.api.full_node import FullNode
 from sadik.api.resp import sentinel_election
 from sadik.config import RespConfig
 from sadik.node.buckets.registry import BucketProperties
-from sadik.node.node import Node
 from sadik.settings import Address
 from tests.commands.nodes import OK, Caller, Error, Status
 from tests.node.cluster import Cluster, run
@@ -47,7 +47,7 @@ class Sentinels(Cluster):
 
     earlier: Collection[str] = ()
 
-    async def open(self, name: str, **options: Any) -> Node:
+    async def open(self, name: str, **options: Any) -> FullNode:
         node = await super().open(name, **options)
         server = self.lives[name].server = self._serve(self.lives[name])
         server.pubsub.connect(node.peers)
@@ -92,9 +92,7 @@ async def sentinels(
         own = {"resp": (resp or {}).get(name, config.resp), "advertise": (advertised or {}).get(name)}
         one.configs[name] = replace(config, insecure=True, **own)
     await one.start()
-    await one.wait_until(
-        lambda: not any(life.node.coordinator.health.degraded for life in one.lives.values())
-    )
+    await one.wait_until(lambda: not any(life.node.health.degraded for life in one.lives.values()))
     yield one
     await one.close()
 
@@ -320,7 +318,7 @@ def test_master_that_is_cut_off_sends_its_clients_away() -> None:
 def test_last_node_is_the_master_if_its_quorums_are_one() -> None:
     async def story() -> None:
         async with sentinels(2) as one:
-            await one.node("n1").coordinator.set_properties(b"0", BucketProperties(r=1, w=1))
+            await one.node("n1").bucket_changes.set_properties(b"0", BucketProperties(r=1, w=1))
             assert await one.masters() == ["n1"] * 2
             await one.pass_s(SETTLE_S)
             one.crash("n1")

@@ -950,7 +950,7 @@ def test_siblings_of_64_runs_can_be_replaced_with_their_context() -> None:
             assert reply.startswith(b"-LIMIT") == (number == 64)
             if number == 64:
                 record = world.record(b"k")
-                contexts.append(world.node.coordinator.encode_context(record))
+                contexts.append(world.node.contexts.encode(record))
                 assert len(record.siblings()) == 64
                 reply = await client.call(b"SADIK.PUT", b"k", contexts[0], b"one")
                 assert reply.startswith(b"$")

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from sadik.comms.messages import Kind
-from sadik.node.access.users import Account
+from sadik.features.access.users import Account
 from sadik.node.quorums.options import DEFAULT
 from tests.api.resp_harness import REDIS_SERVER, Harness, Redis, running_redis
 from tests.commands.nodes import BUCKETS, OK, WAYS, Caller, Error, Nodes, serving

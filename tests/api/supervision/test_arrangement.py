@@ -12,8 +12,7 @@ from sadik.members import gossip
 from sadik.members.bootstrap import away_ms, encode_alive
 from sadik.members.persistence import ALIVE
 from sadik.node.identity import stored_cluster_state
-from tests.node.cluster import GET, SET, Cluster, cluster, run
-from tests.node.processes.stories import (
+from tests.features.processes.stories import (
     KEYS,
     arrange,
     arrangement_of,
@@ -23,6 +22,7 @@ from tests.node.processes.stories import (
     step,
     values,
 )
+from tests.node.cluster import GET, SET, Cluster, cluster, run
 
 ALL = [b"v"] * len(KEYS)
 
@@ -43,7 +43,7 @@ def test_data_moves_to_more_processes_and_back(nodes: int) -> None:
             await one.wait_until(lambda: sum(held(one, "n1").values()) == len(KEYS))
             assert all(held(one, "n1").values())
             assert await values(one, "n1~3") == ALL
-            assert await one.node("n1~2").coordinator.count(b"0") == len(KEYS)
+            assert await one.node("n1~2").keyspace.count(b"0") == len(KEYS)
             assert not is_spare(one.node("n1~3"))
             await arrange(one, n1=1)
             for name in ("n1~2", "n1~3"):

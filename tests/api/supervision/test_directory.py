@@ -17,9 +17,9 @@ from sadik.env.entropy import SystemEntropy
 from sadik.env.files import SystemFiles
 from sadik.env.platforms import count_cores
 from sadik.errors import DirectoryLocked, InvalidRequest, WrongFormat
+from sadik.features.processes.process_directories import directory_of
 from sadik.ids import process_name
 from sadik.node import identity
-from sadik.node.processes.process_directories import directory_of
 
 FILES = SystemFiles()
 

@@ -99,7 +99,7 @@ def test_a_client_that_goes_during_its_pop_costs_no_element(line, write, read, l
             client = await blocked_client(one, near, line)
             one.delay = lambda: 0.01
             clients[coordinator].send(command(*words(write)))
-            watches = one.node(coordinator).coordinator.watches
+            watches = one.node(coordinator).watches
             await one.wait_until(lambda: not len(watches), "the client is woken")
             await one.pass_s(0.015)
             client.shut_writing()

@@ -9,10 +9,10 @@ from unittest.mock import patch
 import pytest
 
 from sadik.api.resp.commands.table import COMMANDS
+from sadik.features.collections.reading import CollectionReader
 from sadik.kernels import versions
 from sadik.node.buckets.registry import ELEMENTS
-from sadik.node.elements.reading import CollectionReader
-from sadik.node.forgetting import leader
+from sadik.node.purging import leader
 from sadik.sim.cluster import entries_of
 from tests.api.resp_harness import SERVERS, Harness, Redis, decode, running_redis
 from tests.commands.nodes import BUCKETS, WAYS, Caller, Error, Nodes, parse, serving
@@ -167,7 +167,7 @@ def test_expired_fields_leave_without_a_command(bucket: str, restarts: bool) -> 
             for name in nodes.names:
                 dead = sorted(map(versions.is_dead, fields_at(nodes, name)))
                 assert dead == ([False] if nodes.is_exact else [False, True, True])
-                kept = nodes.node(name).store.collection_cache.get(nodes.digest(b"h"))
+                kept = nodes.node(name).collections.cache.get(nodes.digest(b"h"))
                 assert kept is None or len(kept.collection) == 1
                 assert nodes.node(name).collector.expired == 0, "no key has expired"
             assert sorted(name[-1] for _, name, _ in noted) == sorted(b"abc" * 3)

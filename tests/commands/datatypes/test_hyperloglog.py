@@ -96,7 +96,7 @@ def test_a_value_is_no_longer_than_allowed():
 def test_both_sides_of_a_split_are_counted() -> None:
     async def story() -> None:
         async with cluster(3) as one:
-            await one.node("n1").coordinator.set_properties(b"0", BucketProperties(n=3, r=1, w=1))
+            await one.node("n1").bucket_changes.set_properties(b"0", BucketProperties(n=3, r=1, w=1))
             here, there = one.connect("n1"), one.connect("n3")
             assert await here.call(b"PFADD", b"k", b"a") == b":1\r\n"
             await one.settle()

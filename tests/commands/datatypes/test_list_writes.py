@@ -194,7 +194,7 @@ def test_a_list_grows_beyond_the_cache_of_collections():
     async def story():
         async with cluster(1) as one:
             client = one.connect("n1")
-            one.node("n1").coordinator.store.collection_cache._bytes_max = 100_000
+            one.node("n1").collections.cache._bytes_max = 100_000
             pushed = [await client.call(b"RPUSH", b"l", b"v" * 10_000) for _ in range(19)]
             assert pushed[5] == b":6\r\n"
             assert pushed[-1] == b":19\r\n"
@@ -209,7 +209,7 @@ def test_no_list_is_made_beside_a_node_of_an_earlier_version():
         async with cluster(3) as one:
             client, (key,), node = one.connect("n1"), one.keys_of(["n1"]), one.node("n1")
             await ready(one)
-            node.members._gossip.levels["n2"], node.coordinator.takes_calls = 2, False
+            node.members._gossip.levels["n2"], node.capabilities.takes_calls = 2, False
             assert b"need a newer version of Sadik on node n2" in await client.call(b"RPUSH", key, b"a")
             del node.members._gossip.levels["n2"]
             assert await client.call(b"RPUSH", key, b"a") == b":1\r\n"

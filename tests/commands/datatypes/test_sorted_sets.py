@@ -58,7 +58,7 @@ def test_both_sides_of_a_split_keep_what_they_add() -> None:
 
     async def story() -> None:
         async with cluster(3) as one:
-            await one.node("n1").coordinator.set_properties(b"0", BucketProperties(n=3, r=1, w=1))
+            await one.node("n1").bucket_changes.set_properties(b"0", BucketProperties(n=3, r=1, w=1))
             here, there = one.connect("n1"), one.connect("n3")
             assert await here.call(b"ZADD", b"z", b"10", b"sum", b"1", b"newer", b"1", b"kept") == b":3\r\n"
             await one.settle()

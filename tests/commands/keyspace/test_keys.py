@@ -86,10 +86,10 @@ def test_cursors_that_are_none_are_refused(sadik: Harness, cursor: str) -> None:
 def test_scan_counts_are_bounded(sadik: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
     """COUNT is a hint: one client cannot hold the loop with a large one."""
     seen: list[int] = []
-    inner = sadik.server.coordinator.scan
+    inner = sadik.server.node.listing.page
     monkeypatch.setattr(
-        sadik.server.coordinator,
-        "scan",
+        sadik.server.node.listing,
+        "page",
         lambda bucket, cursor, count, only: seen.append(count) or inner(bucket, cursor, count),
     )
     assert not sadik("SCAN", 0, "COUNT", 2**62).startswith(b"-")

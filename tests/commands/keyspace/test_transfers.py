@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from sadik.commands.keyspace.transfers import TransferEnd
-from sadik.node.access.users import Account
+from sadik.features.access.users import Account
 from tests.api.resp_harness import Harness
 from tests.api.resp_node import configuration, running
 from tests.commands.nodes import BUCKETS, OK, serving

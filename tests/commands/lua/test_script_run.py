@@ -93,7 +93,7 @@ def test_loop_over_unnamed_keys_takes_few_runs(nodes: int, runs: int, counts: Co
 def test_loop_that_writes_unnamed_keys_takes_few_runs(nodes: int, runs: int, counts: Counter[str]) -> None:
     async def story() -> None:
         async with cluster(nodes) as one:
-            await one.node("n1").coordinator.set_properties(b"0", BucketProperties(tags=True))
+            await one.node("n1").bucket_changes.set_properties(b"0", BucketProperties(tags=True))
             await one.pass_s(0.5)
             send = sender(one, "n1")
             script = f"for i = 1, {COUNT} do redis.call('incrby', '{{tag}}' .. i, i) end return 1"
@@ -227,7 +227,7 @@ def test_key_that_only_a_rehearsal_wants_may_be_unavailable() -> None:
             await fall_behind(one, "n1", ["SET", pointer.decode(), pointer])
             for name in down:
                 one.cut(name)
-            await one.node("n1").coordinator.set_properties(b"0", BucketProperties(pr=2))
+            await one.node("n1").bucket_changes.set_properties(b"0", BucketProperties(pr=2))
             await one.pass_s(1)
             assert await send("EVAL", "return redis.call('get', redis.call('get', ARGV[1]))", 0, pointer) == (
                 pointer

@@ -88,7 +88,7 @@ def test_change_that_does_not_name_slots_keeps_them() -> None:
         async with slot_cluster(5) as one:
             await one.connect("n1").call(b"SET", b"key", b"v")
             for properties in (BucketProperties(w=3, tags=True), BucketProperties()):
-                await one.node("n2").coordinator.set_properties(b"0", properties)
+                await one.node("n2").bucket_changes.set_properties(b"0", properties)
                 await one.wait_until(lambda: len({one.node(n).buckets.digest() for n in one.names}) == 1)
                 assert has_slots(one, b"0")
                 assert await one.connect("n4").call(b"GET", b"key") == bulk(b"v")
@@ -101,11 +101,11 @@ def test_empty_bucket_is_switched_for_good(is_new: bool) -> None:
     async def story() -> None:
         founded: Any = slot_cluster if is_new else cluster
         async with founded(5, engine="log") as one:
-            client, coordinator = (await served(one))["n1"], one.node("n1").coordinator
+            client, coordinator = (await served(one))["n1"], one.node("n1")
             assert has_slots(one, b"0") == is_new
             await client.call(b"SET", b"key", b"v")
             await client.call(b"DEL", b"key")
-            await coordinator.set_properties(b"0", BucketProperties(slots=not is_new))
+            await coordinator.bucket_changes.set_properties(b"0", BucketProperties(slots=not is_new))
             assert has_slots(one, b"0") != is_new
             assert await client.call(b"MSET", *(word for key in KEYS for word in (key, key))) == OK
             one.crash("n2")
@@ -122,7 +122,7 @@ def test_slots_wait_for_all_nodes_to_know_them(monkeypatch: pytest.MonkeyPatch) 
     async def story() -> None:
         async with cluster(3) as one:
             with pytest.raises(Unavailable, match="slots need a newer version of Sadik on node n2, n3"):
-                await one.node("n1").coordinator.set_properties(b"0", BucketProperties(slots=True))
+                await one.node("n1").bucket_changes.set_properties(b"0", BucketProperties(slots=True))
             assert not one.node("n1").buckets.get(b"0").properties.slots
 
     run(story())

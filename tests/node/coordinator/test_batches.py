@@ -18,12 +18,14 @@ from sadik.errors import Unavailable
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import digest, packets
+from sadik.members.health import MemberHealth
 from sadik.members.view import View
 from sadik.metrics.registry import Registry
 from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.fallback import FallbackCoordinator
 from sadik.node.data.store import Store
+from sadik.node.health import NodeHealth
 from sadik.node.instruments import CoordinatorInstruments
 from sadik.node.repair.hints import HintStore
 from sadik.sim.outside import EPOCH_MS
@@ -106,7 +108,8 @@ def coordinator(others: Any) -> Batches:
         hints=hints,
         fallback=FallbackCoordinator(store, hints, hint_sync, entropy),
         instruments=CoordinatorInstruments(Registry(process=False)),
-        exact=None,
+        health=NodeHealth(ME, store, 500, MemberHealth(clock), lambda is_degraded: None),
+        on_behind=lambda node: None,
     )
 
 

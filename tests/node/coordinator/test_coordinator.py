@@ -13,10 +13,10 @@ from sadik.kernels import replica, versions
 from sadik.members.layout import Layout
 from sadik.members.view import View
 from sadik.node.buckets.registry import BucketProperties
-from sadik.node.data.hinted_reads import compare_with_hints
 from sadik.node.data.items import Item
 from sadik.node.quorums.options import RequestOptions
 from sadik.node.repair.pushes import push
+from sadik.node.replica.hinted_reads import compare_with_hints
 from sadik.sim.latency import Exponential
 from sadik.sim.testbed import Testbed, measure, steady
 from tests.node.cluster import BUCKET, GET, SET, Cluster, cluster, payloads, run
@@ -150,10 +150,10 @@ def test_what_reads_hold_while_others_have_not_answered_counts() -> None:
             assert (await one.set("n1", b"k", b"v" * 1_000_000)).ok
             one.cut("n1", "n3")
             assert (await one.get("n1", b"k")).ok
-            assert one.node("n1").coordinator.batches.bytes_held > 1_000_000
+            assert one.node("n1").batches.bytes_held > 1_000_000
             await one.heal()
             await one.pass_s(2.0)
-            assert one.node("n1").coordinator.batches.bytes_held == 0
+            assert one.node("n1").batches.bytes_held == 0
 
     run(story())
 
@@ -193,7 +193,7 @@ def test_one_client_that_fails_does_not_keep_the_others_from_their_answers() -> 
             one.ask("n1", b"b", lambda is_same: ended.append("fine"))
             await one.pass_s(0.1)
             assert ended == ["broken", "fine"]
-            assert not len(one.node("n1").coordinator.batches)
+            assert not len(one.node("n1").batches)
 
     run(story())
 
@@ -203,7 +203,7 @@ def test_a_record_in_a_last_writer_wins_bucket_has_one_value() -> None:
 
     async def story() -> None:
         async with cluster(3) as one:
-            await one.node("n1").coordinator.set_properties(b"w", BucketProperties(lww=True))
+            await one.node("n1").bucket_changes.set_properties(b"w", BucketProperties(lww=True))
             await one.pass_s(0.5)
             await one.isolate("n1")
             first = await one.update("n2", b"k", lambda record: record.put(b"first", covers=()), bucket=b"w")
@@ -377,11 +377,11 @@ def test_a_forward_by_a_newer_layout_is_not_coordinated_by_an_older_one() -> Non
             (key,) = one.keys_of(["n1", "n2", "n3"])
             view = one.node("n1").members.view
             old = Layout.founded(view.layout.nodes[0], view.layout.partitions, view.layout.replicas)
-            one.node("n1").coordinator.on_view(View(view.number + 1, old, NodeId("n1"), ()))
+            one.node("n1").takeover.on_view(View(view.number + 1, old, NodeId("n1"), ()))
             reply = await one.set("n4", key, b"v")
             assert reply.refused
             assert one.holds("n1", key) == b""
-            one.node("n1").coordinator.on_view(view)
+            one.node("n1").takeover.on_view(view)
             assert (await one.set("n4", key, b"v")).ok
 
     run(story())
@@ -392,12 +392,14 @@ def test_a_node_that_knows_no_layout_reads_nothing_instead_of_not_found() -> Non
 
     async def story() -> None:
         async with cluster(3) as one:
-            coordinator = one.node("n3").coordinator
-            view = coordinator.view
-            coordinator.on_view(View(view.number + 1, Layout.empty(view.layout.partitions), NodeId("n3"), ()))
+            coordinator = one.node("n3")
+            view = coordinator.batches.view
+            coordinator.takeover.on_view(
+                View(view.number + 1, Layout.empty(view.layout.partitions), NodeId("n3"), ())
+            )
             assert isinstance(await one.read("n3", b"k"), QuorumMissed)
             assert (await one.get("n3", b"k")).refused
-            coordinator.on_view(view)
+            coordinator.takeover.on_view(view)
 
     run(story())
 
@@ -410,12 +412,12 @@ def test_a_page_of_a_listing_ends_with_the_bytes_one_turn_may_read() -> None:
             keys = [b"k%d" % number for number in range(40)]
             for key in keys:
                 assert (await one.set("n1", key, key * 400_000)).ok
-            coordinator = one.node("n1").coordinator
-            page = await coordinator.scan(BUCKET, 0, 10_000)
+            coordinator = one.node("n1")
+            page = await coordinator.listing.page(BUCKET, 0, 10_000)
             found, pages = page.keys, 1
             assert len(found) < len(keys)
             while page.cursor:
-                page = await coordinator.scan(BUCKET, page.cursor, 10_000)
+                page = await coordinator.listing.page(BUCKET, page.cursor, 10_000)
                 found += page.keys
                 pages += 1
             assert sorted(found) == sorted(keys)

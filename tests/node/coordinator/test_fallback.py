@@ -58,7 +58,7 @@ def test_a_quick_answer_in_the_place_of_others_does_not_spoil_the_patience_with_
         async with cluster(4, partitions=64) as one:
             aside, _, far = await one_copy(one)
             assert (await one.get("n1", far)).ok
-            hedge = one.node("n1").coordinator.batches.quorums.hedge
+            hedge = one.node("n1").batches.quorums.hedge
             before = hedge.patience_ns("n3")
             await one.answer(one.submit("n1", [(GET, aside, b""), (GET, far, b"")], stops=[1, 2]))
             assert hedge.patience_ns("n3") <= 2 * before
@@ -71,7 +71,7 @@ def test_a_hint_is_its_owners_whatever_else_is_written_in_its_turn() -> None:
 
     async def story() -> None:
         async with cluster(5, partitions=64) as one:
-            await one.node("n1").coordinator.set_properties(b"1", BucketProperties(n=1))
+            await one.node("n1").bucket_changes.set_properties(b"1", BucketProperties(n=1))
             await one.pass_s(0.5)
             gone, me, three, single = next(
                 (gone, me, three[0], single[0])

@@ -14,7 +14,7 @@ from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.members.view import View
 from sadik.node.buckets.registry import BucketProperties
-from sadik.node.coordinator.coordinator import node_hint
+from sadik.node.coordinator.routing import node_hint
 from sadik.node.quorums.options import RequestOptions
 from sadik.settings import Address
 from tests.api.resp_node import OK, bulk, command
@@ -211,7 +211,7 @@ def rotated(one: Cluster, name: str) -> None:
     layout = node.members.view.layout
     count = len(layout.nodes)
     other = replace(layout, assignment=((layout.assignment + 1) % count).astype(np.uint16))
-    node.coordinator.on_view(View(99, other, node.coordinator.node_id, node.members.view.nodes))
+    node.takeover.on_view(View(99, other, node.id, node.members.view.nodes))
 
 
 def test_two_nodes_with_different_layouts_refuse_and_nothing_is_done() -> None:
@@ -316,7 +316,7 @@ def test_a_read_that_misses_its_quorum_elsewhere_says_so_and_the_others_have_the
 
     async def story() -> None:
         async with cluster(4) as one:
-            await one.node("n1").coordinator.set_properties(BUCKET, BucketProperties(r=3))
+            await one.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(r=3))
             await one.pass_s(0.5)
             keys = one.keys_of(["n1", "n2", "n3"], 2)
             for key in keys:
@@ -342,7 +342,7 @@ def test_whole_collections_are_read_where_they_are() -> None:
             outsider = next(name for name in one.names if name not in one.preference(KEY)[:3])
             client, members = one.connect(outsider), [b"m%d" % number for number in range(3000)]
             assert await client.call(b"SADD", KEY, *members) == b":3000\r\n"
-            collections, looks = one.node(outsider).coordinator._collections, []
+            collections, looks = one.node(outsider).collection_reader, []
             look = collections.compare
 
             def counted(*asked: Any) -> None:
@@ -359,7 +359,7 @@ def test_whole_collections_are_read_where_they_are() -> None:
                 raise Unavailable("the node stops")
 
             for name in one.preference(KEY)[:3]:
-                one.node(name).coordinator.run_calls = fail
+                one.node(name).forwarder.run_calls = fail
             assert await client.call(b"SCARD", KEY) == b":3000\r\n"
             assert len(looks) == 1
 
@@ -398,7 +398,7 @@ def test_a_write_that_cannot_be_sent_to_its_coordinator_goes_to_another_primary(
 def test_a_slow_forwarded_write_holds_up_later_ones_only_once() -> None:
     async def story() -> None:
         async with cluster(4, spares=1, peers={"peer_timeout_ms": 5000}) as one:
-            await one.node("n1").coordinator.set_properties(b"all", BucketProperties(w=3))
+            await one.node("n1").bucket_changes.set_properties(b"all", BucketProperties(w=3))
             await one.pass_s(0.3)
             (key,) = one.keys_of(["n1"])
             slow = next(k for k in (b"%d" % i for i in range(99)) if one.preference(k, b"all")[0] == "n1")

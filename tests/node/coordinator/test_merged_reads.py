@@ -124,7 +124,7 @@ def test_a_delete_counts_a_value_that_stands_beside_a_newer_tombstone(word, dele
 
 def merge_first(one: Cluster, name: str) -> None:
     """Let a node compare reads a turn late, so that the node has merged the writes of their batch."""
-    handlers = one.node(name).coordinator.batches._peers._delivery.handlers
+    handlers = one.node(name).batches._peers._delivery.handlers
     compare = handlers[Kind.READS]
     handlers[Kind.READS] = lambda messages: one.loop.call_soon(compare, messages)
 
@@ -211,7 +211,7 @@ def told(seed: int, *, is_behind: bool) -> list[tuple[list[list[bytes]], list[by
 
     async def story() -> list[tuple[list[list[bytes]], list[bytes]]]:
         async with cluster(3) as one:
-            await one.node("n1").coordinator.set_properties(BUCKET, BucketProperties(lww=seed % 2 == 1))
+            await one.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(lww=seed % 2 == 1))
             client, other = one.connect("n1"), one.connect("n2")
             forms = {key: rng.choice(FORMS) for key in one.keys_of(["n1"], 25)}
 
@@ -247,7 +247,7 @@ def test_pipelines_on_one_key_are_answered_as_by_a_node_that_knows_all(seed: int
 def test_an_increment_that_a_missed_delete_hides_is_repeated() -> None:
     async def story() -> None:
         async with cluster(3) as one:
-            await one.node("n1").coordinator.set_properties(BUCKET, BucketProperties(updates="anywhere"))
+            await one.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(updates="anywhere"))
             ahead = recent_stamp(one) + (300 << 16)
             put_behind(one, b"k", versions.event(b"", (), 7, ahead, versions.TOMBSTONE))
             assert await one.connect("n1").call(b"INCR", b"k") == b":1\r\n"

@@ -54,7 +54,7 @@ def test_far_replicas_are_spared_as_long_as_the_slowest_near_reader_takes() -> N
 
     async def story() -> None:
         async with cluster(1) as one:
-            quorums, flight = one.node("n1").coordinator.batches.quorums, flight_of((GET, b"a"))
+            quorums, flight = one.node("n1").batches.quorums, flight_of((GET, b"a"))
             quorums._defer_far_reads(flight, nodes, shares)
             assert flight.deferred == (FIRST_NS, nodes, [(quorum.READ, 2, -1, 1, INDEX)])
             for _ in range(50):
@@ -73,7 +73,7 @@ def test_far_replicas_are_spared_as_long_as_the_slowest_near_reader_takes() -> N
 def test_far_replicas_are_asked_at_once_if_a_near_one_cannot_read() -> None:
     async def story() -> None:
         async with cluster(4, zones=("a", "a", "a", "b")) as one:
-            await one.node("n1").coordinator.set_properties(BUCKET, BucketProperties(n="a=3,b=1", r=2))
+            await one.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(n="a=3,b=1", r=2))
             assert (await one.set("n1", b"k", b"v", w=4)).ok
             one.engines["n2"].spoil(one.digest(b"k"))
             one.cut("n3", "n1")

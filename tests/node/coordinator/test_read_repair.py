@@ -162,7 +162,7 @@ def test_a_replica_that_gets_a_write_and_a_later_read_in_one_turn_is_not_repaire
     async def story() -> None:
         async with cluster(3) as one:
             assert (await one.set("n1", b"k", b"old", w=3)).ok
-            peers = one.node("n1").coordinator.batches._peers
+            peers = one.node("n1").batches._peers
             peers.hold()
             requests = [one.submit("n1", [(SET_KIND, b"k", b"new")]), one.submit("n1", [(GET, b"k", b"")])]
             peers.flush()

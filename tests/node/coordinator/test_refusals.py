@@ -51,7 +51,7 @@ def test_what_such_a_batch_held_is_given_back() -> None:
             many = [(GET, b"big%d" % number, b"") for number in range(4)]
             one.submit("n1", [(GET, b"k", b""), *many, (SET, b"k", b"next")], stops=[1, 6])
             await one.pass_s(60)
-            batches = one.node("n1").coordinator.batches
+            batches = one.node("n1").batches
             assert (len(batches), batches.bytes_held) == (0, 0)
 
     run(story())
@@ -91,11 +91,11 @@ def test_only_a_primary_gives_its_full_disk_as_the_reason(place: int, error: typ
 
     async def story() -> None:
         async with cluster(4) as one:
-            coordinator = one.node(one.preference(b"k")[place]).coordinator
+            coordinator = one.node(one.preference(b"k")[place])
             coordinator.health.trouble = StorageFull("no room")
             batch = flight_of((SET, b"k")).batch
             batch.status[0] = columns.FAILED
-            set_refusal_errors(batch, coordinator.view, None, coordinator.health)
+            set_refusal_errors(batch, coordinator.batches.view, None, coordinator.health)
             assert isinstance(batch.errors[0], error)
 
     run(story())

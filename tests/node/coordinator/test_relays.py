@@ -74,7 +74,7 @@ def test_a_node_in_between_that_dies_takes_no_write_with_it() -> None:
     async def story() -> None:
         async with cluster(5, zones=("a", "b", "b", "b", "a")) as one:
             properties = BucketProperties(n="a=1,b=3", w=1)
-            await one.node("n1").coordinator.set_properties(BUCKET, properties)
+            await one.node("n1").bucket_changes.set_properties(BUCKET, properties)
             await one.wait_until(
                 lambda: all(one.node(name).buckets.get(BUCKET).properties == properties for name in one.names)
             )

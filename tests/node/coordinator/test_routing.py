@@ -16,10 +16,10 @@ def test_updates_of_a_key_meet_at_one_primary_that_is_fit() -> None:
             first, second, third, *others = one.preference(key)
 
             def routes(bucket: bytes = b"0") -> dict[str, str | None]:
-                return {name: one.node(name).coordinator.route(bucket, key) for name in one.names}
+                return {name: one.node(name).routing.route(bucket, key) for name in one.names}
 
             def holders() -> dict[str, str | None]:
-                return {name: one.node(name).coordinator.holder(b"0", key) for name in one.names}
+                return {name: one.node(name).routing.holder(b"0", key) for name in one.names}
 
             assert routes() == dict.fromkeys(one.names, first) | {first: None}
             assert holders() == dict.fromkeys((first, second, third)) | dict.fromkeys(others, first)
@@ -28,12 +28,12 @@ def test_updates_of_a_key_meet_at_one_primary_that_is_fit() -> None:
                 assert holders() == {first: second, second: None, third: None} | dict.fromkeys(others, second)
             async with one.aside(*one.names):
                 assert routes() == dict.fromkeys(one.names, first) | {first: None}
-            await one.node(first).coordinator.set_properties(b"0", BucketProperties(updates="anywhere"))
+            await one.node(first).bucket_changes.set_properties(b"0", BucketProperties(updates="anywhere"))
             await one.wait_until(
-                lambda: all(one.node(name).coordinator.properties(b"0").updates for name in one.names)
+                lambda: all(one.node(name).buckets.properties(b"0").updates for name in one.names)
             )
             assert routes() == holders()
-            assert one.node(third).coordinator.route(b"0", key, single=True) == first
+            assert one.node(third).routing.route(b"0", key, single=True) == first
 
     run(story())
 
@@ -43,7 +43,7 @@ def test_the_one_coordinator_of_a_bucket_is_degraded_only_if_all_nodes_are() -> 
         async with cluster(3) as one:
             node = one.node("n1")
             node.buckets.set_properties(b"0", BucketProperties(updates="one"))
-            view, bucket = node.coordinator.view, node.buckets.get(b"0")
+            view, bucket = node.batches.view, node.buckets.get(b"0")
 
             def leader(passed_over):
                 return Choice(view, frozenset(passed_over), modes={b"0": "one"}).rule(bucket)[1]

@@ -8,12 +8,12 @@ import random
 import pytest
 
 from sadik.errors import LimitReached, QuorumMissed, StorageFull
+from sadik.features.transactions.transaction import Transaction
 from sadik.ids import stamp_at
 from sadik.kernels import versions
 from sadik.members.view import View
 from sadik.node.buckets.registry import BucketProperties
 from sadik.node.data.records import Record
-from sadik.node.data.transaction import Transaction
 from tests.api.resp_node import NIL, OK, bulk, command
 from tests.node.cluster import BUCKET, cluster, run
 
@@ -44,7 +44,7 @@ def test_pipelines_are_answered_like_transactions(nodes, ttl_ms):
 
     async def story():
         async with cluster(nodes) as one:
-            await one.node("n1").coordinator.set_properties(BUCKET, BucketProperties(ttl_ms=ttl_ms))
+            await one.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(ttl_ms=ttl_ms))
             await one.wait_until(
                 lambda: all(
                     one.node(name).buckets.get(BUCKET).properties.ttl_ms == ttl_ms for name in one.names
@@ -160,13 +160,13 @@ def test_an_update_runs_by_itself_if_the_view_changes_while_it_asks():
     async def story():
         async with cluster(3) as one:
             first, second, _ = one.preference(KEY)
-            client, batches = one.connect(first), one.node(first).coordinator.batches
+            client, batches = one.connect(first), one.node(first).batches
             one.delay = lambda: 0.01
             client.send(command(b"APPEND", KEY, b"x"))
             await one.wait_until(lambda: len(batches))
             view = batches.view
             others = [name for name in one.names if name != second]
-            one.node(first).coordinator.on_view(View(view.number, view.layout, first, others))
+            one.node(first).takeover.on_view(View(view.number, view.layout, first, others))
             assert await client.wait(1) == [b":1\r\n"]
             assert one.values(first, KEY) == [b"x"]
 
@@ -178,12 +178,12 @@ def test_updates_reach_a_node_of_an_earlier_version_as_commands():
         async with cluster(3) as one:
             first, second, _ = one.preference(KEY)
             one.connect(first)
-            client, coordinator = one.connect(second), one.node(second).coordinator
+            client, coordinator = one.connect(second), one.node(second)
             forwarded = one.node(first).instruments.forwarded_in
-            await one.wait_until(lambda: coordinator.takes_calls)
+            await one.wait_until(lambda: coordinator.capabilities.takes_calls)
             assert (await client.call(b"APPEND", KEY, b"x"), forwarded.value) == (b":1\r\n", 1)
-            coordinator._have_all_level = lambda level, told_only=False: False
-            await one.wait_until(lambda: not coordinator.takes_calls)
+            coordinator.members.has_level = lambda level, told_only=False: False
+            await one.wait_until(lambda: not coordinator.capabilities.takes_calls)
             assert (await client.call(b"APPEND", KEY, b"x"), forwarded.value) == (b":2\r\n", 1)
 
     run(story())
@@ -406,12 +406,12 @@ def test_a_read_keeps_a_value_that_leaves_the_node_while_it_asks() -> None:
         async with cluster(3) as one:
             first = one.preference(KEY)[0]
             assert (await one.set(first, KEY, b"v", w=3)).ok
-            batches = one.node(first).coordinator.batches
+            batches = one.node(first).batches
             one.delay = lambda: 0.01
             reading = asyncio.ensure_future(one.read(first, KEY))
             await one.wait_until(lambda: len(batches))
             view = View(batches.view.number, batches.view.layout, first, one.names)
-            one.node(first).coordinator.on_view(view)
+            one.node(first).takeover.on_view(view)
             one.put(first, KEY, b"")
             assert (await reading).exists
 

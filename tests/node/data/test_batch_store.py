@@ -11,7 +11,7 @@ from sadik.kernels import batch as columns
 from sadik.kernels import digest, replica, versions
 from sadik.node.buckets.registry import BucketProperties
 from sadik.node.data.batch_store import NOT_STORED
-from sadik.node.repair.trees import Trees
+from sadik.node.data.trees import Trees
 from tests.clocks import HandClock
 from tests.node.cluster import FaultyMemory
 from tests.node.store import put, record_of, separate_store, store_of, written_items

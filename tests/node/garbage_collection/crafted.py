@@ -8,10 +8,10 @@ from array import array
 from sadik.ids import stamp_at
 from sadik.kernels import deadlines, typed, versions
 from sadik.node.data.items import HashedKey, key_bytes
-from sadik.node.data.ranges import LAST_DIGEST
 from sadik.node.garbage_collection.collector import GRACE_MS, Collector
 from sadik.node.garbage_collection.revival import Reviver
 from sadik.node.garbage_collection.sweeping import HiddenElements, TombstoneSweeper
+from sadik.node.ranges import LAST_DIGEST
 from tests.clocks import HandClock
 from tests.node.cluster import FaultyMemory
 from tests.node.store import BUCKET, store_of
@@ -71,8 +71,7 @@ class Replica:
         self.questions, self.shared, self.passed = [], [], []
         self.collector = Collector(self.store, self.clock, horizon_ms)
         self.collector.confirmer, self.collector.collect_exact = self, self.to_leader
-        self.reviver = Reviver(self.store)
-        self.reviver.share = self.shared.append
+        self.reviver = Reviver(self.store, self.shared.append)
         self.hidden = HiddenElements(self.store, self.to_leader, self.reviver, SKEW)
         self.sweeper = TombstoneSweeper(self.store, self.hidden, self.to_leader)
 
@@ -114,8 +113,8 @@ class Replica:
 
     def load(self):
         """Read the hash ``k`` into the collection cache."""
-        list(self.store.collection_cache.read(HashedKey.of(self.bucket, b"k"), typed.HASH, 0))
-        assert len(self.store.collection_cache)
+        list(self.store.observer.read(HashedKey.of(self.bucket, b"k"), typed.HASH, 0))
+        assert len(self.store.observer)
 
 
 def count_steps(step, *arguments):

@@ -14,9 +14,9 @@ from sadik.kernels import deadlines, typed, versions
 from sadik.node.buckets.registry import BucketProperties
 from sadik.node.data.records import Record
 from sadik.node.data.store import Store
-from sadik.node.forgetting.horizon import Horizon
 from sadik.node.garbage_collection import collector as collection
 from sadik.node.garbage_collection.collector import GRACE_MS, Collector, collect
+from sadik.node.purging.horizon import Horizon
 from tests.clocks import NOON, HandClock
 from tests.node.store import EVERYTHING, HORIZON_MS, built_trees, collect_garbage, put, store_of
 

@@ -6,9 +6,9 @@ import pytest
 
 from sadik.errors import StorageError
 from sadik.node.buckets.properties import BucketProperties
+from sadik.node.data.pruning import expired_string
 from sadik.node.garbage_collection import collector
 from sadik.node.garbage_collection.collector import GRACE_MS
-from sadik.node.garbage_collection.pruning import expired_string
 from tests.node.garbage_collection.crafted import (
     NOW,
     Replica,

@@ -142,7 +142,7 @@ def test_a_replica_with_an_outdated_expiry_coordinates_writes() -> None:
             await nodes.pass_s(0.8)
             roll_back()
             for kind in ADDS:
-                nodes.node("n1").store.collection_cache.forget_empty(nodes.digest(kind.encode()))
+                nodes.node("n1").collections.cache.forget_empty(nodes.digest(kind.encode()))
             assert await done(caller, [["INCR", key] for key in counters]) == [8] * len(counters)
             await done(caller, [add(kind, "new") for kind, add in ADDS.items()])
             await nodes.pass_s(4)
@@ -172,7 +172,7 @@ def test_expired_elements_go_once_a_majority_has_confirmed_the_expiry() -> None:
 def test_a_replica_that_has_removed_a_living_collection_fetches_it_before_another_node_may_stop() -> None:
     async def story() -> None:
         async with serving(3, "plain") as nodes:
-            await nodes.node("n1").coordinator.set_properties(BUCKET, BucketProperties(r=1, w=1))
+            await nodes.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(r=1, w=1))
             await fill(nodes.caller("n1"), 5)
             await done(nodes.caller("n1"), [["EXPIRE", kind, 6] for kind in ADDS])
             await nodes.pass_s(1)
@@ -243,7 +243,7 @@ def test_an_expiry_ends_what_a_fast_clock_has_stamped_after_it(bucket: str, *, i
 def test_the_time_to_live_of_a_bucket_ends_what_a_fast_clock_has_stamped_after_it() -> None:
     async def story() -> None:
         async with serving(3, "plain") as nodes:
-            await nodes.node("n1").coordinator.set_properties(BUCKET, BucketProperties(ttl_ms=100))
+            await nodes.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(ttl_ms=100))
             await nodes.pass_s(3)
             nodes.lives["n1"].clock.offset_ms = 400
             await nodes.caller("n1")("SET", "fast", 1)
@@ -356,7 +356,7 @@ def test_a_large_collection_goes_on_with_an_element_that_is_newer_than_its_delet
         async with serving(3, "plain") as nodes:
             for life in nodes.lives.values():
                 life.node.store.on_ended = lambda digests: None
-            await nodes.node("n1").coordinator.set_properties(BUCKET, BucketProperties(r=1, w=1))
+            await nodes.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(r=1, w=1))
             await nodes.caller("n1")("SADD", "k", *range(2000))
             await nodes.pass_s(1)
             await nodes.isolate("n1")
@@ -374,7 +374,7 @@ def test_a_large_collection_goes_on_with_an_element_that_is_newer_than_its_delet
 def test_the_elements_of_a_kind_that_has_lost_do_not_come_back_with_that_kind() -> None:
     async def story() -> None:
         async with serving(3, "plain") as nodes:
-            await nodes.node("n1").coordinator.set_properties(BUCKET, BucketProperties(r=1, w=1))
+            await nodes.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(r=1, w=1))
             await nodes.pass_s(3)
             await nodes.isolate("n1")
             caller = nodes.caller("n2")
@@ -393,7 +393,7 @@ def test_a_delete_of_the_other_side_leaves_no_element_hidden() -> None:
 
     async def story() -> None:
         async with serving(3, "plain") as nodes:
-            await nodes.node("n1").coordinator.set_properties(BUCKET, BucketProperties(r=1, w=1))
+            await nodes.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(r=1, w=1))
             caller = nodes.caller("n2")
             await fill(caller, 3)
             await nodes.pass_s(3)
@@ -413,7 +413,7 @@ def test_a_delete_of_the_other_side_leaves_no_element_hidden() -> None:
 def test_an_element_that_is_newer_than_a_delete_has_the_time_to_live_of_its_bucket() -> None:
     async def story() -> None:
         async with serving(3, "plain") as nodes:
-            await nodes.node("n1").coordinator.set_properties(
+            await nodes.node("n1").bucket_changes.set_properties(
                 BUCKET, BucketProperties(r=1, w=1, ttl_ms=20_000)
             )
             await nodes.pass_s(3)
@@ -444,7 +444,7 @@ def test_a_long_trim_leaves_what_the_other_side_of_a_split_has_added(
 ) -> None:
     async def story() -> None:
         async with serving(3, "plain") as nodes:
-            await nodes.node("n1").coordinator.set_properties(BUCKET, BucketProperties(r=1, w=1))
+            await nodes.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(r=1, w=1))
             await nodes.pass_s(3)
             await nodes.isolate("n1")
             scores = 0 if trim[0] == "ZREMRANGEBYLEX" else 1

@@ -119,7 +119,7 @@ def test_an_ended_collection_leaves_the_cache_and_is_read_only_if_needed(
     monkeypatch.setattr(sweeping, "_COUNTED_BUCKETS", counted)
     key = node.plant(delete(50), fields=[field])
     node.load()
-    assert (clear(node, key), len(node.store.collection_cache)) == (steps, 0)
+    assert (clear(node, key), len(node.store.observer)) == (steps, 0)
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ import pytest
 
 from sadik.ids import stamp_at
 from sadik.kernels import typed, versions
-from sadik.node.garbage_collection import pruning
+from sadik.node.data import pruning
 from tests.node.garbage_collection.crafted import (
     HOUR,
     NOW,

@@ -15,9 +15,9 @@ from sadik.ids import stamp_at
 from sadik.kernels import typed
 from sadik.node.data import amounts
 from sadik.node.data.items import HashedKey
-from sadik.node.data.ranges import LAST_DIGEST
 from sadik.node.data.records import Record
 from sadik.node.garbage_collection.collector import GRACE_MS, Collector
+from sadik.node.ranges import LAST_DIGEST
 from sadik.storage.engine import Engine, Entry
 from sadik.storage.log_engine import LogEngine
 from tests.clocks import HandClock
@@ -88,7 +88,7 @@ class Replica:
     def load(self) -> int:
         """Read the hash into memory; returns the number of steps."""
         named = HashedKey.of(self.store.buckets.get(BUCKET), b"h")
-        return len(list(self.store.collection_cache.read(named, typed.HASH, 0)))
+        return len(list(self.store.observer.read(named, typed.HASH, 0)))
 
 
 @pytest.fixture(params=["memory", "log"])
@@ -157,7 +157,7 @@ def test_hidden_elements_go_at_once(node: Replica, end: str, left: int, *, is_re
     node.settle()
     assert len(node.stored()) == max(1, left)
     assert node.fields() == ({b"7"} if end == "renew" else set())
-    assert len(node.store.collection_cache) == (end == "renew")
+    assert len(node.store.observer) == (end == "renew")
     node.prove()
     assert len(node.stored()) == left
 

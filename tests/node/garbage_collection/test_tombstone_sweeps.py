@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from sadik.ids import stamp_at
-from sadik.node.data.ranges import LAST_DIGEST
 from sadik.node.garbage_collection import sweeping
 from sadik.node.garbage_collection.sifting import sift
+from sadik.node.ranges import LAST_DIGEST
 from tests.node.garbage_collection.crafted import (
     HOUR,
     NOW,

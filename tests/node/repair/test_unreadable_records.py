@@ -13,8 +13,8 @@ from sadik.kernels import versions
 from sadik.members.layout import COPYING, ResizedBucket
 from sadik.members.view import View
 from sadik.node.buckets.registry import BucketProperties
+from sadik.node.data import trees
 from sadik.node.repair import exchange_messages as messages
-from sadik.node.repair import trees
 from tests.node.exchange_sides import BUCKET, ExchangeCluster, Side, address, one, run
 
 KEY = 7

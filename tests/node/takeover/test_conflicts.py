@@ -9,8 +9,8 @@ import pytest
 from sadik.comms.messages import decoded, encode
 from sadik.errors import Unavailable
 from sadik.kernels import batch as columns
+from sadik.node.coordinator.touched import ConflictsRequest
 from sadik.node.takeover import conflicts
-from sadik.node.takeover.messages import ConflictsRequest
 from tests.node.takeover.fakes import MS, FakeFlight, FakePeers, view_of
 
 X, Y = b"x" * 8, b"y" * 8

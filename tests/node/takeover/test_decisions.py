@@ -10,6 +10,7 @@ import pytest
 
 from sadik.comms.messages import decoded, encode
 from sadik.config import ClusterConfig
+from sadik.env.listeners import Listeners
 from sadik.kernels import batch as columns
 from sadik.node.buckets.registry import BucketProperties
 from sadik.node.coordinator.routing import Choice, Routes
@@ -34,6 +35,7 @@ class Scripted:
         self.routes, self.touched, self.peers = Routes(Choice(self.view)), TouchedKeys(), FakePeers()
         self.health = SimpleNamespace(reason="", trouble=None, is_stopping=False, degraded=frozenset())
         self.health.member_health = SimpleNamespace(degraded=frozenset())
+        self.health.on_change = Listeners()
         self.health.clocks_ms, self.fence, self.changes = list, 7, 8
         self.quorums = self.unanswered = self
         self.flying, self.misrouted, self.waiting, self.overdue, self.silent = [], [], [], [], set()
@@ -43,11 +45,17 @@ class Scripted:
         for name in ("probe", "catch_up", "lose_needless", "on_tick", "merge_fence", "raise_fence"):
             setattr(self, name, lambda *arguments, name=name: self.events.append((name, *arguments)))
         parts = dict.fromkeys(
-            ("batches", "buckets", "exact", "hints", "members", "links", "waking", "backdating"), self
+            ("batches", "buckets", "hints", "members", "links", "waking", "backdating"), self
         )
         self.takeover = Takeover(
-            ClusterConfig(), **parts, peers=self.peers, stored={}, store=self.stored.__setitem__
+            ClusterConfig(),
+            **parts,
+            peers=self.peers,
+            is_complete=lambda: True,
+            stored={},
+            store=self.stored.__setitem__,
         )
+        self.takeover.on_health.subscribe(self.on_health)
 
     def linked(self):
         return [node for node in self.nodes if node not in ("a", *self.down)]

@@ -109,7 +109,7 @@ def test_updates_of_a_restarted_coordinator_outrank_those_of_its_substitute(fast
             await nodes.kill("n1")
             await fail_updates(nodes, "n2", keys)
             await nodes.restart("n1")
-            await nodes.wait_until(lambda: nodes.node("n3").coordinator.route(b"0", keys[0]) == "n1")
+            await nodes.wait_until(lambda: nodes.node("n3").routing.route(b"0", keys[0]) == "n1")
             await check_later_updates_stay(nodes, "n1", keys, "n2")
 
     run(story())
@@ -131,7 +131,7 @@ def test_updates_after_a_layout_change_outrank_those_that_one_replica_has():
             administration = nodes.node("n2").administration
             plan = await administration.stage({"action": "leave", "node": "n1"})
             await administration.commit(plan["version"], force=False)
-            await nodes.wait_until(lambda: nodes.node("n2").coordinator.route(b"0", key) != "n1")
+            await nodes.wait_until(lambda: nodes.node("n2").routing.route(b"0", key) != "n1")
             assert await nodes.caller("n2")("APPEND", key, "b") == 2
             nodes.node("n2").store.merge_items([(failed.digest, failed.name, failed.stored)])
             assert await nodes.caller("n2")("GET", key) == "0b"

@@ -50,10 +50,10 @@ async def coordinator_and_peer(bed, *, is_consistent: bool = False):
     if is_consistent:
         await ask(bed.nodes[0], """SADIK.BUCKET SET '{"consistent": true}'""")
     await bed.sleep(1)
-    name = bed.nodes[0].node.coordinator.route(b"0", b"{k}") or bed.nodes[0].name
+    name = bed.nodes[0].node.routing.route(b"0", b"{k}") or bed.nodes[0].name
     others = [node for node in bed.nodes if node.name != name]
     return bed.cluster.nodes[name], max(
-        others, key=lambda node: node.node.coordinator.holder(b"0", b"{k}") == name
+        others, key=lambda node: node.node.routing.holder(b"0", b"{k}") == name
     )
 
 
@@ -109,7 +109,7 @@ def test_an_update_that_a_pause_interrupts_is_not_retried_for_a_client_that_has_
             bed.slow(node, link_ms=10 * (node not in (paused, peer)))
         _, writer = await send(peer if is_forwarded else paused, "GETSET {k} old")
         await bed.sleep(0.008)
-        assert len(paused.node.coordinator.batches), "the update waits for its read quorum"
+        assert len(paused.node.batches), "the update waits for its read quorum"
         paused.pause()
         await bed.sleep(1)
         writer.close()

@@ -63,7 +63,7 @@ def test_a_request_for_a_silent_coordinator_waits_a_tenth_of_a_second(bucket, si
             begun = nodes.loop.time()
             assert await client("INCR", second) == 2
             assert nodes.loop.time() - begun < (0.12 if bucket == "plain" else 0.15)
-            assert nodes.node("n2").coordinator.status()["passed_over"] == {"n1": "it is not responding"}
+            assert nodes.node("n2").about.status()["passed_over"] == {"n1": "it is not responding"}
             shown = nodes.node("n2").administration.members()["members"]
             assert [one.get("passed_over") for one in shown[:2]] == ["it is not responding", None]
             assert "may have been applied" in (await unlucky.take())[0].text
@@ -101,7 +101,7 @@ def test_no_number_comes_twice_and_none_fails_when_the_coordinator_returns(kind)
                 await nodes.wait_until(nodes.are_all_in)
 
             check_each_once(await drawn_during(nodes, kind, key, ["n2", "n3"] * 2, restart))
-            assert nodes.node("n2").coordinator.route(b"0", key) == "n1"
+            assert nodes.node("n2").routing.route(b"0", key) == "n1"
 
     run(story())
 
@@ -110,7 +110,7 @@ def test_no_number_comes_twice_and_none_fails_when_the_coordinator_returns(kind)
 def test_no_number_comes_twice_and_none_fails_when_a_bucket_changes_its_coordinators(updates):
     async def story():
         async with serving(3, "plain") as nodes:
-            operator, route = nodes.caller("n3"), nodes.node("n3").coordinator.route
+            operator, route = nodes.caller("n3"), nodes.node("n3").routing.route
 
             async def set_updates(value):
                 await operator("SADIK.BUCKET", "SET", f'{{"updates": "{value}"}}')
@@ -177,7 +177,7 @@ def test_all_nodes_serve_while_one_link_is_broken_and_its_ends_stay_out():
                 for key in keys:
                     replies = [await nodes.caller(name)("INCR", key) for name in nodes.names]
                     assert replies == [3 * number + 1, 3 * number + 2, 3 * number + 3]
-                assert nodes.node("n3").coordinator.batches.routes.epochs == {"n1": 1, "n2": 1}
+                assert nodes.node("n3").batches.routes.epochs == {"n1": 1, "n2": 1}
             await nodes.heal()
             await nodes.wait_until(nodes.are_all_in)
 
@@ -191,7 +191,7 @@ def test_a_node_that_is_cut_off_passes_over_nobody():
             assert isinstance(await nodes.caller("n1")("SET", "k", "v"), Error)
             await nodes.heal()
             await nodes.wait_until(nodes.are_all_in)
-            assert nodes.node("n2").coordinator.batches.routes.epochs == {"n1": 2}
+            assert nodes.node("n2").batches.routes.epochs == {"n1": 2}
 
     run(story())
 
@@ -238,7 +238,7 @@ def test_a_restarted_node_knows_who_was_passed_over():
             for name in ("n2", "n3"):
                 nodes.crash(name)
             node = await nodes.restart("n2", agreed=False)
-            assert node.coordinator.batches.routes.epochs == {"n1": 1, "n2": 1}
+            assert node.batches.routes.epochs == {"n1": 1, "n2": 1}
 
     run(story())
 
@@ -251,11 +251,11 @@ def test_a_slow_link_makes_no_suspicion_once_it_is_measured(round_trip_s):
             nodes.delay = lambda: round_trip_s / 2
             await nodes.pass_s(30)
             await nodes.wait_until(nodes.are_all_in)
-            epochs = nodes.node("n2").coordinator.batches.routes.epochs
+            epochs = nodes.node("n2").batches.routes.epochs
             for number in range(1, 6):
                 assert await nodes.caller("n2")("INCR", key) == number
                 await nodes.pass_s(0.7)
-            assert nodes.node("n2").coordinator.batches.routes.epochs == epochs
+            assert nodes.node("n2").batches.routes.epochs == epochs
 
     run(story())
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from sadik.node.exact import following
+from sadik.features.consistent import following
 from sadik.sim.exact import oversight
 from sadik.sim.plan import Disturbance
 from sadik.sim.run import replay, run_plan, run_seed

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from sadik.node.moves import copy_source
+from sadik.node.rebalancing import copy_source
 from sadik.node.repair import exchange_messages, holdings
 from sadik.sim.laws.drawing import decode_trial, draw_trial
 from sadik.sim.laws.nemesis import ACTS, Nemesis

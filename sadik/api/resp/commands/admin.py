@@ -12,7 +12,7 @@ from sadik.commands.command import Command
 from sadik.commands.containers import container
 from sadik.commands.session import CommandError
 from sadik.commands.values import NOTHING, OK, Reply, Verbatim
-from sadik.node.access.rights import Right
+from sadik.features.access.rights import Right
 
 _RECORD_BYTES: Final = 40
 """Memory of a key in the index, for MEMORY USAGE."""
@@ -25,7 +25,7 @@ def info(call: Call) -> Reply:
     """INFO [section ...]: ``default`` stands for most sections, ``all`` and ``everything`` for each."""
     wanted = {option_word(argument) for argument in call.arguments[1:]} or {b"DEFAULT"}
     found = server_of(call).information()
-    found["Memory"] |= memory_of(call.server.coordinator, call.session.bucket)
+    found["Memory"] |= memory_of(server_of(call).node, call.session.bucket)
     if call.session.user.may(Right.READ_ALL):
         found["Errorstats"] = error_counts(server_of(call).instruments, with_invented=True)
     if call.session.cluster is not None:

@@ -14,28 +14,28 @@ from sadik.commands.command import Command
 from sadik.commands.containers import container
 from sadik.commands.values import Reply
 from sadik.errors import LimitReached
-from sadik.node.access.rights import Right
+from sadik.features.access.rights import Right
 
 _DOCUMENT_BYTES_MAX: Final = 1 << 16
 
 
 def get(call: Call) -> Reply:
     """SADIK.BUCKET GET."""
-    properties = call.server.coordinator.properties(call.session.bucket)
+    properties = server_of(call).node.buckets.properties(call.session.bucket)
     return msgspec.json.encode(properties_document(properties))
 
 
 async def set_(call: Call) -> Reply:
     """SADIK.BUCKET SET changes: all properties after the change. Those that are left out stay as they are."""
-    session, coordinator, changes = call.session, call.server.coordinator, call.arguments[2]
+    session, node, changes = call.session, server_of(call).node, call.arguments[2]
     if len(changes) > _DOCUMENT_BYTES_MAX:
         raise LimitReached(f"properties take at most {_DOCUMENT_BYTES_MAX} bytes")
-    properties = decode_properties(changes, coordinator.properties(session.bucket))
+    properties = decode_properties(changes, node.buckets.properties(session.bucket))
     if properties.requests_per_second or properties.bytes_max:
         server_of(call).check_quotas()
     given = {"bucket": session.bucket.decode("latin-1"), **properties_document(properties)}
     with audited(session.user.name, session.address, "SADIK.BUCKET SET", lambda: given):
-        await coordinator.set_properties(session.bucket, properties)
+        await node.bucket_changes.set_properties(session.bucket, properties)
     return get(call)
 
 

@@ -20,7 +20,7 @@ from sadik.commands.containers import container
 from sadik.commands.session import CommandError, Session
 from sadik.commands.values import NOTHING, OK, Failure, Reply, Verbatim, unwrapped
 from sadik.errors import Unavailable
-from sadik.node.access.rights import Right
+from sadik.features.access.rights import Right
 from sadik.node.buckets.key_placement import DATABASES
 
 _TYPES: Final = (b"NORMAL", b"MASTER", b"SLAVE", b"REPLICA", b"PUBSUB")
@@ -122,7 +122,7 @@ def _line(call: Call, session: Session) -> str:
         "lib-name": session.library_name.decode("latin-1"),
         "lib-ver": session.library_version.decode("latin-1"),
         "bucket": quote_from_bytes(session.bucket),
-        "node": call.server.coordinator.node_id,
+        "node": server_of(call).node.id,
     }
     return " ".join(f"{name}={value}" for name, value in fields.items()) + "\n"
 

@@ -7,15 +7,15 @@ from typing import Final
 
 import numpy as np
 
-from sadik.api.resp.commands.server_side import ClusterPortSide, cluster_of
+from sadik.api.resp.commands.server_side import ClusterPortSide, cluster_of, server_of
 from sadik.commands.arguments import as_text, parse_integer
 from sadik.commands.call import Call
 from sadik.commands.command import AwaitedHandler, Command, Handler
 from sadik.commands.containers import container
 from sadik.commands.session import CommandError
 from sadik.commands.values import OK, Encoded, Reply, Verbatim
+from sadik.features.access.rights import Right
 from sadik.kernels import digest
-from sadik.node.access.rights import Right
 
 _GROUP: Final = "cluster"
 _PAGE_KEYS: Final = 2000
@@ -52,7 +52,7 @@ def info(call: Call) -> Reply:
 
 def my_id(call: Call) -> Reply:
     """CLUSTER MYID and CLUSTER MYSHARDID. Each node is a shard of its own."""
-    return _cluster_connection(call).port.id_of(call.server.coordinator.node_id)
+    return _cluster_connection(call).port.id_of(server_of(call).node.id)
 
 
 def replicas(call: Call) -> Reply:
@@ -101,12 +101,12 @@ async def get_keys_in_slot(call: Call) -> Reply:
 
 async def _keys_in(call: Call, slot: int, enough: int | None = None) -> list[bytes]:
     """All keys of a slot, or at least ``enough`` of them. Cost: a walk through the slot's partition."""
-    coordinator, bucket, slot_map = (
-        call.server.coordinator,
+    node, bucket, slot_map = (
+        server_of(call).node,
         call.session.bucket,
         _cluster_connection(call).slot_map(),
     )
-    properties = coordinator.properties(bucket)
+    properties = node.buckets.properties(bucket)
     if not (properties.slots or properties.together):
         raise CommandError(
             f"ERR bucket '{as_text(bucket)}' lacks the property slots, so the keys of a slot are on all nodes"
@@ -115,7 +115,7 @@ async def _keys_in(call: Call, slot: int, enough: int | None = None) -> list[byt
     found: list[bytes] = []
     cursor = 0
     while True:
-        page = await coordinator.scan(bucket, cursor, _PAGE_KEYS, only)
+        page = await node.listing.page(bucket, cursor, _PAGE_KEYS, only)
         found += [key for key in page.keys if digest.key_slot(key) == slot]
         cursor = page.cursor
         if not cursor or (enough is not None and len(found) >= enough):

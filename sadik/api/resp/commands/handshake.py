@@ -23,7 +23,7 @@ from sadik.commands.command import REDIS_VERSION, Command
 from sadik.commands.keyspace.keys import selected_bucket
 from sadik.commands.session import CommandError, Session
 from sadik.commands.values import OK, Reply, Status
-from sadik.node.access.rights import OPERATOR, Right, User, refuse_spare
+from sadik.features.access.rights import OPERATOR, Right, User, refuse_spare
 
 _PRINTABLE: Final = bytes(range(0x21, 0x7F))
 
@@ -91,7 +91,7 @@ async def _authenticate(call: Call, given: bytes, password: bytes) -> None:
     name, names_bucket, bucket = given.partition(b"~")
     if names_bucket:
         # Reading the properties checks the name, and creates nothing.
-        call.server.coordinator.properties(bucket)
+        server_of(call).node.buckets.properties(bucket)
         refuse_spare(bucket)
     # If no password is required, the default user may give any.
     user: User | None = OPERATOR

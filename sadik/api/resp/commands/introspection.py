@@ -22,7 +22,7 @@ from sadik.commands.replies import encode
 from sadik.commands.reply_room import ReplyRoom
 from sadik.commands.session import CommandError
 from sadik.commands.values import Encoded, Reply, Status, Unordered
-from sadik.node.access.rights import Right
+from sadik.features.access.rights import Right
 
 Commands = Mapping[bytes, Command]
 

@@ -18,8 +18,8 @@ from sadik.commands.publishing import check_channels, check_message
 from sadik.commands.replies import push
 from sadik.commands.session import Session
 from sadik.commands.values import Encoded, Failure, Reply, unwrapped
+from sadik.features.access.rights import Right
 from sadik.ids import NodeId
-from sadik.node.access.rights import Right
 
 
 def publish(call: Call, is_sharded: bool = False) -> Reply:

@@ -16,8 +16,8 @@ from sadik.commands.error_replies import refusal
 from sadik.commands.session import CommandError
 from sadik.commands.values import OK, Failure, Reply, Status
 from sadik.errors import SadikError
+from sadik.features.access.rights import Right
 from sadik.ids import NodeId
-from sadik.node.access.rights import Right
 
 _SYNC_MS: Final = 60_000
 """The timeout for another node's sync. With ``--sync never`` its disk may have gigabytes to write."""
@@ -25,11 +25,10 @@ _SYNC_MS: Final = 60_000
 
 async def save(call: Call) -> Reply:
     """SAVE: OK once all live nodes have synced their logs to disk."""
-    server, coordinator = server_of(call), call.server.coordinator
-    if coordinator.status()["engine"] == "memory":
+    server, node = server_of(call), server_of(call).node
+    if node.about.status()["engine"] == "memory":
         raise CommandError("ERR the engine 'memory' keeps nothing on disk")
-    await coordinator.sync.all_on_disk()
-    await coordinator.fallback.sync.all_on_disk()
+    await node.sync_all()
     failures = await asyncio.gather(*(_save_at(call, node) for node in other_members(call)))
     if any(failures):
         raise CommandError(f"ERR {'; '.join(filter(None, failures))}")

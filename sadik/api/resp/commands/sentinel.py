@@ -15,8 +15,8 @@ from sadik.commands.command import AwaitedHandler, Command, Handler
 from sadik.commands.containers import container
 from sadik.commands.session import CommandError
 from sadik.commands.values import NO_ARRAY, Reply, Status
+from sadik.features.access.rights import Right
 from sadik.ids import node_of
-from sadik.node.access.rights import Right
 
 _GROUP: Final = "sentinel"
 _FLAGS: Final = ("noscript", "loading", "stale")
@@ -94,7 +94,7 @@ def replicas(call: Call) -> Reply:
 
 async def sentinels(call: Call) -> Reply:
     """SENTINEL SENTINELS name: the other nodes that take clients. Clients add them to their lists."""
-    name, me = _name_of(call), node_of(call.server.coordinator.node_id)
+    name, me = _name_of(call), node_of(server_of(call).node.id)
     sentinel = await _consulted(call)
     return [
         _instance(call, sentinel.id_of(node), node, candidate.address, "sentinel") | {"sadik-node": node}
@@ -108,7 +108,7 @@ async def check_quorum(call: Call) -> Reply:
     name = _name_of(call)
     sentinel = await _consulted(call)
     usable, needed = len(sentinel.candidates(name)), sentinel.nodes_needed()
-    live = call.server.coordinator.view.live_node_count
+    live = server_of(call).node.batches.view.live_node_count
     if live <= needed:
         raise CommandError(
             f"NOQUORUM {usable} usable Sentinels. A failover needs {needed + 1} live nodes, and has {live}"
@@ -120,7 +120,7 @@ async def check_quorum(call: Call) -> Reply:
 
 def my_id(call: Call) -> Reply:
     """SENTINEL MYID."""
-    return server_of(call).sentinel.id_of(call.server.coordinator.node_id)
+    return server_of(call).sentinel.id_of(server_of(call).node.id)
 
 
 def _row(

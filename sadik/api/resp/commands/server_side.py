@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Protocol, cast
 
+from sadik.api.full_node import FullNode
 from sadik.commands.call import Call
 from sadik.commands.services import Services
 from sadik.commands.session import Session
@@ -19,8 +20,8 @@ if TYPE_CHECKING:
     from sadik.api.resp.sentinel import Sentinel
     from sadik.api.resp.slot_map import SlotMap
     from sadik.api.resp.tracking import TrackingTable
+    from sadik.features.access.rights import User
     from sadik.ids import NodeId
-    from sadik.node.access.rights import User
 
 
 class ServerSide(Services, Protocol):
@@ -34,6 +35,9 @@ class ServerSide(Services, Protocol):
     budget: ClientBudget
     pubsub: PubSub
     sentinel: Sentinel
+
+    @property
+    def node(self) -> FullNode: ...
 
     @property
     def password_required(self) -> bool: ...
@@ -72,7 +76,7 @@ def server_of(call: Call) -> ServerSide:
 def other_members(call: Call) -> list[NodeId]:
     """The other nodes and processes to which a cluster-wide command is sent."""
     is_local = call.session.from_node or call.session.cluster is not None
-    return [] if is_local else call.server.coordinator.linked_members()
+    return [] if is_local else server_of(call).node.members.linked()
 
 
 def cluster_of(session: Session) -> ClusterPortSide | None:

@@ -31,9 +31,9 @@ from sadik.commands.glob import matcher
 from sadik.commands.session import CommandError
 from sadik.commands.values import OK, Reply
 from sadik.errors import InvalidRequest
+from sadik.features.events import events
 from sadik.node.buckets.properties import policy_of
 from sadik.node.buckets.registry import BucketProperties
-from sadik.node.changes import events
 
 if TYPE_CHECKING:
     from sadik.api.resp.commands.server_side import ServerSide
@@ -230,9 +230,9 @@ def get(call: Call) -> Reply:
     """CONFIG GET pattern [pattern ...]: sorted by name."""
     patterns = [matcher(pattern, ignore_case=True) for pattern in call.arguments[2:]]
     settings = server_of(call).settings | bucket_settings(
-        call.server.coordinator.properties(call.session.bucket)
+        server_of(call).node.buckets.properties(call.session.bucket)
     )
-    settings[events.SETTING] = call.server.coordinator.settings.get(events.SETTING)
+    settings[events.SETTING] = server_of(call).node.settings.get(events.SETTING)
     return {
         name: value.encode("utf-8", "surrogateescape")
         for name, value in sorted(settings.items())
@@ -269,19 +269,19 @@ async def set_(call: Call) -> Reply:
     if for_bucket := {name: changes.pop(name) for name in _BUCKET_SETTINGS if name in changes}:
         told["bucket"] = call.session.bucket.decode("latin-1")
     with audited(call.session.user.name, call.session.address, "CONFIG SET", lambda: told):
-        coordinator = call.server.coordinator
-        known = coordinator.settings.get(events.SETTING)
+        node = server_of(call).node
+        known = node.settings.get(events.SETTING)
         letters = changes.pop(events.SETTING, known)
         await _change_bucket(call, for_bucket)
         if letters != known:
-            await coordinator.change_setting(events.SETTING, letters)
+            await node.settings.change(events.SETTING, letters)
         _change_node(call, changes)
     return OK
 
 
 async def _change_bucket(call: Call, changes: dict[str, str]) -> None:
-    coordinator, bucket = call.server.coordinator, call.session.bucket
-    known = coordinator.properties(bucket)
+    node, bucket = server_of(call).node, call.session.bucket
+    known = node.buckets.properties(bucket)
     if (wanted := bucket_settings(known) | changes) == bucket_settings(known):
         return
     if bytes_max := int(wanted["maxmemory"]):
@@ -294,7 +294,7 @@ async def _change_bucket(call: Call, changes: dict[str, str]) -> None:
         eviction=wanted["maxmemory-policy"] if evict else None,
     )
     try:
-        await coordinator.set_properties(bucket, properties)
+        await node.bucket_changes.set_properties(bucket, properties)
     except InvalidRequest as refusal:
         raise _set_error([*changes][-1].encode(), str(refusal)) from None
 
@@ -320,7 +320,7 @@ def _set_error(argument: bytes, reason: str) -> CommandError:
 def reset_statistics(call: Call) -> Reply:
     """CONFIG RESETSTAT."""
     server_of(call).reset_statistics()
-    call.server.instruments.reset_also(call.server.coordinator.evicted)
+    call.server.instruments.reset_also(server_of(call).node.instruments.evicted)
     return OK
 
 

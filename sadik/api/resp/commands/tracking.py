@@ -14,7 +14,7 @@ from sadik.commands.command import Command
 from sadik.commands.session import CommandError
 from sadik.commands.values import OK, Reply, Unordered
 from sadik.errors import LimitReached
-from sadik.node.access.rights import Right
+from sadik.features.access.rights import Right
 
 PREFIXES_MAX: Final = 1024
 PREFIX_BYTES_MAX: Final = 65_536
@@ -32,7 +32,7 @@ async def tracking(call: Call) -> Reply:
     """CLIENT TRACKING ON | OFF [REDIRECT id] [PREFIX prefix ...] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]."""
     table, switch = server_of(call).tracking, option_word(call.arguments[2])
     if switch == b"ON":
-        call.server.coordinator.check_notices("client caches")
+        server_of(call).node.capabilities.check_notices("client caches")
     words: set[bytes] = set()
     prefixes: list[bytes] = []
     target = None
@@ -66,7 +66,7 @@ async def _find_redirect(call: Call, client: int) -> RedirectTarget:
     """The connection for REDIRECT. Only an operator may send messages to the connections of other users."""
     user = call.session.user
     request = RedirectRequest(client, "" if user.may(Right.OPERATE, call.session.bucket) else user.name)
-    found = await server_of(call).tracking.redirects.find(request, call.server.coordinator.linked_members())
+    found = await server_of(call).tracking.redirects.find(request, server_of(call).node.members.linked())
     if found is None:
         raise CommandError("ERR The client ID you want redirect to does not exist")
     return found

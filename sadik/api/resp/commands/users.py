@@ -19,8 +19,8 @@ from sadik.commands.command import Command
 from sadik.commands.containers import container
 from sadik.commands.session import CommandError
 from sadik.commands.values import Reply
-from sadik.node.access.rights import OPERATOR, Right
-from sadik.node.access.users import Account
+from sadik.features.access.rights import OPERATOR, Right
+from sadik.features.access.users import Account
 
 Commands = Mapping[bytes, Command]
 

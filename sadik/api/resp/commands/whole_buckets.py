@@ -12,7 +12,7 @@ from __future__ import annotations
 from typing import Final
 
 from sadik.api.audit import audited
-from sadik.api.resp.commands.server_side import cluster_of
+from sadik.api.resp.commands.server_side import cluster_of, server_of
 from sadik.commands.admission import job_of
 from sadik.commands.arguments import SYNTAX_ERROR, option_word, parse_integer
 from sadik.commands.call import Call
@@ -23,10 +23,10 @@ from sadik.commands.keyspace.keys import SCAN_COUNT_DEFAULT, SCAN_COUNT_MAX, TYP
 from sadik.commands.lookups import uncounted
 from sadik.commands.session import CommandError, Session
 from sadik.commands.values import OK, Encoded, Reply, unwrapped
+from sadik.features.access.rights import Right
+from sadik.features.keyspace.listing import Partitions
 from sadik.kernels import resp
-from sadik.node.access.rights import Right
 from sadik.node.buckets.key_placement import DATABASES
-from sadik.node.whole_buckets.listing import Partitions
 
 KEYS_PAGE: Final = 2000
 _PART_BYTES: Final = 64 * 1024
@@ -38,11 +38,11 @@ async def keys(call: Call) -> Reply:
     matches = matcher(call.arguments[1])
     parts = [b""]
     count = cursor = 0
-    only, coordinator, bucket = _own_partitions(call.session), call.server.coordinator, call.session.bucket
-    order = coordinator.store.buckets.key_order(bucket)
+    only, node, bucket = _own_partitions(call.session), server_of(call).node, call.session.bucket
+    order = node.buckets.key_order(bucket)
     while True:
-        page = await coordinator.listing.page_at(bucket, cursor, KEYS_PAGE, only)
-        if order != (order := coordinator.store.buckets.key_order(bucket)) and cursor:
+        page = await node.listing.page_at(bucket, cursor, KEYS_PAGE, only)
+        if order != (order := node.buckets.key_order(bucket)) and cursor:
             # A conversion has given the keys another order.
             parts, count, cursor = [b""], 0, 0
             continue
@@ -82,7 +82,7 @@ async def scan(call: Call) -> Reply:
             kind = option_word(operand)
     matches = matcher(pattern)
     count, only = min(count, SCAN_COUNT_MAX), _own_partitions(call.session)
-    page = await call.server.coordinator.scan(call.session.bucket, cursor, count, only)
+    page = await server_of(call).node.listing.page(call.session.bucket, cursor, count, only)
     found = [key for key in page.keys if matches(key)]
     if kind and found:
         types = await call.server.executor.run_jobs(
@@ -101,12 +101,12 @@ def _own_partitions(session: Session) -> Partitions | None:
 
 async def random_key(call: Call) -> Reply:
     """RANDOMKEY."""
-    return await call.server.coordinator.random_key(call.session.bucket)
+    return await server_of(call).node.keyspace.random_key(call.session.bucket)
 
 
 async def database_size(call: Call) -> Reply:
     """DBSIZE. Keys are not counted by slot, so a client of Redis Cluster gets the node's share of all."""
-    count, cluster = await call.server.coordinator.count(call.session.bucket), cluster_of(call.session)
+    count, cluster = await server_of(call).node.keyspace.count(call.session.bucket), cluster_of(call.session)
     return count if cluster is None else cluster.slot_map().share_of(count)
 
 
@@ -130,7 +130,7 @@ async def _flush(call: Call, name: str, buckets: list[bytes]) -> None:
     session = call.session
     given: dict[str, object] = {"buckets": [bucket.decode("latin-1") for bucket in buckets]}
     with audited(session.user.name, session.address, name, lambda: given):
-        await call.server.coordinator.flush(buckets)
+        await server_of(call).node.bucket_changes.flush(buckets)
 
 
 def _check_flush_mode(call: Call) -> None:

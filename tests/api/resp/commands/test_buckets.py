@@ -6,8 +6,8 @@ import json
 import logging
 
 from sadik.api.audit import LOGGER
+from tests.features.consistent.stories import call
 from tests.node.cluster import cluster, run
-from tests.node.exact.stories import call
 
 
 def test_properties_change_one_by_one(caplog):

@@ -7,8 +7,8 @@ from tests.api.cluster_port import slot_cluster
 from tests.api.resp_harness import Harness, decode
 from tests.api.resp_node import OK
 from tests.commands.nodes import Caller, Status, serving
+from tests.features.processes.stories import arrange
 from tests.node.cluster import run
-from tests.node.processes.stories import arrange
 
 
 def test_client_list_has_the_fields_that_clients_read(sadik: Harness) -> None:

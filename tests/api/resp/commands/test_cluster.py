@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
+from sadik.features.access.rights import User
 from sadik.kernels import digest
-from sadik.node.access.rights import User
 from tests.api.cluster_port import ClusterClient, slot_cluster
 from tests.api.resp_node import OK
 from tests.node.cluster import run

@@ -1,0 +1,172 @@
+"""The node that ``sadik-node`` runs: the Dynamo core with all features."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from sadik.features.access.users import UserRegistry
+from sadik.features.caches.evictor import Evictor
+from sadik.features.capabilities import Capabilities
+from sadik.features.cluster_settings import ClusterSettings
+from sadik.features.collections.local import LocalCollections
+from sadik.features.collections.preloading import Preloader
+from sadik.features.collections.reading import CollectionReader
+from sadik.features.collections.watches import Watches
+from sadik.features.consistent.batches import ExactBatches
+from sadik.features.consistent.protocol import LeaderProtocol
+from sadik.features.consistent.records import ExactRecords
+from sadik.features.consistent.replication import ExactReplication
+from sadik.features.consistent.service import ExactService
+from sadik.features.conversions.driver import Conversions
+from sadik.features.conversions.participant import ConversionParticipant
+from sadik.features.events.endings import Endings
+from sadik.features.events.events import KeyEvents
+from sadik.features.events.expiry_checks import ExpiryChecks
+from sadik.features.events.notices import ChangeNotices
+from sadik.features.keyspace.flushing import BucketFlusher
+from sadik.features.keyspace.listing import BucketLister
+from sadik.features.keyspace.one_coordinator import OneCoordinator
+from sadik.features.keyspace.pauses import WritePauses
+from sadik.features.keyspace.requests import BucketRequests
+from sadik.features.limit_hits import LimitHits
+from sadik.features.operations.administration import Administration
+from sadik.features.operations.bucket_changes import BucketChanges
+from sadik.features.operations.rebalancing import MoveOverview
+from sadik.features.operations.status_documents import StatusDocuments
+from sadik.features.transactions.calls import CommandForwarder
+from sadik.features.transactions.interface import Replication
+from sadik.features.transactions.quorum import QuorumReplication
+from sadik.node.node import Node
+
+
+class FullNode(Node):
+    """Builds each feature from the core's services and earlier features, and registers it with the hooks."""
+
+    def __init__(self, *arguments: Any, **parts: Any) -> None:
+        super().__init__(*arguments, **parts)
+        self._timeout_ms = self.config.limits.request_timeout_ms
+        self.capabilities = Capabilities(self.members, self.clock)
+        self.limit_hits = LimitHits(self.clock)
+        self.add_features(self.capabilities)
+        self._add_users()
+        self._add_collections()
+        self._add_transactions()
+        self._add_strong_consistency()
+        self._add_events()
+        self._add_keyspace()
+        self._add_caches()
+        self._add_operations()
+
+    def replication_of(self, bucket: bytes) -> Replication:
+        return self._exact_replication if bucket in self.exact.buckets else self._quorum_replication
+
+    def _add_users(self) -> None:
+        self.users = UserRegistry(self.engine)
+        self.members.share(self.users)
+        self.users.on_change.subscribe(lambda name: self.members.local_change())
+
+    def _add_collections(self) -> None:
+        self.collections = local = LocalCollections(self)
+        self.collection_reader = CollectionReader(
+            self.batches, self.store, local.cache, self.hints, self.peers
+        )
+        self.watches = Watches(self.batches, self.routing, self.store, self.peers, local)
+        self.add_features(local, self.collection_reader, self.watches)
+        self.add_workers(Preloader(self.store, local.cache, self.collection_reader))
+
+    def _add_transactions(self) -> None:
+        self.forwarder = CommandForwarder(self.batches, self.peers, self.waking)
+        self.barrier.track(lambda: self.forwarder.under_way)
+        self.one_coordinator = OneCoordinator(self.members, self.buckets, self.clock.monotonic_ns)
+        self._quorum_replication = QuorumReplication(
+            self.batches,
+            self.routing,
+            self.collection_reader,
+            self.fallback,
+            self.store,
+            self.hints,
+            self.peers,
+            self.collections,
+            self.config.limits,
+        )
+
+    def _add_strong_consistency(self) -> None:
+        batches, store, limits, storage = self.batches, self.store, self.config.limits, self.config.storage
+        self.exact = exact = ExactService(
+            self.id,
+            store=store,
+            sync=self.sync,
+            peers=self.peers,
+            members=self.members,
+            on_places=self.takeover.retry_held,
+            entropy=self.entropy,
+            timeout_ms=self._timeout_ms,
+            has_lost=storage.accept_loss,
+            always_syncs=not storage.exact_without_sync,
+        )
+        self.exact_records = records = ExactRecords(
+            exact,
+            store,
+            self.peers,
+            self.collections,
+            self.collection_reader.indexed,
+            batches.deadline_ns,
+            self.waking.is_stale,
+        )
+        self._exact_replication = ExactReplication(
+            exact, records, store, self.collections, limits, self.instruments
+        )
+        answer = batches.take_local_answers
+        fast_path = ExactBatches(exact, store, self.instruments, answer, limits.value_bytes_max)
+        batches.set_protocol(LeaderProtocol(exact, records, fast_path))
+        self.takeover.on_health.subscribe(exact.on_health)
+        self.trees.on_unreadable.subscribe(exact.on_unreadable)
+        self.add_features(exact, self._exact_replication)
+
+    def _add_events(self) -> None:
+        self.settings = ClusterSettings(self)
+        self.notices = ChangeNotices(self.id, self.store, self.peers)
+        self.collections.loans.on_overdue.subscribe(self.notices.report_gaps)
+        checks = ExpiryChecks(self._quorum_replication, self.batches.deadline_ns)
+        endings = Endings(self.batches, self.routing, self.peers, self.clock, checks, self.capabilities)
+        self.events = KeyEvents(self.settings, self.store, lambda: self.batches.view, endings)
+        self.add_features(self.notices, checks, endings, self.settings)
+
+    def _add_keyspace(self) -> None:
+        batches, store, sync, members, peers = self.batches, self.store, self.sync, self.members, self.peers
+        exact, records, timeout_ms = self.exact, self.exact_records, self._timeout_ms
+        self.listing = BucketLister(
+            batches, store, exact, peers, lambda: self.exchange.is_complete, timeout_ms
+        )
+        self.keyspace = BucketRequests(
+            batches, store, peers, self.hints, exact, self.listing, self.entropy, timeout_ms
+        )
+        self.pauses = WritePauses(self.barrier, store, sync, peers, self.hints, self.meter, timeout_ms)
+        flusher = BucketFlusher(members, store, sync, peers, self.pauses, timeout_ms)
+        participant = ConversionParticipant(lambda: batches.view, store, sync, peers, exact, self.moves_pace)
+        self.conversions = Conversions(members, store, self.pauses, participant, flusher, records, peers)
+        self.bucket_changes = BucketChanges(
+            members, store, sync, self.keyspace, flusher, records, self.pauses, self.conversions
+        )
+        self.add_features(self.pauses, self.conversions)
+
+    def _add_caches(self) -> None:
+        self.evictor = Evictor(self, self.replication_of, self.pauses, self.bucket_changes.flush)
+        self.add_workers(self.evictor)
+
+    def _add_operations(self) -> None:
+        members, peers, timeout_ms = self.members, self.peers, self._timeout_ms
+        self.about = StatusDocuments(self)
+        self.administration = Administration(
+            overview=MoveOverview(members=members, moves=self.moves, peers=peers, timeout_ms=timeout_ms),
+            members=members,
+            about=self.about,
+            peers=peers,
+            buckets=self.buckets,
+            hints=self.hints,
+            exchange=self.exchange,
+            wait_hints=self.replay.wait,
+            sync_layout=self.cluster_state.sync_layout,
+            passed_over=self.takeover.reasons,
+            timeout_ms=timeout_ms,
+        )

@@ -1,0 +1,435 @@
+"""Quotas: how many requests a second a user or a bucket may make in the cluster, and how many bytes it holds.
+
+The client's node counts a request, so a forwarded request counts once. No request waits for another node.
+Once a second each node sends all others its request rates and stored bytes, and computes its share of each
+limit from theirs. ``docs/security.md`` says how exact that is.
+
+A client's batch is checked once for all its operations. A client without limits has no ``Allowance``.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Callable, Iterable, Sequence
+from typing import Final
+
+import msgspec
+
+from sadik.comms.messages import Kind, Packed, Unsigned, encode
+from sadik.comms.transport import Frame
+from sadik.decoding import DECODE_ERRORS
+from sadik.env.clock import Clock
+from sadik.env.listeners import Listeners
+from sadik.errors import QuotaReached, TooManyRequests
+from sadik.features.access.rights import Right
+from sadik.features.access.users import UserRegistry
+from sadik.ids import NodeId
+from sadik.metrics.registry import Registry
+from sadik.node.background import BackgroundJob
+from sadik.node.buckets.properties import keeps_some_keys
+from sadik.node.buckets.registry import ELEMENTS
+from sadik.node.node import Node
+from sadik.node.pace import Pace
+
+log = logging.getLogger("sadik.quotas")
+
+LIMITS_LEVEL: Final = 1
+"""Feature level that limits need (``comms.messages.LEVEL``)."""
+_VOLATILE_SLACK: Final = 1.25
+"""A cache that is this far above its limit has no key with a time to live left."""
+EXCHANGE_S: Final = 1.0
+"""The interval between two usage messages to the other nodes."""
+_SHARE_MIN: Final = 0.5
+"""The least share of time for this job. It is high, because limits matter most under load."""
+_REFILL_S: Final = 0.1
+"""An exhausted quota refills for this long before requests pass again, because tiny batches are costly."""
+_FORGET_NS: Final = 5_000_000_000
+"""The last request rate of a silent node counts for this long."""
+_FULL_REPORT_EVERY: Final = 10
+"""One in this many messages has all byte counts, because a message with only the changes may be lost."""
+_ROOM_MAX: Final = 1 << 30
+_ALLOWANCES_MAX: Final = 1 << 16
+
+
+class UsageMessage(Packed, frozen=True):
+    """USE: a node's request rates and stored bytes. Keys are ``u`` + user or ``b`` + bucket.
+
+    Attributes:
+        wanted: Requests a second, including refused ones. A missing key stands for 0.
+        held: Stored bytes, divided by the number of replicas. Most messages have only changed entries.
+    """
+
+    wanted: dict[bytes, Unsigned]
+    held: dict[bytes, Unsigned]
+
+
+_DECODER: Final = msgspec.msgpack.Decoder(UsageMessage)
+
+
+def fair_share(limit: float, elsewhere: Iterable[float]) -> float:
+    """Return this node's max-min fair share of a limit, given the demands of the other nodes.
+
+    The share is all that the others leave, and at least an equal part. If all nodes know the same demands,
+    they together allow no more than the limit, and all of it if there is enough demand.
+    """
+    left, others = limit, sorted(elsewhere)
+    for number, wanted in enumerate(others):
+        equal = left / (len(others) - number + 1)
+        if wanted >= equal:
+            return equal
+        left -= wanted
+    return left
+
+
+class Quota:
+    """The limits of one user or bucket at this node: a token bucket for requests, and a count of bytes.
+
+    Attributes:
+        key: Its key in a ``UsageMessage``.
+        what: ``user`` or ``bucket``.
+        requests_max: Requests a second in the cluster, 0 for no limit.
+        bytes_max: Stored bytes in the cluster, 0 for no limit.
+        slack: It is full at this multiple of its limit. A cache of all keys is never full.
+        buckets: Those whose bytes count: all that the user may write, or the bucket itself.
+        share: Requests a second that this node allows.
+        asked: Requests since the last exchange.
+        wanted: The demand in requests a second, as of the last exchange.
+        held: Bytes in the cluster.
+    """
+
+    __slots__ = (
+        "_is_exhausted",
+        "_refilled_ns",
+        "_tokens",
+        "asked",
+        "buckets",
+        "bytes_max",
+        "held",
+        "key",
+        "name",
+        "requests_max",
+        "share",
+        "slack",
+        "wanted",
+        "what",
+    )
+
+    def __init__(self, key: bytes, now_ns: int) -> None:
+        self.key = key
+        self.what = "user" if key.startswith(b"u") else "bucket"
+        self.name = key[1:].decode("latin-1")
+        self.requests_max = self.bytes_max = 0
+        self.slack = 1.0
+        self.buckets: dict[bytes, None] = {}
+        self.share = self.wanted = 0.0
+        self.asked = self.held = 0
+        self._tokens = math.inf
+        self._refilled_ns = now_ns
+        self._is_exhausted = False
+
+    @property
+    def is_full(self) -> bool:
+        return self.bytes_max > 0 and self.bytes_max * self.slack <= self.held
+
+    def left(self, now_ns: int) -> float:
+        """Refill the token bucket, and return its tokens; 0 if there are too few for a request."""
+        # A share below one request a second must let one through all the same.
+        most = max(self.share, 1.0)
+        self._tokens = min(self._tokens + (now_ns - self._refilled_ns) / 1e9 * self.share, most)
+        self._refilled_ns = now_ns
+        if self._tokens < self._tokens_needed:
+            return 0.0
+        self._is_exhausted = False
+        return self._tokens
+
+    @property
+    def _tokens_needed(self) -> float:
+        """The number of tokens that must be available before a request passes."""
+        return max(self.share * _REFILL_S, 1.0) if self._is_exhausted else 1.0
+
+    def take(self, count: int) -> None:
+        self.asked += count
+        self._tokens -= count
+        self._is_exhausted |= self._tokens < 1.0
+
+    def full(self) -> QuotaReached:
+        text = f"{self.what} '{self.name}' holds {self.held} of {self.bytes_max} bytes; deletes make room"
+        return QuotaReached(text)
+
+    def throttled(self) -> TooManyRequests:
+        # The tokens may have been refilled since the check that failed.
+        wait_ms = max(math.ceil((self._tokens_needed - self._tokens) / self.share * 1000), 1)
+        text = f"{self.what} '{self.name}' may make {self.requests_max} requests a second"
+        return TooManyRequests(f"{text}; try again in {wait_ms} ms", retry_after_ms=wait_ms)
+
+
+class Allowance:
+    """The quotas that apply to one user in one bucket: the user's, the bucket's, or both.
+
+    Attributes:
+        limits_requests: One of the quotas limits the request rate.
+    """
+
+    __slots__ = ("_clock", "_count", "_quotas", "_rated", "limits_requests")
+
+    def __init__(
+        self, quotas: Sequence[Quota], clock: Clock, count: Callable[[Quota, str, int], None]
+    ) -> None:
+        self._quotas = quotas
+        self._rated = [quota for quota in quotas if quota.requests_max]
+        self._clock = clock
+        self._count = count
+        self.limits_requests = bool(self._rated)
+
+    @property
+    def is_full(self) -> bool:
+        """Whether a limit on bytes is reached, so that writes that add data are refused."""
+        return any(quota.is_full for quota in self._quotas)
+
+    def room(self) -> int:
+        """The number of requests that may pass now."""
+        now_ns = self._clock.monotonic_ns()
+        return max(0, int(min((quota.left(now_ns) for quota in self._rated), default=_ROOM_MAX)))
+
+    def take(self, count: int = 1, *, grows: bool = False) -> None:
+        """Admit some requests and charge them to the quotas. Raises as ``check``."""
+        self.check(count, grows=grows)
+        self.charge(count)
+
+    def check(self, count: int = 1, *, grows: bool = False) -> None:
+        """Admit a group of requests, or refuse all of them.
+
+        The whole group passes if there is room for one request. The excess counts against later requests.
+
+        Args:
+            grows: One of them may add to what is stored.
+        Raises:
+            QuotaReached, TooManyRequests: All of the requests are refused.
+        """
+        full = next((quota for quota in self._quotas if quota.is_full), None) if grows else None
+        if full is not None:
+            self._count(full, "bytes", count)
+            raise full.full()
+        if not self.room():
+            raise self.refuse(count)
+
+    def charge(self, count: int) -> None:
+        """Charge admitted requests to the quotas."""
+        for quota in self._rated:
+            quota.take(count)
+
+    def refuse(self, count: int) -> TooManyRequests:
+        """Count requests for which there is no room, and return their error."""
+        for quota in self._rated:
+            quota.asked += count
+        now_ns = self._clock.monotonic_ns()
+        spent = min(self._rated, key=lambda quota: quota.left(now_ns))
+        self._count(spent, "requests", count)
+        return spent.throttled()
+
+
+class Quotas:
+    """The quotas of all users and buckets, at one node.
+
+    Attributes:
+        on_change: Called when a limit changes, or a quota becomes full or stops being full.
+    """
+
+    def __init__(self, node: Node, users: UserRegistry, registry: Registry) -> None:
+        self.on_change: Listeners[[]] = Listeners()
+        self._node, self._users = node, users
+        self._me = NodeId(node.identity.node_id)
+        self._clock = node.clock
+        self._refusals = registry.counter(
+            "sadik_quota_refusals_total",
+            "Requests refused by a limit: of a user or a bucket (of), on requests or bytes (limit).",
+            labels=("of", "limit"),
+        )
+        self._quotas: dict[bytes, Quota] = {}
+        self._allowances: dict[tuple[str, bytes], Allowance | None] = {}
+        # The number of the last change of each table that was applied here.
+        self._users_seen = self._buckets_seen = 0
+        self._wanted: dict[NodeId, tuple[int, dict[bytes, int]]] = {}
+        self._held: dict[NodeId, dict[bytes, int]] = {}
+        self._exchanges = 0
+        self._exchanged_ns = node.clock.monotonic_ns()
+        node.peers.on_batch(Kind.USE, self._on_use)
+        self._apply_limits()
+
+    @property
+    def exist(self) -> bool:
+        """Whether any user or bucket has a limit."""
+        return bool(self._quotas)
+
+    def allowance(self, user: str, bucket: bytes) -> Allowance | None:
+        """Return the quotas of a user in a bucket, or None if there is no limit."""
+        if not self._quotas:
+            return None
+        place = user, bucket
+        if place not in self._allowances:
+            if len(self._allowances) >= _ALLOWANCES_MAX:
+                self._allowances.clear()
+            found = [self._quotas.get(key) for key in (b"u" + user.encode(), b"b" + bucket)]
+            own = [quota for quota in found if quota is not None]
+            self._allowances[place] = Allowance(own, self._clock, self._count) if own else None
+        return self._allowances[place]
+
+    def use(self, key: bytes) -> dict[str, dict[str, int]]:
+        """The usage of a user or bucket as of the last exchange, for its JSON document."""
+        quota = self._quotas.get(key)
+        if quota is None:
+            return {}
+        use = {}
+        if quota.requests_max:
+            use["requests_per_second"] = round(quota.wanted + sum(self._wanted_elsewhere(key)))
+        if quota.bytes_max:
+            use["bytes"] = quota.held
+        return {"use": use}
+
+    def check_level(self) -> None:
+        """Raise ``Unavailable`` unless all members support limits."""
+        self._node.members.check_level(LIMITS_LEVEL, "limits")
+
+    def start(self) -> None:
+        """Start the job that exchanges usage with the other nodes."""
+        pace = Pace(self._node.admission, share_min=_SHARE_MIN)
+        self._node.background.start(BackgroundJob("quotas", self.exchange, EXCHANGE_S, pace))
+
+    def exchange(self) -> bool:
+        """Send this node's usage to the others, and compute its new shares. This is the job's step."""
+        changed = self._apply_limits()
+        if self._quotas:
+            now_ns = self._clock.monotonic_ns()
+            seconds = max((now_ns - self._exchanged_ns) / 1e9, EXCHANGE_S / 10)
+            self._exchanged_ns = now_ns
+            self._exchanges += 1
+            self._measure(seconds)
+            changed |= self._compute_shares()
+        if changed:
+            self.on_change()
+        return False
+
+    # Limits.
+
+    def _apply_limits(self) -> bool:
+        """Apply the limits that have changed since the last call; returns True if there were any."""
+        buckets, users = self._node.buckets, self._users
+        names = list(buckets.summary.since(self._buckets_seen))
+        user_names = list(users.summary.since(self._users_seen))
+        self._buckets_seen, self._users_seen = buckets.summary.number, users.summary.number
+        changed = False
+        for name in names:
+            properties = buckets.get(name).properties
+            limits = properties.requests_per_second or 0, properties.bytes_max or 0
+            changed |= self._set(b"b" + name, *limits)
+            if limits[1]:
+                quota = self._quotas[b"b" + name]
+                slack = (
+                    _VOLATILE_SLACK if keeps_some_keys(properties) else math.inf if properties.evict else 1.0
+                )
+                changed |= quota.slack != slack
+                quota.buckets[name], quota.slack = None, slack
+        for quota in self._quotas.values():
+            if quota.what == "user" and quota.bytes_max:
+                self._add_buckets(quota, names)
+        for key in user_names:
+            account = users.account(key.decode())
+            limits = (account.requests_per_second, account.bytes_max) if account is not None else (0, 0)
+            changed |= self._set(b"u" + key, *limits)
+            if limits[1]:
+                self._quotas[b"u" + key].buckets.clear()
+                self._add_buckets(self._quotas[b"u" + key], buckets.names())
+        return changed
+
+    def _set(self, key: bytes, requests_max: int, bytes_max: int) -> bool:
+        quota = self._quotas.get(key)
+        known = (quota.requests_max, quota.bytes_max) if quota is not None else (0, 0)
+        if known == (requests_max, bytes_max):
+            return False
+        self._allowances.clear()
+        if not (requests_max or bytes_max):
+            del self._quotas[key]
+            return True
+        if quota is None:
+            quota = self._quotas[key] = Quota(key, self._clock.monotonic_ns())
+        quota.requests_max, quota.bytes_max, quota.share = requests_max, bytes_max, float(requests_max)
+        return True
+
+    def _add_buckets(self, quota: Quota, names: Iterable[bytes]) -> None:
+        user = self._users.user(quota.name)
+        if user is not None:
+            quota.buckets.update(dict.fromkeys(name for name in names if user.may(Right.WRITE, name)))
+
+    # Use.
+
+    def _measure(self, seconds: float) -> None:
+        """Measure this node's usage since the last exchange, and send it to the other nodes."""
+        wanted: dict[bytes, int] = {}
+        held: dict[bytes, int] = {}
+        bytes_here: dict[bytes, int] = {}
+        for key, quota in self._quotas.items():
+            if quota.requests_max:
+                # Let the demand decay, so that a short pause does not give the share to other nodes.
+                quota.wanted = max(quota.asked / seconds, quota.wanted / 2)
+                quota.asked = 0
+                if quota.wanted >= 0.01:
+                    wanted[key] = math.ceil(quota.wanted)
+            if quota.bytes_max:
+                for name in quota.buckets:
+                    if name not in bytes_here:
+                        bytes_here[name] = self._bytes_of(name)
+                held[key] = sum(map(bytes_here.__getitem__, quota.buckets))
+        told = self._held.get(self._me, {}) if self._exchanges % _FULL_REPORT_EVERY else {}
+        news = {key: count for key, count in held.items() if told.get(key) != count}
+        self._held[self._me] = held
+        if wanted or news:
+            payload = encode(UsageMessage(wanted, news))
+            for node in sorted(self._node.members.present() - {self._me}):
+                # The message may be lost with its link. A later one makes up for it.
+                self._node.peers.send(node, Kind.USE, self._node.peers.next_request(), (payload,))
+
+    def _bytes_of(self, name: bytes) -> int:
+        """The bytes of a bucket on this node, divided by the number of replicas."""
+        bucket = self._node.buckets.get(name)
+        stored = sum(
+            self._node.engine.count_bytes(space) for space in (bucket.space, bucket.space | ELEMENTS)
+        )
+        return stored // max(self._node.members.view.targets(bucket.properties.n, name).n, 1)
+
+    def _compute_shares(self) -> bool:
+        """Compute this node's shares; returns True if some quota has become full, or has room again."""
+        view, changed = self._node.members.view, False
+        # Leave out new replicas while data moves, because they have only a part of their data.
+        holders = [view.nodes[number] for number in view.holders]
+        for node in self._held.keys() - {*holders, self._me}:
+            del self._held[node]
+        for key, quota in self._quotas.items():
+            if quota.requests_max:
+                quota.share = fair_share(quota.requests_max, self._wanted_elsewhere(key))
+            if quota.bytes_max:
+                was_full = quota.is_full
+                told = [self._held.get(node, {}).get(key) for node in holders]
+                known = [count for count in told if count is not None]
+                # A node that has not told yet has about as much as the others.
+                quota.held = round(sum(known) * len(holders) / len(known)) if known else 0
+                changed |= quota.is_full != was_full
+        return changed
+
+    def _wanted_elsewhere(self, key: bytes) -> list[int]:
+        since_ns = self._clock.monotonic_ns() - _FORGET_NS
+        return [wanted[key] for at_ns, wanted in self._wanted.values() if at_ns > since_ns and key in wanted]
+
+    def _on_use(self, messages: Sequence[tuple[NodeId, Frame]]) -> None:
+        now_ns = self._clock.monotonic_ns()
+        for node, frame in messages:
+            try:
+                use = _DECODER.decode(frame.payload)
+            except DECODE_ERRORS as error:
+                log.warning("node %s does not say what is used there: %s", node, error)
+                continue
+            self._wanted[node] = now_ns, use.wanted
+            self._held.setdefault(node, {}).update(use.held)
+
+    def _count(self, quota: Quota, limit: str, count: int) -> None:
+        self._refusals.labels(quota.what, limit).value += count

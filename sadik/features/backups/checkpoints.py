@@ -1,0 +1,289 @@
+"""The node's files as of one moment, for a program that copies them.
+
+A node has two logs, its data and its hints. The program asks for a checkpoint of each, copies the files, and
+releases the checkpoint. The node releases it by itself if the program disappears or the disk fills, because a
+checkpoint keeps compaction from freeing space.
+
+An engine other than the log is first copied into a log (``copies.py``).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import shutil
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from sadik.env.clock import Clock
+from sadik.env.entropy import Entropy
+from sadik.env.files import Files
+from sadik.env.worker import Worker
+from sadik.errors import InvalidRequest, StorageError, StorageFailed, Unavailable
+from sadik.features.backups import copies
+from sadik.node.background import computed
+from sadik.node.identity import FILE_NAME as BIRTH
+from sadik.node.identity import FROM_BACKUP, IdentityRecord
+from sadik.node.identity import encode as encode_identity
+from sadik.node.pace import Pace
+from sadik.storage.checkpoint import Checkpoint, CheckpointFile
+from sadik.storage.engine import Engine
+from sadik.storage.key_value_engine import KeyValueEngine
+from sadik.storage.log_directory import FORMAT_FILE
+from sadik.storage.log_engine import LogEngine
+from sadik.storage.manifest import MANIFEST_FILE, Manifest
+from sadik.storage.service import SyncService
+
+PIECE_BYTES: Final = 1 << 20
+"""The bytes of a file in one reply. Reading them hardly delays clients."""
+LEASE_S: Final = 600.0
+"""A checkpoint is released after this time without a request for it."""
+_CHECK_S: Final = 5.0
+_POLL_S: Final = 0.005
+_WAIT_S: Final = 1.0
+_FROM_BACKUP_TEXT: Final = b"This directory is from a backup. A node that starts on it removes this file.\n"
+
+
+class NodeLog(NamedTuple):
+    """The engine and the sync service of the node's data, or of its hints."""
+
+    engine: Engine
+    sync: SyncService
+
+
+@dataclass(slots=True)
+class _PinnedCheckpoint:
+    """A checkpoint that is being copied. ``lost`` is the reason if the node has released it early."""
+
+    checkpoint: Checkpoint | copies.EngineCopy
+    part: str
+    path: str
+    conversions: str = ""
+    contents: dict[str, bytes] = field(default_factory=dict)
+    files: dict[str, CheckpointFile] = field(default_factory=dict)
+    used_ns: int = 0
+    lost: str = ""
+
+    def document(self, name: str) -> dict[str, Any]:
+        return {
+            "checkpoint": name,
+            "path": self.path,
+            "conversions": self.conversions,
+            "pending": not self.contents,
+            "contents": {name: base64.b64encode(data).decode() for name, data in self.contents.items()},
+            "files": [{"name": name, "bytes": file.bytes} for name, file in self.files.items()],
+        }
+
+
+class Checkpoints:
+    """Makes, reads and releases checkpoints.
+
+    Args:
+        directory: The data directory.
+        parts: The logs, by the names of their directories.
+        conversions: ``WritePauses.mark``.
+    """
+
+    def __init__(
+        self,
+        directory: str,
+        parts: Mapping[str, NodeLog],
+        *,
+        identity: IdentityRecord,
+        files: Files,
+        clock: Clock,
+        entropy: Entropy,
+        worker: Worker,
+        pace: Pace,
+        conversions: Callable[[], str] = str,
+    ) -> None:
+        self._conversions = conversions
+        self._identity = identity
+        self._directory = directory
+        self._parts = parts
+        self._files = files
+        self._clock = clock
+        self._entropy = entropy
+        self._worker = worker
+        self._pace = pace
+        self._pinned: dict[str, _PinnedCheckpoint] = {}
+        self._timer: asyncio.TimerHandle | None = None
+        if any(isinstance(part.engine, KeyValueEngine) for part in parts.values()):
+            # An earlier process may have ended during a backup.
+            shutil.rmtree(f"{directory}/{copies.DIRECTORY}", ignore_errors=True)
+
+    async def begin(self, part: str) -> dict[str, Any]:
+        """Make a checkpoint of a log, and return the document that lists its files.
+
+        ``contents`` are small files, in base64, and ``files`` the others; names are relative to ``path``.
+        With ``pending`` there are no files yet, and ``wait`` names them later.
+
+        Raises:
+            InvalidRequest: There is no such log, or its engine cannot be copied.
+            StorageError: It cannot be synced, or read.
+        """
+        if part not in self._parts:
+            raise InvalidRequest(f"a node has {' and '.join(self._parts)}, and no {part[:64]!r}")
+        conversions = self._conversions()
+        engine, sync = self._parts[part]
+        name = self._entropy.random_bytes(8).hex()
+        if isinstance(engine, LogEngine):
+            pinned = await self._hold_log(part, engine, sync)
+        elif isinstance(engine, KeyValueEngine):
+            directory = f"{self._directory}/{copies.DIRECTORY}/{name}"
+            copy = copies.EngineCopy(
+                engine,
+                directory,
+                part,
+                files=self._files,
+                clock=self._clock,
+                worker=self._worker,
+                pace=self._pace,
+            )
+            pinned = _PinnedCheckpoint(copy, part, directory)
+        else:
+            kind = engine.statistics().engine
+            raise InvalidRequest(f"a node with --engine {kind} has no files to copy: use `sadik export`")
+        pinned.conversions, pinned.used_ns = conversions, self._clock.monotonic_ns()
+        self._pinned[name] = pinned
+        if self._timer is None:
+            self._release_idle()
+        return pinned.document(name)
+
+    async def wait(self, checkpoint: str) -> dict[str, Any]:
+        """Wait up to a second for a pending checkpoint, and return its document.
+
+        Raises:
+            Unavailable: The checkpoint has been released.
+            StorageError: The engine cannot be copied.
+        """
+        pinned = self._find(checkpoint)
+        pinned.used_ns = self._clock.monotonic_ns()
+        copy = pinned.checkpoint
+        if isinstance(copy, copies.EngineCopy) and not pinned.contents:
+            await asyncio.wait([copy.done], timeout=_WAIT_S)
+            self._find(checkpoint)
+            if copy.done.done():
+                if isinstance(made := copy.done.result(), str):
+                    raise StorageError(f"node {self._identity.node_id} cannot be backed up: {made}")
+                # The copy is a data directory of the log engine.
+                record = msgspec.structs.replace(self._identity, engine="log", is_copied=False)
+                try:
+                    self._list_files(pinned, *made, {BIRTH: encode_identity(record)})
+                except OSError as error:
+                    raise StorageError(f"this node's files cannot be read: {error}") from error
+        return pinned.document(checkpoint)
+
+    async def _hold_log(self, part: str, engine: LogEngine, sync: SyncService) -> _PinnedCheckpoint:
+        checkpoint = engine.checkpoint()
+        pinned = _PinnedCheckpoint(checkpoint, part, self._directory)
+        try:
+            while not checkpoint.is_durable:
+                if engine.refuses_writes:
+                    raise StorageFailed("this node's disk has failed, and cannot be backed up")
+                sync.sync_soon()
+                await asyncio.sleep(_POLL_S)
+            self._list_files(pinned, checkpoint.manifest(), checkpoint.files(), {})
+        except OSError as error:
+            checkpoint.release()
+            raise StorageError(f"this node's files cannot be read: {error}") from error
+        except BaseException:
+            checkpoint.release()
+            raise
+        return pinned
+
+    def _list_files(
+        self,
+        pinned: _PinnedCheckpoint,
+        manifest: Manifest,
+        files: list[CheckpointFile],
+        more: Mapping[str, bytes],
+    ) -> None:
+        """List the files of a checkpoint, and read the small ones. Raises OSError."""
+        part = pinned.part
+        contents = {f"{part}/{MANIFEST_FILE}": manifest.file(), **more}
+        for name in (BIRTH, f"{part}/{BIRTH}", f"{part}/{FORMAT_FILE}"):
+            if self._files.exists(f"{pinned.path}/{name}"):
+                contents[name] = self._read_file(f"{pinned.path}/{name}")
+        pinned.contents = contents | {FROM_BACKUP: _FROM_BACKUP_TEXT}
+        pinned.files = {f"{part}/{file.name}": file for file in files}
+
+    async def read(self, checkpoint: str, name: str, offset: int) -> bytes:
+        """The next piece of a file, empty at its end.
+
+        Raises:
+            InvalidRequest: It has no such file.
+            Unavailable: The checkpoint has been released.
+            StorageError: The file cannot be read.
+        """
+        pinned = self._find(checkpoint)
+        if name not in pinned.files:
+            raise InvalidRequest(f"the checkpoint has no file {name[:100]!r}")
+        began_ns = pinned.used_ns = self._clock.monotonic_ns()
+        file = self._files.open(pinned.files[name].path)
+        try:
+            # Not on the event loop: the file may have to come from the disk.
+            piece = await computed(self._worker.compute, lambda: file.read_at(PIECE_BYTES, offset))
+        except OSError as error:
+            raise StorageError(f"{file.path} cannot be read: {error}") from error
+        finally:
+            file.close()
+        await self._pace.rest(self._clock.monotonic_ns() - began_ns, len(piece))
+        return piece
+
+    def release(self, checkpoint: str) -> None:
+        """Release a checkpoint. An unknown name is ignored."""
+        if (pinned := self._pinned.pop(checkpoint, None)) is not None:
+            pinned.checkpoint.release()
+
+    def stop(self) -> None:
+        """Release all checkpoints, before the engines are closed."""
+        for name in list(self._pinned):
+            self.release(name)
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def _find(self, name: str) -> _PinnedCheckpoint:
+        pinned = self._pinned.get(name)
+        if pinned is None or pinned.lost:
+            why = pinned.lost if pinned is not None else "it is not known here"
+            raise Unavailable(f"the checkpoint cannot be copied any more: {why}")
+        return pinned
+
+    def _read_file(self, path: str) -> bytes:
+        file = self._files.open(path)
+        try:
+            return file.read_at(file.size(), 0)
+        finally:
+            file.close()
+
+    def _release_idle(self) -> None:
+        """Release idle checkpoints, and all checkpoints if the disk is nearly full."""
+        self._timer = None
+        is_full = self._is_full()
+        now_ns = self._clock.monotonic_ns()
+        for name, pinned in list(self._pinned.items()):
+            is_idle = now_ns - pinned.used_ns > LEASE_S * 1e9
+            if pinned.lost and is_idle:
+                del self._pinned[name]
+            elif not pinned.lost and (is_full or is_idle):
+                pinned.lost = "the node's disk is nearly full" if is_full else "nobody has asked for so long"
+                pinned.checkpoint.release()
+        if self._pinned:
+            self._timer = asyncio.get_running_loop().call_later(_CHECK_S, self._release_idle)
+
+    def _is_full(self) -> bool:
+        """Whether the disk is so full that the engines will soon refuse writes."""
+        writers = [
+            *(part.engine for part in self._parts.values()),
+            *(it.checkpoint for it in self._pinned.values()),
+        ]
+        reserves = [one.reserve_bytes for one in writers if isinstance(one, LogEngine | copies.EngineCopy)]
+        try:
+            return self._files.free_bytes(self._directory) < 2 * max(reserves, default=0)
+        except OSError:
+            return False

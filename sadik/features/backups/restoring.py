@@ -1,0 +1,282 @@
+"""Takes version sets from a backup, and merges them on all replicas of their keys.
+
+The keys are placed anew: this cluster may have other nodes, another layout, another hash and other buckets'
+properties than the one that was backed up. Merging is idempotent, so a restore may be repeated. Old records
+of this cluster's own backups stay out, because their deletes may be forgotten.
+
+The keys of an exact bucket go to the owners of their partitions instead (``exact/restoring.py``). Each
+packet must have the form that its bucket has here.
+"""
+
+from __future__ import annotations
+
+from array import array
+from collections.abc import Callable, Collection
+from contextlib import AbstractContextManager
+from itertools import cycle
+from typing import Any, Final
+
+import numpy as np
+from numpy.typing import NDArray
+
+from sadik.comms.messages import BULK, Kind
+from sadik.comms.peers import Peers
+from sadik.errors import InvalidRequest, ProtocolError, Unavailable
+from sadik.features.consistent.records import ExactRecords
+from sadik.features.consistent.restoring import Piece, pieces_of
+from sadik.ids import NodeId
+from sadik.kernels import batch as columns
+from sadik.kernels import digest, packets, replica, versions
+from sadik.members.view import View
+from sadik.node.background import wait_all
+from sadik.node.buckets.facts import Bucket
+from sadik.node.data import pages
+from sadik.node.data.batch_store import NO_MEMORY, NOT_STORED
+from sadik.node.data.items import EXCHANGE, Item, hash_names, key_bytes
+from sadik.node.data.store import Store
+from sadik.node.pace import Pace
+from sadik.node.purging.participant import ProofParticipant
+from sadik.node.repair.pushes import TIMEOUT_MS
+from sadik.storage.engine import DIGEST_BYTES
+from sadik.storage.service import SyncService
+
+ByBucket = dict[bytes, list[int]]
+"""By bucket, the numbers of its records in a batch."""
+
+REASONS_KEPT: Final = 8
+_RESTORED: Final = b"restored:"
+"""In the system table, before the digest of the id of a cluster whose backup was restored here."""
+_AT_ONCE: Final = 8
+"""The number of exact partitions that are restored concurrently."""
+_REFUSALS: Final = {
+    replica.INVALID: "takes it for no version set",
+    replica.LIMIT: "has too many values of it",
+    replica.CLOCK: "has a clock that is behind the time at which it was written",
+    NOT_STORED: "cannot store it",
+    NO_MEMORY: "has no memory for it",
+}
+
+
+class RestoreService:
+    """Merges version sets from a backup, for the node that the operator talks to.
+
+    Args:
+        me: This node.
+        view: Gives the layout and who is up.
+        writing: ``WritePauses.writing``.
+    """
+
+    def __init__(
+        self,
+        *,
+        me: NodeId,
+        store: Store,
+        view: Callable[[], View],
+        peers: Peers,
+        sync: SyncService,
+        pace: Pace,
+        exact: ExactRecords,
+        proofs: ProofParticipant,
+        cluster_id: str,
+        writing: Callable[[Collection[bytes]], AbstractContextManager[None]],
+    ) -> None:
+        self._writing = writing
+        self._me = me
+        self._store = store
+        self._view = view
+        self._peers = peers
+        self._sync = sync
+        self._pace = pace
+        self._exact = exact
+        self._proofs = proofs
+        self._cluster_id = cluster_id
+
+    async def begin(self, cluster_id: str, made_ms: int) -> dict[str, Any]:
+        """Note that a restore begins. Raises ``StorageError``.
+
+        Returns:
+            The result of ``merge`` for no records, with ``warnings`` of deletes that the restore may undo.
+            It ``is_first`` if this cluster has never had data of that cluster, so it has deleted none.
+        """
+        warnings, engine = [], self._store.engine
+        name = _RESTORED + digest.digest(cluster_id.encode(errors="replace")).hex().encode()
+        is_first = cluster_id != self._cluster_id and name not in dict(engine.system_items())
+        if is_first:
+            engine.system_put(name, b"1")
+        elif cluster_id != self._cluster_id:
+            warnings.append(
+                "the backup is of another cluster, so keys that were deleted since an earlier restore may "
+                "come back"
+            )
+        elif lost := await self._proofs.unsure_since(made_ms):
+            warnings.append(
+                f"all replicas of some keys have lost data since the backup ({', '.join(lost)}), so keys "
+                "that were deleted since may come back"
+            )
+        return _document({}, hidden=0, refused=0, reasons=[]) | {"warnings": warnings, "is_first": is_first}
+
+    async def merge(self, packet: bytes, cluster_id: str = "", made_ms: int = 0) -> dict[str, Any]:
+        """Merge a packet of version sets (``packets``) where they belong.
+
+        Args:
+            cluster_id, made_ms: The cluster and the time of the backup.
+        Returns:
+            How many ``keys`` came; how many are ``hidden``, because their bucket was flushed later; how many
+            were ``refused``, with the first ``reasons``. For a backup of this cluster also how many are
+            ``outdated``, and were left out.
+        Raises:
+            InvalidRequest: This is no such packet.
+            Unavailable: Too few replicas can be reached. The call may be repeated.
+            StorageError: This node's engine refuses.
+        """
+        await self._pace.rest()
+        began_ns = self._store.clock.monotonic_ns()
+        batch, buckets = self._decode(packet)
+        decoding_ns = self._store.clock.monotonic_ns() - began_ns
+        with self._writing(buckets):
+            is_outdated = await self._proofs.outdated_since(made_ms)
+            began_ns = self._store.clock.monotonic_ns() - decoding_ns
+            if cluster_id != self._cluster_id:
+                return await self._merge(batch, buckets, began_ns, len(packet))
+            wanted = {
+                name: [i for i in some if not is_outdated(_item(batch, i))] for name, some in buckets.items()
+            }
+            document = await self._merge(batch, wanted, began_ns, len(packet))
+            return document | {"keys": batch.count, "outdated": batch.count - document["keys"]}
+
+    async def _merge(
+        self, batch: columns.Batch, buckets: ByBucket, began_ns: int, size: int
+    ) -> dict[str, Any]:
+        hidden = mismatched = 0
+        reasons: list[str] = []
+        shares: dict[NodeId, array[int]] = {}
+        for name, numbers in buckets.items():
+            bucket = self._store.buckets.get(name)
+            if bucket.is_exact:
+                mismatched += len(numbers)
+                reasons.append(f"{_shown_bucket(name)} is exact here, and plain in the backup")
+                continue
+            for node, index in self._shares(batch, np.array(numbers, np.int32), bucket) if numbers else ():
+                shares.setdefault(node, array("i")).frombytes(index.tobytes())
+            if bucket.floor:
+                hidden += sum(versions.stamp_max(batch.payload(i)) <= bucket.floor for i in numbers)
+        self._pace.count(self._store.clock.monotonic_ns() - began_ns, size)
+        stored = [
+            self._save(node, packets.pass_sets(batch, index, EXCHANGE)) for node, index in shares.items()
+        ]
+        refused: dict[bytes, str] = {}
+        for (node, sent), statuses in zip(shares.items(), await wait_all(stored), strict=True):
+            # One status stands for all sets of a packet that the node cannot read.
+            for i, status in zip(sent, cycle(statuses)) if max(statuses, default=0) > replica.KNOWN else ():
+                if status > replica.KNOWN:
+                    refused.setdefault(batch.name(i), f"node {node} {_REFUSALS.get(status, 'refuses it')}")
+        reasons += [f"{_shown_key(name)}: {reason}" for name, reason in refused.items()]
+        return _document(buckets, hidden=hidden, refused=mismatched + len(refused), reasons=reasons)
+
+    async def _save(self, node: NodeId, packet: bytes) -> bytes:
+        """Have a replica merge a page. Returns the status of each set, or none if it has taken all."""
+        if node != self._me:
+            return await self._peers.call(
+                node, Kind.REPAIRS, packet, timeout_ms=TIMEOUT_MS["exchange"], lane=BULK
+            )
+        began_ns, batch = self._store.clock.monotonic_ns(), packets.decode_sets([packet])[0]
+        self._store.merge(batch)
+        self._pace.count(self._store.clock.monotonic_ns() - began_ns)
+        await self._sync.durable(self._store.ticket_last)
+        return bytes(batch.status)
+
+    async def write_exact(self, packet: bytes) -> dict[str, Any]:
+        """Have the owners write a packet of exact buckets (``backup/exact_copies.py``).
+
+        Returns:
+            The same as ``merge``, and how many keys are ``kept`` with another value than that of the backup.
+        Raises:
+            InvalidRequest, Unavailable, StorageError: As ``merge``.
+        """
+        await self._pace.rest()
+        began_ns = self._store.clock.monotonic_ns()
+        batch, buckets = self._decode(packet)
+        with self._writing(buckets):
+            return await self._write_exact(batch, buckets, began_ns, len(packet))
+
+    async def _write_exact(
+        self, batch: columns.Batch, buckets: ByBucket, began_ns: int, size: int
+    ) -> dict[str, Any]:
+        view = self._view()
+        kept = refused = 0
+        reasons: list[str] = []
+        shares: dict[tuple[bytes, int], list[Piece]] = {}
+        for name, numbers in buckets.items():
+            if not self._store.buckets.get(name).is_exact:
+                refused += len(numbers)
+                reasons.append(f"{_shown_bucket(name)} is plain here, and exact in the backup")
+                continue
+            for piece in pieces_of(_item(batch, i) for i in numbers):
+                shares.setdefault((name, view.partition_of(piece.key[0])), []).append(piece)
+        self._pace.count(self._store.clock.monotonic_ns() - began_ns, size)
+        places = list(shares)
+        for first in range(0, len(places), _AT_ONCE):
+            asked = [self._exact.restore(*place, shares[place]) for place in places[first : first + _AT_ONCE]]
+            kept += sum(await wait_all(asked))
+        return _document(buckets, hidden=0, refused=refused, reasons=reasons) | {"kept": kept}
+
+    def _decode(self, packet: bytes) -> tuple[columns.Batch, ByBucket]:
+        """The records of each bucket, with the digests that this cluster's hash, tags and slots give them."""
+        try:
+            batch, _, _, _ = packets.decode_sets([packet])
+            spans = batch.buckets()
+        except (ProtocolError, ValueError) as error:
+            raise InvalidRequest(f"this is no packet of version sets: {error}") from None
+        hash_names(batch, self._store.buckets.tagged, self._store.buckets.hasher)
+        buckets: ByBucket = {}
+        for name, first, stop, _ in spans:
+            buckets.setdefault(name, []).extend(range(first, stop))
+        return batch, buckets
+
+    def _shares(
+        self, batch: columns.Batch, numbers: NDArray[np.int32], bucket: Bucket
+    ) -> list[tuple[NodeId, NDArray[np.int32]]]:
+        """The records of each live replica. Exchange brings them to the other replicas.
+
+        Raises:
+            Unavailable: No majority of some record's replicas is up.
+        """
+        view = self._view()
+        up, targets = (
+            dict(zip(view.nodes, view.up, strict=True)),
+            view.targets(bucket.properties.n, bucket.name),
+        )
+        digests = np.frombuffer(batch.digests, f"V{DIGEST_BYTES}", batch.count)[numbers].tobytes()
+        partitions = np.unique(view.partitions_of(len(numbers), digests)).tolist()
+        for partition in () if up and all(view.up) else partitions:
+            owners = view.owners(partition, bucket.properties.n, bucket.name)
+            if 2 * sum(up[node] for node in owners) <= len(owners):
+                away = ", ".join(node for node in owners if not up[node]) or "all nodes"
+                raise Unavailable(
+                    f"too few replicas of partition {partition} are up: {away} cannot be reached"
+                )
+        replicas = np.hstack([one.primaries for one in (targets, targets.also) if one is not None])
+        return [
+            (node, numbers[at])
+            for node, at in pages.shares(view, replicas, len(numbers), digests)
+            if up[node]
+        ]
+
+
+def _item(batch: columns.Batch, i: int) -> Item:
+    return batch.digest(i), batch.name(i), batch.payload(i)
+
+
+def _document(buckets: ByBucket, *, hidden: int, refused: int, reasons: list[str]) -> dict[str, Any]:
+    keys = sum(map(len, buckets.values()))
+    return {"keys": keys, "hidden": hidden, "refused": refused, "reasons": reasons[:REASONS_KEPT]}
+
+
+def _shown_bucket(name: bytes) -> str:
+    return f"bucket {repr(name)[1:]}"
+
+
+def _shown_key(name: bytes) -> str:
+    """Format a key and its bucket for a message."""
+    bucket, key = name[1 : 1 + name[0]], name[3 + name[0] : key_bytes(name)]
+    return f"key {key[:100]!r} of bucket {bucket!r}".replace(" b'", " '")

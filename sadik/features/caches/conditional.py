@@ -1,0 +1,99 @@
+"""Eviction under a ``volatile`` policy: a conditional delete at each key's coordinator.
+
+Any replica may nominate a key, but its copy may lack a PERSIST, a later expiry or an increment. The
+coordinator therefore reads a quorum, and then checks and deletes the key in one step between its updates.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import closing, suppress
+from typing import Final
+
+from sadik.errors import SadikError
+from sadik.features.caches.clock_hand import is_volatile
+from sadik.features.caches.tombstones import tombstone_of
+from sadik.features.collections.remote_copies import RemoteCopies, Unread
+from sadik.features.transactions.interface import ONE_NODE, Replication
+from sadik.features.transactions.transaction import Transaction
+from sadik.ids import NodeId
+from sadik.node.buckets.properties import keeps_some_keys
+from sadik.node.buckets.registry import Bucket
+from sadik.node.data.items import Item, has_value
+from sadik.node.data.records import Record
+from sadik.node.node import Node
+from sadik.node.quorums.options import DEFAULT, RequestOptions
+from sadik.node.quorums.sizes import quorum_sizes_of
+
+_READS_MAX: Final = 3
+"""A reply may be truncated, or reveal a collection, so some keys need another read."""
+
+
+async def confirmed_tombstones(
+    core: Node, replication: Replication, bucket: Bucket, keys: Sequence[bytes]
+) -> list[Item]:
+    """Return tombstones for the keys that this node coordinates, and that a quorum shows to be evictable.
+
+    The caller must store them before it yields to the event loop.
+    """
+    batches, copies = core.batches, RemoteCopies()
+    routes, space, answered = batches.routes, bucket.space, asyncio.Event()
+    options, deadline_ns = _read_quorum(core, bucket), batches.deadline_ns()
+    while batches.routes is routes and bucket.space == space and keeps_some_keys(bucket.properties):
+        if bucket.stops_writes:
+            break
+        with closing(replication.begin(bucket, options, copies)) as transaction:
+            records = _evictable(core, replication, transaction, keys)
+        unconfirmed = {*transaction.unasked, *transaction.uncompared.values()}
+        try:
+            if not unconfirmed or copies.asks == _READS_MAX:
+                now = core.store.stamp_above(bucket.floor)
+                return [_delete(record, now) for record in records if record not in unconfirmed]
+            copies.asks += 1
+            answered.clear()
+            replication.ask(transaction, options, deadline_ns, lambda is_same: answered.set(), True)
+            await answered.wait()
+        finally:
+            transaction.release()
+    return []
+
+
+def is_taken_over(core: Node, node: NodeId, bucket: Bucket, items: Sequence[Item]) -> bool:
+    """Whether a node was demoted, and another one may have updated some keys since it read them."""
+    return node in core.batches.routes.choice.passed_over and any(
+        core.routing.route(bucket.name, name[len(bucket.prefix) + 2 :], single=True) != node
+        for _, name, _ in items
+    )
+
+
+def _read_quorum(core: Node, bucket: Bucket) -> RequestOptions:
+    """A majority of the primaries; more if W is lower than that, as far as nodes are up."""
+    n = core.routing.effective_n(bucket.name)
+    spared = max(quorum_sizes_of(bucket.properties, None, n).write - 1, core.batches.view.up.count(False))
+    count = max(n // 2 + 1, n - spared)
+    return RequestOptions(r=count, pr=count)
+
+
+def _evictable(
+    core: Node, replication: Replication, transaction: Transaction, keys: Sequence[bytes]
+) -> list[Record]:
+    bucket, records = transaction.bucket, []
+    for key in keys:
+        with suppress(Unread, SadikError):
+            if replication.route(bucket, key, ONE_NODE, DEFAULT, False) is not None:
+                continue
+            record = transaction.key(key)
+            if not (record.stored and is_volatile(record.stored, record.floor, record.now_ms)):
+                continue
+            # Elements without a live key may be waiting for their head. Garbage collection decides on them.
+            if has_value(record.view) or not core.store.may_have_elements(bucket, record.name):
+                transaction.learn_stamps(record)
+                records.append(record)
+    return records
+
+
+def _delete(record: Record, now: int) -> Item:
+    """Only a collection needs a current timestamp. Other tombstones lose to any concurrent write."""
+    least = now if record.kind else 0
+    return record.digest, record.name, tombstone_of(record.stored, least, record.floor, record.now_ms)

@@ -1,0 +1,376 @@
+"""Keeps each cache within its limit of bytes.
+
+A node's *share* of the limit follows from the partitions that it holds. A node above its share chooses cold
+keys (``clock_hand.py``), and evicts them on all replicas (``replicas.py``). Writes wake the evictor, and wait
+if it falls behind. A node without caches runs nothing of this.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from sadik.env.awaiting import end, woken
+from sadik.errors import SadikError
+from sadik.features.caches.clock_hand import ClockHand, EvictionChoice
+from sadik.features.caches.messages import Bury
+from sadik.features.caches.recency import Recency
+from sadik.features.caches.replicas import EvictionProtocol
+from sadik.features.caches.uses import UseReporter
+from sadik.features.keyspace.pauses import WritePauses
+from sadik.features.transactions.interface import Replication
+from sadik.ids import NodeId
+from sadik.kernels.buffers import Buffer
+from sadik.node.background import BackgroundWorker
+from sadik.node.buckets.properties import keeps_some_keys, policy_of
+from sadik.node.buckets.registry import Bucket
+from sadik.node.node import Node
+from sadik.node.quorums.sizes import quorum_sizes_of
+from sadik.storage.engine import DIGEST_BYTES
+
+log = logging.getLogger("sadik.caches")
+
+# These constants are fractions of a node's share.
+_OVERSHOOT: Final = 0.004
+"""A node evicts this much more than it must, so that not every write causes an eviction."""
+_SETTLE_AT: Final = 0.01
+"""Tombstones of this size are settled at once. Fewer wait for the next full second."""
+_OUTAGE_EXCESS: Final = 0.05
+"""The excess that a cache may have while a replica is down, so that a short outage evicts nothing."""
+_PAUSE_AT: Final = 0.08
+"""The excess at which the writes of clients wait."""
+_HEADROOM: Final = 0.08
+"""A node keeps this much free for a while after writes had to wait, because more of them will come."""
+_EXCLUDE_AT: Final = 0.1
+"""A cache goes on without a node that is away when tombstones take this much. That costs a refill."""
+_EMPTY_AT: Final = 0.5
+"""A cache is emptied when tombstones that must stay take this much."""
+
+# These constants are fractions of a node's limit of memory.
+_GROW_BELOW: Final = 0.75
+_HOLD_AT: Final = 0.8
+"""Caches stop growing here, because the index keeps an evicted key until compaction."""
+_SHRINK_AT: Final = 0.92
+_SECOND_FACTOR: Final = 1.05
+"""By this factor a cache shrinks in a second."""
+
+_OVERSHOOT_BYTES_MAX: Final = 1 << 18
+_ROOM_BYTES_MIN: Final = 1 << 20
+_PAUSE_BYTES_MIN: Final = 1 << 14
+_PAUSE_NS: Final = 2_000_000_000
+"""Writes wait this long at most, because a node may have fallen silent."""
+_HEADROOM_NS: Final = 5_000_000_000
+_STEP_NS: Final = 5_000_000
+_STEP_PAGES: Final = 16
+_REST_S: Final = 0.001
+_FLUSH_RETRY_S: Final = 1.0
+_TASKS_MAX: Final = 64
+
+
+@dataclass(slots=True)
+class _CacheState:
+    """The state of eviction for one cache on this node.
+
+    Attributes:
+        basis: The facts that ``part`` and ``helpers`` were computed from.
+        part: The part of the keys that this node holds.
+        helpers: About how many replicas evict the same keys; 0 if too few nodes are up for a write.
+        share: This node's part of the limit, in bytes.
+        room: The bytes for which the node has memory.
+        excludes: The cache goes on without a node that is away.
+        written: The operations in batches with writes since the latest step.
+        ceiling: Writes wait above this many bytes. It follows a cache down whose limit was lowered.
+        nominated, nominated_bytes: The digests and size of the keys whose coordinators have yet to decide.
+        is_flushing: A flush is in flight, or has just failed.
+    """
+
+    bucket: Bucket
+    hand: ClockHand
+    basis: object = None
+    part: float = 0.0
+    helpers: int = 0
+    share: float = 0.0
+    ceiling: float = math.inf
+    paused_ns: int = 0
+    pressed_until_ns: int = 0
+    written: int = 0
+    room: float = math.inf
+    excludes: bool = False
+    nominated: set[bytes] = field(default_factory=set)
+    nominated_bytes: int = 0
+    is_flushing: bool = False
+
+
+class Evictor(BackgroundWorker):
+    """Evicts the cold keys of this node's caches."""
+
+    def __init__(
+        self,
+        core: Node,
+        replication_of: Callable[[bytes], Replication],
+        pauses: WritePauses,
+        flush: Callable[[Sequence[bytes]], Awaitable[None]],
+    ) -> None:
+        super().__init__("eviction")
+        self._core = core
+        self._store, self._buckets = core.store, core.store.buckets
+        self._clock = core.store.clock
+        self._pauses, self._flush_buckets = pauses, flush
+        self._wake = asyncio.Event()
+        self._replicas = EvictionProtocol(core, replication_of, self._wake.set)
+        self._tombstones = self._replicas.tombstones
+        self.evicted = self._tombstones.evicted_by_bucket
+        self.exclusions = self._replicas.exclusions
+        core.add_features(self._replicas)
+        core.add_retention(self._replicas)
+        self._tasks: dict[asyncio.Task[None], None] = {}
+        self._recency = Recency()
+        self._caches: dict[bytes, _CacheState] = {}
+        self._settling: asyncio.Task[None] | None = None
+        self._second = self._told_at = 0
+        self._uses = UseReporter(self._buckets.caches, lambda: core.batches.view, self._replicas.tell)
+        self._replicas.on_buried.subscribe(self._on_buried)
+        self._replicas.on_used.subscribe(lambda digests: self._recency.note(digests))
+        self._buckets.on_use.subscribe(self._on_use)
+        self._is_started = False
+        self._buckets.on_caches.subscribe(self._on_caches)
+
+    def start(self) -> None:
+        """Start the eviction. It runs while the node has a cache."""
+        self._is_started = True
+        self._on_caches()
+
+    async def stop(self) -> None:
+        self._is_started = False
+        await super().stop()
+        for task in (self._settling, *self._tasks):
+            await end(task)
+
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
+        task = asyncio.get_running_loop().create_task(work, name="eviction request")
+        self._tasks[task] = None
+        task.add_done_callback(self._tasks.pop)
+
+    def _on_caches(self) -> None:
+        if self._is_started and self._buckets.caches:
+            super().start()
+        self._wake.set()
+
+    def _on_use(self, bucket: Bucket, digests: Buffer, writes: bool, is_merged: bool) -> None:
+        if not self._store.changes.is_evicting:
+            self._recency.note(digests)
+        if not is_merged:
+            self._uses.note(bucket, digests)
+        if writes:
+            self._wake.set()
+            if not self._store.changes.is_evicting and (cache := self._caches.get(bucket.name)) is not None:
+                cache.written += len(memoryview(digests)) // DIGEST_BYTES
+                if not bucket.is_braked:
+                    self._brake(cache)
+
+    def _on_buried(self, node: NodeId, order: Bury) -> None:
+        if node > self._core.id and (cache := self._caches.get(order.bucket)) is not None:
+            cache.hand.give_way(digest for digest, _, _ in order.items if digest not in cache.nominated)
+
+    async def _run(self) -> None:
+        while self._buckets.caches or self._caches or self._tombstones.leaving:
+            self._wake.clear()
+            await self._step()
+            await asyncio.sleep(_REST_S)
+            await woken(self._wake, 1 - self._clock.wall_ms() % 1000 / 1000)
+        self._recency = Recency()
+
+    def _on_error(self, error: Exception) -> float:
+        for cache in self._caches.values():
+            cache.basis, cache.helpers = None, 0
+            self._brake(cache)
+        return super()._on_error(error)
+
+    async def _step(self) -> None:
+        replicas, engine = self._replicas, self._store.engine
+        self._follow_buckets()
+        self._recency.fit(sum([engine.count(cache.bucket.space) for cache in self._caches.values()]))
+        # All nodes settle at the full second, so they share the work of it.
+        before, self._second = self._second, self._clock.wall_ms() // 1000
+        if is_due := before != self._second:
+            self._recency.tick()
+            self._tombstones.give_up_overdue()
+        if self._told_at != self._recency.now:
+            self._told_at = self._recency.now
+            self._uses.tell()
+        is_urgent = False
+        policies = [policy_of(cache.bucket.properties) for cache in self._caches.values()]
+        self._recency.keeps_frequent = any(one.endswith("lfu") for one in policies)
+        for name, cache in self._caches.items():
+            self._fit_memory(cache, is_due=is_due)
+            self._compute_share(cache)
+            cache.excludes = cache.excludes and replicas.can_exclude(cache.bucket)
+            if cache.helpers and not cache.bucket.stops_writes and name not in replicas.sweeping:
+                await self._evict(cache)
+            cache.written = 0
+            self._brake(cache)
+            is_urgent |= self._tombstones.leaving_bytes[name] > _SETTLE_AT * cache.share
+        if self._settling is not None and not self._settling.done():
+            return
+        may_settle = replicas.are_all_replicas_up or any(cache.excludes for cache in self._caches.values())
+        tries_again = is_due and replicas.has_failed and may_settle
+        if tries_again or ((is_due or is_urgent or replicas.is_busy) and replicas.has_buried):
+            self._settling = asyncio.get_running_loop().create_task(replicas.settle(), name="settling")
+            self._settling.add_done_callback(lambda task: self._wake.set())
+
+    def _follow_buckets(self) -> None:
+        buckets = self._buckets.caches
+        for name in sorted(self._caches.keys() ^ buckets.keys()):
+            if name in buckets:
+                hand = ClockHand(self._store.engine, self._recency, buckets[name], self._core.entropy)
+                self._caches[name] = _CacheState(buckets[name], hand)
+            else:
+                self._pauses.brake(self._caches.pop(name).bucket, is_on=False)
+
+    def _fit_memory(self, cache: _CacheState, *, is_due: bool) -> None:
+        """Stop the growth of a cache before the node's memory is full."""
+        memory, stored = self._store.memory, self._replicas.bytes_of(cache.bucket)
+        used = memory.used_bytes / (memory.bytes_max or math.inf)
+        if used >= _HOLD_AT and cache.room == math.inf:
+            cache.room = max(stored, _ROOM_BYTES_MIN)
+        elif is_due and used >= _SHRINK_AT:
+            cache.room = max(min(cache.room, stored) / _SECOND_FACTOR, _ROOM_BYTES_MIN)
+        elif is_due and used < _GROW_BELOW:
+            cache.room = math.inf
+
+    def _compute_share(self, cache: _CacheState) -> None:
+        """Compute this node's share of a cache."""
+        view, bucket, is_over = self._core.batches.view, cache.bucket, self._core.moves.is_over()
+        properties = bucket.properties
+        if cache.basis == (basis := (view.number, properties, is_over, bucket.floor, cache.room)):
+            return
+        targets = view.targets(properties.n, bucket.name)
+        held = ((targets.also or targets).primaries == view.me).any(1) | (targets.primaries == view.me).any(1)
+        if isinstance(properties.partition, int):
+            held = held[[properties.partition % len(held)]]
+        # A former replica keeps its keys until the move is over.
+        cache.part = max(float(held.mean()), 0.0 if is_over else cache.part)
+        # A node that is cut off would evict keys that are hot on the other side.
+        takes_writes = held.any() and sum(view.up) >= quorum_sizes_of(properties, None, targets.n).write
+        cache.helpers = min(targets.n, sum(view.up)) if takes_writes else 0
+        share = min(cache.room, cache.part * properties.bytes_max if properties.bytes_max else math.inf)
+        if share != cache.share:
+            cache.share, cache.ceiling = share, math.inf
+        cache.basis, cache.hand.dead_share = basis, 0.0
+
+    async def _evict(self, cache: _CacheState) -> None:
+        """Evict this node's part of a cache's excess, or as much as a step has time for."""
+        replicas, tombstones, bucket = self._replicas, self._tombstones, cache.bucket
+        excess = replicas.bytes_of(bucket) - tombstones.leaving_bytes[bucket.name] - cache.share
+        # The other replicas have nominated about as much.
+        excess -= cache.nominated_bytes * cache.helpers
+        room = _HEADROOM * cache.share if self._clock.monotonic_ns() < cache.pressed_until_ns else 0
+        properties, is_volatile = bucket.properties, keeps_some_keys(bucket.properties)
+        if cache.share == math.inf or excess + room <= 0:
+            return
+        forgets = (replicas.are_all_replicas_up or cache.excludes) and not replicas.has_failed
+        excess += room if forgets else -_OUTAGE_EXCESS * cache.share
+        if excess <= 0:
+            return
+        wanted, ahead = (
+            math.ceil(excess / cache.helpers),
+            int(min(_OVERSHOOT * cache.share, _OVERSHOOT_BYTES_MAX)),
+        )
+        until_ns = self._clock.monotonic_ns() + _STEP_NS
+        for _ in range(_STEP_PAGES):
+            # However long it takes, a step keeps up with the writes before it.
+            if (
+                wanted <= 0
+                or replicas.is_busy
+                or len(self._tasks) >= _TASKS_MAX
+                or bucket.properties is not properties
+                or (cache.written <= 0 and self._clock.monotonic_ns() > until_ns)
+            ):
+                return
+            choice = cache.hand.choose(
+                wanted + ahead,
+                tombstones.leaving,
+                cache.nominated,
+                self._clock.wall_ms(),
+                takes_tombstones=forgets,
+            )
+            dead_bytes = cache.hand.dead_share * self._store.engine.count_bytes(bucket.space)
+            if not (forgets or cache.excludes) and dead_bytes > _EXCLUDE_AT * replicas.bytes_of(bucket):
+                cache.excludes = replicas.can_exclude(bucket)
+                if cache.excludes:
+                    replicas.has_failed = False
+                    return
+            is_clogged = dead_bytes > _EMPTY_AT * replicas.bytes_of(bucket)
+            if is_clogged and not (forgets or is_volatile or cache.is_flushing):
+                cache.is_flushing = True
+                self._spawn(self._flush(cache))
+                return
+            self._store.remove(choice.flushed)
+            if choice.flushed or cache.hand.is_sampling:
+                self._wake.set()
+            if is_volatile:
+                self._nominate(cache, choice)
+            else:
+                await replicas.bury(bucket, tombstones.make(bucket, choice), forgets=forgets)
+            wanted -= choice.size
+            cache.written -= choice.records
+
+    def _nominate(self, cache: _CacheState, choice: EvictionChoice) -> None:
+        """Ask the coordinators of the chosen keys to evict them (``conditional.py``)."""
+        core, bucket = self._core, cache.bucket
+        by_node: dict[NodeId, dict[bytes, bytes]] = {}
+        for entry in choice.cold:
+            key = entry.name[len(bucket.prefix) + 2 :]
+            node = core.routing.route(bucket.name, key, single=True) or core.id
+            by_node.setdefault(node, {})[entry.digest] = key
+
+        async def ask(node: NodeId, keys: dict[bytes, bytes], size: int) -> None:
+            try:
+                # After a refusal, the next write or the next second brings another attempt.
+                with suppress(SadikError):
+                    await self._replicas.nominate(node, bucket, tuple(keys.values()))
+                    self._wake.set()
+            finally:
+                cache.nominated.difference_update(keys)
+                cache.nominated_bytes -= size
+
+        for node, keys in by_node.items():
+            size = choice.size * len(keys) // len(choice.cold)
+            cache.nominated.update(keys)
+            cache.nominated_bytes += size
+            self._spawn(ask(node, keys, size))
+
+    async def _flush(self, cache: _CacheState) -> None:
+        """Flush a cache as FLUSHDB does, with a quorum. Its floor then replaces all tombstones."""
+        bucket = cache.bucket
+        keys = self._store.engine.count(bucket.space)
+        try:
+            await self._flush_buckets([bucket.name])
+        except SadikError:
+            await asyncio.sleep(_FLUSH_RETRY_S)
+        else:
+            self._tombstones.count_evicted(bucket, keys)
+            log.warning(
+                "cache %s is emptied, because it is full of tombstones that not all nodes can confirm",
+                repr(bucket.name)[1:],
+            )
+        finally:
+            cache.is_flushing = False
+
+    def _brake(self, cache: _CacheState) -> None:
+        """Let the writes of clients wait while a cache is far above its share."""
+        bucket, now_ns = cache.bucket, self._clock.monotonic_ns()
+        stored, margin = self._replicas.bytes_of(bucket), max(_PAUSE_AT * cache.share, _PAUSE_BYTES_MIN)
+        if not bucket.is_braked:
+            cache.paused_ns = now_ns
+        elif now_ns - cache.paused_ns > _PAUSE_NS:
+            cache.ceiling = math.inf
+        cache.ceiling = min(cache.ceiling, max(stored, cache.share) + margin)
+        self._pauses.brake(bucket, is_on=cache.helpers > 0 and stored > cache.ceiling)
+        if bucket.is_braked:
+            cache.pressed_until_ns = now_ns + _HEADROOM_NS

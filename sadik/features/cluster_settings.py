@@ -1,0 +1,106 @@
+"""Settings that hold for the whole cluster, in a table that gossip shares.
+
+The table is one value in the engine's system table. Of two values of a setting the later one wins.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Annotated, Final
+
+import msgspec
+
+from sadik.comms.endpoint import Endpoint
+from sadik.comms.messages import Kind, Name, Packed, Unsigned, decoded, encode
+from sadik.env.listeners import Listeners
+from sadik.errors import ProtocolError
+from sadik.members.persistence import reading
+from sadik.members.summary import TableSummary
+from sadik.node import levels
+from sadik.node.hooks import Feature
+from sadik.node.node import Node
+
+_RECORD: Final = b"settings"
+_TIMEOUT_MS: Final = 1000
+_SETTINGS_MAX: Final = 64
+_Value = Annotated[str, msgspec.Meta(max_length=1024)]
+
+
+class SharedSettings(Packed, array_like=True, frozen=True):
+    """The table on disk and between nodes. Each setting has the time of its change, and its value."""
+
+    settings: dict[Name, tuple[Unsigned, _Value]]
+
+
+class ClusterSettings(Feature):
+    """The settings as one node knows them.
+
+    Attributes:
+        on_change: Called after a change, here or elsewhere.
+        is_suspended: A member has a version without this table, so no setting has an effect yet.
+    """
+
+    name: Final = "settings"
+
+    def __init__(self, node: Node) -> None:
+        self.on_change: Listeners[[]] = Listeners()
+        self.is_suspended = False
+        self.summary = TableSummary()
+        self._node, self._engine = node, node.engine
+        self._settings: dict[str, tuple[int, str]] = {}
+        for name, value in self._engine.system_items():
+            if name == _RECORD:
+                with reading(self.name):
+                    self._keep(msgspec.msgpack.decode(value, type=SharedSettings).settings)
+        self._endpoint = Endpoint(
+            node.peers,
+            Kind.SETTINGS,
+            bytes,
+            bytes,
+            lambda peer, table: bytes((self.merge(table),)),
+            timeout_ms=_TIMEOUT_MS,
+        )
+        node.members.share(self)
+        self.on_change.subscribe(node.members.local_change)
+
+    def get(self, name: str) -> str:
+        """The value of a setting; empty if nobody has set it."""
+        return self._settings.get(name, (0, ""))[1]
+
+    def on_tick(self, now_ns: int) -> None:
+        is_suspended = not self._node.members.has_level(levels.NOTICES)
+        if is_suspended != self.is_suspended:
+            self.is_suspended = is_suspended
+            self.on_change()
+
+    async def change(self, name: str, value: str) -> None:
+        """Change a setting here and at all linked nodes. Gossip tells those that do not answer."""
+        changed_ms = max(self._node.clock.wall_ms(), self._settings.get(name, (0, ""))[0] + 1)
+        await self._node.sync.secure(self._store(self._settings | {name: (changed_ms, value)}))
+        if not self.is_suspended:
+            await self._endpoint.ask_all(self._node.members.linked(), self.export())
+
+    def export(self, keys: Iterable[bytes] | None = None) -> bytes:
+        """The whole table, for ``merge`` on another node."""
+        return encode(SharedSettings(self._settings))
+
+    def merge(self, data: bytes) -> bool:
+        """Merge another node's export; True if it had news. Raises like ``SharedTable.merge``."""
+        theirs = decoded(data, SharedSettings).settings
+        news = {name: one for name, one in theirs.items() if one > self._settings.get(name, (-1, ""))}
+        if len(self._settings | news) > _SETTINGS_MAX:
+            raise ProtocolError(f"more than {_SETTINGS_MAX} settings")
+        if news:
+            self._store(self._settings | news)
+        return bool(news)
+
+    def _store(self, settings: dict[str, tuple[int, str]]) -> int:
+        ticket = self._engine.system_put(_RECORD, encode(SharedSettings(settings)))
+        self._keep(settings)
+        self.on_change()
+        return ticket
+
+    def _keep(self, settings: dict[str, tuple[int, str]]) -> None:
+        self._settings = settings
+        for name, one in settings.items():
+            self.summary.put(name.encode(), msgspec.msgpack.encode((name, *one)))

@@ -1,0 +1,76 @@
+cimport cython
+from libc.stdint cimport uint64_t
+
+from sadik.node.data.observer cimport WriteObserver
+from sadik.kernels.native.batch cimport Batch
+from sadik.kernels.native.collection_index cimport CollectionIndex, Index
+from sadik.node.ranges cimport range_of
+from sadik.node.data.memory cimport MemoryLimit
+
+cdef Py_ssize_t _LARGE_BYTES, _KEPT_BYTES, _SPARE_BYTES_MIN, _READ_BYTES_MIN
+
+
+@cython.final
+cdef class PeerProgress:
+    cdef readonly object node
+    cdef readonly PeerProgress other
+    cdef readonly uint64_t incarnation, mark, unshared
+
+
+@cython.final
+cdef class CacheEntry:
+    cdef public CollectionIndex collection
+    cdef public object _record, _view
+    cdef readonly uint64_t incarnation
+    cdef public Py_ssize_t size, order_bytes
+    cdef public bint is_used
+    cdef public PeerProgress known
+
+    @cython.locals(known=PeerProgress)
+    cdef PeerProgress known_of(self, node)
+    @cython.locals(known=PeerProgress)
+    cpdef note(self, node, uint64_t incarnation, uint64_t mark, uint64_t unshared)
+
+
+@cython.final
+cdef class CollectionLoad:
+    cdef CollectionIndex collection
+    cdef bytes digest, after, last
+    cdef bint is_sound
+
+
+@cython.final
+cdef class ElementReader:
+    cdef object _cache, _digest
+
+
+cdef class CollectionCache(WriteObserver):
+    cdef public object _engine, _entropy, _incarnation, _on_unreadable, _hasher
+    cdef Index _index
+    cdef object __weakref__, _proxy
+    cdef public object _entries, _large
+    cdef public Py_ssize_t bytes_used, disk_reads, _bytes_max
+    cdef public MemoryLimit _memory
+
+    @cython.locals(cached=CacheEntry, collection=CollectionIndex)
+    cpdef CacheEntry get(self, bytes digest)
+    @cython.locals(cached=CacheEntry, found=CollectionIndex)
+    cpdef CacheEntry current(self, key, int kind, now_ms)
+    @cython.locals(cached=CacheEntry)
+    cpdef CacheEntry find(self, bytes name, bytes digest, int kind, uint64_t floor)
+    @cython.locals(reading=CollectionLoad, found=CollectionIndex)
+    cpdef CollectionIndex read_small(self, bytes name, bytes digest, kind, floor, bint first_page_only=*)
+    cdef bint _raise_floor(self, CollectionIndex found, uint64_t floor) except -1
+    cdef CollectionLoad _begin(self, bytes name, bytes digest, kind, floor)
+    @cython.locals(made=CollectionIndex)
+    cdef bint _read_page(self, CollectionLoad reading, count) except -1
+    cdef bint _read_record(self, key, CollectionIndex found) except -1
+    @cython.locals(oldest=CacheEntry)
+    cdef _touch(self, bytes digest, CacheEntry cached)
+    @cython.locals(size=Py_ssize_t, order_bytes=Py_ssize_t)
+    cdef _count(self, CacheEntry cached)
+    cdef _free_spare(self, CacheEntry cached)
+    @cython.locals(cached=CacheEntry)
+    cdef _forget(self, bytes digest)
+    cpdef update(self, Batch batch)
+    cpdef prefetch(self, bytes digests)

@@ -1,0 +1,431 @@
+"""The cache of whole collections, for commands that need all elements or their order.
+
+A collection is read from the engine when it is first asked for, and kept up to date by each write from then
+on (``kernels.collection_index``). The order of a large collection is an index like that of the keys, so only
+``--memory-max`` limits it. Small collections, and long names and values, are a cache with a limit of its own,
+which the second-chance algorithm keeps.
+
+This module is compiled (``collection_cache.pxd``).
+"""
+
+from __future__ import annotations
+
+import weakref
+from collections import OrderedDict
+from collections.abc import Callable, Iterator, Sequence
+from itertools import islice
+from typing import TYPE_CHECKING, Final
+
+from sadik.env.entropy import Entropy, random_uint64
+from sadik.errors import LimitReached
+from sadik.ids import NodeId
+from sadik.kernels import batch as columns
+from sadik.kernels import collection_index as kernel
+from sadik.kernels import typed
+from sadik.kernels.buffers import Hasher
+from sadik.node.data import amounts
+from sadik.node.data.items import HashedKey
+from sadik.node.data.memory import MemoryLimit
+from sadik.node.data.observer import WriteObserver
+from sadik.node.data.records import Record
+from sadik.node.ranges import range_of as range_of
+from sadik.storage.engine import Engine
+
+if TYPE_CHECKING:
+    from cython import cclass, no_gc
+else:
+    from sadik.sources import cclass, no_gc
+
+_PAGE_KEYS: Final = 2048
+"""The number of elements that one step reads, in about a millisecond."""
+_FIRST_KEYS: Final = 64
+"""Elements of the first page. Most collections are small, and a page takes room for all that it may hold."""
+_PAGE_BYTES: Final = 1024 * 1024
+_SHED_MAX: Final = 4096
+_LARGE_BYTES: Final = 256 * 1024
+"""A collection of this size counts as large. A smaller one is loaded again within a millisecond."""
+_LONG_BYTES: Final = 32
+"""A name or value is worth a read of the disk if that saves this much memory."""
+_KEPT_BYTES: Final = 16 << 20
+"""One collection keeps at most this many bytes of long names and values in memory."""
+_SPARE_BYTES_MIN: Final = 64 * 1024
+"""With this many bytes of long names and values, a cold collection loses these and keeps its order."""
+_READ_BYTES_MIN: Final = 256 << 20
+"""One command may read this much of a collection, or the size of the cache if that is more."""
+ORDER_BYTES: Final = 150
+"""The approximate memory of one element in the order of a large collection."""
+
+_NOTHING: Final = typed.View(0, -1, -1, None, None)
+
+
+@no_gc
+@cclass
+class PeerProgress:
+    """The point in a peer's changes to a collection up to which this node is up to date.
+
+    Attributes:
+        incarnation, mark: The incarnation of the peer's cache entry, and a sequence number in it.
+        unshared: A fingerprint of ours that it did not share, though it had nothing new; or 0.
+        other: The progress of the next peer. A short linked list takes less memory than a dictionary.
+    """
+
+    def __init__(self, node: NodeId, other: PeerProgress | None) -> None:
+        self.node, self.other = node, other
+        self.incarnation = self.mark = self.unshared = 0
+
+
+@no_gc
+@cclass
+class CacheEntry:
+    """A collection in memory.
+
+    Attributes:
+        size: Its part of ``CollectionCache.bytes_used``, when it was asked for last.
+        order_bytes: The memory of its order at that time, if that is large.
+        is_used: A command has used the collection again, so the next eviction skips it.
+        incarnation: The incarnation of this entry. Sequence numbers (``CollectionIndex.mark``) count only
+            within it.
+        known: The first link of a chain that has one link for each other node; None for an empty chain.
+    """
+
+    def __init__(self, collection: kernel.CollectionIndex, incarnation: int) -> None:
+        self.collection = collection
+        self.incarnation = incarnation
+        self.size = self.order_bytes = 0
+        self.is_used = False
+        self.known: PeerProgress | None = None
+        self._record: bytes | None = None
+        self._view = _NOTHING
+
+    def known_of(self, node: NodeId) -> PeerProgress:
+        known = self.known
+        while known is not None and known.node != node:
+            known = known.other
+        if known is None:
+            known = self.known = PeerProgress(node, self.known)
+        return known
+
+    def note(self, node: NodeId, incarnation: int, mark: int, unshared: int) -> None:
+        """Remember the last change of a peer's copy that this node has."""
+        known = self.known_of(node)
+        known.incarnation, known.mark, known.unshared = incarnation, mark, unshared
+
+    def view(self, floor: int, now_ms: int) -> typed.View:
+        """The cached view of the key's own record, which must be loaded."""
+        record, view = self.collection.record, self._view
+        if record is not self._record or 0 <= view.expires_at_ms <= now_ms or view.bottom < floor:
+            assert record is not None
+            self._record, self._view = record, typed.look(record, floor, now_ms)
+        return self._view
+
+
+class CollectionLoad:
+    """The progress of loading one collection into the cache.
+
+    Attributes:
+        after, last: The range of digests that is left.
+        is_sound: All records so far could be read.
+    """
+
+    def __init__(self, digest: bytes, collection: kernel.CollectionIndex, is_sound: bool) -> None:
+        self.digest = digest
+        self.collection = collection
+        self.after, self.last = range_of(digest)
+        self.is_sound = is_sound
+
+
+@no_gc
+@cclass
+class ElementReader:
+    """Reads the elements that a collection has left on disk, each by the second half of its digest."""
+
+    def __init__(self, cache: CollectionCache, digest: bytes) -> None:
+        self._cache, self._digest = cache, digest
+
+    def __call__(self, low: bytes) -> tuple[bytes, bytes] | None:
+        return self._cache._read_element(self._digest[:8], low)
+
+
+class CollectionCache(WriteObserver):
+    """Keeps whole collections in memory, within a limit of bytes.
+
+    Args:
+        bytes_max: The limit of ``bytes_used``.
+        on_unreadable: Called with the digest of a record that cannot be read.
+        hasher: ``BucketRegistry.hasher``.
+
+    Attributes:
+        bytes_used: The memory of small collections, and of long names and values.
+        disk_reads: The elements that commands have read from the engine.
+    """
+
+    def __init__(
+        self,
+        engine: Engine,
+        bytes_max: int,
+        entropy: Entropy,
+        on_unreadable: Callable[[bytes], None],
+        hasher: Hasher | None,
+        memory: MemoryLimit | None = None,
+    ) -> None:
+        self._memory = memory or MemoryLimit()
+        self._engine = engine
+        self._bytes_max = bytes_max
+        self._entropy = entropy
+        self._incarnation = 0
+        self._on_unreadable = on_unreadable
+        self._hasher = hasher
+        self._index = kernel.Index()
+        # The garbage collector cannot see into a collection, so a strong reference would keep a closed node.
+        self._proxy = weakref.proxy(self)
+        # By the first half of their elements' digests; the next one to go comes first.
+        self._entries: OrderedDict[bytes, CacheEntry] = OrderedDict()
+        self._large: dict[bytes, kernel.CollectionIndex] = {}
+        self.bytes_used = self.disk_reads = 0
+
+    def __len__(self) -> int:
+        return len(self._entries)
+
+    @property
+    def bytes_max(self) -> int:
+        return self._bytes_max
+
+    def orders_now(self) -> int:
+        """The memory of the large collections at this moment, also of those that are being loaded."""
+        return sum([one.bytes_used() for one in self._large.values()])
+
+    def some(self, count: int) -> list[kernel.CollectionIndex]:
+        """Up to ``count`` large collections, and as many of the latest ones."""
+        halves = dict.fromkeys([*islice(self._large, count), *islice(reversed(self._entries), count)])
+        return [self._entries[half].collection for half in halves if half in self._entries]
+
+    def update(self, batch: columns.Batch) -> None:
+        """Take over the writes of a batch."""
+        self._index.update(batch)
+
+    def prefetch(self, digests: bytes) -> None:
+        """Bring the collections of some packed digests into the processor's cache."""
+        self._index.prefetch(digests)
+
+    def has_elements(self, record: Record) -> bool | None:
+        view, cached = record.view, self.get(record.digest)
+        if cached is None or (cached.collection.key, cached.collection.kind) != (record.name, view.kind):
+            return None
+        collection = cached.collection
+        if collection.floor < view.bottom:
+            collection.raise_floor(view.bottom)
+        if collection.floor != view.bottom or collection.expired_at_ms > record.now_ms:
+            return None
+        return len(collection) > collection.count_expired(record.now_ms)
+
+    def forget_empty(self, digest: bytes) -> None:
+        """Forget the collection of a key that has ended, once it has no elements."""
+        cached = self.get(digest)
+        if cached is not None and not len(cached.collection):
+            self._forget(digest)
+
+    def remove(self, digests: Sequence[bytes]) -> None:
+        """Drop removed records, of elements or of keys, from the cached collections."""
+        for digest in digests if len(self._index) else ():
+            found = self._index.get(digest)
+            if found is None:
+                continue
+            if not found.remove(digest):
+                # It may be the key's own record.
+                found.record = None
+            elif found.is_outdated:
+                self._forget(digest)
+            elif (cached := self._entries.get(digest[:8])) is not None:
+                # The peers still have the element, and their deltas would not bring it again.
+                cached.known = None
+
+    def clear(self) -> None:
+        """Forget all collections, because records have gone in another way than by ``remove``."""
+        for half in list(self._entries):
+            self._forget(half + bytes(8))
+
+    def shed(self, wanted_bytes: int, ages: bool) -> None:
+        """Forget some collections, the oldest first, because the node is short of memory.
+
+        Args:
+            ages: Large collections go, too, unless a command has used them since the last such call.
+        """
+        for half in list(islice(self._entries, _SHED_MAX)):
+            cached = self._entries[half]
+            size = cached.collection.bytes_used()
+            if cached.collection.bytes_whole() < _LARGE_BYTES or (ages and not cached.is_used):
+                self._forget(half + bytes(8))
+                wanted_bytes -= size
+                if wanted_bytes <= 0:
+                    return
+            else:
+                self._free_spare(cached)
+                cached.is_used &= not ages
+
+    def get(self, digest: bytes) -> CacheEntry | None:
+        """Return a cached collection by its key's digest. It may have elements below the present floor."""
+        collection = self._index.get(digest)
+        cached: CacheEntry | None = None if collection is None else collection.holder
+        return cached
+
+    def current(self, key: HashedKey, kind: int, now_ms: int) -> CacheEntry | None:
+        """Return a cached collection, checked against its key's record; None if absent or outdated."""
+        cached = self.get(key.digest)
+        if cached is None:
+            return None
+        found = cached.collection
+        if found.kind != kind or found.key != key.name:
+            return None
+        if found.record is None and not self._read_record(key, found):
+            return None
+        view = cached.view(key.bucket.floor, now_ms)
+        if view.kind != kind or not self._raise_floor(found, view.bottom):
+            return None
+        self._touch(key.digest, cached)
+        return cached
+
+    def find(self, name: bytes, digest: bytes, kind: int, floor: int) -> CacheEntry | None:
+        """Return a cached collection above ``floor``; None if it must be loaded."""
+        cached = self.get(digest)
+        if cached is None or cached.collection.kind != kind or cached.collection.key != name:
+            return None
+        if not self._raise_floor(cached.collection, floor):
+            return None
+        self._touch(digest, cached)
+        return cached
+
+    def read_small(
+        self, name: bytes, digest: bytes, kind: int, floor: int, first_page_only: bool = False
+    ) -> kernel.CollectionIndex | None:
+        """Read a collection in one step; None if it is too large for that. Raises as ``read``."""
+        found = self._index.get(digest)
+        if found is not None and found.holder is None:
+            # Another reader has begun.
+            return None
+        reading = self._begin(name, digest, kind, floor)
+        if self._read_page(reading, _FIRST_KEYS) or (
+            not first_page_only and self._read_page(reading, _PAGE_KEYS)
+        ):
+            return reading.collection
+        self._forget(digest)
+        return None
+
+    def _raise_floor(self, found: kernel.CollectionIndex, floor: int) -> bool:
+        is_raised = floor == found.floor or (floor > found.floor and found.raise_floor(floor))
+        return is_raised and not found.is_outdated
+
+    def read(self, key: HashedKey, kind: int, floor: int) -> Iterator[tuple[kernel.CollectionIndex, bool]]:
+        """Read a collection in steps. Each step gives the elements so far, and says if it is the last one.
+
+        The result is not ``is_whole`` if some record is unreadable, or another reader has replaced it. Raises
+        ``LimitReached`` if the node has no memory for its order.
+        """
+        reading = self._begin(key.name, key.digest, kind, floor)
+        is_done = self._read_page(reading, _FIRST_KEYS)
+        while not (is_done or self._read_page(reading, _PAGE_KEYS)):
+            if self._index.get(key.digest) is reading.collection:
+                self._large[key.digest[:8]] = reading.collection
+            yield reading.collection, False
+        yield reading.collection, True
+
+    def _begin(self, name: bytes, digest: bytes, kind: int, floor: int) -> CollectionLoad:
+        made = kernel.CollectionIndex(name, kind, floor, amounts.add_up, self._hasher)
+        read, kept = ElementReader(self._proxy, digest), min(_KEPT_BYTES, self._bytes_max // 4)
+        made.use_disk(read, _LONG_BYTES, kept, max(_READ_BYTES_MIN, self._bytes_max))
+        if self._index.get(digest) is not None:
+            self._forget(digest)
+        # Before the first page: writes that come in between must not be missed.
+        self._index.add(digest, made)
+        return CollectionLoad(digest, made, not self._engine.in_doubt)
+
+    def _read_page(self, reading: CollectionLoad, count: int) -> bool:
+        """Read some more elements; True if they were the last ones."""
+        made, digest = reading.collection, reading.digest
+        taken, digests, name_lengths, value_lengths, names, values, last, unreadable = (
+            self._engine.scan_packed(reading.after, reading.last, count, _PAGE_BYTES, (), False)
+        )
+        made.load(taken, digests, names, name_lengths, values, value_lengths)
+        if unreadable:
+            reading.is_sound = False
+            self._report_unreadable(reading.after, last)
+        reading.after = last
+        if self._memory.is_overfull and made.bytes_used() > self._bytes_max:
+            self._forget(digest)
+            raise LimitReached(
+                "the node has no memory for the order of this collection: raise --memory-max, delete keys, "
+                "or ask for single elements"
+            )
+        if last < reading.last:
+            return False
+        if reading.is_sound and self._index.get(digest) is made:
+            made.is_whole = True
+            self._incarnation = (self._incarnation or random_uint64(self._entropy) >> 1) + 1
+            self._touch(digest, CacheEntry(made, self._incarnation))
+        return True
+
+    def _read_record(self, key: HashedKey, found: kernel.CollectionIndex) -> bool:
+        own = self._engine.entries(key.digest)
+        found.record = own[0].value if own else None
+        return found.record is not None
+
+    def _report_unreadable(self, after: bytes, last: bytes) -> None:
+        """Report the unreadable records in a range of digests."""
+        while page := self._engine.scan(after, last, _PAGE_KEYS, _PAGE_BYTES):
+            after = page[-1].digest
+            for entry in page:
+                if entry.value is None:
+                    self._on_unreadable(entry.digest)
+
+    def _touch(self, digest: bytes, cached: CacheEntry) -> None:
+        """Mark a collection as used, and evict others if the cache is over its limit."""
+        self._count(cached)
+        if cached.order_bytes:
+            self._large[digest[:8]] = cached.collection
+            if cached.order_bytes > _KEPT_BYTES and cached.size:
+                # Its values in memory are too few to matter.
+                self._free_spare(cached)
+        if cached.collection.holder is None:
+            self._entries[digest[:8]] = cached.collection.holder = cached
+        else:
+            cached.is_used = True
+        while self.bytes_used > self._bytes_max:
+            half = next(iter(self._entries))
+            oldest = self._entries[half]
+            if oldest.is_used:
+                oldest.is_used = False
+            elif oldest.collection.spare_bytes >= _SPARE_BYTES_MIN or oldest.order_bytes or oldest is cached:
+                self._free_spare(oldest)
+            else:
+                self._forget(half + bytes(8))
+                continue
+            self._entries.move_to_end(half)
+            if self.bytes_used == cached.size and not cached.collection.spare_bytes:
+                return
+
+    def _count(self, cached: CacheEntry) -> None:
+        size = cached.collection.bytes_used()
+        order_bytes = size - cached.collection.spare_bytes
+        if order_bytes < _LARGE_BYTES:
+            order_bytes = 0
+        self.bytes_used += size - order_bytes - cached.size
+        cached.size, cached.order_bytes = size - order_bytes, order_bytes
+
+    def _free_spare(self, cached: CacheEntry) -> None:
+        cached.collection.free_spare()
+        self._count(cached)
+
+    def _read_element(self, half: bytes, low: bytes) -> tuple[bytes, bytes] | None:
+        self.disk_reads += 1
+        for entry in self._engine.entries(half + low):
+            if entry.value is not None:
+                return entry.name, entry.value
+            self._on_unreadable(entry.digest)
+        return None
+
+    def _forget(self, digest: bytes) -> None:
+        cached = self._entries.pop(digest[:8], None)
+        if cached is not None:
+            self.bytes_used -= cached.size
+            cached.collection.holder = None
+        self._large.pop(digest[:8], None)
+        self._index.discard(digest)

@@ -1,0 +1,68 @@
+cimport cython
+from libc.stdint cimport uint64_t
+
+from sadik.comms.messages cimport decoded
+from sadik.comms.peers cimport Peers
+from sadik.env.clock cimport monotonic_ns, wall_ms
+from sadik.kernels.native cimport frames, typed
+from sadik.kernels.native.collection_index cimport CollectionIndex
+from sadik.node.buckets.facts cimport Bucket
+from sadik.node.data.batch_store cimport BatchStore
+from sadik.node.data.records cimport Record
+from sadik.features.collections.collection_cache cimport CacheEntry, CollectionCache, PeerProgress
+
+
+cdef int _UNLIKE, _SAME, _NEWS
+cdef object _QUESTIONS, _ANSWERS
+
+
+@cython.final
+cdef class OtherReplicas:
+    cdef object _view, _targets, _quorum_sizes
+    cdef int _shift
+    cdef list _by_partition
+    cdef dict _distinct
+
+    @cython.locals(found=tuple, partition=Py_ssize_t)
+    cpdef tuple of(self, bytes place)
+    @cython.locals(need=Py_ssize_t, others=tuple)
+    cpdef bint is_enough(self, bytes place, node) except -1
+
+
+@cython.final
+cdef class CollectionComparison:
+    cdef object reference, fingerprint, record, done, fail
+    cdef bytes digest
+    cdef CacheEntry cached
+    cdef Py_ssize_t need, open
+    cdef bint is_same, is_ended, has_miss
+    cdef tuple nodes
+
+
+cdef class CollectionComparer:
+    cdef object _view
+    cdef CollectionCache _cache
+    cdef dict _asked, _known
+    cdef BatchStore _store
+    cdef tuple _last
+    cdef Peers _peers
+
+    @cython.locals(owner=Record, cached=CacheEntry, covered=set, by_node=dict, replicas=OtherReplicas, others=tuple, need=Py_ssize_t, asked=list)
+    cpdef set compare(self, view, bucket, dict wanted, quorum_sizes, done, fail)
+    @cython.locals(one=CollectionComparison, known=PeerProgress, questions=list)
+    cpdef ask(self, node, list asked)
+    cdef _count(self, CollectionComparison one, bint is_known)
+    cdef _give_up(self, list asked)
+    @cython.locals(asked=list, known=list, answers=tuple, at=Py_ssize_t, frame=frames.Frame)
+    cpdef _on_answers(self, replies)
+    @cython.locals(state=int, unshared=uint64_t, is_repeated=bint)
+    cdef bint _take(self, node, CollectionComparison asked, answer) except -1
+    @cython.locals(cached=CacheEntry, is_same=bint, found=CollectionIndex, record=uint64_t, fingerprint=uint64_t)
+    cdef _answer(self, question)
+    @cython.locals(cache=CollectionCache, cached=CacheEntry, kind=int, floor=uint64_t, store=BatchStore)
+    cdef CacheEntry _refreshed(self, question)
+    @cython.locals(frame=frames.Frame)
+    cpdef _on_questions(self, messages)
+    cpdef OtherReplicas replicas(self, view, Bucket bucket, quorum_sizes)
+    cdef _end_if_decided(self, CollectionComparison one)
+    cdef bint _is_stalled(self, CollectionComparison one) except -1

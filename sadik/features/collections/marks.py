@@ -1,0 +1,83 @@
+"""Version numbers of watched keys, called marks. A key gets a new mark when it really changes.
+
+A set stores a member again that it has already, so that the member survives a concurrent remove. A sorted set
+does the same for an unchanged score. As in Redis, these writes are no changes, nor are those of a stream's
+consumer groups.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from itertools import count
+from typing import Final
+
+from sadik.features.collections.collection_cache import CollectionCache
+from sadik.features.collections.stream_records import is_of_group
+from sadik.kernels import collection_index as kernel
+from sadik.kernels import typed
+from sadik.node.data import amounts
+from sadik.node.data.change_feed import ChangeFeed
+from sadik.node.data.items import key_bytes, token_of
+
+MARKS_MAX: Final = 65_536
+"""The most marks that a node keeps. It forgets the oldest one first, and that mark's EXEC then fails."""
+
+
+class WatchMarks:
+    """Gives out the marks that WATCH compares, and drops a mark when its key changes.
+
+    Args:
+        run: A random number of this run of the node, so that no other run gives the same marks.
+    """
+
+    def __init__(self, feed: ChangeFeed, cache: CollectionCache, run: int) -> None:
+        self._feed = feed
+        self._cache = cache
+        self._least = 1 + run // 4
+        self._next = count(self._least).__next__
+        self._marks: OrderedDict[int, tuple[int, object]] = OrderedDict()
+
+    def __len__(self) -> int:
+        return len(self._marks)
+
+    def of(self, digest: bytes, period: object) -> int:
+        """Return the mark of a key, and watch the key for changes.
+
+        Args:
+            period: Identifies a period in which this node sees all changes of the key. A new period gives a
+                new mark.
+        """
+        token = token_of(digest)
+        known = self._marks.pop(token, None)
+        if known is None:
+            self._feed.listen(token, self._on_change)
+        mark = known[0] if known is not None and known[1] is period else self._next()
+        self._marks[token] = mark, period
+        if len(self._marks) > MARKS_MAX:
+            self._feed.leave(self._marks.popitem(last=False)[0], self._on_change)
+        return mark
+
+    def is_own(self, text: str) -> bool:
+        """Whether a text of WATCH begins with a mark from this run of the node."""
+        number = text.partition(" ")[0]
+        return number.isdecimal() and len(number) < 21 and 0 <= int(number) - self._least < 1 << 40
+
+    def forget(self, digest: bytes) -> None:
+        """Note that a key has changed, or one of its elements."""
+        if self._marks.pop(token := token_of(digest), None):
+            self._feed.leave(token, self._on_change)
+
+    def _on_change(self, digest: bytes, name: bytes, stored: bytes) -> None:
+        if not (stored and (is_of_group(name[key_bytes(name) :]) or self._is_same(digest, name, stored))):
+            self.forget(digest)
+
+    def _is_same(self, digest: bytes, name: bytes, stored: bytes) -> bool:
+        """Whether a write stores a member of a set or sorted set as it was."""
+        cached = self._cache.get(digest)
+        if cached is None or cached.collection.kind not in (typed.SET, typed.SORTED):
+            return False
+        known = cached.collection
+        written = kernel.CollectionIndex(known.key, known.kind, known.floor, amounts.add_up, known.hasher)
+        written.put(digest, name, stored)
+        member = name[len(known.key) + 1 :]
+        return member in written and written.get(member) == known.get(member)

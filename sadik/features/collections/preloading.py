@@ -1,0 +1,57 @@
+"""Loads the order of large lists, sorted sets and streams before a command needs it.
+
+Millions of elements take longer to load than a request may wait. They are on disk only after a restart, and
+if clients have only added to them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from sadik.features.collections.collection_cache import ORDER_BYTES, CollectionCache
+from sadik.features.collections.reading import CollectionReader
+from sadik.kernels import typed
+from sadik.node.background import BackgroundWorker
+from sadik.node.data.items import HashedKey, key_bytes
+from sadik.node.data.store import Store
+from sadik.node.ranges import range_of
+
+_RECORDS_MIN: Final = 100_000
+_PAUSE_S: Final = 1.0
+_AGAIN_NS: Final = 60_000_000_000
+_MEMORY_SHARE: Final = 0.85
+"""No order is loaded beyond this part of the memory limit, because the node would soon drop it."""
+
+
+class Preloader(BackgroundWorker):
+    """Keeps the large ordered collections in the cache while the node has memory for them."""
+
+    def __init__(self, store: Store, cache: CollectionCache, reader: CollectionReader) -> None:
+        super().__init__("preloading")
+        self._store, self._cache, self._reader = store, cache, reader
+
+    async def _run(self) -> None:
+        store, memory = self._store, self._store.memory
+        tried_ns: dict[bytes, int] = {}
+        while True:
+            now_ns = store.clock.monotonic_ns()
+            tried_ns = {half: at_ns for half, at_ns in tried_ns.items() if now_ns - at_ns < _AGAIN_NS}
+            for half, records in store.engine.statistics().large_collections.items():
+                needed = memory.used_bytes + max(0, ORDER_BYTES * records - memory.reserved_bytes)
+                is_tight = needed > _MEMORY_SHARE * memory.bytes_max > 0
+                if records >= _RECORDS_MIN and half not in tried_ns and not is_tight:
+                    tried_ns[half] = now_ns
+                    await self._load(half + bytes(8))
+            await asyncio.sleep(_PAUSE_S)
+
+    async def _load(self, digest: bytes) -> None:
+        store = self._store
+        if self._cache.get(digest) is not None:
+            return
+        for name in [one.name for one in store.engine.scan(*range_of(digest), 1) if one.value]:
+            bucket, key = store.buckets.of(name), name[3 + name[0] : key_bytes(name)]
+            (record,) = store.records([(bucket, key)]).values()
+            if record.readable and record.view.kind in (typed.LIST, typed.SORTED, typed.STREAM):
+                named = HashedKey.of(bucket, key)
+                await self._reader.indexed(named, record.view.kind, record.view.bottom)

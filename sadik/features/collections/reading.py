@@ -1,0 +1,464 @@
+"""Quorum reads of whole collections, for commands on all elements or on their order.
+
+This node takes its own elements from its cache (``features/collections/collection_cache.py``). The other
+replicas compare one fingerprint with theirs. If the fingerprints differ, both nodes compare the collection by
+parts, and find the elements that differ. This node stores the version sets that it lacked, and sends the
+replica those that the replica lacks.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import Final, NamedTuple
+
+import numpy as np
+
+from sadik.comms.endpoint import Endpoint
+from sadik.comms.messages import BULK, Kind, Packed, Unsigned
+from sadik.comms.peers import Peers
+from sadik.errors import (
+    CorruptRecord,
+    InternalError,
+    InvalidRequest,
+    ProtocolError,
+    QuorumMissed,
+    SadikError,
+)
+from sadik.features.collections.clocks import ReplicaClocks
+from sadik.features.collections.collection_cache import CollectionCache
+from sadik.features.collections.comparison import CollectionComparer, is_element
+from sadik.features.collections.remote_copies import CLOCKS, CollectionRef
+from sadik.ids import NodeId
+from sadik.kernels import collection_index as kernel
+from sadik.kernels import versions
+from sadik.node.buckets.registry import Bucket
+from sadik.node.coordinator.batches import Batches
+from sadik.node.coordinator.read_repair import repair_own
+from sadik.node.data import amounts
+from sadik.node.data.items import READ_REPAIR, CollectionKind, HashedKey, Item, encode_items
+from sadik.node.data.records import Record
+from sadik.node.data.store import Store
+from sadik.node.hooks import Feature
+from sadik.node.quorums.sizes import QuorumSizes, replies_needed
+from sadik.node.repair.hints import HintStore
+
+log = logging.getLogger("sadik.coordinator")
+
+_PART_ELEMENTS: Final = 32
+"""A part has about this many elements. If a part differs, the fingerprints of its elements are sent."""
+_BITS_MAX: Final = 12
+_FINGERPRINTS_MAX: Final = 4096
+_REPLY_BYTES: Final = 4 * 1024 * 1024
+_FINGERPRINT_BYTES: Final = 16
+_CONCURRENT_MAX: Final = 64
+"""The most concurrent comparisons by parts. Further ones wait, because calls to other nodes are limited."""
+
+
+class CollectionRequest(Packed, array_like=True, frozen=True):
+    """Asks whether a replica shows the same elements of a collection above ``floor``.
+
+    Attributes:
+        fingerprint: The fingerprint of the asker's elements.
+        bits, parts, fingerprints: The next question if the fingerprints differ. ``parts`` names some of
+            ``2**bits`` parts. ``fingerprints`` has 16 bytes for each of their elements: the second half of
+            the digest, and the fingerprint. The reply has the replica's version sets of the elements that
+            differ.
+    """
+
+    bucket: bytes
+    key: bytes
+    kind: CollectionKind
+    floor: Unsigned
+    fingerprint: Unsigned
+    bits: int = 0
+    parts: tuple[int, ...] = ()
+    fingerprints: bytes = b""
+
+
+class CollectionReply(Packed, array_like=True, frozen=True):
+    """A replica's answer to a comparison of a collection.
+
+    Attributes:
+        floor: The replica's floor, if that is above the asker's. The asker must then begin anew.
+        bits, fingerprints: The fingerprints of ``2**bits`` parts; none if all is the same.
+        taken: How many of the wanted parts were looked at.
+        items: The second half of the digest, the name and the version set of each element that differs.
+            They are empty if nothing is stored.
+    """
+
+    floor: Unsigned
+    bits: int = 0
+    fingerprints: bytes = b""
+    incarnation: Unsigned = 0
+    mark: Unsigned = 0
+    taken: int = 0
+    items: tuple[tuple[bytes, bytes, bytes], ...] = ()
+
+
+class LocalCopy(NamedTuple):
+    """This node's copy of a collection during a quorum read.
+
+    Attributes:
+        shown: The elements that clients see. They are not ``is_whole`` if a record cannot be read.
+        is_replica: This node should hold the key.
+        apart: By digest, the name and version set of elements outside the node's own data. These are its
+            hints, and the answers of other nodes if this node is no replica.
+    """
+
+    shown: kernel.CollectionIndex
+    is_replica: bool
+    apart: dict[bytes, tuple[bytes, bytes]]
+
+
+Compared = Callable[[CollectionRef, bool | LocalCopy | SadikError | None], None]
+"""Gets the result of a comparison.
+
+True says that nothing has changed, and False that this node has taken news. ``LocalCopy`` has elements beside
+the node's own data. None says that a replica knows a later floor.
+"""
+
+
+class CollectionReader(Feature):
+    """Compares whole collections with other replicas, and answers other nodes that do."""
+
+    def __init__(
+        self, batches: Batches, store: Store, cache: CollectionCache, hints: HintStore, peers: Peers
+    ) -> None:
+        self._batches = batches
+        self._store = store
+        self._hints = hints
+        self._peers = peers
+        self._buckets = store.buckets
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._comparison = CollectionComparer(store, cache, peers)
+        self._clocks = ReplicaClocks(store.hybrid, peers)
+        self._cache, self.replicas = cache, self._comparison.replicas
+        self._loading: dict[bytes, asyncio.Future[None]] = {}
+        self._room = asyncio.Semaphore(_CONCURRENT_MAX)
+        # Each call gets the rest of its request's time.
+        self._endpoint = Endpoint(
+            peers, Kind.MEMBERS, CollectionRequest, CollectionReply, self._serve, timeout_ms=1, round_trips=0
+        )
+
+    def on_tick(self, now_ns: int) -> None:
+        self._comparison.on_tick(now_ns)
+
+    def stop(self) -> None:
+        """Cancel the reads under way, because their clients are gone."""
+        for task in self._tasks:
+            task.cancel()
+
+    def compare(
+        self,
+        bucket: Bucket,
+        wanted: Mapping[CollectionRef, Record],
+        quorum_sizes: QuorumSizes,
+        deadline_ns: int,
+        done: Compared,
+    ) -> set[bytes]:
+        """Read some collections from R replicas. For most, one ``DeltaRequest`` is enough.
+
+        Returns:
+            The digests of the keys that get such a request, which compares the key's record, too.
+        """
+        for reference in wanted:
+            if reference[1] == CLOCKS:
+                wanted = self._learn_clocks(bucket, wanted, quorum_sizes, deadline_ns, done)
+                break
+
+        def by_parts(reference: CollectionRef) -> None:
+            owner = wanted[reference]
+            named = HashedKey(bucket, owner.key, owner.name, owner.digest)
+            task = asyncio.get_running_loop().create_task(
+                self._by_parts(named, reference, quorum_sizes, deadline_ns, done)
+            )
+            self._tasks.add(task)
+            task.add_done_callback(self._tasks.discard)
+
+        if not (self._hints.has_sets and self._hints.may_have_sets(b"".join([one[0] for one in wanted]))):
+            return self._comparison.compare(self._batches.view, bucket, wanted, quorum_sizes, done, by_parts)
+        for reference in wanted:
+            by_parts(reference)
+        return set()
+
+    def _learn_clocks(
+        self,
+        bucket: Bucket,
+        wanted: Mapping[CollectionRef, Record],
+        quorum_sizes: QuorumSizes,
+        deadline_ns: int,
+        done: Compared,
+    ) -> dict[CollectionRef, Record]:
+        """Ask the questions for clocks, and return the others."""
+        replicas = self.replicas(self._batches.view, bucket, quorum_sizes)
+        timeout_ms = max(1, (deadline_ns - self._batches.now_ns()) // 1_000_000)
+        for reference in [one for one in wanted if one[1] == CLOCKS]:
+            self._clocks.learn(replicas.of(reference[0]), timeout_ms, partial(done, reference, False))
+        return {reference: owner for reference, owner in wanted.items() if reference[1] != CLOCKS}
+
+    async def _by_parts(
+        self,
+        named: HashedKey,
+        reference: CollectionRef,
+        quorum_sizes: QuorumSizes,
+        deadline_ns: int,
+        done: Compared,
+    ) -> None:
+        found: LocalCopy | SadikError | None
+        try:
+            async with self._room:
+                found = await self._agreed(named, reference[1], reference[2], quorum_sizes, deadline_ns)
+        except SadikError as failure:
+            found = failure
+        except Exception:
+            log.exception("a collection was not compared")
+            found = InternalError("an internal error; nothing was read")
+        done(reference, found)
+
+    async def _local_copy(self, named: HashedKey, kind: int, floor: int) -> LocalCopy:
+        view = self._batches.view
+        targets = view.targets(named.bucket.properties.n, named.bucket.name)
+        is_replica = view.me in targets.primaries[view.partition_of(named.digest)]
+        if is_replica:
+            shown = await self.indexed(named, kind, floor)
+        else:
+            shown = kernel.CollectionIndex(named.name, kind, floor, amounts.add_up, named.bucket.hasher)
+            shown.is_whole = True
+        local = LocalCopy(shown, is_replica, {})
+        if self._hints.may_have_sets(named.digest):
+            local.apart.update(self._hints.elements(named.digest))
+            for key, (name, _) in local.apart.items():
+                shown.put(key, name, self._sets(local, [key])[key][1])
+        shown.expire(self._store.clock.wall_ms())
+        return local
+
+    async def indexed(self, named: HashedKey, kind: int, floor: int) -> kernel.CollectionIndex:
+        """This node's own elements of a collection, which are read into memory if need be."""
+        cache = self._cache
+        while True:
+            if (cached := cache.find(named.name, named.digest, kind, floor)) is not None:
+                return cached.collection
+            if (other := self._loading.get(named.digest)) is not None:
+                await other
+                continue
+            found: kernel.CollectionIndex | None = None
+            done = self._loading[named.digest] = asyncio.get_running_loop().create_future()
+            try:
+                for part, is_done in cache.read(named, kind, floor):
+                    found = part
+                    if not is_done:
+                        await asyncio.sleep(0)
+            finally:
+                del self._loading[named.digest]
+                done.set_result(None)
+            assert found is not None
+            return found
+
+    def _sets(self, local: LocalCopy, digests: Sequence[bytes]) -> dict[bytes, tuple[bytes, bytes]]:
+        """The name and version set of each of these elements that this node knows."""
+        found: dict[bytes, tuple[bytes, bytes]] = {}
+        if local.is_replica:
+            for entry in self._store.engine.entries(b"".join(digests)):
+                found[entry.digest] = (entry.name, entry.value or b"")
+        for key in digests if local.apart else ():
+            if key in local.apart:
+                name, one = local.apart[key]
+                found[key] = (name, versions.merge(found[key][1], one) if key in found else one)
+        return found
+
+    async def _agreed(
+        self, named: HashedKey, kind: int, floor: int, quorum_sizes: QuorumSizes, deadline_ns: int
+    ) -> LocalCopy | None:
+        """The collection above a floor, once R replicas have answered; None if one has a later floor."""
+        view, properties = self._batches.view, named.bucket.properties
+        targets = view.targets(properties.n, named.bucket.name)
+        partition = view.partition_of(named.digest)
+        local = await self._local_copy(named, kind, floor)
+        need, live = replies_needed(quorum_sizes.r, view, targets, partition)
+        got = int(view.me in live and local.shown.is_whole)
+        if got < need:
+            timeout_ms = max(1, (deadline_ns - self._batches.now_ns()) // 1_000_000)
+            primaries = {view.nodes[number] for number in targets.primaries[partition].tolist()}
+            asked = {
+                asyncio.ensure_future(self._compare(node, named, local, timeout_ms, node in primaries)): node
+                for node in (view.nodes[number] for number in live if number != view.me)
+            }
+            if not await self._wait_for_quorum(asked, primaries, need, got):
+                return None
+        return local
+
+    async def _wait_for_quorum(
+        self, asked: dict[asyncio.Task[bool], NodeId], primaries: set[NodeId], need: int, got: int
+    ) -> bool:
+        """Wait until enough replicas are compared; False if one of them knows a later floor.
+
+        A fallback counts after all primaries that are up, because it has no elements from before the outage.
+        """
+        reasons: list[tuple[str, str]] = []
+        try:
+            while asked and got < need:
+                awaited = [one for one, node in asked.items() if node in primaries] or list(asked)
+                answered, _ = await asyncio.wait(awaited, return_when=asyncio.FIRST_COMPLETED)
+                for one in answered:
+                    node = asked.pop(one)
+                    error = one.exception()
+                    if error is None:
+                        if not one.result():
+                            return False
+                        got += 1
+                    elif isinstance(error, SadikError):
+                        reasons.append((node, str(error)))
+                    else:
+                        raise error
+        finally:
+            for one in asked:
+                one.cancel()
+        if got < need:
+            raise QuorumMissed(
+                f"{got} of {need} replicas answered; nothing was read",
+                required=need,
+                received=got,
+                reasons=tuple(reasons),
+            )
+        return True
+
+    # One other replica.
+
+    async def _compare(
+        self, node: NodeId, named: HashedKey, local: LocalCopy, timeout_ms: int, is_primary: bool
+    ) -> bool:
+        """Exchange the differing elements with another replica; False if the replica knows a later floor."""
+        found = local.shown
+        place = (named.bucket.name, named.key, found.kind, found.floor)
+        reply = await self._endpoint.call(
+            node, CollectionRequest(*place, found.fingerprint), timeout_ms=timeout_ms
+        )
+        if reply.floor > found.floor:
+            return False
+        if reply.fingerprints and not await self._exchange_parts(
+            node, named, local, reply, timeout_ms, is_primary
+        ):
+            return False
+        cached = self._cache.get(named.digest)
+        if cached is not None and cached.collection is found and reply.incarnation:
+            cached.note(node, reply.incarnation, reply.mark, 0)
+        return True
+
+    async def _exchange_parts(
+        self,
+        node: NodeId,
+        named: HashedKey,
+        local: LocalCopy,
+        reply: CollectionReply,
+        timeout_ms: int,
+        is_primary: bool,
+    ) -> bool:
+        """Find and exchange the differing elements part by part; False if the replica has a later floor."""
+        found = local.shown
+        place = (named.bucket.name, named.key, found.kind, found.floor)
+        if not 0 <= reply.bits <= _BITS_MAX or len(reply.fingerprints) != 8 << reply.bits:
+            raise ProtocolError(f"node {node} sent fingerprints that are none")
+        own = np.frombuffer(found.fingerprints(reply.bits), np.uint64)
+        parts = np.flatnonzero(own != np.frombuffer(reply.fingerprints, np.uint64)).tolist()
+        while parts:
+            fingerprints, count = b"", 0
+            while count < len(parts) and len(fingerprints) < _FINGERPRINTS_MAX * _FINGERPRINT_BYTES:
+                fingerprints += packed(found.prints(reply.bits, parts[count]))
+                count += 1
+            request = CollectionRequest(*place, 0, reply.bits, tuple(parts[:count]), fingerprints)
+            part = await self._endpoint.call(node, request, timeout_ms=timeout_ms)
+            if part.floor > found.floor:
+                return False
+            if part.taken < 1:
+                raise ProtocolError(f"node {node} does not say what it has")
+            stale = self._merge(node, named, local, part.items)
+            if stale and is_primary:
+                payload = encode_items(stale, READ_REPAIR)
+                self._peers.send(node, Kind.SETS, self._peers.next_request(), (payload,), BULK)
+            parts = parts[part.taken :]
+        return True
+
+    def _merge(
+        self, node: NodeId, named: HashedKey, local: LocalCopy, items: Sequence[tuple[bytes, bytes, bytes]]
+    ) -> list[Item]:
+        """Merge another replica's version sets of some elements; returns the sets that the replica lacks."""
+        digests = [named.digest[:8] + low for low, _, _ in items]
+        known = self._sets(local, digests)
+        own: list[Item] = []
+        stale: list[Item] = []
+        for key, (_, name, theirs) in zip(digests, items, strict=True):
+            known_name, mine = known.get(key, (name, b""))
+            name = name or known_name
+            if not is_element(named.name, key, name, named.bucket.hasher):
+                raise ProtocolError(f"node {node} sent an element that nobody asked for")
+            merged = versions.merge(mine, theirs)
+            if merged != mine:
+                own.append((key, name, merged))
+            if merged != theirs:
+                stale.append((key, name, merged))
+        if local.is_replica and own:
+            repair_own(self._store, own)
+        for key, name, merged in own:
+            local.shown.put(key, name, merged)
+            if not local.is_replica:
+                local.apart[key] = (name, merged)
+        return stale
+
+    # Other nodes' questions.
+
+    async def _serve(self, peer: NodeId, request: CollectionRequest) -> CollectionReply:
+        bucket = self._buckets.get(request.bucket)
+        named = HashedKey.of(bucket, request.key)
+        (record,) = self._store.records([(bucket, request.key)]).values()
+        if record.readable and record.view.bottom > request.floor:
+            return CollectionReply(record.view.bottom)
+        local = await self._local_copy(named, request.kind, request.floor)
+        found = local.shown
+        if not found.is_whole:
+            raise CorruptRecord("a record of this collection cannot be read")
+        if request.parts:
+            return self._answer(named, local, request)
+        cached = self._cache.get(named.digest)
+        place = (
+            (0, 0) if cached is None or cached.collection is not found else (cached.incarnation, found.mark())
+        )
+        if found.fingerprint == request.fingerprint:
+            return CollectionReply(0, 0, b"", *place)
+        bits = min(_BITS_MAX, (len(found) // _PART_ELEMENTS).bit_length())
+        return CollectionReply(0, bits, bytes(found.fingerprints(bits)), *place)
+
+    def _answer(self, named: HashedKey, local: LocalCopy, request: CollectionRequest) -> CollectionReply:
+        """This node's sets of elements that differ, in as many parts as one reply takes."""
+        if len(request.fingerprints) % _FINGERPRINT_BYTES or not 0 <= request.bits <= _BITS_MAX:
+            raise ProtocolError("fingerprints of elements that are none")
+        theirs: dict[int, set[bytes]] = {part: set() for part in request.parts}
+        for at in range(0, len(request.fingerprints), _FINGERPRINT_BYTES):
+            one = request.fingerprints[at : at + _FINGERPRINT_BYTES]
+            part = int.from_bytes(one[:8], "big") >> (64 - request.bits)
+            if part not in theirs:
+                raise ProtocolError("fingerprints of elements in other parts")
+            theirs[part].add(one)
+        items: list[tuple[bytes, bytes, bytes]] = []
+        size = taken = 0
+        for part, fingerprints in theirs.items():
+            if size >= _REPLY_BYTES:
+                break
+            if not 0 <= part < 1 << request.bits:
+                raise InvalidRequest(f"there is no part {part} of 2**{request.bits}")
+            text = packed(local.shown.prints(request.bits, part))
+            own = {text[at : at + _FINGERPRINT_BYTES] for at in range(0, len(text), _FINGERPRINT_BYTES)}
+            digests = [named.digest[:8] + low for low in sorted({one[:8] for one in own ^ fingerprints})]
+            known = self._sets(local, digests)
+            found = [(key[8:], *known.get(key, (b"", b""))) for key in digests]
+            size += sum(len(name) + len(one) for _, name, one in found)
+            items += found
+            taken += 1
+        return CollectionReply(0, taken=taken, items=tuple(items))
+
+
+def packed(fingerprints: Sequence[tuple[bytes, int]]) -> bytes:
+    """Pack 16 bytes for each element: the second half of its digest, and its fingerprint."""
+    return b"".join([low + one.to_bytes(8, "little") for low, one in fingerprints])

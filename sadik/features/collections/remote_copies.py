@@ -1,0 +1,93 @@
+"""The data that a transaction has fetched from other nodes, and the exceptions for missing data.
+
+This module is compiled (``remote_copies.pxd``).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from sadik.comms.messages import Packed, Unsigned
+from sadik.errors import SadikError
+from sadik.ids import NodeId
+from sadik.kernels import collection_index as kernel
+from sadik.node.data.items import Digest, HashedKey
+
+CollectionRef = tuple[bytes, int, int]
+"""A collection: the digest of its key, its kind, and the floor of its elements."""
+CLOCKS: Final = -1
+"""In the place of a kind: the replicas are asked only for their clocks."""
+
+
+class Unread(Exception):
+    """Too few replicas have answered for some data. No script can catch this, so it ends a whole command."""
+
+    def __init__(self, failure: SadikError) -> None:
+        super().__init__(failure)
+        self.failure = failure
+
+
+class Unloaded(Exception):
+    """A collection is not in memory, and is too large to be read at once."""
+
+    def __init__(self, key: HashedKey, kind: int, floor: int) -> None:
+        super().__init__(key, kind, floor)
+        self.key = key
+        self.kind = kind
+        self.floor = floor
+
+
+class KeyFingerprint(Packed, array_like=True, frozen=True, gc=False):
+    """One replica's fingerprints of a key.
+
+    Attributes:
+        record: The fingerprint of the key's version set.
+        kind, elements: The kind and fingerprint of the key's collection; 0 unless that is in memory.
+        incarnation, mark: The incarnation and sequence number of the cached collection (``CacheEntry``).
+    """
+
+    digest: Digest
+    record: Unsigned
+    kind: Unsigned = 0
+    elements: Unsigned = 0
+    incarnation: Unsigned = 0
+    mark: Unsigned = 0
+
+
+class SentFingerprints:
+    """The fingerprints that have come with forwarded commands (``features/transactions/fingerprints.py``).
+
+    Attributes:
+        layout: ``Layout.mark`` of the layout in which the sender was a replica of the keys.
+    """
+
+    def __init__(self, node: NodeId, layout: int, fingerprints: Sequence[KeyFingerprint]) -> None:
+        self.node, self.layout = node, layout
+        self.by_digest: dict[bytes, KeyFingerprint] = {one.digest: one for one in fingerprints}
+
+
+class RemoteCopies:
+    """The data that other nodes have sent for some commands. It serves all runs of these commands.
+
+    Attributes:
+        asks: How often other nodes were asked.
+        asked, compared: The records and collections that are not asked for again.
+        sets: By digest, version sets that the local replica may lack.
+        collections: By digest, collections that the local replica does not have whole.
+        facts: By digest, the replication's own notes on a record.
+        failed: The errors of records and collections that too few replicas have answered for.
+        late: The error of all further data, once the time is over.
+        refused: By the digest of a key, the error with which a commit was refused.
+    """
+
+    def __init__(self) -> None:
+        self.asks = 0
+        self.asked: set[bytes] = set()
+        self.compared: set[CollectionRef] = set()
+        self.sets: dict[bytes, bytes] = {}
+        self.collections: dict[bytes, kernel.CollectionIndex] = {}
+        self.facts: dict[bytes, NodeId | tuple[int, bool]] = {}
+        self.failed: dict[bytes | CollectionRef, SadikError] = {}
+        self.late: SadikError | None = None
+        self.refused: dict[bytes, SadikError] = {}

@@ -1,0 +1,307 @@
+"""Tells nodes whose clients wait for a collection that it has elements.
+
+A node that waits sends one WATCH to the key's coordinator. The coordinator answers with one WAKE when the
+collection has an element, and at once if it has one already. So no element is missed between a pop that has
+found nothing and the WATCH.
+
+A WAKE promises nothing. A node also wakes itself if the coordinator is lost, or the key gets another one.
+
+The coordinator wakes one node at a time, and begins with the one whose client has waited longest. That node
+sends another WATCH once its clients have tried their pops. Until then the next node waits, and so do other
+pops of the key. Otherwise the nearest client would get the first element, and not the oldest one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Sequence
+from typing import Final, NamedTuple
+
+from sadik.comms.messages import Kind, Packed, Unsigned, decoded, encode
+from sadik.comms.peers import Peers
+from sadik.comms.transport import Frame
+from sadik.errors import SadikError
+from sadik.features.collections.local import LocalCollections
+from sadik.features.collections.stream_records import GROUPS, backlog_of
+from sadik.ids import NodeId
+from sadik.node.coordinator.batches import Batches
+from sadik.node.coordinator.routing import Routing
+from sadik.node.data.items import BucketName, CollectionKind, HashedKey, token_of
+from sadik.node.data.store import Store
+from sadik.node.hooks import Feature
+
+log = logging.getLogger("sadik.coordinator")
+
+_ALL_READERS: Final = 1 << 30
+"""An entry of a stream counts as this many elements, because all readers get the entry."""
+_HEAD_START_S: Final = 0.25
+"""The longest time for which a pop or a waiting node lets older clients go first, on fast links."""
+_TURN_ROUND_TRIPS: Final = 2
+_POLL_NS: Final = 500_000_000
+"""The time between two tries of a client if no coordinator can tell it of elements."""
+
+
+class Watched(NamedTuple):
+    """A key, and the kind of collection that clients wait for. Entries of a stream count ``after`` a name.
+
+    The consumers of a group give the name of the group's record instead.
+    """
+
+    bucket: bytes
+    key: bytes
+    kind: int
+    after: bytes = b""
+
+
+class Watch(Packed, array_like=True, frozen=True):
+    """The payload of WATCH and WAKE.
+
+    Attributes:
+        number: In a WATCH, the wall clock at which the oldest client came; 0 if no client waits any more. In
+            a WAKE, the number of elements.
+    """
+
+    bucket: BucketName
+    key: bytes
+    kind: CollectionKind
+    after: bytes
+    number: Unsigned
+
+
+class Watches(Feature):
+    """The watches of this node's clients, and those that this node keeps as a coordinator."""
+
+    def __init__(
+        self, batches: Batches, routing: Routing, store: Store, peers: Peers, local: LocalCollections
+    ) -> None:
+        self._batches = batches
+        self._routing = routing
+        self._store = store
+        self._peers = peers
+        self._cache, self._loans = local.cache, local.loans
+        # For this node's clients: the coordinator that was asked, and the call that wakes them.
+        self._own: dict[Watched, tuple[NodeId, Callable[[int], None]]] = {}
+        self._routed_by: tuple[object, object] = None, None
+        # As a coordinator, by the token of the key: the nodes that wait, each with its oldest arrival.
+        self._watchers: dict[int, dict[Watched, dict[NodeId, int]]] = {}
+        # By token, the nodes that were woken and have not reported since, with the time of each WAKE.
+        self._woken: dict[int, dict[tuple[Watched, NodeId], int]] = {}
+        self._deferred_pops: dict[int, asyncio.Future[None]] = {}
+        self._changed: dict[int, None] = {}
+        self._unsettled: dict[int, None] = {}
+        # Watches that no write will wake, with their nodes.
+        self._polled: dict[tuple[NodeId, Watched], None] = {}
+        self._polled_ns = 0
+        peers.on_batch(Kind.WATCH, self._on_watches)
+        peers.on_batch(Kind.WAKE, self._on_wakes)
+        peers.watch(lambda peer: None, self._on_link_down)
+
+    def __len__(self) -> int:
+        return len(self._own) + len(self._watchers)
+
+    # The node whose clients wait.
+
+    def begin(self, place: Watched, since_ms: int, wake: Callable[[int], None]) -> None:
+        """Have ``wake`` called once, later, with the number of elements. This replaces an earlier watch."""
+        node = self._coordinator_of(place)
+        if place in self._own and self._own[place][0] != node:
+            self.end(place)
+        self._own[place] = node, wake
+        if not self._send(node, Kind.WATCH, place, max(since_ms, 1)):
+            self._polled[self._batches.node, place] = None
+
+    def end(self, place: Watched) -> None:
+        """End the watch of a key, because no client waits for it any more."""
+        own = self._own.pop(place, None)
+        self._send(self._coordinator_of(place) if own is None else own[0], Kind.WATCH, place, 0)
+
+    def _coordinator_of(self, place: Watched) -> NodeId:
+        return self._routing.route(place.bucket, place.key) or self._batches.node
+
+    def _wake(self, place: Watched, elements: int = 1) -> None:
+        if (own := self._own.pop(place, None)) is not None:
+            own[1](max(elements, 1))
+
+    # Messages.
+
+    def _send(self, node: NodeId, kind: Kind, place: Watched, number: int) -> bool:
+        if node != self._batches.node:
+            return self._peers.send(node, kind, self._peers.next_request(), (encode(Watch(*place, number)),))
+        if kind == Kind.WATCH:
+            self._register(node, place, number)
+        else:
+            self._wake(place, number)
+        return True
+
+    def _on_watches(self, messages: Sequence[tuple[NodeId, Frame]]) -> None:
+        self._receive(messages, self._register)
+
+    def _on_wakes(self, messages: Sequence[tuple[NodeId, Frame]]) -> None:
+        self._receive(messages, lambda node, place, elements: self._wake(place, elements))
+
+    def _receive(
+        self, messages: Sequence[tuple[NodeId, Frame]], take: Callable[[NodeId, Watched, int], None]
+    ) -> None:
+        for node, frame in messages:
+            try:
+                one = decoded(frame.payload, Watch)
+                take(node, Watched(one.bucket, one.key, one.kind, one.after), one.number)
+            except SadikError as error:
+                log.warning("node %s sent a malformed watch: %s", node, error)
+
+    def _on_link_down(self, node: NodeId, reason: str) -> None:
+        for place in [place for place, (asked, _) in self._own.items() if asked == node]:
+            self._polled[self._batches.node, place] = None
+        for token, places in list(self._watchers.items()):
+            for place in list(places):
+                self._drop(token, place, node)
+        self._end_turns(lambda woken, at_ns: woken == node)
+
+    def on_bucket(self, name: bytes) -> None:
+        """Begin the watches of a bucket anew, because its keys may have other digests or coordinators."""
+        bucket = self._store.buckets.get(name)
+        for token, places in list(self._watchers.items()):
+            for place in [place for place in places if place.bucket == name]:
+                if token != token_of(HashedKey.of(bucket, place.key).digest):
+                    for node in list(places[place]):
+                        self._drop(token, place, node)
+        for place in [] if bucket.is_paused else [place for place in self._own if place.bucket == name]:
+            self._polled[self._batches.node, place] = None
+
+    def on_tick(self, now_ns: int) -> None:
+        """Wake the clients that no write wakes, and end the turns of nodes that do not report."""
+        view, degraded = self._batches.view, self._batches.health.degraded
+        if view is not self._routed_by[0] or degraded is not self._routed_by[1]:
+            self._routed_by = view, degraded
+            for place in [place for place, own in self._own.items() if own[0] != self._coordinator_of(place)]:
+                self._send(self._own[place][0], Kind.WATCH, place, 0)
+                self._wake(place)
+        if self._polled and now_ns - self._polled_ns > _POLL_NS:
+            polled, self._polled, self._polled_ns = self._polled, {}, now_ns
+            for node, place in polled:
+                self._send(node, Kind.WAKE, place, 1)
+        self._changed |= self._unsettled | dict.fromkeys(self._loans.end_overdue(now_ns))
+        if not (self._changed or self._woken):
+            return
+        self._unsettled.clear()
+        self._end_turns(lambda node, at_ns: node in degraded or now_ns - at_ns > self._head_start_s() * 1e9)
+        self._wake_watchers()
+
+    # The coordinator.
+
+    def is_awaited(self, digest: bytes) -> bool:
+        """Whether clients wait for the elements of a key."""
+        return bool(self._watchers or self._woken) and (
+            token_of(digest) in self._watchers or token_of(digest) in self._woken
+        )
+
+    async def until_served(self, digest: bytes) -> None:
+        """Return once the clients that wait for a key have had their turn."""
+        token = token_of(digest)
+        if token not in self._deferred_pops:
+            self._deferred_pops[token] = asyncio.get_running_loop().create_future()
+        self._check_soon([token])
+        await asyncio.wait([self._deferred_pops[token]], timeout=self._head_start_s())
+
+    def _head_start_s(self) -> float:
+        """A woken node hears of its turn, pops by way of the coordinator, and reports."""
+        return _HEAD_START_S + self._peers.limits.extra_ms(_TURN_ROUND_TRIPS) / 1000
+
+    def _note_served(self, token: int, place: Watched, node: NodeId) -> None:
+        """Note that the clients of a woken node have tried their pops."""
+        turns = self._woken.get(token, {})
+        if turns.pop((place, node), None) is not None:
+            if not turns:
+                del self._woken[token]
+            self._check_soon([token])
+
+    def _end_turns(self, is_over: Callable[[NodeId, int], bool]) -> None:
+        """Stop waiting for some woken nodes. ``is_over`` takes a node, and the time of its WAKE."""
+        for token, turns in list(self._woken.items()):
+            for place, node in [turn for turn, at_ns in turns.items() if is_over(turn[1], at_ns)]:
+                self._note_served(token, place, node)
+
+    def _register(self, node: NodeId, place: Watched, since_ms: int) -> None:
+        named = HashedKey.of(self._store.buckets.get(place.bucket), place.key)
+        token, view = token_of(named.digest), self._batches.view
+        targets = view.targets(named.bucket.properties.n, place.bucket)
+        self._note_served(token, place, node)
+        if not since_ms:
+            self._drop(token, place, node)
+        elif view.me not in targets.primaries[view.partition_of(named.digest)]:
+            # A fallback stores no element in its own data.
+            self._polled[node, place] = None
+        else:
+            self._watchers.setdefault(token, {}).setdefault(place, {})[node] = since_ms
+            self._store.changes.listen(token, self._on_change)
+            self._check_soon([token])
+
+    def _drop(self, token: int, place: Watched, node: NodeId) -> None:
+        places = self._watchers.get(token, {})
+        if places.get(place, {}).pop(node, None) is None or places[place]:
+            return
+        del places[place]
+        if not places:
+            del self._watchers[token]
+            self._store.changes.leave(token, self._on_change)
+
+    def _on_change(self, digest: bytes, name: bytes, stored: bytes) -> None:
+        if (token := token_of(digest)) not in self._changed:
+            self._check_soon([token])
+
+    def _check_soon(self, tokens: Sequence[int]) -> None:
+        """Check some keys for elements at the end of the present turn."""
+        if not self._changed:
+            asyncio.get_running_loop().call_soon(self._wake_watchers)
+        self._changed |= dict.fromkeys(tokens)
+
+    def _wake_watchers(self) -> None:
+        changed, self._changed = self._changed, {}
+        for token in changed:
+            for place, nodes in list(self._watchers.get(token, {}).items()):
+                if (elements := self._count(place)) is None:
+                    self._polled |= {(node, place): None for node in nodes}
+                elif elements > 0:
+                    self._wake_next(token, place, nodes, elements)
+            if token in self._deferred_pops and token not in self._woken:
+                self._deferred_pops.pop(token).set_result(None)
+
+    def _wake_next(self, token: int, place: Watched, nodes: dict[NodeId, int], elements: int) -> None:
+        """Wake the node with the oldest client for its share of the elements, or all readers of a stream."""
+        is_for_all = elements >= _ALL_READERS
+        if not is_for_all and any(woken == place for woken, _ in self._woken.get(token, ())):
+            return
+        share = max(elements // len(nodes), 1)
+        for node in sorted(nodes, key=nodes.__getitem__):
+            if not self._send(node, Kind.WAKE, place, share):
+                self._unsettled[token] = None
+                continue
+            self._drop(token, place, node)
+            self._woken.setdefault(token, {})[place, node] = self._batches.now_ns()
+            if not is_for_all:
+                return
+
+    def _count(self, place: Watched) -> int | None:
+        """The elements that pops can take; one at least if the number is unknown. None asks for polls."""
+        store = self._store
+        named = HashedKey.of(store.buckets.get(place.bucket), place.key)
+        try:
+            cached = self._cache.current(named, place.kind, store.clock.wall_ms())
+            if place.after.startswith(GROUPS):
+                # If the group has gone, all of its consumers get the error. Only a read searches its gaps.
+                backlog = None if cached is None else backlog_of(cached.collection, place.after)
+                count, has_gaps = backlog or (_ALL_READERS, False)
+                return None if has_gaps and not count else count
+            if cached is not None and place.after:
+                first, stop = cached.collection.by_name(place.after, None)
+                return _ALL_READERS * (first < stop)
+            if cached is not None:
+                return len(cached.collection) - sum(
+                    name in cached.collection for name in self._loans.of(named.digest)
+                )
+            (record,) = store.records([(named.bucket, place.key)]).values()
+            return record.kind == place.kind and record.exists
+        except SadikError:
+            # The pop gets the error, or the answer of other replicas.
+            return 1

@@ -1,0 +1,568 @@
+"""This node's roles in one exact bucket. In each partition it owns, follows, stands for election, or waits.
+
+The choice of the owner only balances the load, and no answer depends on it. A replica that has lost its owner
+waits for its turn (``election_schedule.py``), and then holds an election. An owner hands a partition over to
+the first replica once that one has all records.
+
+A bucket at rest gets no ticks, and sends no messages. A request, a message, a link or a view wakes it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Collection, Iterable, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+import numpy as np
+import numpy.typing as npt
+
+from sadik.env.clock import Clock
+from sadik.env.entropy import Entropy, random_uint64
+from sadik.errors import ProtocolError, SadikError, StorageError, Unavailable
+from sadik.features.consistent.cleanup import remove_spare_copies, spare_copies
+from sadik.features.consistent.copying import UnreadableSource, differences
+from sadik.features.consistent.election import Election
+from sadik.features.consistent.election_schedule import NEVER_NS, ElectionSchedule
+from sadik.features.consistent.following import Following
+from sadik.features.consistent.hard_state import HardState
+from sadik.features.consistent.messages import Ask, Compare, Copies, Differences, Join, Message, NoOwner
+from sadik.features.consistent.openings import OpenedPartitions
+from sadik.features.consistent.owners import with_common_owners
+from sadik.features.consistent.places import PartitionRoute, Places
+from sadik.features.consistent.sessions import ReplicaSession, ReplicaSessions
+from sadik.features.consistent.term import Term
+from sadik.features.consistent.voting import DOUBTED, SOUND, Ballot, Copy, Position
+from sadik.ids import NodeId
+from sadik.members.layout import COPYING
+from sadik.members.view import View
+
+log = logging.getLogger("sadik.exact")
+
+_CHORES_NS: Final = 2_000_000_000
+"""The time between two rounds of the work that no request waits for, while there is any."""
+_NEWS_NS: Final = 50_000_000
+"""An election that begins this soon after the owner has left may repeat without a back-off.
+
+Another replica may still name that owner. Only the start counts, so the answers may take any time.
+"""
+
+
+@dataclass(slots=True)
+class ElectionCounts:
+    """The counts of elections in all exact buckets since the node has started."""
+
+    takeovers: int = 0
+    salvaged: int = 0
+    failed_elections: int = 0
+
+
+class ExactBucket:
+    """This node's roles in the partitions of one exact bucket, and the changes between them.
+
+    Args:
+        members: Gives all nodes of the cluster that have not left for good.
+        may_elect: Says whether the node has time for a further election.
+        on_places: Called when the requests of some partition may have another place.
+        on_vacancy: Called when this replica has lost an owner, so that the election waits for no tick.
+
+    Attributes:
+        run: A random number of this run, which makes its ballots new.
+        wanted: By partition, the replicas by the newest layout. The first one should be the owner.
+        owner_order: The same, by the view's numbers of the nodes. order_id: Its bytes, as a key of tables.
+        roles: By partition, this node's role.
+        terms: The terms that are not closed.
+        elections: The elections under way.
+        degraded: The nodes that should own no partition.
+        has_resigned: This node owns no partition any more, because it stops.
+        due_ns: The bucket needs no tick before this time.
+    """
+
+    def __init__(
+        self,
+        hard_state: HardState,
+        me: NodeId,
+        *,
+        sessions: ReplicaSessions,
+        clock: Clock,
+        entropy: Entropy,
+        members: Callable[[], set[NodeId]],
+        may_elect: Callable[[], bool],
+        on_places: Callable[[], None],
+        on_vacancy: Callable[[], None],
+        timeout_ms: int,
+        counts: ElectionCounts,
+    ) -> None:
+        count = len(hard_state.cursors)
+        self.hard_state = hard_state
+        self.name = hard_state.bucket.name
+        self.me = me
+        self.sessions = sessions
+        self.limits = sessions.peers.limits
+        self.clock = clock
+        self.members = members
+        self.timeout_ns = timeout_ms * 1_000_000
+        self.run = random_uint64(entropy)
+        self.soon: Callable[[Callable[[], None]], object] = asyncio.get_running_loop().call_soon
+        self.wanted: list[tuple[NodeId, ...]] = [()] * count
+        self.owner_order: npt.NDArray[np.uint16] = np.zeros((count, 0), np.uint16)
+        self.order_id = b""
+        self.roles: list[Term | Following | Election | None] = [None] * count
+        self.terms: list[Term] = []
+        self.elections: list[Election] = []
+        self.degraded: Collection[NodeId] = ()
+        self.due_ns = 0
+        self._may_elect, self._on_places, self._on_vacancy = may_elect, on_places, on_vacancy
+        self._counts = counts
+        self._schedule = ElectionSchedule(self, entropy, clock.monotonic_ns())
+        self._openings = OpenedPartitions(self)
+        self._followings: list[Following] = []
+        self._is_settled = False
+        self._places = Places(self)
+        self._replicas: tuple[Sequence[NodeId], bytes, bool] | None = None
+        self._election_ns = self._chores_ns = self._news_ns = 0
+        self._is_queued = self.has_resigned = self._is_asked = False
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._cleanup: asyncio.Task[None] | None = None
+
+    def stop(self) -> list[asyncio.Task[None]]:
+        """Give up all roles, and return the cancelled tasks."""
+        self._release(range(len(self.roles)), "the node stops")
+        for task in self._tasks:
+            task.cancel()
+        return list(self._tasks)
+
+    def resign(self) -> None:
+        """Own no partition from now on. The terms end once their requests are confirmed."""
+        self.has_resigned = True
+        self._set_role([one for one, role in enumerate(self.roles) if isinstance(role, Election)], None)
+        for term in list(self.terms):
+            term.retire()
+
+    def give_up_on(self, suspected: Collection[NodeId]) -> None:
+        """Leave the owners that are suspected. If this node is one, it takes no further requests."""
+        for following in [one for one in self._followings if one.owner in suspected]:
+            following.leave("the owner is passed over")
+        for term in list(self.terms) if self.me in suspected else ():
+            term.retire()
+
+    def has_owners(self) -> bool:
+        """Whether other nodes own this replica's partitions. Those without a live majority do not count."""
+        vacant = {self.wanted[one] for one, role in enumerate(self.roles) if not isinstance(role, Following)}
+        return not any(
+            self.me in wanted and 2 * (sum(map(self.is_up, wanted)) - 1) > len(wanted) for wanted in vacant
+        )
+
+    def is_up(self, node: NodeId) -> bool:
+        return node == self.me or self.sessions.peers.is_up(node)
+
+    # Where requests go.
+
+    def places(self, *, is_passed: bool = False) -> list[PartitionRoute]:
+        """Return where each partition's requests run. The list is the same object until a place changes.
+
+        Args:
+            is_passed: The request comes from another node. It goes on only to an owner that this node
+                follows, so no request runs in a circle.
+        """
+        self._is_asked = True
+        return self._places.current(is_passed)
+
+    def has_one_place(self) -> bool:
+        """Whether the requests of all partitions run in one term, or go to one node."""
+        self._places.current(False)
+        return self._places.is_single
+
+    def pass_by(self, partition: int, node: NodeId | None) -> None:
+        """Send the requests of a partition to a replica that knows the owner, or to none."""
+        if self._places.pass_by([partition], node):
+            self.on_change()
+
+    # Changes of roles.
+
+    def on_change(self, partitions: Iterable[int] = (), *, may_help: bool = True) -> None:
+        """A link or the role in some partitions has changed. If that ``may_help``, waiting requests retry."""
+        self._places.on_change(partitions)
+        if may_help and self._is_asked:
+            self._is_asked = False
+            self._on_places()
+        self.due_ns = 0
+        if self._chores_ns == NEVER_NS:
+            self._chores_ns = self.clock.monotonic_ns() + _CHORES_NS
+
+    def on_news(self) -> None:
+        """A link, the layout or the health of a node has changed."""
+        for term in self.terms:
+            term.on_news()
+        self._schedule.on_news()
+        self._election_ns = 0
+        self.on_change()
+
+    def on_link(self, node: NodeId) -> None:
+        """The link to a node has come up, or gone down."""
+        self._openings.forget(node)
+        self.on_news()
+
+    def on_view(self, view: View, *, unites_owners: bool) -> None:
+        targets = view.targets(self.hard_state.bucket.properties.n, self.name)
+        if view.layout.step == COPYING:
+            targets = targets.also or targets
+        # Several sites keep the layout's order, so that each owns a part of the bucket.
+        unites_owners &= len(view.site_names) == 1 and not self.hard_state.bucket.properties.together
+        replicas = view.nodes, targets.primaries.tobytes(), unites_owners
+        if replicas != self._replicas:
+            self._replicas = replicas
+            rows = list(map(tuple, targets.primaries.tolist()))
+            rows = with_common_owners(rows, view.nodes, self.name) if unites_owners else rows
+            self.owner_order = np.array(rows, np.uint16).reshape(targets.primaries.shape)
+            self.order_id = self.owner_order.tobytes()
+            self._on_replicas(view.nodes, rows)
+        self._is_settled = view.layout.is_settled
+        self._places.down = {node for node, is_up in zip(view.nodes, view.up, strict=True) if not is_up}
+        # The links of the replicas that come first may have come just now.
+        self._schedule.restart(self.clock.monotonic_ns())
+        self.on_news()
+
+    def _on_replicas(self, nodes: Sequence[NodeId], rows: list[tuple[int, ...]]) -> None:
+        """Take the replicas of a new layout, by their numbers in ``nodes``."""
+        names = {row: tuple([nodes[number] for number in row]) for row in dict.fromkeys(rows)}
+        self.wanted = list(map(names.__getitem__, rows))
+        self._places.on_layout()
+        self._schedule.vacant = {one for one, role in enumerate(self.roles) if role is None}
+        for term in list(self.terms):
+            now = {(one[:1], frozenset(one)) for one in set(map(self.wanted.__getitem__, term.partitions))}
+            if now != {(term.wanted[:1], frozenset(term.wanted))}:
+                term.retire()
+
+    def _set_role(self, partitions: Sequence[int], role: Term | Following | Election | None) -> None:
+        for partition in partitions:
+            self.roles[partition] = role
+        if role is None:
+            self._schedule.vacant.update(partitions)
+            self._schedule.free(partitions, self.clock.monotonic_ns())
+            self._election_ns = 0
+        else:
+            self._schedule.vacant.difference_update(partitions)
+        if isinstance(role, Term | Following):
+            self._schedule.ownerless.difference_update(partitions)
+            self._places.pass_by(partitions, None)
+        self.on_change(partitions, may_help=isinstance(role, Following))
+
+    def _release(self, partitions: Iterable[int], reason: str, *, is_outbid: bool = False) -> None:
+        """End this node's roles in some partitions. A term ends in all of its partitions."""
+        for partition in partitions:
+            role = self.roles[partition]
+            if isinstance(role, Term):
+                role.close(reason)
+            elif isinstance(role, Following):
+                role.leave(reason, is_outbid=is_outbid)
+            elif role is not None:
+                self._set_role([partition], None)
+
+    def begin_term(self, bases: dict[int, Position], position: Position, *, is_salvaged: bool) -> None:
+        self._counts.takeovers += len(bases)
+        self._counts.salvaged += len(bases) * is_salvaged
+        wanted = self.wanted[min(bases)]
+        self.add_term(Term(self, bases, position, wanted, is_salvaged=is_salvaged))
+
+    def add_term(self, term: Term) -> None:
+        """Begin a term. Raises ``StorageError``, and has closed the term then."""
+        self.terms.append(term)
+        self._set_role(term.partitions, term)
+        try:
+            term.begin()
+        except StorageError as error:
+            term.close(str(error))
+            raise
+
+    def on_confirmed(self, term: Term) -> None:
+        """A majority has stored the first position of a term."""
+        if self.hard_state.note_opened(self.hard_state.bits_of(term.partitions)):
+            self.save()
+            self._openings.tell()
+            self.on_change()
+
+    def on_closed(self, term: Term) -> None:
+        self.terms.remove(term)
+        self._set_role(term.partitions, None)
+
+    def _on_left(self, following: Following) -> None:
+        if following in self._followings:
+            self._followings.remove(following)
+            self._set_role(following.partitions, None)
+            if self.hard_state.store.refusal is not None or self.hard_state.store.memory.is_overfull:
+                # The local disk or memory is the cause, so the owner is still there.
+                self._places.pass_by(following.partitions, following.owner)
+            else:
+                self._news_ns = self.clock.monotonic_ns() + _NEWS_NS
+                self._on_vacancy()
+
+    def tell_memory(self) -> None:
+        """Tell the owners that this node's memory has become full, or has room again."""
+        for following in list(self._followings):
+            try:
+                following.confirm()
+            except StorageError as error:
+                following.leave(str(error))
+
+    def doubt(self, partition: int) -> None:
+        """Mark a partition with an unreadable record as doubted, so that another copy replaces it."""
+        role = self.roles[partition]
+        if self.hard_state.conditions[partition] > DOUBTED and not (
+            isinstance(role, Term) and role.is_salvaged
+        ):
+            self.hard_state.lower([partition], DOUBTED)
+            if isinstance(role, Term):
+                role.retire()
+            else:
+                self._release([partition], "a record cannot be read")
+            self.save()
+
+    def renew_incarnation(self) -> None:
+        """Give up all roles and become a new voter, because the disk may have lost data."""
+        self._release(range(len(self.roles)), "the disk has lost data")
+        self.hard_state.renew_incarnation()
+        self.save()
+
+    def save(self) -> None:
+        """Store the hard state if the disk takes it."""
+        try:
+            self.hard_state.save()
+        except StorageError as error:
+            # No other node hears of the state before a later step has stored it.
+            log.warning("the state of an exact bucket is not stored: %s", error)
+
+    # Questions of other nodes.
+
+    def copies_of(self, partitions: Sequence[int]) -> list[Copy]:
+        """This replica's state of some partitions."""
+        hard_state, roles, cursors = self.hard_state, self.roles, self.hard_state.cursors
+        owners = {role: self._owner_by(role) for role in {roles[one] for one in partitions}}
+        positions = {cursor: cursor.position for cursor in {cursors[one] for one in partitions}}
+        return [
+            Copy(
+                hard_state.incarnation,
+                hard_state.promised[one],
+                positions[cursors[one]],
+                hard_state.conditions[one],
+                changed,
+                owners[roles[one]],
+            )
+            for one, changed in zip(partitions, hard_state.changed[partitions].tolist(), strict=True)
+        ]
+
+    def _owner_by(self, role: Term | Following | Election | None) -> NodeId:
+        """The node whose writes a replica takes in a role; empty if there is none."""
+        if isinstance(role, Following):
+            return role.owner
+        return self.me if isinstance(role, Term) or (role is not None and role.is_copying) else NodeId("")
+
+    def on_new(self, session: ReplicaSession, message: Message) -> None:
+        """Answer the first message of a session. Raises a ``SadikError`` to refuse it."""
+        if isinstance(message, Ask):
+            self._answer(session, message)
+        elif isinstance(message, Join):
+            self._follow(session, message)
+        elif isinstance(message, Compare):
+            self._give_records(session, message)
+        elif isinstance(message, NoOwner):
+            self._check_partitions(message.partitions)
+            self._places.avoid(session.node, message.partitions, self.clock.monotonic_ns())
+            self.on_change()
+
+    def _check_partitions(self, partitions: Collection[int]) -> None:
+        if not partitions or not 0 <= min(partitions) <= max(partitions) < len(self.roles):
+            raise ProtocolError(f"partitions must be 0 to {len(self.roles) - 1}")
+
+    def _promise(self, partitions: Sequence[int], ballot: Ballot) -> None:
+        """Promise to accept no writes under a lower ballot, and give up the roles that it outbids."""
+        outbid = [one for one in partitions if self.hard_state.promised[one] < ballot]
+        self.hard_state.promise(outbid, ballot)
+        self._release(outbid, "another replica has a higher ballot", is_outbid=True)
+        self.on_change(may_help=False)
+        self._schedule.yield_to_candidate(outbid, self.clock.monotonic_ns())
+
+    def _answer(self, session: ReplicaSession, message: Ask) -> None:
+        self._check_partitions(message.partitions)
+        if message.ballot is not None:
+            self._promise(message.partitions, message.ballot)
+        if self.hard_state.note_opened(message.opened):
+            self.on_change()
+        self.hard_state.save()
+        answer = Copies(self.copies_of(message.partitions), self.hard_state.opened)
+        self.hard_state.when_durable(partial(_send, session, answer))
+
+    def _follow(self, session: ReplicaSession, join: Join) -> None:
+        partitions, ballot = [origin.partition for origin in join.origins], join.position.ballot
+        self._check_partitions(partitions)
+        if any(self.hard_state.promised[one] > ballot for one in partitions):
+            session.end("this replica has promised to a higher ballot", is_outbid=True)
+            return
+        self._promise(partitions, ballot)
+        self._release(partitions, "the owner has invited this replica again")
+        following = Following(self.hard_state, session, join, self._on_left)
+        self._followings.append(following)
+        self._set_role(partitions, following)
+        try:
+            following.begin()
+        except StorageError as error:
+            following.leave(str(error))
+
+    def _give_records(self, session: ReplicaSession, message: Compare) -> None:
+        """Send differing records to a candidate, unless this replica's copy has changed since its vote."""
+        hard_state, partitions = self.hard_state, [one.partition for one in message.ranges]
+        self._check_partitions(partitions)
+        if [hard_state.cursors[one].position for one in partitions] != message.positions or any(
+            hard_state.promised[one].node != session.node for one in partitions
+        ):
+            raise Unavailable("the copy has changed")
+        ballot = hard_state.promised[partitions[0]]
+        self._schedule.yield_to_candidate(
+            [one for one, promised in enumerate(hard_state.promised) if promised == ballot],
+            self.clock.monotonic_ns(),
+        )
+        if not message.is_salvaged and any(hard_state.conditions[one] != SOUND for one in partitions):
+            raise Unavailable("the copy is not sound")
+        try:
+            session.send(
+                Differences(differences(hard_state, message.ranges, skips_unreadable=message.is_salvaged))
+            )
+        except UnreadableSource as error:
+            self.doubt(error.partition)
+            raise
+
+    # Time.
+
+    def on_tick(self, now_ns: int) -> None:
+        # A node that is back would get the invitations of all terms at once. An open term can wait for it.
+        has_invited = False
+        for term in [one for one in self.terms if not one.is_idle]:
+            if not (has_invited and term.is_open):
+                has_invited |= term.invite(now_ns)
+            term.on_tick(now_ns, self.degraded)
+        if now_ns >= self._election_ns:
+            self._elect(now_ns)
+        if now_ns >= self._chores_ns:
+            self._chores_ns = NEVER_NS
+            if self._do_chores(now_ns):
+                self._chores_ns = now_ns + _CHORES_NS
+        is_idle = all(term.is_idle for term in self.terms)
+        self.due_ns = min(self._election_ns, self._chores_ns) if is_idle else 0
+
+    def _do_chores(self, now_ns: int) -> bool:
+        """Do the periodic work that no request waits for. Returns whether some is left."""
+        return any(
+            [
+                self._places.end_avoidance(now_ns),
+                self._announce_no_owner(self._schedule.ownerless),
+                self._openings.tell(),
+                self._reunite_terms(),
+                self._start_cleanup(),
+            ]
+        )
+
+    def _reunite_terms(self) -> bool:
+        """End the parts of divided terms once all have opened, so that an election makes them one again.
+
+        Each term costs messages of its own. Partitions that came back from several owners are such parts,
+        too. Returns whether parts are left.
+        """
+        kinds: dict[object, list[Term]] = {}
+        for term in self.terms:
+            kinds.setdefault((term.wanted[0], frozenset(term.wanted), term.cursor.voters), []).append(term)
+        parts = [term for terms in kinds.values() if len(terms) > 1 for term in terms]
+        if self.elections or not all(term.is_complete() for term in parts):
+            return bool(parts)
+        for term in parts:
+            term.retire()
+        return False
+
+    def _spawn(self, work: asyncio.Task[None]) -> None:
+        self._tasks.add(work)
+        work.add_done_callback(self._tasks.discard)
+
+    def _elect(self, now_ns: int) -> None:
+        """Hold an election for the partitions in which it is this node's turn."""
+        conversion = self.hard_state.bucket.conversion
+        # Other replicas may not know of the exact bucket yet, and would fail the election.
+        if self.has_resigned or (conversion is not None and conversion.is_ahead_at(self.me)):
+            self._election_ns = NEVER_NS
+            return
+        if self._is_queued:
+            if not self._may_elect():
+                return
+            # The replicas that come first have waited in queues of their own.
+            self._is_queued = False
+            self._schedule.restart(now_ns)
+        due, cut_off, next_ns = self._schedule.due(now_ns)
+        if not self._schedule.ownerless.issuperset(cut_off):
+            self._schedule.ownerless.update(cut_off)
+            self._announce_no_owner(cut_off)
+        if due and not self._may_elect():
+            self._is_queued = True
+            return
+        if due:
+            election = Election(self, due)
+            self.elections.append(election)
+            self._set_role(due, election)
+            self._spawn(asyncio.get_running_loop().create_task(self._run(election)))
+        self._election_ns = next_ns
+
+    async def _run(self, election: Election) -> None:
+        is_early = self.clock.monotonic_ns() < self._news_ns
+        try:
+            await election.run()
+        except SadikError as error:
+            log.info("an election in the exact bucket %r has failed: %s", self.name, error)
+        finally:
+            self.elections.remove(election)
+            if left := [one for one in election.partitions if self.roles[one] is election]:
+                self._set_role(left, None)
+            if is_early and election.has_met_owner:
+                # That owner has probably gone by the next tick, so the election does not count as failed.
+                left = []
+            if left:
+                self._schedule.on_failed(left, self.clock.monotonic_ns())
+                self._counts.failed_elections += election.ballot is not None
+        self._announce_no_owner(left)
+
+    def _announce_no_owner(self, partitions: Collection[int]) -> bool:
+        """Tell the nodes that are no replicas that this replica has no owner. Returns False if none is up."""
+        has_told = False
+        for node in filter(self.is_up, sorted(self.members() - {self.me}) if partitions else ()):
+            if foreign := sorted([one for one in partitions if node not in self.wanted[one]]):
+                session = self.sessions.begin(node, lambda message: None)
+                session.send(NoOwner(self.name, foreign))
+                session.forget()
+                has_told = True
+        return has_told
+
+    # Copies that this node need not keep.
+
+    def lacks(self) -> int | None:
+        """Return a partition in which this node should be a sound voter and is not yet, or None."""
+        for partition, wanted in enumerate(self.wanted):
+            voters = self.hard_state.cursors[partition].voters
+            # Requests cannot reach an owner that has left the layout.
+            if self.me in wanted and (
+                self._owner_by(self.roles[partition]) not in wanted
+                or len(voters) != 1
+                or {voter.node for voter in voters[0]} != {*wanted}
+                or self.hard_state.conditions[partition] != SOUND
+            ):
+                return partition
+        return None
+
+    def _start_cleanup(self) -> bool:
+        """Begin to remove spare copies. Returns False if there is none that could go now."""
+        spare = spare_copies(self) if self._is_settled else []
+        if spare and (self._cleanup is None or self._cleanup.done()):
+            self._cleanup = asyncio.get_running_loop().create_task(remove_spare_copies(self, spare))
+            self._spawn(self._cleanup)
+        return bool(spare)
+
+
+def _send(session: ReplicaSession, message: Message) -> None:
+    session.send(message)

@@ -1,0 +1,199 @@
+"""Gives a replica the same records as another one, page by page.
+
+The receiver sends a hash of each record that it has, and the source answers with the differences. The
+receiver changes a partition in one step if it can. So the partition stays sound at its old position if the
+source dies meanwhile. Only a partition with large differences is mixed for a while.
+
+An owner goes on writing while a follower copies. Its entries and its pages come in the order in which it has
+made them, so a page shows the effect of all entries before it.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable, Sequence
+from typing import Final
+
+from sadik.errors import CorruptRecord, ProtocolError
+from sadik.features.consistent.hard_state import HardState, TermCursor
+from sadik.features.consistent.messages import Difference, Range
+from sadik.features.consistent.voting import MIXED
+from sadik.kernels import digest as hashing
+from sadik.kernels import packets
+from sadik.node.buckets.registry import ELEMENTS
+from sadik.node.data.items import EXCHANGE, Item, encode_items
+from sadik.node.ranges import digest_range
+from sadik.storage.engine import DIGEST_BYTES, Entry
+
+PAGE_RECORDS: Final = 1024
+"""The records and partitions of one page. A page takes a node about two milliseconds."""
+PAGE_BYTES: Final = 1 << 20
+HELD_BYTES: Final = 8 << 20
+"""The most bytes of one partition's differences that wait in memory for its last page."""
+PATIENCE_PAGES: Final = 8
+"""Partitions that are ready wait this many pages for those that are still being copied.
+
+Each further wait is twice as long, so a long copy makes few terms.
+"""
+
+_HASHED_RECORD_BYTES: Final = 2 * DIGEST_BYTES
+
+
+class UnreadableSource(CorruptRecord):
+    """A record of the source cannot be read."""
+
+    def __init__(self, partition: int) -> None:
+        super().__init__(f"a record of partition {partition} cannot be read")
+        self.partition = partition
+
+
+def page_of(hard_state: HardState, after: bytes, last: bytes, count: int) -> tuple[list[Entry], bytes]:
+    """The first records of a range, keys and elements, and the digest up to which none is left out."""
+    found: list[Entry] = []
+    for space in (hard_state.bucket.space, hard_state.bucket.space | ELEMENTS):
+        page = hard_state.store.engine.scan(after, last, count, PAGE_BYTES, space)
+        if page and hard_state.store.engine.scan(page[-1].digest, last, 1, 1, space):
+            last = page[-1].digest
+        found += page
+    return [entry for entry in found if entry.digest <= last], last
+
+
+def _hash_of(entry: Entry) -> bytes:
+    """The digest and a hash of a record. Fingerprints would not do, because two owners may use one stamp."""
+    return entry.digest + (bytes(DIGEST_BYTES) if entry.value is None else hashing.digest(entry.value)[:16])
+
+
+def differences(
+    hard_state: HardState, ranges: Sequence[Range], *, skips_unreadable: bool
+) -> list[Difference]:
+    """The source's answer for as many ranges as fill a page.
+
+    Raises:
+        Unreadable: A record cannot be read, and may not be skipped.
+    """
+    found: list[Difference] = []
+    records = size = 0
+    for partition, after, last, fingerprints in ranges:
+        theirs = {
+            fingerprints[at : at + _HASHED_RECORD_BYTES]
+            for at in range(0, len(fingerprints), _HASHED_RECORD_BYTES)
+        }
+        page, reached = page_of(hard_state, after, last, PAGE_RECORDS)
+        if not skips_unreadable and any(entry.value is None for entry in page):
+            raise UnreadableSource(partition)
+        items = [
+            (entry.digest, entry.name, entry.value)
+            for entry in page
+            if entry.value is not None and _hash_of(entry) not in theirs
+        ]
+        gone = {one[:DIGEST_BYTES] for one in theirs} - {entry.digest for entry in page}
+        found.append(Difference(reached, items, sorted(one for one in gone if one <= reached)))
+        records += len(page) + 1
+        size += sum(len(entry.value or b"") for entry in page)
+        if reached < last or records >= PAGE_RECORDS or size >= PAGE_BYTES:
+            break
+    return found
+
+
+class CopyReceiver:
+    """Copies partitions from another replica: it makes the requests, and stores the differences.
+
+    Args:
+        cursor_of: Gives the position that a partition has once it is copied.
+
+    Attributes:
+        left: The partitions that are not copied yet.
+    """
+
+    def __init__(
+        self, hard_state: HardState, partitions: Iterable[int], cursor_of: Callable[[int], TermCursor]
+    ) -> None:
+        self.left = deque(partitions)
+        self._hard_state = hard_state
+        self._cursor_of = cursor_of
+        self._asked: list[Range] = []
+        # The first partition is compared up to this digest. Its differences may wait in memory, where
+        # None stands for a removal.
+        self._after = b""
+        self._held: dict[bytes, Item | None] = {}
+        self._held_bytes = 0
+
+    def split(self) -> CopyReceiver:
+        """Give all partitions but the first to another receiver. No question may be open."""
+        rest = CopyReceiver(self._hard_state, list(self.left)[1:], self._cursor_of)
+        self.left = deque(list(self.left)[:1])
+        return rest
+
+    def question(self) -> list[Range]:
+        """Make the next request: some ranges of digests, with the hashes of this replica's records."""
+        self._asked = []
+        records = size = 0
+        for partition in self.left:
+            start, end = digest_range(partition, self._hard_state.partition_bits)
+            after = max(start, self._after)
+            page, last = page_of(self._hard_state, after, end, PAGE_RECORDS)
+            self._asked.append(Range(partition, after, last, b"".join(map(_hash_of, page))))
+            records += len(page) + 1
+            size += sum(len(entry.value or b"") for entry in page)
+            if last < end or records >= PAGE_RECORDS or size >= PAGE_BYTES:
+                break
+        return self._asked
+
+    def take(self, answer: Sequence[Difference]) -> None:
+        """Store the answer to the last question. Raises ``ProtocolError`` or ``StorageError``."""
+        if not 0 < len(answer) <= len(self._asked):
+            raise ProtocolError(f"{len(answer)} ranges were answered, and {len(self._asked)} asked for")
+        cursors: dict[int, TermCursor] = {}
+        for asked, (reached, items, removed) in zip(self._asked, answer, strict=False):
+            is_last = reached == digest_range(asked.partition, self._hard_state.partition_bits)[1]
+            if not is_last and cursors:
+                self._store(cursors)
+                cursors = {}
+            self._hold(items, removed)
+            self._after = reached
+            if is_last:
+                cursors[asked.partition] = self._cursor_of(self.left.popleft())
+        self._asked = []
+        if cursors:
+            self._store(cursors)
+        else:
+            self._spill()
+
+    def sift(self, packet: bytes, removed: Sequence[bytes]) -> tuple[bytes, list[bytes]]:
+        """The part of an entry that changes copied partitions. Raises as ``take``.
+
+        Changes in a range that is compared already join the differences. A later page brings all others.
+        """
+        left, partition_of = set(self.left), self._hard_state.partition_of
+        items = _items_of(packet) if packet else []
+        self._hold(
+            [item for item in items if item[0] <= self._after and partition_of(item[0]) in left],
+            [digest for digest in removed if digest <= self._after and partition_of(digest) in left],
+        )
+        self._spill()
+        items = [item for item in items if partition_of(item[0]) not in left]
+        return _packet_of(items), [digest for digest in removed if partition_of(digest) not in left]
+
+    def _hold(self, items: Sequence[Item], removed: Sequence[bytes]) -> None:
+        self._held |= {item[0]: item for item in items} | dict.fromkeys(removed)
+        self._held_bytes += sum(len(stored) for _, _, stored in items) + DIGEST_BYTES * len(removed)
+
+    def _spill(self) -> None:
+        """Store differences that are too large for memory, before their partition is compared."""
+        if self._held_bytes > HELD_BYTES:
+            self._hard_state.lower([self.left[0]], MIXED)
+            self._store({})
+
+    def _store(self, cursors: dict[int, TermCursor]) -> None:
+        batch = self._hard_state.batch_of(_packet_of([item for item in self._held.values() if item]))
+        self._hard_state.adopt(batch, [digest for digest, item in self._held.items() if not item], cursors)
+        self._held, self._held_bytes = {}, 0
+
+
+def _items_of(packet: bytes) -> list[Item]:
+    batch = packets.decode_sets([packet])[0]
+    return [(batch.digest(index), batch.name(index), batch.payload(index)) for index in range(batch.count)]
+
+
+def _packet_of(items: Sequence[Item]) -> bytes:
+    return encode_items(items, EXCHANGE) if items else b""

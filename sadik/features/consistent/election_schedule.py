@@ -1,0 +1,143 @@
+"""The times at which a replica holds elections. No answer to a client depends on them.
+
+A replica that has lost its owner waits by its rank among the replicas. It holds no election that it cannot
+win for lack of links, and it repeats a failed one less and less often.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from typing import Final, NamedTuple, Protocol
+
+from sadik.comms.time_limits import TimeLimits
+from sadik.env.entropy import Entropy, random_uint64
+from sadik.features.consistent import voting
+from sadik.features.consistent.hard_state import HardState
+from sadik.ids import NodeId
+
+NEVER_NS: Final = 1 << 63
+RANK_NS: Final = 300_000_000
+"""A replica waits this long for each replica that comes before it."""
+_RETRY_NS: Final = 250_000_000
+"""The least time between two elections of a replica. Up to twice as much is added by chance."""
+_BACKOFF_MAX_NS: Final = 4_000_000_000
+"""The longest further pause after elections that have failed in a row."""
+_YIELD_NS: Final = 1_000_000_000
+"""A replica holds no election for this long after it has answered another candidate."""
+_CUT_OFF: Final = -1
+"""The rank of a replica that has no links to a majority."""
+
+
+class ElectionHost(Protocol):
+    """The part of ``ExactBucket`` that ``ElectionSchedule`` uses."""
+
+    me: NodeId
+    hard_state: HardState
+    limits: TimeLimits
+    wanted: list[tuple[NodeId, ...]]
+    degraded: Collection[NodeId]
+
+    def is_up(self, node: NodeId) -> bool: ...
+
+
+class DueElections(NamedTuple):
+    """The partitions in which this node has no role, by whether an election is due.
+
+    Attributes:
+        now: This node should hold an election for these.
+        cut_off: This node is a replica of these, and reaches too few others.
+        next_ns: The next turn in any other partition.
+    """
+
+    now: list[int]
+    cut_off: list[int]
+    next_ns: int
+
+
+class ElectionSchedule:
+    """Decides when this node holds an election in each partition of one bucket.
+
+    Attributes:
+        vacant: The partitions in which this node has no role, and may be a replica.
+        ownerless: The partitions in which this replica has looked for an owner in vain, or cannot look.
+    """
+
+    def __init__(self, bucket: ElectionHost, entropy: Entropy, now_ns: int) -> None:
+        self.vacant: set[int] = set()
+        self.ownerless: set[int] = set()
+        self._bucket = bucket
+        self._entropy = entropy
+        # Ranks count from the later one of the bucket's time and the partition's.
+        self._since_ns = now_ns
+        self._free_ns = [0] * len(bucket.hard_state.cursors)
+        self._failures = self._backoff_ns = 0
+
+    def restart(self, now_ns: int) -> None:
+        """Restart the delays, so that replicas of a better rank can hold their elections first."""
+        self._since_ns = now_ns
+
+    def on_news(self) -> None:
+        """A link or the layout has changed, so a failed election may succeed now."""
+        self._failures = self._backoff_ns = 0
+
+    def free(self, partitions: Iterable[int], now_ns: int) -> None:
+        for partition in partitions:
+            self._free_ns[partition] = now_ns
+
+    def yield_to_candidate(self, partitions: Iterable[int], now_ns: int) -> None:
+        """Leave some partitions to another candidate for a while."""
+        self.free(partitions, now_ns + _YIELD_NS + self._bucket.limits.extra_ns(2))
+
+    def on_failed(self, partitions: Collection[int], now_ns: int) -> None:
+        """Back off after an election that has not won some partitions."""
+        self._failures = self._failures + 1 if self.ownerless.issuperset(partitions) else 0
+        self.ownerless.update(partitions)
+        self.free(partitions, now_ns + _RETRY_NS + random_uint64(self._entropy) % (2 * _RETRY_NS))
+        self._backoff_ns = now_ns + min(_RETRY_NS << min(self._failures, 8), _BACKOFF_MAX_NS)
+
+    def due(self, now_ns: int) -> DueElections:
+        bucket, hard_state = self._bucket, self._bucket.hard_state
+        now: list[int] = []
+        cut_off: list[int] = []
+        next_ns, rank_ns = NEVER_NS, RANK_NS + bucket.limits.extra_ns()
+        ranks: dict[object, int | None] = {}
+        for partition in sorted(self.vacant):
+            kind = bucket.wanted[partition], hard_state.cursors[partition], hard_state.conditions[partition]
+            if kind not in ranks:
+                ranks[kind] = self._rank(partition)
+            if (rank := ranks[kind]) is None:
+                self.vacant.discard(partition)
+                self.ownerless.discard(partition)
+            elif rank == _CUT_OFF:
+                cut_off.append(partition)
+            else:
+                at_ns = max(self._since_ns, self._free_ns[partition]) + rank * rank_ns
+                if partition in self.ownerless:
+                    at_ns = max(at_ns, self._backoff_ns)
+                if at_ns <= now_ns:
+                    now.append(partition)
+                else:
+                    next_ns = min(next_ns, at_ns)
+        return DueElections(now, cut_off, next_ns)
+
+    def _rank(self, partition: int) -> int | None:
+        """The number of replicas whose turn comes before this node's; None if this node is no replica."""
+        bucket = self._bucket
+        wanted, sets = bucket.wanted[partition], bucket.hard_state.cursors[partition].voters
+        voters = voting.nodes_of(sets)
+        replicas = list(dict.fromkeys([*wanted, *voters]))
+        if bucket.me not in replicas or not wanted:
+            return None
+        if bucket.me not in wanted and bucket.hard_state.conditions[partition] == voting.INCOMPLETE:
+            return None
+        # The voters that this replica knows may be outdated, so a majority of any set may be enough.
+        if not any(reaches_majority(bucket, nodes) for nodes in (wanted, *(dict(one) for one in sets))):
+            return _CUT_OFF
+        able = [node for node in replicas if bucket.is_up(node)]
+        able.sort(key=lambda node: (bool(voters) and node not in voters, node in bucket.degraded))
+        return able.index(bucket.me)
+
+
+def reaches_majority(bucket: ElectionHost, nodes: Collection[NodeId]) -> bool:
+    """Whether this node has links to a majority of some nodes, itself included."""
+    return 2 * sum(map(bucket.is_up, nodes)) > len(nodes)

@@ -1,0 +1,131 @@
+"""Expiry and garbage collection in exact buckets, which the owner does as writes of its own.
+
+Only the owner does this, as entries of its term. A replica that went by its own clock could drop a lock too
+early, or show a key again that a client has seen expire.
+"""
+
+from __future__ import annotations
+
+from array import array
+from collections.abc import Iterable, Sequence
+
+from sadik.errors import LimitReached
+from sadik.features.consistent.term import Term
+from sadik.kernels import batch as columns
+from sadik.kernels import packets, typed, versions
+from sadik.node.data.items import WRITE, Item, digest_in, key_bytes
+from sadik.node.data.records import Record
+from sadik.storage.engine import Entry
+
+ENTRY_BYTES_MAX = 64 << 20
+"""The most bytes of one entry beside its largest record. An entry must fit into one message."""
+
+
+def has_expired(term: Term, name: bytes, stored: bytes, now_ms: int) -> bool:
+    """Whether a key or a field has expired, and no delete says so yet."""
+    if not 0 <= versions.next_expiry(stored, -1) <= now_ms:
+        return False
+    key = name[: key_bytes(name)]
+    if key == name:
+        return 0 <= typed.look(stored, 0, 0).expires_at_ms <= now_ms
+    # The expiry may be that of a value which a delete of the key has ended.
+    (owner,) = term.hard_state.store.sets([digest_in(term.hard_state.bucket, key)])
+    if owner is None:
+        return False
+    return 0 <= typed.look(stored, typed.look(owner, 0, 0).bottom, 0, True).expires_at_ms <= now_ms
+
+
+def packet_of(batch: columns.Batch) -> bytes:
+    """The sets that the writes of a batch have made."""
+    offsets = memoryview(batch.set_offsets).cast("q").tolist()
+    made = array("i", [index for index in range(batch.count) if offsets[index] != offsets[index + 1]])
+    return packets.encode_sets(batch, made, WRITE)
+
+
+def check_entry(sizes: Sequence[int]) -> None:
+    """Raise ``LimitReached`` if records of these sizes exceed the limit of one entry.
+
+    The limit leaves out the largest record, so a single record of any size fits.
+    """
+    if sum(sizes) - max(sizes, default=0) > ENTRY_BYTES_MAX:
+        raise LimitReached(f"one change of an exact bucket takes at most {ENTRY_BYTES_MAX} bytes")
+
+
+def write_records(term: Term, records: Sequence[Record], removed: Sequence[bytes] = ()) -> None:
+    """Store changed records as one entry.
+
+    Raises:
+        LimitReached, StorageError: Nothing was stored.
+    """
+    if not records:
+        if removed:
+            term.write(None, b"", removed)
+        return
+    check_entry([len(record.stored) + len(record.name) for record in records])
+    batch = term.hard_state.store.batch_of(records)
+    stamp = max([versions.stamp_max(record.stored) for record in records])
+    term.write(batch, packet_of(batch), removed, stamp=stamp)
+    for record in records:
+        record.base, record.changed = record.stored, False
+
+
+def delete(term: Term, keys: Iterable[Item], removed: Sequence[bytes] = ()) -> None:
+    """End keys and expired fields, and remove further records.
+
+    A key with elements leaves a tombstone, which hides them.
+    """
+    bucket, store = term.hard_state.bucket, term.hard_state.store
+    records: list[Record] = []
+    gone = list(removed)
+    for digest, name, stored in keys:
+        if key_bytes(name) < len(name):
+            gone.append(digest)
+            continue
+        if not store.may_have_elements(bucket, name):
+            gone.append(digest)
+        elif not stored or not versions.is_dead(stored):
+            record = Record(
+                bucket=bucket.name,
+                key=name[len(bucket.prefix) + 2 :],
+                name=name,
+                digest=digest,
+                stored=stored,
+                base=stored,
+                readable=True,
+                floor=0,
+                now_ms=0,
+                dot_source=term,
+            )
+            record.delete()
+            records.append(record)
+    write_records(term, records, gone)
+
+
+def collect(term: Term, entries: Iterable[Entry], now_ms: int) -> int:
+    """Remove the given records if no request can see them. Returns how many keys have expired."""
+    bucket, store = term.hard_state.bucket, term.hard_state.store
+    ended: list[Item] = []
+    hidden: list[bytes] = []
+    owners: dict[bytes, typed.View | None] = {}
+    expired = 0
+    for digest, _, _, name, stored in entries:
+        assert stored is not None, "the collector leaves out records that cannot be read"
+        key = name[: key_bytes(name)]
+        if key == name:
+            is_expired = has_expired(term, name, stored, now_ms)
+            expired += is_expired
+            is_empty = typed.look(stored, 0, 0).kind and not store.may_have_elements(bucket, name)
+            if is_expired or is_empty or versions.is_dead(stored):
+                ended.append((digest, name, stored))
+            continue
+        if key not in owners:
+            (found,) = store.sets([digest_in(bucket, key)])
+            owners[key] = None if found is None else typed.look(found, 0, 0)
+        if (owner := owners[key]) is not None:
+            view = typed.look(stored, owner.bottom, 0, True)
+            if owner.kind != name[len(key)] or (view.value is None and view.total is None):
+                hidden.append(digest)
+            elif 0 <= view.expires_at_ms <= now_ms:
+                ended.append((digest, name, stored))
+    delete(term, ended, hidden)
+    return expired

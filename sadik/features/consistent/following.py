@@ -1,0 +1,96 @@
+"""A follower's side of a term: it stores the owner's entries in order, and confirms each round."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+from sadik.errors import ProtocolError
+from sadik.features.consistent.copying import CopyReceiver
+from sadik.features.consistent.hard_state import HardState
+from sadik.features.consistent.messages import Compare, Confirm, Differences, End, Join, Message, Round
+from sadik.features.consistent.sessions import ReplicaSession
+from sadik.features.consistent.voting import SOUND, is_unchanged
+
+
+class Following:
+    """Follows one owner in some partitions. The hard state has promised to the owner's ballot.
+
+    Args:
+        on_end: Called once, when this replica follows no more.
+    """
+
+    def __init__(
+        self, hard_state: HardState, session: ReplicaSession, join: Join, on_end: Callable[[Following], None]
+    ) -> None:
+        self.owner = session.node
+        self.ballot = join.position.ballot
+        self.partitions = [origin.partition for origin in join.origins]
+        self._hard_state = hard_state
+        self._session = session.listen(self._on_message)
+        self._on_end = on_end
+        self._round = join.round
+        cursor = self._cursor = hard_state.new_cursor(join.position, self.partitions[0])
+        positions = {one: one.position for one in {hard_state.cursors[one] for one in self.partitions}}
+        same: list[int] = []
+        differing: list[int] = []
+        for partition, base, changed in join.origins:
+            own = positions[hard_state.cursors[partition]]
+            is_same = is_unchanged(own, base, changed) or is_unchanged(own, join.position, changed)
+            (same if is_same and hard_state.conditions[partition] == SOUND else differing).append(partition)
+        hard_state.settle(same, cursor)
+        self._copying = CopyReceiver(hard_state, differing, lambda partition: cursor)
+
+    def begin(self) -> None:
+        """Answer the owner, and ask for the records that differ."""
+        self.confirm()
+        self._compare()
+
+    def leave(self, reason: str, *, is_outbid: bool = False) -> None:
+        self._session.end(reason, is_outbid=is_outbid)
+        self._on_end(self)
+
+    def confirm(self) -> None:
+        """Tell the owner of all that is stored now, once it is durable. Raises ``StorageError``."""
+        self._hard_state.save()
+        is_full = self._hard_state.store.memory.is_full
+        message = Confirm(self._round, self._hard_state.incarnation, not self._copying.left, is_full)
+        self._hard_state.when_durable(partial(self._send, message))
+
+    def _send(self, message: Message) -> None:
+        # The owner drops a follower that is silent for long.
+        self._session.send(message)
+
+    def _compare(self) -> None:
+        name, left = self._hard_state.bucket.name, list(self._copying.left)
+        if left and not self._session.send(Compare(name, self._copying.question(), [], left=left)):
+            # This replica would confirm all rounds, and never become whole.
+            self.leave("the queue to the owner is full")
+
+    def _on_message(self, message: Message) -> None:
+        if isinstance(message, Round):
+            self._on_round(message)
+        elif isinstance(message, Differences):
+            self._copying.take(message.ranges)
+            self.begin()
+        elif isinstance(message, End):
+            self._on_end(self)
+
+    def _on_round(self, message: Round) -> None:
+        if message.number != self._round + 1:
+            raise ProtocolError(f"round {message.number} has come after round {self._round}")
+        hard_state = self._hard_state
+        packets: list[bytes] = []
+        for entry in message.entries:
+            packet, removed = entry.packet, entry.removed
+            if self._copying.left:
+                packet, removed = self._copying.sift(packet, removed)
+            packets += [packet] if packet else []
+            # Several entries are one step, unless a later one might write a record that this one removes.
+            if removed or entry.voters is not None or entry is message.entries[-1]:
+                hard_state.append(
+                    self._cursor, entry.stamp, hard_state.batch_of(*packets), removed, entry.voters
+                )
+                packets = []
+        self._round = message.number
+        self.confirm()

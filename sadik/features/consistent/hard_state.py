@@ -1,0 +1,376 @@
+"""The durable state of a replica of an exact bucket: records, promises and positions.
+
+Every change is one step of the engine (``Engine.write_step``), so records and positions agree after any
+crash. The partitions of one term share a ``TermCursor``. So a write stores one small value beside its
+records, and the whole table is stored only when owners change.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+import msgspec
+import numpy as np
+
+from sadik.env.entropy import Entropy, random_uint64
+from sadik.errors import ProtocolError, StorageError, StorageFailed
+from sadik.features.consistent.voting import (
+    DOUBTED,
+    INCOMPLETE,
+    NO_BALLOT,
+    NOWHERE,
+    SOUND,
+    Ballot,
+    Position,
+    Voters,
+)
+from sadik.kernels import batch as columns
+from sadik.kernels import packets, replica
+from sadik.members.persistence import reading
+from sadik.node.buckets.registry import Bucket
+from sadik.node.data.memory import growing
+from sadik.node.data.pages import as_replacements
+from sadik.node.data.store import Store
+from sadik.storage.service import SyncService
+
+STAMP_LIMIT: Final = (1 << 64) - 1
+"""The stamps of an exact bucket are not bound to the wall clock."""
+LOSS_SHOWN_MS: Final = 86_400_000
+"""A node reports a loss of data for this long, which is a day."""
+
+_STAMP: Final = struct.Struct("<QQ")
+"""The serial number and the stamp of a cursor."""
+
+
+@dataclass(slots=True, eq=False)
+class TermCursor:
+    """A mutable position that the partitions of one term share.
+
+    Attributes:
+        serial: No other cursor of this hard state has this number.
+        slot: The name of the stored stamp. It is the first partition of the term.
+    """
+
+    ballot: Ballot
+    stamp: int
+    voters: Voters
+    serial: int = 0
+    slot: int = 0
+
+    @property
+    def position(self) -> Position:
+        return Position(self.ballot, self.stamp, self.voters)
+
+
+class SalvagedPartitions(NamedTuple):
+    """Partitions of a bucket that a node has salvaged, so they may lack acknowledged writes.
+
+    Attributes:
+        is_total: No replica had a copy, so the partitions began empty.
+    """
+
+    bucket: bytes
+    time_ms: int
+    partitions: list[int]
+    is_total: bool
+
+
+class _StateRow(msgspec.Struct, array_like=True):
+    """Partitions with the same state. ``serial`` names their cursor."""
+
+    promised: Ballot
+    serial: int
+    condition: int
+    partitions: list[int]
+
+
+class _StateTable(msgspec.Struct, array_like=True):
+    incarnation: int
+    serial: int
+    cursors: list[tuple[Ballot, int, Voters, int, int]]
+    rows: list[_StateRow]
+    opened: bytes = b""
+    losses: list[SalvagedPartitions] = []
+
+
+def _cursors_of(table: _StateTable, name: bytes, stored: Mapping[bytes, bytes]) -> dict[int, TermCursor]:
+    """The cursors of a table by serial number, with the stamps that were stored after the table."""
+    cursors = {fields[3]: TermCursor(*fields) for fields in table.cursors}
+    for cursor in cursors.values():
+        serial, stamp = _STAMP.unpack(stored.get(b"%b:%d" % (name, cursor.slot), bytes(_STAMP.size)))
+        if serial == cursor.serial:
+            cursor.stamp = max(cursor.stamp, stamp)
+    return cursors
+
+
+def stored_states(stored: Mapping[bytes, bytes], space: int) -> dict[int, tuple[Position, int]]:
+    """The position and the condition of each partition in an engine's system values; empty without any.
+
+    Raises:
+        CorruptRecord: The hard state cannot be read.
+    """
+    name = b"exact:%d" % space
+    if name not in stored:
+        return {}
+    with reading("the state of an exact bucket"):
+        table = msgspec.msgpack.decode(stored[name], type=_StateTable)
+        cursors = _cursors_of(table, name, stored)
+        return {
+            one: (cursors[row.serial].position, row.condition) for row in table.rows for one in row.partitions
+        }
+
+
+class HardState:
+    """Stores one replica's records, promises and positions for one exact bucket, in atomic steps.
+
+    Args:
+        stored: The system values of the engine.
+        always_syncs: A step counts only once it is on disk, whatever the node's mode of syncs is.
+
+    Attributes:
+        incarnation: A random number that changes when this replica may have forgotten something.
+        promised, cursors, conditions: By partition.
+        changed: By partition, a stamp after which its records have not changed.
+        emptied: Partitions that are known to have no records here.
+        opened: A bit for each partition that has ever served requests, as far as this node has heard. The
+            first byte has 0 to 7.
+        losses: The recent salvages by this node.
+    """
+
+    def __init__(
+        self,
+        bucket: Bucket,
+        partition_bits: int,
+        store: Store,
+        sync: SyncService,
+        entropy: Entropy,
+        stored: Mapping[bytes, bytes],
+        *,
+        always_syncs: bool,
+    ) -> None:
+        count = 1 << partition_bits
+        self.bucket = bucket
+        self.partition_bits = partition_bits
+        self.store = store
+        self.incarnation = random_uint64(entropy)
+        self.promised = [NO_BALLOT] * count
+        self.cursors = [TermCursor(*NOWHERE)] * count
+        self.conditions = [INCOMPLETE] * count
+        self.changed = np.zeros(count, np.uint64)
+        self.emptied: set[int] = set()
+        self.opened = bytes(-(-count // 8))
+        self.losses: list[SalvagedPartitions] = []
+        self._sync = sync
+        self._awaits_syncs = always_syncs or sync.is_awaited
+        self._entropy = entropy
+        self._name = b"exact:%d" % bucket.space
+        self._shift = np.uint16(16 - partition_bits)
+        self._serial = self._ticket = 0
+        # The rows of the last table, the row of each partition, and the partitions that have moved since.
+        self._rows: defaultdict[tuple[Ballot, TermCursor, int], set[int]] = defaultdict(set)
+        self._row_of = [set[int]()] * count
+        self._moved = set(range(count))
+        self._is_saved = self._name in stored
+        if self._is_saved:
+            with reading("the state of an exact bucket"):
+                self._load(stored)
+
+    def _load(self, stored: Mapping[bytes, bytes]) -> None:
+        table = msgspec.msgpack.decode(stored[self._name], type=_StateTable)
+        self.incarnation, self._serial = table.incarnation, table.serial
+        self.opened, self.losses = table.opened or self.opened, table.losses
+        cursors = _cursors_of(table, self._name, stored)
+        for row in table.rows:
+            cursor = cursors[row.serial]
+            self.changed[row.partitions] = cursor.stamp
+            for partition in row.partitions:
+                self.promised[partition], self.cursors[partition] = row.promised, cursor
+                self.conditions[partition] = row.condition
+
+    def _name_of(self, cursor: TermCursor) -> bytes:
+        return b"%b:%d" % (self._name, cursor.slot)
+
+    def _table(self) -> bytes:
+        rows = self._rows
+        for one in self._moved:
+            self._row_of[one].discard(one)
+            row = self._row_of[one] = rows[self.promised[one], self.cursors[one], self.conditions[one]]
+            row.add(one)
+        self._moved = set()
+        for state in [state for state, row in rows.items() if not row]:
+            del rows[state]
+        cursors = dict.fromkeys(cursor for _, cursor, _ in rows)
+        table = _StateTable(
+            self.incarnation,
+            self._serial,
+            [(one.ballot, one.stamp, one.voters, one.serial, one.slot) for one in cursors],
+            [
+                _StateRow(ballot, cursor.serial, condition, list(some))
+                for (ballot, cursor, condition), some in rows.items()
+            ],
+            self.opened,
+            self.losses,
+        )
+        return msgspec.msgpack.encode(table)
+
+    # Changes in memory. The next step stores them.
+
+    def new_cursor(self, position: Position, slot: int = 0) -> TermCursor:
+        self._serial += 1
+        self._is_saved = False
+        return TermCursor(*position, self._serial, slot)
+
+    def promise(self, partitions: Iterable[int], ballot: Ballot) -> None:
+        for partition in partitions:
+            if self.promised[partition] < ballot:
+                self.promised[partition] = ballot
+                self._moved.add(partition)
+            self.emptied.discard(partition)
+        self._is_saved = False
+
+    def settle(self, partitions: Iterable[int], cursor: TermCursor) -> None:
+        """Note that partitions have exactly the records of a position."""
+        for partition in partitions:
+            self.cursors[partition], self.conditions[partition] = cursor, SOUND
+            self._moved.add(partition)
+        self._is_saved = False
+
+    def lower(self, partitions: Iterable[int], condition: int) -> None:
+        """Note that partitions are no longer sound. Their positions still count as votes."""
+        for partition in partitions:
+            if self.conditions[partition] > condition:
+                self.conditions[partition] = condition
+                self._moved.add(partition)
+                self._is_saved = False
+
+    def note_opened(self, bits: bytes) -> bool:
+        """Mark partitions as having served requests. Returns whether that is news."""
+        both = int.from_bytes(self.opened, "little") | int.from_bytes(bits[: len(self.opened)], "little")
+        before, self.opened = self.opened, both.to_bytes(len(self.opened), "little")
+        self._is_saved &= before == self.opened
+        return before != self.opened
+
+    def bits_of(self, partitions: Iterable[int]) -> bytes:
+        """Encode partitions as a bitmap like ``opened``."""
+        return sum([1 << one for one in partitions]).to_bytes(len(self.opened), "little")
+
+    def has_opened(self, partition: int) -> bool:
+        return bool(self.opened[partition >> 3] >> (partition & 7) & 1)
+
+    def note_loss(self, partitions: Iterable[int], *, is_total: bool) -> None:
+        now_ms = self.store.clock.wall_ms()
+        self.losses = [
+            *self.recent_losses(),
+            SalvagedPartitions(self.bucket.name, now_ms, sorted(partitions), is_total),
+        ]
+        self._is_saved = False
+
+    def recent_losses(self) -> list[SalvagedPartitions]:
+        now_ms = self.store.clock.wall_ms()
+        return [one for one in self.losses if now_ms - one.time_ms < LOSS_SHOWN_MS]
+
+    def renew_incarnation(self) -> None:
+        """Make this replica a new voter, because its disk may have lost promises and writes."""
+        self.incarnation = random_uint64(self._entropy)
+        self.lower(range(len(self.cursors)), DOUBTED)
+        self._is_saved = False
+
+    # Steps. Each raises StorageError if the engine refuses, and has stored nothing then.
+
+    def save(self) -> None:
+        if not self._is_saved:
+            self._step(None, (), [])
+
+    def append(
+        self,
+        cursor: TermCursor,
+        stamp: int,
+        batch: columns.Batch | None,
+        removed: Sequence[bytes],
+        voters: Voters | None,
+    ) -> None:
+        """Store an entry of a term, and move its cursor."""
+        before = cursor.voters
+        if voters is not None:
+            cursor.voters, self._is_saved = voters, False
+        try:
+            self._step(batch, removed, [(self._name_of(cursor), _STAMP.pack(cursor.serial, stamp))])
+        except StorageError:
+            cursor.voters = before
+            raise
+        cursor.stamp = stamp
+        if batch is not None:
+            self.changed[np.frombuffer(batch.digests, ">u2", 8 * batch.count)[::8] >> self._shift] = stamp
+        for digest in removed:
+            self.changed[self.partition_of(digest)] = stamp
+
+    def adopt(
+        self, batch: columns.Batch | None, removed: Sequence[bytes], cursors: Mapping[int, TermCursor]
+    ) -> None:
+        """Store records of another replica. They give some partitions the positions in ``cursors``."""
+        before = [(partition, self.cursors[partition], self.conditions[partition]) for partition in cursors]
+        for partition, cursor in cursors.items():
+            self.settle([partition], cursor)
+        try:
+            if batch is not None or removed:
+                self._step(batch, removed, [(self._name, self._table())] if self._is_saved else [])
+        except StorageError:
+            for partition, cursor, condition in before:
+                self.cursors[partition], self.conditions[partition] = cursor, condition
+                self._moved.add(partition)
+            raise
+        for partition, cursor in cursors.items():
+            self.changed[partition] = cursor.stamp
+
+    def _step(
+        self, batch: columns.Batch | None, removed: Sequence[bytes], system: list[tuple[bytes, bytes]]
+    ) -> None:
+        if not self._is_saved:
+            system.append((self._name, self._table()))
+        self._ticket = self.store.store_step(batch, removed, system)
+        self._is_saved = True
+
+    async def durable(self) -> None:
+        """Return once all steps are as durable as the node promises. Raises ``StorageFailed``."""
+        if self._awaits_syncs:
+            await self._sync.on_disk(self._ticket)
+
+    def when_durable(self, done: Callable[[], None]) -> None:
+        """Call ``done`` once all steps are as durable as the node promises.
+
+        After a failed sync it is never called, and the other nodes take the silence for "unknown".
+        """
+        if not self._awaits_syncs or self._ticket <= self.store.engine.durable_ticket:
+            done()
+            return
+
+        def on_sync(error: StorageFailed | None) -> None:
+            if error is None:
+                done()
+
+        self._sync.wait(self._ticket, on_sync)
+
+    # Records.
+
+    def partition_of(self, digest: bytes) -> int:
+        return int.from_bytes(digest[:2], "big") >> (16 - self.partition_bits)
+
+    def batch_of(self, *given: bytes) -> columns.Batch | None:
+        """Packets of version sets as writes that replace the stored sets.
+
+        Raises:
+            MemoryFull, ProtocolError: This replica cannot take them.
+        """
+        if not any(given):
+            return None
+        batch = packets.decode_sets(list(given))[0]
+        if self.store.memory.is_overfull and growing(self.store.engine, batch):
+            raise self.store.memory.error()
+        as_replacements(batch, self.bucket.space, STAMP_LIMIT)
+        if batch.status.count(replica.MERGED) < batch.count:
+            raise ProtocolError("an entry of an exact bucket holds an invalid version set")
+        return batch

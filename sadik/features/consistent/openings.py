@@ -1,0 +1,47 @@
+"""Tells all members which partitions have ever served requests.
+
+A partition whose replicas have all lost their disks looks like a new one. Only the other members can tell the
+difference. They answer each election of a partition without a copy, and name the opened partitions then.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+
+from sadik.features.consistent.election import Candidate
+from sadik.features.consistent.messages import Ask, Copies, Message
+from sadik.features.consistent.sessions import ReplicaSession
+from sadik.ids import NodeId
+
+
+class OpenedPartitions:
+    """Tells all members which partitions of one bucket have served requests (``HardState.opened``)."""
+
+    def __init__(self, bucket: Candidate) -> None:
+        self._bucket = bucket
+        # By member, the opened partitions that it is known to have stored.
+        self._known: dict[NodeId, bytes] = {}
+        self._sessions: dict[NodeId, ReplicaSession] = {}
+
+    def forget(self, node: NodeId) -> None:
+        """Forget what a node was told, because it may come back with another disk."""
+        self._known.pop(node, None)
+
+    def tell(self) -> bool:
+        """Tell the members that are up. Returns False if they all know."""
+        bucket, opened = self._bucket, self._bucket.hard_state.opened
+        members = sorted(bucket.members() - {bucket.me}) if any(opened) else []
+        unaware = [node for node in members if self._known.get(node) != opened and bucket.is_up(node)]
+        for node in unaware:
+            if node in self._sessions:
+                self._sessions[node].forget()
+            session = self._sessions[node] = bucket.sessions.begin(
+                node, partial(self._on_answer, node, opened)
+            )
+            session.send(Ask(bucket.name, [0], None, opened))
+        return bool(unaware)
+
+    def _on_answer(self, node: NodeId, opened: bytes, message: Message) -> None:
+        self._sessions.pop(node).forget()
+        if isinstance(message, Copies):
+            self._known[node] = opened

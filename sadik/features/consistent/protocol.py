@@ -1,0 +1,55 @@
+"""Connects strongly consistent buckets to the core."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from sadik.env.awaiting import until
+from sadik.features.consistent.batches import ExactBatches, leave_to_handlers
+from sadik.features.consistent.records import ExactRecords
+from sadik.features.consistent.service import ExactService
+from sadik.ids import NodeId
+from sadik.kernels import quorum
+from sadik.members.view import View
+from sadik.node.coordinator.flight import Flight
+from sadik.node.coordinator.protocol import BucketProtocol
+from sadik.node.data.batch_store import BatchSpan
+from sadik.storage.engine import Entry
+
+
+class LeaderProtocol(BucketProtocol):
+    """Sends each operation to the leader of its partition."""
+
+    def __init__(self, exact: ExactService, records: ExactRecords, batches: ExactBatches) -> None:
+        self._exact, self._records, self._batches = exact, records, batches
+
+    def route(self, flight: Flight, span: BatchSpan, source: int, view: View) -> None:
+        if source == quorum.CLIENT and not flight.is_part:
+            leave_to_handlers(flight, span)
+        table = self._batches.table(span.bucket.name, view, is_passed=source == quorum.PEER)
+        if not span.first:
+            # The first call tells the tally where the batch comes from.
+            flight.tally.route(0, 0, table, 1, 1, 0, 0, source, False)
+        flight.tally.route(span.first, span.stop, table, 1, 1, 0, 0, quorum.CLIENT, False)
+        flight.is_far |= len(view.site_names) > 1
+
+    def run(self, flight: Flight, index: bytes, view: View) -> None:
+        self._batches.run(flight, index, view)
+
+    def leader(self, bucket: bytes, key: bytes) -> NodeId | None:
+        return self._records.owner(bucket, key)
+
+    def collect(self, entries: Sequence[Entry], now_ms: int) -> int:
+        return self._exact.collect(entries, now_ms)
+
+    def rebalancing_blocker(self) -> str:
+        return self._exact.lacks()
+
+    async def resign(self, timeout_ms: int, election_ms: int) -> None:
+        self._exact.resign()
+        await until(lambda: not self._exact.has_terms, timeout_ms)
+        # Elections keep the other nodes busy, so their quorums need this node most now.
+        await until(lambda: self._exact.has_other_owners, election_ms)
+
+    async def close(self) -> None:
+        await self._exact.close()

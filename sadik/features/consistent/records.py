@@ -1,0 +1,364 @@
+"""Requests for the owner of an exact partition, and its answers: records, collections, marks and flushes.
+
+The owner answers once a majority has confirmed. So another node gets a copy that cannot be lost any more.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+import msgspec
+
+from sadik.comms.messages import Kind, Packed, Unsigned, decoded, encode
+from sadik.comms.peers import Peers
+from sadik.env.awaiting import result_of
+from sadik.errors import (
+    CorruptRecord,
+    InvalidRequest,
+    LimitReached,
+    Misrouted,
+    SadikError,
+    Unavailable,
+    WrongType,
+)
+from sadik.features.collections.local import LocalCollections
+from sadik.features.consistent import expiry, restoring
+from sadik.features.consistent.batches import no_owner
+from sadik.features.consistent.service import ExactService
+from sadik.features.consistent.term import OWNER_CHANGED, Term, outcome_of
+from sadik.ids import NodeId
+from sadik.kernels import collection_index as kernel
+from sadik.kernels import typed
+from sadik.node.background import wait_all
+from sadik.node.buckets.registry import ELEMENTS
+from sadik.node.coordinator.batches import TICK_MS
+from sadik.node.data.items import BucketName, HashedKey, Item
+from sadik.node.data.records import EXACT_ACTOR, DotSource, Record
+from sadik.node.data.store import Address, BucketAddress, Store
+from sadik.node.quorums.options import RequestOptions
+from sadik.node.ranges import digest_range, range_of
+
+Found = dict[Address, Record]
+Load = Callable[[HashedKey, int, int], Awaitable[kernel.CollectionIndex]]
+"""Gives this node's collection of a key and a kind, above a floor."""
+
+_PAGE_KEYS: Final = 1024
+_PAGE_BYTES: Final = 1 << 20
+_CONCURRENT_MAX: Final = 32
+"""The most partitions whose owners one request asks concurrently."""
+
+
+class _CopyDotSource(DotSource):
+    """The ``DotSource`` of records that cannot be committed."""
+
+    def stamp_above(self, stamp: int) -> int:
+        return stamp + 1
+
+
+COPIED: Final = _CopyDotSource(EXACT_ACTOR, 0)
+
+
+class _OwnerRequest(Packed, array_like=True, frozen=True):
+    """A request for the owner of a partition."""
+
+    bucket: BucketName
+    partition: Unsigned
+    timeout_ms: Unsigned
+
+
+class ReadSets(_OwnerRequest, tag=1, frozen=True):
+    """Asks for records, each named by its key and perhaps its element."""
+
+    places: list[tuple[bytes, ...]]
+
+
+class ReadCollection(_OwnerRequest, tag=2, frozen=True):
+    key: bytes
+    kind: int
+
+
+class Clear(_OwnerRequest, tag=3, frozen=True):
+    """Deletes all keys of the partition."""
+
+
+class Restore(_OwnerRequest, tag=4, frozen=True):
+    """Writes the keys of a backup that the partition lacks."""
+
+    pieces: list[restoring.Piece]
+
+
+class Mark(_OwnerRequest, tag=5, frozen=True):
+    """Asks for the mark of a key (``KeyMask``)."""
+
+    key: bytes
+
+
+OwnerRequest = ReadSets | ReadCollection | Clear | Restore | Mark
+
+
+class OwnerReply(Packed, array_like=True, frozen=True):
+    """The owner's reply, which a majority has confirmed.
+
+    Attributes:
+        number: The owner's wall clock for ``ReadSets``, the floor of a collection, the mark of a key, or the
+            keys that stay in a ``Restore``.
+        exist: For each record of ``ReadSets``, whether it is a collection with an element.
+    """
+
+    number: int = 0
+    items: Sequence[Item] = ()
+    exist: Sequence[bool] = ()
+
+
+class ExactRecords:
+    """Asks the owners of exact partitions, and answers for this node's terms.
+
+    Args:
+        deadline_ns: Gives the end of a request with some options.
+        is_stale: ``Waking.is_stale``.
+    """
+
+    def __init__(
+        self,
+        exact: ExactService,
+        store: Store,
+        peers: Peers,
+        local: LocalCollections,
+        load: Load,
+        deadline_ns: Callable[[RequestOptions], int],
+        is_stale: Callable[[NodeId], bool],
+    ) -> None:
+        self._is_stale = is_stale
+        self._buckets = exact.buckets
+        self._store = store
+        self._peers = peers
+        self._local, self._load = local, load
+        self.deadline_ns = deadline_ns
+        self._now_ns = store.clock.monotonic_ns
+        peers.serve(Kind.OWNER, self._serve)
+
+    def partition_of(self, bucket: bytes, key: bytes) -> int:
+        hard_state = self._buckets[bucket].hard_state
+        return hard_state.partition_of(HashedKey.of(hard_state.bucket, key).digest)
+
+    def owner(self, bucket: bytes, key: bytes, *, is_passed: bool = False) -> NodeId | None:
+        """The node to which requests on a key go; None if they stay here."""
+        place = self._buckets[bucket].places(is_passed=is_passed)[self.partition_of(bucket, key)]
+        return None if isinstance(place, Term) else place
+
+    # The owner's records.
+
+    def _records(self, term: Term | None, addresses: Sequence[Address]) -> Found:
+        """This node's records. The owner first deletes the keys that have expired."""
+        store = self._store
+        wanted: list[BucketAddress] = [(store.buckets.get(bucket), *place) for bucket, *place in addresses]
+        while True:
+            before_ms = store.clock.wall_ms()
+            records = store.records(wanted)
+            now_ms = max(before_ms, store.clock.wall_ms())
+            expired: list[Item] = []
+            for record in records.values():
+                record.dot_source = term or COPIED
+                if not record.readable:
+                    self.doubt(term, record.bucket, record.digest)
+                elif term and expiry.has_expired(term, record.name, record.stored, now_ms):
+                    expired.append((record.digest, record.name, record.stored))
+            if term is None or not expired:
+                return records
+            expiry.delete(term, expired)
+
+    def doubt(self, term: Term | None, name: bytes, digest: bytes) -> None:
+        """Have a copy with an unreadable record replaced. Raises ``Misrouted`` if the term ends."""
+        bucket = self._buckets[name]
+        bucket.doubt(bucket.hard_state.partition_of(digest))
+        if term is not None and not term.is_open:
+            raise Misrouted(
+                "the owner cannot read a record, and gets it from another replica; nothing was done"
+            )
+
+    # Whole collections, and whole buckets.
+
+    async def _local_collection(
+        self, term: Term | None, named: HashedKey, kind: int
+    ) -> kernel.CollectionIndex | None:
+        """Load this node's copy of a collection. Raises ``Misrouted`` if the term ends meanwhile."""
+        found: kernel.CollectionIndex | None = None
+        while term is None or term.is_open:
+            (record,) = self._records(term, [(named.bucket.name, named.key)]).values()
+            if record.kind != kind:
+                if record.exists:
+                    raise WrongType
+                return None
+            if (
+                cached := self._local.cache.find(named.name, named.digest, kind, record.view.bottom)
+            ) is not None:
+                record.dot_source.expire_fields(named.digest, cached.collection, record.now_ms)
+                return cached.collection
+            found = await self._load(named, kind, record.view.bottom)
+            if not found.is_whole:
+                self.doubt(term, named.bucket.name, named.digest)
+                raise CorruptRecord("a record of this collection cannot be read")
+        raise Misrouted(OWNER_CHANGED)
+
+    async def clear(self, name: bytes, options: RequestOptions) -> None:
+        """Delete all keys of a bucket, partition by partition. Raises ``Unavailable``."""
+        count = len(self._buckets[name].roles)
+        try:
+            for first in range(0, count, _CONCURRENT_MAX):
+                partitions = range(first, min(count, first + _CONCURRENT_MAX))
+                await wait_all(self.ask(Clear(name, one, 0), self.deadline_ns(options)) for one in partitions)
+        except SadikError as error:
+            why = str(error).rpartition("; ")[0] or str(error)
+            raise Unavailable(
+                f"{why}; a part of the flush may have been applied", maybe_applied=True
+            ) from error
+
+    async def restore(self, name: bytes, partition: int, pieces: list[restoring.Piece]) -> int:
+        """``restoring.restore`` at the owner, confirmed by a majority. Raises ``Unavailable``."""
+        return (
+            await self.ask(Restore(name, partition, 0, pieces), self.deadline_ns(RequestOptions()))
+        ).number
+
+    async def wait_until_open(self, name: bytes, options: RequestOptions) -> None:
+        """Return once each partition has an owner that a majority follows. Raises ``Unavailable``."""
+        # Partitions with the same replicas open together, so one of them stands for all.
+        partitions = list({replicas: one for one, replicas in enumerate(self._buckets[name].wanted)}.values())
+        await wait_all(self.ask(ReadSets(name, one, 0, []), self.deadline_ns(options)) for one in partitions)
+
+    # Requests for the owner.
+
+    async def _pause(self, error: Unavailable, deadline_ns: int) -> None:
+        """Sleep for a tick before a retry. Raises the error instead if no retry can succeed in time."""
+        if not isinstance(error, Misrouted):
+            raise error
+        if self._now_ns() + TICK_MS * 1_000_000 >= deadline_ns:
+            raise Unavailable(str(error))
+        await asyncio.sleep(TICK_MS / 1000)
+
+    async def ask(self, request: OwnerRequest, deadline_ns: int) -> OwnerReply:
+        """The confirmed answer of a partition's owner, which may be this node. Raises ``Unavailable``."""
+        while True:
+            try:
+                return await self._pass_on(request, deadline_ns, is_passed=False)
+            except Misrouted as error:
+                await self._pause(error, deadline_ns)
+
+    async def _pass_on(self, request: OwnerRequest, deadline_ns: int, *, is_passed: bool) -> OwnerReply:
+        if (bucket := self._buckets.get(request.bucket)) is None:
+            raise Unavailable("the bucket has just become plain; nothing was done")
+        place = bucket.places(is_passed=is_passed)[request.partition]
+        if place is None:
+            raise no_owner(bucket, request.partition)
+        if isinstance(place, Term):
+            reply = await self._answer(place, request)
+            try:
+                await result_of(
+                    partial(place.confirm, deadline_ns=deadline_ns, used=lambda: [request.partition])
+                )
+            except Unavailable as error:
+                raise outcome_of(error, wrote=isinstance(request, Clear | Restore)) from None
+            return reply
+        left_ms = max(1, (deadline_ns - self._now_ns()) // 1_000_000)
+        payload = encode(msgspec.structs.replace(request, timeout_ms=left_ms))
+        try:
+            call = self._peers.call(place, Kind.OWNER, payload, timeout_ms=left_ms, round_trips=0)
+            return decoded(await call, OwnerReply)
+        except Unavailable as error:
+            # A late ``Clear`` would delete keys that were written after the flush was acknowledged.
+            if not error.maybe_applied or isinstance(request, Clear):
+                raise
+            # A read may run twice, so the next owner gets it.
+            raise Misrouted(f"{str(error).partition('; ')[0]}; nothing was read") from None
+
+    async def _serve(self, peer: NodeId, payload: bytes) -> bytes:
+        request: OwnerRequest = decoded(payload, OwnerRequest)  # type: ignore[arg-type]
+        if request.bucket not in self._buckets:
+            raise Misrouted("the node does not know of the exact bucket yet; nothing was done")
+        if isinstance(request, Clear) and self._is_stale(peer):
+            raise Misrouted("the node was paused; nothing was done")
+        if request.partition >= len(self._buckets[request.bucket].roles):
+            raise InvalidRequest(f"there is no partition {request.partition}")
+        deadline_ns = self._now_ns() + request.timeout_ms * 1_000_000
+        return encode(await self._pass_on(request, deadline_ns, is_passed=True))
+
+    async def _answer(self, term: Term, request: OwnerRequest) -> OwnerReply:
+        """The owner's reply, which is not confirmed yet."""
+        if isinstance(request, ReadSets):
+            now_ms = self._store.clock.wall_ms()
+            addresses = [(request.bucket, *place) for place in request.places]
+            found = self._records(term, addresses)
+            records = [found[address] for address in addresses]
+            exist = [not record.element and bool(record.kind) and record.exists for record in records]
+            if not all(record.readable for record in records):
+                raise CorruptRecord("the stored record of this key cannot be read")
+            for record, exists in zip(records, exist, strict=True):
+                if record.kind == typed.HASH and not exists:
+                    # This removes the expired fields, which the next owner might show again.
+                    with suppress(LimitReached, WrongType):
+                        await self._local_collection(
+                            term, HashedKey.of(term.hard_state.bucket, record.key), typed.HASH
+                        )
+            return OwnerReply(
+                now_ms, [(record.digest, record.name, record.stored) for record in records], exist
+            )
+        if isinstance(request, Mark):
+            # The read deletes a key that has expired already, which must not count as a change.
+            (record,) = self._records(term, [(request.bucket, request.key)]).values()
+            if record.kind in (typed.SET, typed.SORTED):
+                # Only a collection in memory shows that a write has left a member as it was.
+                with suppress(LimitReached, WrongType):
+                    await self._local_collection(
+                        term, HashedKey.of(term.hard_state.bucket, request.key), record.kind
+                    )
+            return OwnerReply(self._local.marks.of(record.digest, term))
+        if isinstance(request, ReadCollection):
+            named = HashedKey.of(term.hard_state.bucket, request.key)
+            collection = await self._local_collection(term, named, request.kind)
+            return OwnerReply() if collection is None else OwnerReply(collection.floor, self._elements(named))
+        if isinstance(request, Restore):
+            read = partial(self._readable, term, request.bucket)
+            return OwnerReply(await restoring.restore(term, request.pieces, read))
+        await self._clear(term, request.partition)
+        return OwnerReply()
+
+    def _readable(self, term: Term, name: bytes, key: bytes) -> Record:
+        """The owner's record of a key. A salvaged term takes an unreadable record for a missing one."""
+        (record,) = self._records(term, [(name, key)]).values()
+        if not record.readable:
+            record.begin_with(b"")
+        return record
+
+    def _elements(self, named: HashedKey) -> list[Item]:
+        items: list[Item] = []
+        (after, last), size = range_of(named.digest), 0
+        while page := self._store.engine.scan(
+            after, last, _PAGE_KEYS, _PAGE_BYTES, named.bucket.space | ELEMENTS
+        ):
+            for digest, _, _, name, stored in page:
+                if stored is None:
+                    raise CorruptRecord("a record of this collection cannot be read")
+                items.append((digest, name, stored))
+                size += len(name) + len(stored)
+            if size > self._store.read_bytes_max:
+                raise LimitReached(
+                    f"the collection takes more than {self._store.read_bytes_max} bytes, too much to "
+                    "send to another node; give the keys of this command the same {tag}"
+                )
+            after = page[-1].digest
+        return items
+
+    async def _clear(self, term: Term, partition: int) -> None:
+        hard_state = term.hard_state
+        after, last = digest_range(partition, hard_state.partition_bits)
+        while page := self._store.engine.scan(after, last, _PAGE_KEYS, _PAGE_BYTES, hard_state.bucket.space):
+            if not term.is_open:
+                raise Misrouted(OWNER_CHANGED)
+            lost = [entry.digest for entry in page if entry.value is None]
+            keys = [(one.digest, one.name, one.value) for one in page if one.value is not None]
+            expiry.delete(term, keys, lost)
+            after = page[-1].digest
+            await asyncio.sleep(0)

@@ -1,0 +1,184 @@
+"""The owner's part of a restore: it writes the keys of a backup that its partition lacks.
+
+A key that exists stays as it is. Stamps cannot tell which value is newer, because the stamps of an exact
+bucket may be ahead of any clock. The restored records keep their stamps, and the term goes on above them.
+
+A large collection comes in *pieces*, one after the other. Each piece has the record of the key, which is
+marked as unfinished in all pieces but the last. Only an unfinished collection takes further elements. So a
+restore can go on after an interruption, and it adds nothing to a collection that was whole.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable, Sequence
+from typing import Final, NamedTuple
+
+from sadik.errors import CorruptRecord, InvalidRequest, Misrouted
+from sadik.features.consistent.term import OWNER_CHANGED, Term
+from sadik.kernels import typed, versions
+from sadik.node.buckets.registry import ELEMENTS
+from sadik.node.data.items import EXCHANGE, Item, encode_items, key_bytes
+from sadik.node.data.records import Record
+from sadik.node.ranges import range_of
+
+_UNFINISHED: Final = 2
+"""The actor whose entry marks a collection as unfinished. An entry outlasts the writes of clients."""
+_STAMP_MAX: Final = 1 << 63
+"""The bound of a restored stamp. It leaves room for the stamps of later writes."""
+_ENTRY_RECORDS: Final = 128
+"""The owner lets other requests run after this many records."""
+_PAGE_RECORDS: Final = 1024
+_PAGE_BYTES: Final = 1 << 20
+
+
+class Piece(NamedTuple):
+    """A key with all or some of its elements."""
+
+    key: Item
+    elements: list[Item]
+
+    @property
+    def records(self) -> list[Item]:
+        return [self.key, *self.elements]
+
+
+def marked(stored: bytes, *, is_unfinished: bool) -> bytes:
+    """The version set of a collection's key, with the mark or without it."""
+    entries, values = versions.decode(stored)
+    others = [entry for entry in entries if entry[0] != _UNFINISHED]
+    return versions.encode(sorted([*others, (_UNFINISHED, 1)]) if is_unfinished else others, values)
+
+
+def _is_unfinished(stored: bytes) -> bool:
+    return _UNFINISHED in dict(versions.context(stored))
+
+
+def pieces_of(items: Iterable[Item]) -> list[Piece]:
+    """The records of a packet by key. Each element must come after its key.
+
+    Raises:
+        InvalidRequest: No exact bucket can have held these records.
+    """
+    pieces: list[Piece] = []
+    seen: set[bytes] = set()
+    for item in items:
+        digest, name, stored = item
+        if reason := "a record comes twice" if digest in seen else _flaw(name, stored):
+            raise InvalidRequest(f"this is no packet of an exact bucket: {reason}")
+        seen.add(digest)
+        if key_bytes(name) == len(name):
+            pieces.append(Piece(item, []))
+        elif pieces and pieces[-1].key[1] == name[: key_bytes(name)]:
+            pieces[-1].elements.append(item)
+        else:
+            raise InvalidRequest("this is no packet of an exact bucket: an element comes without its key")
+    return pieces
+
+
+def _flaw(name: bytes, stored: bytes) -> str:
+    """The reason why an exact bucket cannot take a version set; empty if it can."""
+    try:
+        values = versions.decode(stored)[1]
+    except CorruptRecord as error:
+        return str(error)
+    if not values:
+        return "a record has no value"
+    if (
+        key_bytes(name) == len(name)
+        and sum(value.kind not in (typed.HEAD, typed.TOTAL) for value in values) > 1
+    ):
+        return "a record has siblings"
+    return "a stamp is too large" if versions.stamp_max(stored) >= _STAMP_MAX else ""
+
+
+async def restore(term: Term, pieces: Sequence[Piece], read: Callable[[bytes], Record]) -> int:
+    """Write the pieces as entries. Returns the number of keys that stay with another value.
+
+    Args:
+        read: Gives the owner's record of a key, after the owner has deleted it if it has expired.
+    Raises:
+        Misrouted: The term has ended. The next owner can take the same pieces.
+        StorageError: The engine refuses.
+    """
+    start = len(term.hard_state.bucket.prefix) + 2
+    waiting: list[Item] = []
+    kept = 0
+    for number, piece in enumerate(pieces, 1):
+        key = piece.key[1][start:]
+        while _remove_remains(term, record := read(key), piece):
+            await _flush(term, waiting)
+        if _continues_collection(record, piece):
+            waiting += _lacking(term, record, piece)
+        elif not record.exists:
+            waiting += piece.records
+        elif not _is_unfinished(piece.key[2]):
+            kept += record.stored != piece.key[2] or any(_differing(term, piece))
+        if len(waiting) >= _ENTRY_RECORDS or not number % _ENTRY_RECORDS:
+            await _flush(term, waiting)
+    _write(term, waiting)
+    return kept
+
+
+def _write(term: Term, items: Sequence[Item]) -> None:
+    if items:
+        packet = encode_items(items, EXCHANGE)
+        stamp = max(versions.stamp_max(stored) for _, _, stored in items)
+        term.write(term.hard_state.batch_of(packet), packet, stamp=stamp)
+
+
+async def _flush(term: Term, waiting: list[Item]) -> None:
+    """Write the waiting records before any other request can change their keys, and then let others run."""
+    _write(term, waiting)
+    waiting.clear()
+    await asyncio.sleep(0)
+    if not term.is_open:
+        raise Misrouted(OWNER_CHANGED)
+
+
+def _continues_collection(record: Record, piece: Piece) -> bool:
+    """Whether the key holds the collection of a piece, and earlier pieces have left it unfinished."""
+    return (
+        bool(record.kind)
+        and _is_unfinished(record.stored)
+        and _creation(record.stored) == _creation(piece.key[2])
+    )
+
+
+def _creation(stored: bytes) -> set[bytes]:
+    """The stamp at which a collection began, with its kind (``typed``)."""
+    return {value.payload[8:] for value in versions.decode(stored)[1] if value.kind == typed.HEAD}
+
+
+def _lacking(term: Term, record: Record, piece: Piece) -> list[Item]:
+    """The records by which a piece continues its collection."""
+    found = term.hard_state.store.sets([digest for digest, _, _ in piece.elements])
+    items = [item for item, stored in zip(piece.elements, found, strict=True) if stored == b""]
+    if not _is_unfinished(piece.key[2]):
+        items.append((record.digest, record.name, marked(record.stored, is_unfinished=False)))
+    return items
+
+
+def _differing(term: Term, piece: Piece) -> Iterable[bool]:
+    found = term.hard_state.store.sets([digest for digest, _, _ in piece.elements])
+    return (stored != item[2] for item, stored in zip(piece.elements, found, strict=True))
+
+
+def _remove_remains(term: Term, record: Record, piece: Piece) -> bool:
+    """Remove a page of the records that a deleted key has left. Returns False if there is none.
+
+    The restored key would show the hidden elements again. The key's own record goes last, because it hides
+    them until then.
+    """
+    if record.exists or _continues_collection(record, piece):
+        return False
+    engine, space = term.hard_state.store.engine, term.hard_state.bucket.space | ELEMENTS
+    after, last = range_of(record.digest)
+    gone: list[bytes] = []
+    while not gone and (page := engine.scan(after, last, _PAGE_RECORDS, _PAGE_BYTES, space)):
+        gone = [one.digest for one in page if one.value is None or one.name.startswith(record.name)]
+        after = page[-1].digest
+    if not gone and not record.stored:
+        return False
+    term.write(None, b"", gone or [record.digest])
+    return True

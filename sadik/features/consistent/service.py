@@ -1,0 +1,319 @@
+"""All exact buckets of one node."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
+from typing import Final
+
+from sadik.comms.peers import Peers
+from sadik.env.awaiting import until
+from sadik.env.entropy import Entropy
+from sadik.errors import StorageError, Unavailable
+from sadik.features.consistent import expiry
+from sadik.features.consistent.bucket import ElectionCounts, ExactBucket
+from sadik.features.consistent.election import Answers, poll_replicas
+from sadik.features.consistent.hard_state import HardState
+from sadik.features.consistent.messages import Ask, Compare, Join, Message, NoOwner
+from sadik.features.consistent.sessions import ReplicaSession, ReplicaSessions
+from sadik.features.consistent.term import Term
+from sadik.features.consistent.voting import SOUND, Ballot, Position, Voter, source_of
+from sadik.ids import NodeId
+from sadik.members.membership import Membership
+from sadik.members.view import View
+from sadik.node import levels
+from sadik.node.buckets.facts import Bucket
+from sadik.node.data.store import Store
+from sadik.node.hooks import Feature
+from sadik.storage.engine import Entry
+from sadik.storage.service import SyncService
+
+BUCKETS_MAX: Final = 64
+"""The most exact buckets. Each has its own elections, and tables of all partitions in memory."""
+_CURRENT_MS: Final = 500
+_ELECTIONS_MAX: Final = 4
+"""The most elections that a node holds at once. More would make links and answers time out."""
+
+
+class ExactService(Feature):
+    """Opens each exact bucket, and gives it its messages, views and ticks.
+
+    Args:
+        on_places: Called when a partition may have another leader.
+        has_lost: The operator has said that the disk may lack data.
+        always_syncs: See ``HardState``.
+
+    Raises:
+        StorageError: The disk does not take the note of that loss.
+
+    Attributes:
+        buckets: The exact buckets by name.
+    """
+
+    def __init__(
+        self,
+        me: NodeId,
+        *,
+        store: Store,
+        sync: SyncService,
+        peers: Peers,
+        members: Membership,
+        on_places: Callable[[], None],
+        entropy: Entropy,
+        timeout_ms: int,
+        has_lost: bool,
+        always_syncs: bool,
+    ) -> None:
+        self.buckets: dict[bytes, ExactBucket] = {}
+        self._members, self._on_places = members, on_places
+        self.counts = ElectionCounts()
+        self._spaces: dict[bytes, int] = {}
+        self._me = me
+        self._store = store
+        self._sync = sync
+        self._always_syncs = always_syncs
+        self._view = members.view
+        self._entropy = entropy
+        self._unites_owners = True
+        self._timeout_ms = timeout_ms
+        self._sessions = ReplicaSessions(peers, self._on_new)
+        peers.watch(lambda identity: self._on_link(identity.node), lambda node, reason: self._on_link(node))
+        self._degraded: Collection[NodeId] = frozenset()
+        self._memory, self._is_full = store.memory, False
+        self._is_running = self._is_tick_due = False
+        self._was_in_doubt = store.engine.in_doubt
+        for name in store.buckets.names():
+            self.on_bucket(name)
+        if has_lost or self._was_in_doubt:
+            self._renew_incarnations()
+        if has_lost and self.buckets:
+            # The operator gives the option only once, so the new incarnations must survive a power cut.
+            for bucket in self.buckets.values():
+                bucket.hard_state.save()
+            store.engine.sync()
+
+    def on_bucket(self, name: bytes) -> None:
+        """The properties of a bucket have changed."""
+        found = self._store.buckets.get(name)
+        if name in self.buckets and self._spaces[name] != found.space:
+            self._close(name)
+        if found.staged.space > found.space and not found.staged.stamp:
+            self._remove_hard_state(found.staged.space)
+        if not found.properties.consistent:
+            return
+        if name not in self.buckets:
+            self._spaces[name] = found.space
+            self.buckets[name] = ExactBucket(
+                self._hard_state_of(found),
+                self._me,
+                sessions=self._sessions,
+                clock=self._store.clock,
+                entropy=self._entropy,
+                members=self._members.present,
+                may_elect=self._may_elect,
+                on_places=self._on_places,
+                on_vacancy=self._tick_soon,
+                timeout_ms=self._timeout_ms,
+                counts=self.counts,
+            )
+            self.buckets[name].degraded = self._degraded
+            self._store.observer.clear()
+        self.buckets[name].on_view(self._view, unites_owners=self._unites_owners)
+        if found.conversion is not None:
+            # Clients may be waiting for the first election.
+            self._tick_soon()
+
+    def _hard_state_of(self, bucket: Bucket) -> HardState:
+        stored, bits = dict(self._store.engine.system_items()), self._view.partition_bits
+        return HardState(
+            bucket, bits, self._store, self._sync, self._entropy, stored, always_syncs=self._always_syncs
+        )
+
+    def _close(self, name: bytes) -> None:
+        """Close an exact bucket whose space was retired, and delete its hard state."""
+        self.buckets.pop(name).stop()
+        self._store.observer.clear()
+        self._remove_hard_state(self._spaces.pop(name))
+
+    def _remove_hard_state(self, space: int) -> None:
+        engine, hard_state = self._store.engine, b"exact:%d" % space
+        names = [one for one, _ in engine.system_items() if (one + b":").startswith(hard_state + b":")]
+        with suppress(StorageError):
+            for one in names:
+                engine.system_put(one, b"")
+
+    def on_view(self, view: View) -> None:
+        self._view = view
+        for bucket in self.buckets.values():
+            bucket.on_view(view, unites_owners=self._unites_owners)
+
+    def _follow_level(self) -> None:
+        """Note whether all members choose owners by ``owners.py``. Earlier versions follow the layout."""
+        unites_owners = self._members.has_level(levels.SHARED_LEADERS)
+        if unites_owners != self._unites_owners:
+            self._unites_owners = unites_owners
+            self.on_view(self._view)
+
+    def on_health(self, degraded: Collection[NodeId], suspected: Collection[NodeId]) -> None:
+        """Note the nodes that should own no partition. Those just ``suspected`` lose theirs at once."""
+        if degraded == self._degraded and not suspected:
+            return
+        self._degraded = degraded
+        for bucket in self.buckets.values():
+            bucket.degraded = degraded
+            bucket.give_up_on(suspected)
+            bucket.on_news()
+        if self.buckets:
+            self._tick_soon()
+
+    def _tick_soon(self) -> None:
+        if self._is_running and not self._is_tick_due:
+            self._is_tick_due = True
+            asyncio.get_running_loop().call_soon(self._tick_early)
+
+    def _tick_early(self) -> None:
+        self._is_tick_due = False
+        if self._is_running:
+            self.on_tick(self._store.clock.monotonic_ns())
+
+    def on_tick(self, now_ns: int) -> None:
+        self._follow_level()
+        self._is_running = True
+        if self._memory.is_full != self._is_full:
+            self._is_full = self._memory.is_full
+            for bucket in self.buckets.values():
+                bucket.tell_memory()
+        if self._sessions.unsent:
+            self._sessions.on_tick()
+        if self.buckets and not self._is_in_doubt():
+            for bucket in [one for one in self.buckets.values() if one.due_ns <= now_ns]:
+                bucket.on_tick(now_ns)
+
+    def _on_link(self, node: NodeId) -> None:
+        for bucket in self.buckets.values():
+            bucket.on_link(node)
+
+    def _may_elect(self) -> bool:
+        """Whether another election may begin. Those that copy records do not count, as they take long."""
+        voting = [one for bucket in self.buckets.values() for one in bucket.elections if not one.is_copying]
+        return len(voting) < _ELECTIONS_MAX
+
+    def resign(self) -> None:
+        """Leave all partitions to other owners, because the node is about to stop. It goes on voting."""
+        for bucket in self.buckets.values():
+            bucket.resign()
+
+    @property
+    def has_terms(self) -> bool:
+        return any(bucket.terms for bucket in self.buckets.values())
+
+    @property
+    def has_other_owners(self) -> bool:
+        return all(bucket.has_owners() for bucket in self.buckets.values())
+
+    async def close(self) -> None:
+        self._is_running = False
+        tasks = [task for bucket in self.buckets.values() for task in bucket.stop()]
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    def lacks(self) -> str:
+        """The reason why a move must wait for this node's exact partitions, or ``""``."""
+        for name, bucket in self.buckets.items():
+            if (partition := bucket.lacks()) is not None:
+                shown = name.decode(errors="replace")
+                return f"partition {partition} of bucket {shown} has not reached its new replicas"
+        return ""
+
+    def collect(self, entries: Sequence[Entry], now_ms: int) -> int:
+        """``expiry.collect`` for those records that belong to open terms. Raises ``StorageError``."""
+        by_term: dict[Term, list[Entry]] = {}
+        for entry in entries:
+            bucket = self.buckets[entry.name[1 : 1 + entry.name[0]]]
+            if isinstance(place := bucket.places()[bucket.hard_state.partition_of(entry.digest)], Term):
+                by_term.setdefault(place, []).append(entry)
+        return sum(expiry.collect(term, some, now_ms) for term, some in by_term.items())
+
+    # Conversions.
+
+    def prepare(self, staged: Bucket, *, incarnation: int, stamp: int) -> None:
+        """Make the replicas of a staged copy the voters of its first position. Raises ``StorageError``.
+
+        All replicas have the same records, so the first election copies none.
+        """
+        hard_state, view = self._hard_state_of(staged), self._view
+        hard_state.incarnation, ballot = incarnation, Ballot(0, NodeId(""), incarnation)
+        groups: dict[frozenset[int], list[int]] = {}
+        for partition, replicas in enumerate(view.targets(staged.properties.n).primaries.tolist()):
+            if view.me in replicas:
+                groups.setdefault(frozenset(replicas), []).append(partition)
+        for numbers, partitions in groups.items():
+            voters = tuple(sorted(Voter(view.nodes[number], incarnation) for number in numbers))
+            hard_state.promise(partitions, ballot)
+            hard_state.settle(
+                partitions, hard_state.new_cursor(Position(ballot, stamp, (voters,)), partitions[0])
+            )
+        hard_state.note_opened(hard_state.bits_of(range(len(hard_state.cursors))))
+        hard_state.save()
+
+    async def wait_until_current(self, name: bytes, partitions: list[int]) -> bool:
+        """Wait a moment until this replica has all writes that were confirmed before the call."""
+        bucket, me = self.buckets[name], self._me
+        answers: Answers = {one: {} for one in partitions}
+        others = {node for one in partitions for node in bucket.wanted[one]} - {me}
+        await poll_replicas(bucket, answers, dict.fromkeys(others, partitions), None, lambda: False)
+
+        def is_current() -> bool:
+            copies = zip(partitions, bucket.copies_of(partitions), strict=True)
+            return all(source_of(answers[one] | {me: own}, me) == me for one, own in copies)
+
+        return await until(is_current, _CURRENT_MS + bucket.limits.extra_ms(2))
+
+    def is_sound(self, name: bytes, partitions: Sequence[int]) -> bool:
+        return all(self.buckets[name].hard_state.conditions[one] == SOUND for one in partitions)
+
+    # A disk that has lost something.
+
+    def on_unreadable(self, digest: bytes) -> None:
+        """Doubt the partition of a record that cannot be read, in the buckets that it may belong to."""
+        for entry in self._store.engine.entries(digest) if self.buckets else ():
+            for bucket in self.buckets.values():
+                if entry.value is None and (not entry.space or bucket.hard_state.bucket.has(entry.space)):
+                    bucket.doubt(bucket.hard_state.partition_of(digest))
+
+    def on_old_disk(self, *, is_backup: bool) -> None:
+        """Give up the old votes, because the disk is an old copy. Raises ``StorageError``."""
+        self._renew_incarnations()
+        for bucket in self.buckets.values():
+            bucket.hard_state.save()
+
+    def _is_in_doubt(self) -> bool:
+        """Whether any record may be lost. The node takes no part until the loss is accepted."""
+        in_doubt = self._store.engine.in_doubt
+        if in_doubt and not self._was_in_doubt:
+            self._renew_incarnations()
+        elif in_doubt:
+            # The new incarnations must be stored before the engine accepts the loss.
+            for bucket in self.buckets.values():
+                with suppress(StorageError):
+                    bucket.hard_state.save()
+        self._was_in_doubt = in_doubt
+        return in_doubt
+
+    def _renew_incarnations(self) -> None:
+        for bucket in self.buckets.values():
+            bucket.renew_incarnation()
+        for name, one in self._store.buckets.converted.items():
+            if one.staged.is_prepared and (staged := self._store.buckets.staged_form(name)).is_exact:
+                hard_state = self._hard_state_of(staged)
+                hard_state.renew_incarnation()
+                with suppress(StorageError):
+                    hard_state.save()
+
+    def _on_new(self, session: ReplicaSession, message: Message) -> None:
+        if not isinstance(message, Ask | Join | Compare | NoOwner):
+            session.end("the talk is over")
+        elif message.bucket not in self.buckets or not self._is_running or self._is_in_doubt():
+            raise Unavailable(f"node {self._me} takes no part in this exact bucket now")
+        else:
+            self.buckets[message.bucket].on_new(session, message)

@@ -1,0 +1,105 @@
+"""Sends the messages of exact buckets, and hands each message that comes to the handler of its session."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from sadik.comms.messages import Kind, encode
+from sadik.comms.peers import Peers
+from sadik.comms.transport import Frame
+from sadik.decoding import DECODE_ERRORS
+from sadik.errors import SadikError
+from sadik.features.consistent.messages import DECODER, End, Message
+from sadik.ids import NodeId
+
+log = logging.getLogger("sadik.exact")
+
+Handler = Callable[[Message], None]
+
+_KIND: Final = Kind.EXACT.value
+
+
+class ReplicaSession:
+    """The messages between this node and another one that have the same request id.
+
+    Attributes:
+        handler: Gets each message. The last one is ``End``, unless this side ends the session.
+    """
+
+    def __init__(self, sessions: ReplicaSessions, node: NodeId, number: int) -> None:
+        self.node = node
+        self.number = number
+        self.handler: Handler = lambda message: None
+        self._sessions = sessions
+
+    def send(self, message: Message | bytes) -> bool:
+        """Send a message, perhaps an encoded one. Returns False if the link does not take it."""
+        payload = message if isinstance(message, bytes) else encode(message)
+        return self._sessions.peers.send(self.node, _KIND, self.number, (payload,))
+
+    def listen(self, handler: Handler) -> ReplicaSession:
+        self.handler = handler
+        self._sessions.open[self.node, self.number] = self
+        return self
+
+    def forget(self) -> None:
+        """Stop receiving the messages of this session."""
+        self._sessions.open.pop((self.node, self.number), None)
+
+    def end(self, reason: str, *, is_outbid: bool = False) -> None:
+        """Take no more messages, and tell the other side as soon as the link has room."""
+        self.forget()
+        if not self.send(end := End(reason, is_outbid)) and self._sessions.peers.is_up(self.node):
+            self._sessions.unsent.append((self, end))
+
+
+class ReplicaSessions:
+    """All sessions of one node.
+
+    Args:
+        on_new: Gets the first message of a session that another node begins.
+
+    Attributes:
+        unsent: The ends of sessions for which a link has had no room. A follower would wait for them for
+            ever.
+    """
+
+    def __init__(self, peers: Peers, on_new: Callable[[ReplicaSession, Message], None]) -> None:
+        self.peers = peers
+        self.open: dict[tuple[NodeId, int], ReplicaSession] = {}
+        self.unsent: list[tuple[ReplicaSession, End]] = []
+        self._on_new = on_new
+        peers.on_batch(Kind.EXACT, self._on_messages)
+        peers.watch(lambda identity: None, self._on_link_down)
+
+    def begin(self, node: NodeId, handler: Handler) -> ReplicaSession:
+        return ReplicaSession(self, node, self.peers.next_request()).listen(handler)
+
+    def on_tick(self) -> None:
+        self.unsent = [(session, end) for session, end in self.unsent if not session.send(end)]
+
+    def _on_messages(self, messages: Sequence[tuple[NodeId, Frame]]) -> None:
+        for node, frame in messages:
+            session = self.open.get((node, frame.request))
+            try:
+                message = DECODER.decode(frame.payload)
+                if session is not None:
+                    if isinstance(message, End):
+                        session.forget()
+                    session.handler(message)
+                elif not isinstance(message, End):
+                    self._on_new(ReplicaSession(self, node, frame.request), message)
+            except (SadikError, *DECODE_ERRORS) as error:
+                log.debug("a session with node %s about an exact bucket ends: %s", node, error)
+                ReplicaSession(self, node, frame.request).end(str(error))
+                if session is not None:
+                    session.handler(End(str(error)))
+
+    def _on_link_down(self, node: NodeId, reason: str) -> None:
+        self.unsent = [(session, end) for session, end in self.unsent if session.node != node]
+        for session in [session for session in self.open.values() if session.node == node]:
+            if (node, session.number) in self.open:
+                session.forget()
+                session.handler(End(f"the link broke: {reason}"))

@@ -1,0 +1,568 @@
+"""The owner's side of a term: one ballot for some partitions that have the same replicas.
+
+The owner runs requests on its own records, like a node without others. It stores each write at once, and
+sends it to its followers in the next *round*. An answer waits until a majority has confirmed a round that
+began after the request ran. So nobody hears of a write that may be lost, and no deposed owner answers a read.
+
+A follower counts only once it has the records of all partitions of the term. If the majority needs a follower
+whose copy is long, the owner *divides* the term. So only the partitions that the follower lacks wait.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from collections.abc import Callable, Collection, Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import Final, NamedTuple, Protocol
+
+from sadik.comms.messages import encode
+from sadik.comms.time_limits import TimeLimits
+from sadik.env.clock import Clock
+from sadik.errors import QuorumMissed, StorageError, Unavailable
+from sadik.features.consistent.copying import PATIENCE_PAGES, UnreadableSource, differences
+from sadik.features.consistent.election_schedule import NEVER_NS
+from sadik.features.consistent.hard_state import HardState
+from sadik.features.consistent.messages import (
+    Compare,
+    Confirm,
+    Differences,
+    End,
+    Entry,
+    Join,
+    Message,
+    Origin,
+    Round,
+)
+from sadik.features.consistent.sessions import ReplicaSession, ReplicaSessions
+from sadik.features.consistent.voting import Position, Voter, Voters, is_majority, nodes_of
+from sadik.ids import NodeId, stamp_at
+from sadik.kernels import batch as columns
+from sadik.kernels import collection_index as kernel
+from sadik.node.data.items import KEY_DIGEST_BYTES
+from sadik.node.data.records import EXACT_ACTOR, DotSource
+
+log = logging.getLogger("sadik.exact")
+
+Confirmed = Callable[[Unavailable | None], None]
+"""A callback that gets None once a majority has confirmed, or else an error.
+
+The text of an error does not say whether a write was applied.
+"""
+Used = Callable[[], Iterable[int]]
+"""Gives the partitions that a request has used. Only the division of a term asks."""
+
+OWNER_CHANGED: Final = "the owner of the exact partition has just changed; nothing was done"
+"""The refusal of a request whose term has ended."""
+NO_MAJORITY_NS: Final = 2_000_000_000
+"""An owner gives up after this long without a majority of followers."""
+_INVITE_NS: Final = 250_000_000
+"""The time before a follower that has left is invited again."""
+_QUICK_NS: Final = 3_000_000
+"""Requests wait for the round before theirs only if the last one has taken less time than this."""
+_EXPIRED_MAX: Final = 4096
+"""The most expired fields that one entry removes."""
+_ROUND_BYTES: Final = 1 << 20
+
+
+class TermHost(Protocol):
+    """The part of ``ExactBucket`` that a term uses."""
+
+    me: NodeId
+    hard_state: HardState
+    sessions: ReplicaSessions
+    clock: Clock
+    limits: TimeLimits
+    timeout_ns: int
+    due_ns: int
+    soon: Callable[[Callable[[], None]], object]
+
+    def on_change(self, partitions: Iterable[int]) -> None: ...
+
+    def add_term(self, term: Term) -> None: ...
+
+    def on_confirmed(self, term: Term) -> None: ...
+
+    def on_closed(self, term: Term) -> None: ...
+
+    def doubt(self, partition: int) -> None: ...
+
+
+@dataclass(slots=True)
+class Follower:
+    """A replica as the owner knows it. The owner has such a record of itself, too.
+
+    Attributes:
+        session: None while the replica does not follow.
+        incarnation: 0 until the replica has answered.
+        is_whole: The replica follows, and has all records.
+        is_full: Its memory is full, as of its last answer.
+        left: The partitions that the replica still copies, as of its last question.
+        answered, confirmed: The last round that the replica has answered, and the last one that counts.
+        silent_ns: The time since which an answer is due; 0 if none is.
+    """
+
+    session: ReplicaSession | None = None
+    incarnation: int = 0
+    is_whole: bool = False
+    is_full: bool = False
+    left: Sequence[int] = ()
+    answered: int = 0
+    confirmed: int = 0
+    silent_ns: int = 0
+    invite_ns: int = 0
+
+
+class _RoundWaiter(NamedTuple):
+    round: int
+    deadline_ns: int
+    done: Confirmed
+    used: Used | None
+
+
+class Term(DotSource):
+    """The owner's state for some partitions under one ballot. It also mints their stamps.
+
+    Args:
+        bases: The position from which each partition goes on.
+        position: The first position of the term.
+        is_salvaged: The copy may lack records, because a majority has lost data.
+        patience: The pages that followers may copy before a term that is not open is divided.
+
+    Attributes:
+        wanted: The replicas by the layout. The first one should be the owner.
+        is_open: Requests may run, because a majority follows.
+        is_idle: The term needs no ticks until something wakes it.
+    """
+
+    def __init__(
+        self,
+        host: TermHost,
+        bases: dict[int, Position],
+        position: Position,
+        wanted: tuple[NodeId, ...],
+        *,
+        is_salvaged: bool,
+        patience: int = PATIENCE_PAGES,
+    ) -> None:
+        super().__init__(EXACT_ACTOR, 0)
+        self.partitions = sorted(bases)
+        self.wanted = wanted
+        self.is_salvaged = is_salvaged
+        self.is_open = self.is_idle = self.is_retiring = self.is_closed = False
+        self.hard_state = host.hard_state
+        self.cursor = self.hard_state.new_cursor(position, self.partitions[0])
+        self._host = host
+        self._bases = bases
+        self._patience, self._pages = patience, 0
+        self._own = Follower(incarnation=self.hard_state.incarnation, is_whole=True)
+        self._followers = {node: Follower() for node in (*wanted, *nodes_of(position.voters))}
+        self._followers[host.me] = self._own
+        self._minted = position.stamp
+        # Round 1 is the invitation of the followers. The voters change only after a confirmed round.
+        self._round = self._voters_round = 1
+        self._confirmed = self._flushed = 0
+        self._entries: list[Entry] = []
+        self._is_due = self._is_quick = False
+        # The next time to look at the voters, and for a better owner.
+        self._review_ns = 0
+        # The round whose time is being measured, and when it was sent.
+        self._timed_round = self._timed_ns = 0
+        self._waiters: deque[_RoundWaiter] = deque()
+        self._majority_seen_ns = self._begun_ns = host.clock.monotonic_ns()
+
+    def begin(self) -> None:
+        """Store the first position, and invite the followers. Raises ``StorageError``."""
+        self.hard_state.settle(self.partitions, self.cursor)
+        self.hard_state.save()
+        self.invite(self._majority_seen_ns)
+        self._update_open()
+        self.hard_state.when_durable(partial(self._count, self._own, 1))
+
+    # Requests.
+
+    def stamp_above(self, stamp: int) -> int:
+        """A stamp above all that the partitions ever had, whatever the wall clock says."""
+        self._minted = max(self._minted + 1, stamp + 1, stamp_at(self._host.clock.wall_ms()))
+        return self._minted
+
+    def expire_fields(self, digest: bytes, collection: kernel.CollectionIndex, now_ms: int) -> None:
+        """Remove the expired fields of a hash by entries, so that no later owner shows them again."""
+        while found := collection.expired(now_ms, _EXPIRED_MAX):
+            fields = [digest[:KEY_DIGEST_BYTES] + low for low, _ in found]
+            self.write(None, b"", fields)
+            # The hash may have left the node's index.
+            for place in fields:
+                collection.remove(place)
+
+    def write(
+        self,
+        batch: columns.Batch | None,
+        packet: bytes,
+        removed: Sequence[bytes] = (),
+        *,
+        stamp: int = 0,
+        voters: Voters | None = None,
+    ) -> None:
+        """Store one entry here, and have it sent in the next round.
+
+        Args:
+            batch, packet: The same version sets, for the engine and for the followers.
+            stamp: The greatest stamp in the sets, unless this term has minted it.
+        Raises:
+            StorageError: Nothing was stored.
+        """
+        stamp = self.stamp_above(stamp)
+        self.hard_state.append(self.cursor, stamp, batch, removed, voters)
+        self._entries.append(Entry(stamp, packet, list(removed), voters))
+        if sum([len(entry.packet) for entry in self._entries]) > _ROUND_BYTES:
+            self._send_round()
+        self._flush_soon()
+
+    def confirm(self, done: Confirmed, deadline_ns: int, used: Used | None = None) -> None:
+        """Call ``done`` once a majority has all entries so far, and has followed this owner until now."""
+        if self.is_closed:
+            done(self._quorum_error("the owner has changed"))
+            return
+        self._waiters.append(_RoundWaiter(self._round + 1, deadline_ns, done, used))
+        self._flush_soon()
+
+    def _flush_soon(self) -> None:
+        if not self._is_due:
+            self._is_due = True
+            self._host.soon(self.flush)
+            self.wake()
+
+    def flush(self) -> None:
+        """Send the next round now, if anything waits for it."""
+        if not self._is_due or self.is_closed:
+            return
+        # A round costs more than an operation does, so requests gather while a quick round is under way.
+        # They also gather during the own sync, because no disk would take them before its end.
+        is_syncing = max(self._own.confirmed, self._confirmed) < self._flushed
+        if (self._confirmed >= self._timed_round or not self._is_quick) and not is_syncing:
+            self._is_due = False
+            if self._confirmed >= self._timed_round:
+                self._timed_round, self._timed_ns = self._round + 1, self._host.clock.monotonic_ns()
+            self._send_round()
+            self._flushed = self._round
+            self.hard_state.when_durable(partial(self._count, self._own, self._round))
+
+    def _send_round(self) -> None:
+        self._round += 1
+        payload, self._entries = encode(Round(self._round, self._entries)), []
+        for follower in self._followers.values():
+            if follower.session is not None and not follower.session.send(payload):
+                self._drop(follower, "the queue to the follower is full")
+
+    # Followers.
+
+    def invite(self, now_ns: int) -> bool:
+        """Invite the linked replicas that do not follow. Returns whether there were any."""
+        sessions, has_invited = self._host.sessions, False
+        for node, follower in self._followers.items():
+            is_free = follower is not self._own and follower.session is None and now_ns >= follower.invite_ns
+            if is_free and sessions.peers.is_up(node) and not self.is_closed:
+                has_invited = True
+                if self._entries:
+                    self._send_round()
+                bases = [self._bases[one] for one in self.partitions]
+                changed = self.hard_state.changed[self.partitions].tolist()
+                origins = list(map(Origin, self.partitions, bases, changed))
+                follower.session = sessions.begin(node, partial(self._on_message, follower))
+                follower.answered = follower.silent_ns = 0
+                if not follower.session.send(
+                    Join(self.hard_state.bucket.name, self._round, self.cursor.position, origins)
+                ):
+                    self._drop(follower, "the queue to the follower is full")
+        return has_invited
+
+    def _drop(self, follower: Follower, reason: str) -> None:
+        if follower.session is not None:
+            follower.session.end(reason)
+        follower.session, follower.is_whole, follower.left = None, False, ()
+        follower.invite_ns = self._host.clock.monotonic_ns() + _INVITE_NS
+        self.wake()
+        self._update_open()
+
+    def _on_message(self, follower: Follower, message: Message) -> None:
+        if isinstance(message, Confirm):
+            follower.answered, follower.silent_ns = message.round, 0
+            if message.incarnation != follower.incarnation:
+                follower.incarnation, follower.confirmed, self._review_ns = message.incarnation, 0, 0
+            if message.is_whole:
+                if not follower.is_whole or follower.is_full != message.is_full:
+                    follower.is_whole, follower.is_full, follower.left = True, message.is_full, ()
+                    self._update_open()
+                self._count(follower, message.round)
+        elif isinstance(message, Compare):
+            self._compare(follower, message)
+        elif isinstance(message, End):
+            follower.session = None
+            self._drop(follower, message.reason)
+            if message.is_outbid:
+                # That replica can never follow this ballot, so the partitions need a higher one.
+                self.retire()
+
+    def _compare(self, follower: Follower, message: Compare) -> None:
+        if self._entries:
+            # The follower must have all entries that the page shows.
+            self._send_round()
+        follower.left = message.left
+        self._pages = 0 if self.is_open else self._pages + 1
+        if self._pages > self._patience and not self.is_retiring and (groups := self._groups()):
+            self._divide(groups)
+            return
+        try:
+            found = differences(self.hard_state, message.ranges, skips_unreadable=self.is_salvaged)
+        except UnreadableSource as error:
+            self._host.doubt(error.partition)
+            return
+        if follower.session is not None and not follower.session.send(Differences(found)):
+            self._drop(follower, "the queue to the follower is full")
+
+    def _groups(self) -> list[list[int]]:
+        """Divide the partitions into those that a majority has, the one being copied, and the rest.
+
+        The result is empty if no division would help.
+        """
+        agreed, lacking = self._up_to_date_voters(), dict[int, None]()
+        copying = [(node, one) for node, one in self._followers.items() if one.left]
+        for node, follower in sorted(copying, key=lambda pair: len(pair[1].left)):
+            agreed.append(Voter(node, follower.incarnation))
+            lacking |= dict.fromkeys(follower.left)
+            if is_majority(self.cursor.voters, agreed):
+                late = [one for one in lacking if one in self._bases]
+                groups = [[one for one in self.partitions if one not in lacking], late[:1], late[1:]]
+                groups = [group for group in groups if group]
+                return groups if len(groups) > 1 else []
+        return []
+
+    def _divide(self, groups: list[list[int]]) -> None:
+        """Go on as several terms. They have the same ballot, so they need no election."""
+        waiters, self._waiters = self._waiters, deque()
+        position = self.cursor.position._replace(stamp=self.stamp_above(0))
+        self.close("the owner divides its term")
+        parts = [
+            Term(
+                self._host,
+                {one: self._bases[one] for one in group},
+                position,
+                self.wanted,
+                is_salvaged=self.is_salvaged,
+                patience=2 * self._patience,
+            )
+            for group in groups
+        ]
+        for part in parts:
+            # A part that cannot be stored is closed, and an election follows.
+            with suppress(StorageError):
+                self._host.add_term(part)
+        for waiter in waiters:
+            used = {*(self.partitions if waiter.used is None else waiter.used())}
+            _confirm_in_all([part for part in parts if not used.isdisjoint(part.partitions)], waiter, None)
+
+    def _up_to_date_voters(self) -> list[Voter]:
+        return [
+            Voter(node, follower.incarnation)
+            for node, follower in self._followers.items()
+            if follower.is_whole
+        ]
+
+    def _update_open(self) -> None:
+        self._review_ns = 0
+        is_open = not self.is_retiring and is_majority(self.cursor.voters, self._up_to_date_voters())
+        roomy = [voter for voter in self._up_to_date_voters() if not self._followers[voter.node].is_full]
+        if is_open and not is_majority(self.cursor.voters, roomy):
+            self.hard_state.store.memory.full_terms.add(self)
+        else:
+            self.hard_state.store.memory.full_terms.discard(self)
+        if is_open != self.is_open:
+            self.is_open = is_open
+            self._host.on_change(self.partitions)
+
+    def _count(self, follower: Follower, number: int) -> None:
+        """A replica has stored a round. Answer the requests that a majority has confirmed now."""
+        follower.confirmed = max(follower.confirmed, number)
+        if number <= self._confirmed or self.is_closed:
+            return
+        followers, reached = self._followers, number
+        for voters in self.cursor.voters:
+            rounds = sorted(
+                [
+                    followers[node].confirmed * (followers[node].incarnation == incarnation)
+                    for node, incarnation in voters
+                ]
+            )
+            reached = min(reached, rounds[(len(rounds) - 1) // 2])
+        if self._confirmed < self._timed_round <= reached:
+            self._is_quick = self._host.clock.monotonic_ns() - self._timed_ns < _QUICK_NS
+        is_first, self._confirmed = reached and not self._confirmed, max(self._confirmed, reached)
+        if is_first:
+            self._host.on_confirmed(self)
+        if self._is_due:
+            self._host.soon(self.flush)
+        waiters = self._waiters
+        while waiters and waiters[0].round <= reached:
+            _tell(waiters.popleft().done, None)
+
+    def _quorum_error(self, why: str) -> QuorumMissed:
+        voters = self.cursor.voters[-1]
+        reasons = tuple(
+            (str(node), "it has not confirmed" if one.is_whole else "it does not follow")
+            for node, _ in voters
+            if (one := self._followers[node]).confirmed < self._round
+        )
+        return QuorumMissed(
+            f"no majority of the exact partition has confirmed, {why}",
+            required=len(voters) // 2 + 1,
+            received=len(voters) - len(reasons),
+            reasons=reasons,
+        )
+
+    # Time.
+
+    def wake(self) -> None:
+        if self.is_idle:
+            self.is_idle, self._majority_seen_ns = False, self._host.clock.monotonic_ns()
+            self._host.due_ns = 0
+
+    def on_news(self) -> None:
+        """A link, the layout or the health of a node has changed."""
+        self._review_ns = 0
+        self.wake()
+
+    def on_tick(self, now_ns: int, degraded: Collection[NodeId]) -> None:
+        """End overdue waits, look after the followers, and move the voters towards the wanted replicas."""
+        if overdue := [waiter for waiter in self._waiters if waiter.deadline_ns <= now_ns]:
+            self._waiters = deque(waiter for waiter in self._waiters if waiter.deadline_ns > now_ns)
+            error = self._quorum_error("the time is over")
+            for waiter in overdue:
+                _tell(waiter.done, error)
+        extra_ns = self._host.limits.extra_ns()
+        for follower in self._followers.values():
+            if follower.session is not None and follower.answered < self._round:
+                follower.silent_ns = follower.silent_ns or now_ns
+                if now_ns - follower.silent_ns > max(self._host.timeout_ns, NO_MAJORITY_NS) + extra_ns:
+                    self._drop(follower, "the follower has been silent for too long")
+        if self.is_closed:
+            return
+        if self.is_open or self._will_open():
+            self._majority_seen_ns = now_ns
+        elif now_ns - self._majority_seen_ns > NO_MAJORITY_NS + extra_ns:
+            self.close("no majority follows")
+        if self.is_open and self._confirmed >= self._voters_round:
+            if now_ns >= self._review_ns:
+                self._review(now_ns, degraded)
+            if self._review_ns == NEVER_NS and not (self._waiters or self._is_due):
+                self.is_idle = self.is_complete() and all(
+                    one.answered == self._round for one in self._followers.values() if one.session is not None
+                )
+
+    def _will_open(self) -> bool:
+        """Whether a majority has all records, or is copying them."""
+        followers = self._followers.items()
+        copying = [Voter(node, one.incarnation) for node, one in followers if one.session and one.answered]
+        return is_majority(self.cursor.voters, [*self._up_to_date_voters(), *copying])
+
+    def _review(self, now_ns: int, degraded: Collection[NodeId]) -> None:
+        """Change the voters, and leave the term to a better owner.
+
+        A new term stays. So the partitions work most of the time if the first replica loses its elections.
+        """
+        has_changed = self._change_voters()
+        old_ns = self._begun_ns + NO_MAJORITY_NS + 2 * self._host.limits.extra_ns()
+        if now_ns <= old_ns and self._host.me in self.wanted:
+            self._review_ns = 0 if has_changed else old_ns
+        elif self._has_successor(degraded):
+            self.retire()
+        else:
+            self._review_ns = 0 if has_changed else NEVER_NS
+
+    def is_complete(self) -> bool:
+        """Whether requests run, and each replica with a link has all records."""
+        is_up = self._host.sessions.peers.is_up
+        return self.is_open and all(one.is_whole or not is_up(node) for node, one in self._followers.items())
+
+    def _wanted_voters(self) -> tuple[Voter, ...]:
+        """The wanted replicas, each with the incarnation in which it follows, or in which it is a voter."""
+        incarnations = dict(self.cursor.voters[-1]) | dict(self._up_to_date_voters())
+        return tuple(sorted(Voter(node, incarnations.get(node, 0)) for node in self.wanted))
+
+    def _change_voters(self) -> bool:
+        """Take the next step towards the wanted voters, if there is one. A new voter copies all first."""
+        voters, whole, wanted = self.cursor.voters, self._up_to_date_voters(), self._wanted_voters()
+        if len(voters) > 1:
+            following = voters[1:]
+        elif wanted != voters[0] and {*wanted} <= {*voters[0], *whole} and is_majority((wanted,), whole):
+            following = (voters[0], wanted)
+        else:
+            for node in sorted(self._followers.keys() - {self._host.me, *self.wanted, *nodes_of(voters)}):
+                self._drop(self._followers.pop(node), "the follower is no replica any more")
+            return False
+        with suppress(StorageError):
+            self.write(None, b"", voters=following)
+            self._voters_round = self._round + 1
+            self._update_open()
+        return True
+
+    def _has_successor(self, degraded: Collection[NodeId]) -> bool:
+        """Whether the first replica can take over, or any replica if this node is degraded or no replica."""
+        if self.cursor.voters != (self._wanted_voters(),) or self._confirmed < self._voters_round:
+            return False
+        whole = dict(self._up_to_date_voters())
+        healthy = [node for node in self.wanted if node in whole and node not in degraded]
+        me = self._host.me
+        return bool(healthy) and healthy[0] != me and (healthy[0] == self.wanted[0] or me not in healthy)
+
+    # The end.
+
+    def retire(self) -> None:
+        """Take no more requests, and close once those under way are confirmed."""
+        if self.is_retiring:
+            return
+        self.is_retiring = True
+        self._update_open()
+        deadline_ns = self._host.clock.monotonic_ns() + NO_MAJORITY_NS + self._host.limits.extra_ns()
+        self.confirm(lambda error: self.close("the owner retires", is_clean=error is None), deadline_ns)
+
+    def close(self, reason: str, *, is_clean: bool = False) -> None:
+        """Give up the ownership. ``is_clean`` says that a majority has confirmed all requests."""
+        if self.is_closed:
+            return
+        self.is_closed = self.is_retiring = True
+        error = None if is_clean else self._quorum_error(reason)
+        for follower in self._followers.values():
+            self._drop(follower, reason)
+        self._host.on_closed(self)
+        waiters, self._waiters = self._waiters, deque()
+        for waiter in waiters:
+            _tell(waiter.done, error)
+
+
+def outcome_of(error: Unavailable, *, wrote: bool) -> Unavailable:
+    """The error of a request that no majority has confirmed, with the outcome for its client."""
+    text = f"{error}; {'may have been applied' if wrote else 'nothing was read'}"
+    if not isinstance(error, QuorumMissed):
+        return Unavailable(text, maybe_applied=wrote)
+    return QuorumMissed(
+        text, maybe_applied=wrote, required=error.required, received=error.received, reasons=error.reasons
+    )
+
+
+def _confirm_in_all(terms: Sequence[Term], waiter: _RoundWaiter, error: Unavailable | None) -> None:
+    """Answer a request of a divided term once the parts that it has used have confirmed it."""
+    if terms and error is None:
+        terms[0].confirm(partial(_confirm_in_all, terms[1:], waiter), waiter.deadline_ns, waiter.used)
+    else:
+        _tell(waiter.done, error)
+
+
+def _tell(done: Confirmed, error: Unavailable | None) -> None:
+    try:
+        done(error)
+    except Exception:
+        # Other requests wait for the same round.
+        log.exception("the answer to a request in an exact bucket was not taken")

@@ -1,0 +1,501 @@
+"""Takes a bucket through the phases of a conversion. The node that does so is the *driver*.
+
+The members copy the keys while clients write. A short pause follows, for the last changes and a two-phase
+commit. Until the driver switches, the bucket is untouched, and any failure only calls the conversion off.
+
+A bucket without records needs no copy, so it keeps its generation.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import Counter
+from collections.abc import Awaitable, Callable, Coroutine
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from sadik.comms.endpoint import all_replies
+from sadik.comms.peers import Peers
+from sadik.env.awaiting import until
+from sadik.errors import InvalidRequest, LimitReached, SadikError, StorageError, Unavailable
+from sadik.features.consistent.records import ExactRecords
+from sadik.features.conversions.messages import Action, ConvertReply, ConvertRequest, Step
+from sadik.features.conversions.participant import ConversionParticipant
+from sadik.features.keyspace.flushing import BucketFlusher
+from sadik.features.keyspace.messages import PauseReply
+from sadik.features.keyspace.pauses import WritePauses, being_converted
+from sadik.features.keyspace.requests import NOTHING_DONE
+from sadik.ids import NodeId
+from sadik.members.membership import Membership
+from sadik.members.view import View
+from sadik.node import levels
+from sadik.node.background import WorkProgress
+from sadik.node.buckets.facts import Conversion, ConversionPhase, spare_of
+from sadik.node.buckets.registry import BucketProperties
+from sadik.node.data.store import Store
+from sadik.node.hooks import Feature
+from sadik.node.quorums.options import RequestOptions
+from sadik.node.room import shortages
+
+log = logging.getLogger("sadik.buckets")
+
+_BEGUN: Final = WorkProgress("conversion")
+
+
+class ConversionProgress(NamedTuple):
+    """The state of a conversion at its driver.
+
+    Attributes:
+        work: The progress of the copy and its comparison.
+        waits: The reason why a paused conversion does not go on, or empty.
+    """
+
+    bucket: bytes
+    work: WorkProgress = _BEGUN
+    waits: str = ""
+
+
+class _Outdated(Unavailable):
+    """Clients have changed the bucket in a way that needs another attempt."""
+
+
+_CALLED_OFF: Final = "an operator or another node has called the conversion off"
+_ATTEMPTS: Final = 5
+_CATCH_UPS_MAX: Final = 8
+_CAUGHT_UP_NS: Final = 50_000_000
+"""The pause begins once the members need less than this for the changes of the last round."""
+_PAUSED_MS: Final = 10_000
+"""The limit of a step that clients wait for."""
+_SEND_WEIGHT: Final = 2
+"""Sending a record takes about this many times as long as comparing it."""
+_RETRY_NS: Final = 1_000_000_000
+_ONE_TABLE: Final = 1.75
+"""A bucket that is together has one table in the index. A node keeps memory free for a larger copy of it."""
+_HINTS_ROUNDS: Final = 40
+_PAUSED_HINTS_ROUNDS: Final = 4
+_HINTS_PAUSE_S: Final = 0.25
+_MOVE_MS: Final = 10_000
+_MOVE_ROUND_TRIPS: Final = 20
+_OPEN_MS: Final = 10_000
+_OPEN_ROUND_TRIPS: Final = 12
+"""Enough for two elections, because the first one may fail."""
+
+
+def _replicas(view: View, properties: BucketProperties) -> Counter[NodeId]:
+    """Each node's share of a bucket, in partitions. The one partition of ``together`` counts for all."""
+    primaries = view.targets(properties.n).primaries
+    if properties.together:
+        primaries = primaries[[properties.partition or 0] * len(primaries)]
+    return Counter([view.nodes[number] for number in primaries.ravel().tolist()])
+
+
+class Conversions(Feature):
+    """Drives conversions, and takes them up again after a failure.
+
+    Attributes:
+        waits: By bucket, the reason why a conversion that this node drives does not go on.
+    """
+
+    def __init__(
+        self,
+        members: Membership,
+        store: Store,
+        pauses: WritePauses,
+        participant: ConversionParticipant,
+        flusher: BucketFlusher,
+        exact: ExactRecords,
+        peers: Peers,
+    ) -> None:
+        self.waits: dict[bytes, str] = {}
+        self._me = peers.node
+        self._members = members
+        self._store, self._buckets = store, store.buckets
+        self._pauses = pauses
+        self._participant = participant
+        self._now_ns = store.clock.monotonic_ns
+        self._flusher = flusher
+        self._exact = exact
+        self._is_up, self._limits = peers.is_up, peers.limits
+        self._tasks: dict[bytes, asyncio.Task[None]] = {}
+        self._unfinished = {name: None for name, one in self._buckets.by_name.items() if one.conversion}
+        self._retry_ns = 0
+        self._progress: dict[bytes, WorkProgress] = {}
+        participant.on_cancel.subscribe(self._cancel_here)
+        pauses.on_told = self._yield_to_driver
+
+    def work_in_progress(self) -> list[WorkProgress]:
+        return [conversion.work for conversion in self.progress()]
+
+    def stop(self) -> None:
+        self._participant.stop()
+        for task in self._tasks.values():
+            task.cancel()
+
+    def progress(self) -> list[ConversionProgress]:
+        """The conversions that this node drives."""
+        return [
+            ConversionProgress(name, self._progress.get(name, _BEGUN), self.waits.get(name, ""))
+            for name in self._buckets.converted
+            if self._record(name).driver == self._me
+        ]
+
+    def check(self, name: bytes) -> None:
+        """Raise ``Unavailable`` if a conversion of a bucket cannot begin now."""
+        if self._buckets.get(name).is_converted:
+            raise being_converted(name)
+        try:
+            self._require_all_members()
+        except Unavailable as error:
+            raise Unavailable(f"{error}; {NOTHING_DONE}") from None
+
+    async def run(self, name: bytes, target: BucketProperties | None) -> None:
+        """Give a bucket other properties, or remove it. The work goes on if the caller is cancelled.
+
+        Raises:
+            InvalidRequest, LimitReached: The keys cannot be copied now. The bucket is as it was.
+            Unavailable: A node has failed. The error says whether the conversion goes on later.
+        """
+        while (earlier := self._tasks.get(name)) is not None and not self._buckets.get(name).is_converted:
+            await asyncio.wait([earlier])
+        self.check(name)
+        self._buckets.check_room(name)
+        task = self._spawn(name, self._begin(name, b"" if target is None else msgspec.json.encode(target)))
+        await asyncio.wait([task])
+        if task.cancelled():
+            raise Unavailable("another node has changed the bucket at the same time", maybe_applied=True)
+        task.result()
+
+    async def cancel(self, name: bytes) -> bool:
+        """Call off the conversion of a bucket; False if there is none.
+
+        Raises:
+            InvalidRequest: The copy is complete, so it is too late.
+            Unavailable: The driver does not answer.
+        """
+        if not self._buckets.get(name).is_converted:
+            return False
+        known = self._record(name)
+        request = ConvertRequest(name, known.stamp, Step(Action.CANCEL))
+        await self._participant.endpoint.call(known.driver, request, timeout_ms=_PAUSED_MS)
+        await self._announce(name)
+        return True
+
+    def _cancel_here(self, name: bytes) -> None:
+        known = self._buckets.get(name).conversion
+        if known is None or known.phase != ConversionPhase.COPYING or known.stops_writes:
+            raise InvalidRequest("the keys are copied already, so the conversion cannot be called off")
+        self._buckets.convert(name, known.called_off())
+
+    async def wait_for_move(self) -> None:
+        """Wait some time for the move that another N has begun, because no keys are copied during it."""
+        await until(
+            lambda: self._members.view.layout.is_settled, _MOVE_MS + self._limits.extra_ms(_MOVE_ROUND_TRIPS)
+        )
+
+    async def remove_unused(self, spare: bytes) -> None:
+        """Remove a spare bucket that no conversion uses. Raises ``Unavailable``."""
+        self._require_all_members()
+        with self._pauses.writing([name for name in self._buckets.paused if spare_of(name) == spare]):
+            await self._remove_spare(spare)
+
+    # Failures.
+
+    def on_bucket(self, name: bytes) -> None:
+        """A fact of a bucket has changed."""
+        self._participant.on_bucket(name)
+        if self._buckets.get(name).conversion is not None:
+            self._unfinished[name] = None
+
+    def on_tick(self, now_ns: int) -> None:
+        """Go on with conversions that nobody drives."""
+        if self._unfinished and now_ns >= self._retry_ns:
+            self._retry_ns = now_ns + _RETRY_NS
+            for name in [name for name in self._unfinished if name not in self._tasks]:
+                try:
+                    self._resume(name)
+                except StorageError as error:
+                    self.waits[name] = str(error)
+
+    def _resume(self, name: bytes) -> None:
+        known, spare = self._record(name), self._buckets.get(spare_of(name))
+        is_own, members = known.driver == self._me, self._members.present()
+        if known.phase == ConversionPhase.OVER:
+            self.waits.pop(name, None)
+            if is_own and spare.stored and not spare.is_removed:
+                self._spawn(name, self._remove_spare(spare.name))
+            else:
+                del self._unfinished[name]
+        elif known.phase <= ConversionPhase.PAUSED:
+            # The driver switches only after this node has confirmed a later phase.
+            has_vote = not known.generation or self._buckets.get(name).has_staged(known.stamp)
+            is_orphaned = not self._is_up(known.driver)
+            if is_own or (is_orphaned and has_vote):
+                self._buckets.convert(name, known.called_off())
+            elif is_orphaned:
+                self._spawn(name, self._call_off_orphan(name, known))
+        elif known.is_switching and not (is_own or self._is_up(known.driver)):
+            self._spawn(name, self._end(name, known))
+        elif is_own:
+            self._spawn(name, self._go_on(name, known))
+        elif known.driver not in members and self._me == min(members, default=None):
+            self._buckets.convert(name, replace(known, takeovers=known.takeovers + 1, driver=self._me))
+
+    def _spawn(self, name: bytes, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        task = self._tasks[name] = asyncio.get_running_loop().create_task(work)
+        task.add_done_callback(partial(self._on_end, name))
+        return task
+
+    def _on_end(self, name: bytes, task: asyncio.Task[None]) -> None:
+        del self._tasks[name]
+        self._progress.pop(name, None)
+        if task.cancelled() or (error := task.exception()) is None:
+            return
+        if not isinstance(error, SadikError):
+            log.error("the conversion of bucket %r has failed", name, exc_info=error)
+        reason = str(error).partition(";")[0]
+        if self._buckets.get(name).is_converted and reason != self.waits.get(name):
+            self.waits[name] = reason
+            log.warning("the conversion of bucket %s waits: %s", repr(name)[1:], reason)
+
+    async def _yield_to_driver(self, name: bytes) -> None:
+        """End this node's work on a bucket before another driver begins."""
+        known = self._record(name)
+        if known.driver != self._me and not known.is_switching and (task := self._tasks.get(name)):
+            task.cancel()
+            await asyncio.wait([task])
+
+    # The phases.
+
+    async def _begin(self, name: bytes, target: bytes) -> None:
+        try:
+            own = await self._decide(name, target)
+        except SadikError as error:
+            await self._announce(name)
+            kind = type(error) if isinstance(error, InvalidRequest) else Unavailable
+            raise kind(f"{str(error).partition(';')[0]}; {NOTHING_DONE}") from error
+        try:
+            await self._go_on(name, own)
+        except SadikError as error:
+            text = f"{str(error).partition(';')[0]}; requests to the bucket wait until the change has gone on"
+            raise Unavailable(f"{text}, which it does by itself", maybe_applied=True) from error
+
+    async def _decide(self, name: bytes, target: bytes) -> Conversion:
+        """Bring a conversion to the phase from which nobody calls it off."""
+        copies, attempts = False, 0
+        while True:
+            # Commands of several steps can end during the hold. The conversion would stop them half way.
+            replies = await self._pauses.hold(name, self._require_all_members())
+            if self._buckets.get(name).is_converted:
+                raise being_converted(name)
+            copies |= bool(target) and any(one.has_records for one in replies.values())
+            try:
+                return await self._attempt(name, target, copies=copies)
+            except _Outdated:
+                copies, attempts = True, attempts + 1
+                if attempts == _ATTEMPTS:
+                    raise
+
+    async def _attempt(
+        self, name: bytes, target: bytes, *, copies: bool, has_spare: bool = False
+    ) -> Conversion:
+        bucket = self._buckets.get(name)
+        stamp = max(self._store.stamp_above(0), bucket.conversion.stamp + 1 if bucket.conversion else 0)
+        own = Conversion(stamp, ConversionPhase.PAUSED, 0, self._me, has_spare, target)
+        if copies:
+            self._members.check_level(levels.GENERATIONS, "conversions of buckets with keys")
+            own = replace(own, phase=ConversionPhase.COPYING, generation=bucket.generation + 1)
+        self._buckets.convert(name, own)
+        floor = self._buckets.source_of(name).floor
+        try:
+            return await (self._copy(name, own, floor) if copies else self._pause_empty(name, own))
+        except SadikError as error:
+            if (known := self._record(name)).stamp != stamp or known.phase > ConversionPhase.PREPARED:
+                raise Unavailable(_CALLED_OFF) from error
+            self._buckets.convert(name, known.called_off())
+            if copies:
+                # The replies bring a flush that this node has not heard of.
+                await self._announce(name)
+                if self._buckets.source_of(name).floor != floor:
+                    raise _Outdated("the bucket was flushed during each attempt") from error
+            raise
+
+    async def _pause_empty(self, name: bytes, own: Conversion) -> Conversion:
+        await self._tell(name, own)
+        await self._without_hints(name, own, _HINTS_ROUNDS)
+        own = self._advance(name, own, ConversionPhase.PREPARED)
+        replies = await self._tell(name, own)
+        if own.target and any(one.has_records for one in replies.values()):
+            raise _Outdated("the bucket has just got its first keys")
+        return self._advance(name, own, ConversionPhase.FILLING)
+
+    async def _copy(self, name: bytes, own: Conversion, floor: int) -> Conversion:
+        """Have all members stage a whole copy of a bucket, and switch this node to it."""
+        bucket, target = self._buckets.get(name), own.properties
+        assert target is not None
+        replies = await self._without_hints(name, own, _HINTS_ROUNDS)
+        if not await until(lambda: self._members.view.layout.is_settled, 1000 + self._limits.extra_ms(2)):
+            raise InvalidRequest("the data of the last layout is still moving, as `sadik moves` shows")
+        self._check_room(name, target, replies)
+        was_undecided, layout = bucket.is_undecided, self._members.view.layout.mark
+
+        async def ask(action: Action, stamp: int = 0) -> list[ConvertReply]:
+            request = ConvertRequest(name, own.stamp, Step(action, layout, floor, stamp))
+            timeout_ms = None if own.phase == ConversionPhase.COPYING else _PAUSED_MS
+            outcomes = await self._participant.endpoint.ask_all(replies, request, timeout_ms=timeout_ms)
+            self._check_own(name, own)
+            return list(all_replies(outcomes).values())
+
+        await ask(Action.STAGE)
+        held = sum(one.usage.held.records for one in replies.values() if one.usage)
+        await self._copy_pages(name, ask, held / self._members.view.effective_n(bucket.properties.n))
+        await self._without_hints(name, own, _HINTS_ROUNDS)
+        for _ in range(_CATCH_UPS_MAX):
+            began_ns = self._now_ns()
+            await ask(Action.CATCH_UP)
+            if self._now_ns() - began_ns < _CAUGHT_UP_NS + self._limits.extra_ns(2):
+                break
+
+        await self._pauses.hold(name, self._require_all_members())
+        own = self._advance(name, own, ConversionPhase.PAUSED)
+        await self._tell(name, own)
+        await self._without_hints(name, own, _PAUSED_HINTS_ROUNDS)
+        await ask(Action.SEAL)
+        stamp = max(one.stamp for one in await ask(Action.FINISH))
+        own = self._advance(name, own, ConversionPhase.PREPARED)
+        await ask(Action.PREPARE, stamp)
+
+        if was_undecided and not target.updates and bucket.properties.updates == "one":
+            # A transaction has given the bucket one coordinator meanwhile.
+            target = replace(target, updates="one")
+        own, floor = replace(own, phase=ConversionPhase.SWITCHED), 0 if target.consistent else floor
+        facts = {"conversion": own, "generation": own.generation, "floor": floor}
+        self._buckets.set_properties(name, target, self._store.stamp_above(0), **facts)
+        return own
+
+    async def _copy_pages(
+        self, name: bytes, ask: Callable[[Action], Awaitable[list[ConvertReply]]], records: float
+    ) -> None:
+        """Wait until all pages are sent and compared, and note the progress."""
+        began_ns, replies = self._now_ns(), await ask(Action.COPY)
+        while not all(one.is_copied for one in replies):
+            done = sum(_SEND_WEIGHT * one.sent + one.checked for one in replies)
+            part = done / (_SEND_WEIGHT + 1) / max(1, records)
+            self._progress[name] = WorkProgress.of(_BEGUN.name, part, self._now_ns() - began_ns)
+            replies = await ask(Action.COPY)
+        self._progress[name] = WorkProgress.of(_BEGUN.name, 1, 0)
+
+    async def _without_hints(self, name: bytes, own: Conversion, rounds: int) -> dict[NodeId, PauseReply]:
+        """The state of a bucket at each node, once no hint has a write that all replicas may lack."""
+        for _ in range(rounds):
+            replies = await self._tell(name, own)
+            if not (keepers := [node for node, reply in replies.items() if reply.has_hints]):
+                return replies
+            await asyncio.sleep(_HINTS_PAUSE_S)
+        raise Unavailable(f"node {keepers[0]} has hints to deliver, as `sadik hints --wait` shows")
+
+    def _check_room(self, name: bytes, target: BucketProperties, replies: dict[NodeId, PauseReply]) -> None:
+        """Raise ``LimitReached`` unless the copy fits."""
+        view, usages = self._members.view, {node: one.usage for node, one in replies.items() if one.usage}
+        held, gained = _replicas(view, self._buckets.get(name).properties), _replicas(view, target)
+        if found := shortages(usages, held, gained, _ONE_TABLE if target.together else 1):
+            raise LimitReached(f"for a copy of the bucket, {found[0]}")
+
+    async def _call_off_orphan(self, name: bytes, known: Conversion) -> None:
+        """Call off a copy whose driver is down, although this node has no part in it.
+
+        The driver may have gone on without this node. But then the other members have a later phase.
+        """
+        others = self._members.present() - {known.driver, self._me}
+        # A node that has just joined may only lack its link to the driver.
+        if self._members.view.me >= 0 or known.driver not in self._members.present():
+            await self._pauses.tell(name, others)
+            if self._record(name) == known:
+                self._buckets.convert(name, known.called_off())
+
+    async def _go_on(self, name: bytes, own: Conversion) -> None:
+        """End a conversion that only its driver can end, also after a restart or a takeover."""
+        if own.phase == ConversionPhase.PREPARED:
+            # This fails if a member has heard of a switch that this node has lost.
+            await self._tell(name, own)
+            self._buckets.convert(name, own.called_off())
+            await self._announce(name)
+            return
+        if own.are_keys_in_spare:
+            await self._tell(name, own)
+            own = await self._attempt(name, own.target, copies=True, has_spare=True)
+        elif own.phase == ConversionPhase.FILLING:
+            await self._change_empty(name, own)
+        await self._end(name, own)
+        if self._buckets.get(name).is_exact:
+            open_ms = _OPEN_MS + self._limits.extra_ms(_OPEN_ROUND_TRIPS)
+            await self._exact.wait_until_open(name, RequestOptions(timeout_ms=open_ms))
+
+    async def _change_empty(self, name: bytes, own: Conversion) -> None:
+        """Give a bucket without records its new properties, or empty and remove a bucket."""
+        buckets, stamp = self._buckets, partial(self._store.stamp_above, 0)
+        if (target := own.properties) is not None:
+            buckets.set_properties(name, target, stamp())
+        else:
+            if buckets.get(name).is_exact:
+                # All replicas give their records up before any replica begins anew.
+                buckets.set_properties(name, replace(buckets.get(name).properties, consistent=False), stamp())
+            if any(one.has_records for one in (await self._tell(name, own)).values()):
+                await self._flusher.flush_paused(name)
+            buckets.remove(name, stamp())
+        await self._tell(name, own)
+
+    async def _end(self, name: bytes, own: Conversion) -> None:
+        if own.is_switching:
+            # A member that misses the switch is sealed, so the others can go on without it.
+            await self._announce(name)
+        if self._record(name) == own:
+            self._advance(name, own, ConversionPhase.OVER)
+        await self._announce(name)
+
+    async def _remove_spare(self, spare: bytes) -> None:
+        await self._flusher.flush_paused(spare)
+        self._buckets.remove(spare, self._store.stamp_above(0))
+
+    # Agreement.
+
+    def _record(self, name: bytes) -> Conversion:
+        known = self._buckets.get(name).conversion
+        assert known is not None, "the bucket was never converted"
+        return known
+
+    def _require_all_members(self) -> set[NodeId]:
+        """All members, because each of them may have clients. Raises ``Unavailable`` if one is down."""
+        members = self._members.present() | {self._me}
+        if down := sorted(node for node in members if node != self._me and not self._is_up(node)):
+            raise Unavailable(f"all nodes must take part, and {down[0]} cannot be reached")
+        return members
+
+    def _check_own(self, name: bytes, own: Conversion) -> None:
+        if self._record(name) != own:
+            raise Unavailable(_CALLED_OFF)
+
+    def _advance(self, name: bytes, own: Conversion, phase: ConversionPhase) -> Conversion:
+        self._check_own(name, own)
+        own = replace(own, phase=phase)
+        self._buckets.convert(name, own)
+        return own
+
+    async def _tell(self, name: bytes, own: Conversion) -> dict[NodeId, PauseReply]:
+        """Have all members agree to a phase."""
+        replies = await self._pauses.tell(name, self._require_all_members())
+        self._check_own(name, own)
+        return replies
+
+    async def _announce(self, name: bytes) -> None:
+        """Tell the phase to the nodes that are up. Gossip tells any node that does not answer."""
+        nodes = [
+            node for node in self._members.present() | {self._me} if node == self._me or self._is_up(node)
+        ]
+        try:
+            await self._pauses.tell(name, nodes)
+        except Unavailable as error:
+            log.info("the phase of a conversion spreads by gossip: %s", error)

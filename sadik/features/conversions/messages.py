@@ -1,0 +1,118 @@
+"""The payloads of CONVERT calls: the driver's steps, and the records that replicas send each other."""
+
+from __future__ import annotations
+
+from enum import IntEnum
+
+from sadik.comms.messages import Packed, Unsigned
+from sadik.node.data.items import BucketName
+from sadik.storage.engine import DIGEST_BYTES
+
+
+class Action(IntEnum):
+    """A step that the driver asks of each member. The next step begins when all members have answered."""
+
+    STAGE = 0
+    """Make room for the copy, and note each record that changes from now on."""
+    COPY = 1
+    """Send and compare the pages. The reply comes at their end, or with the progress after a short time."""
+    CATCH_UP = 2
+    """Send the changed records, and sync."""
+    SEAL = 3
+    """Run no more commands on the bucket, and bring the changed records to their senders."""
+    FINISH = 4
+    """Send the last changed records."""
+    PREPARE = 5
+    """Have the copy on disk, and keep it until the driver has decided."""
+    CANCEL = 6
+    """For the driver, from the node of an operator: call the conversion off."""
+
+
+class Step(Packed, frozen=True, tag=0):
+    """A step of the driver.
+
+    Attributes:
+        layout, floor: The mark of the layout and the floor of the source. All members must have these.
+        stamp: For PREPARE, the greatest stamp in the copy.
+    """
+
+    action: Action
+    layout: Unsigned = 0
+    floor: Unsigned = 0
+    stamp: Unsigned = 0
+
+
+class Records(Packed, frozen=True, tag=1):
+    """Version sets that replace those of the staged copy, and digests that leave it.
+
+    Attributes:
+        is_paced: The receiver may rest before its reply, because no client waits for it.
+    """
+
+    packet: bytes
+    removed: bytes = b""
+    is_paced: bool = False
+
+    def __post_init__(self) -> None:
+        if len(self.removed) % DIGEST_BYTES:
+            raise ValueError(f"a digest has {DIGEST_BYTES} bytes")
+
+
+class Check(Packed, frozen=True, tag=2):
+    """Asks whether the staged copy has records with these fingerprints, which are uint64 each."""
+
+    digests: bytes
+    fingerprints: bytes
+
+    def __post_init__(self) -> None:
+        if len(self.digests) % DIGEST_BYTES or len(self.digests) != 2 * len(self.fingerprints):
+            raise ValueError("each digest needs one fingerprint")
+
+
+class Fetch(Packed, frozen=True, tag=3):
+    """Asks another replica for a page of the source, unless it has the same records as the sender.
+
+    Attributes:
+        ranges: For each range, the digest before it and its last digest.
+        known: The hash of the fingerprints of the sender's records in these ranges.
+    """
+
+    ranges: list[tuple[bytes, bytes]]
+    known: bytes
+
+    def __post_init__(self) -> None:
+        if any(
+            len(after) not in (0, DIGEST_BYTES) or len(last) != DIGEST_BYTES for after, last in self.ranges
+        ):
+            raise ValueError(f"a digest has {DIGEST_BYTES} bytes")
+
+
+Order = Step | Records | Check | Fetch
+
+
+class ConvertRequest(Packed, frozen=True):
+    """An order for the conversion with this ``stamp``."""
+
+    bucket: BucketName
+    stamp: Unsigned
+    order: Order
+
+
+class ConvertReply(Packed, frozen=True, omit_defaults=True):
+    """The reply to any order.
+
+    Attributes:
+        sent, checked: The records that the member has sent in pages, and those that it has compared.
+        is_copied: The member has sent and compared all of its pages.
+        stamp: The greatest stamp that the member knows in the copy.
+        packet, last: For ``Fetch``, as in ``CopyPage``.
+        differing: For ``Check``, the number of the first record that differs.
+    """
+
+    sent: Unsigned = 0
+    checked: Unsigned = 0
+    is_copied: bool = False
+    stamp: Unsigned = 0
+    packet: bytes = b""
+    last: bytes = b""
+    differing: Unsigned | None = None

@@ -1,0 +1,234 @@
+"""A member's part in the copy of a bucket: it does the driver's steps, and keeps the staged copy.
+
+The staged copy has the digests of the bucket's next generation, and spaces of its own. So no read, repair or
+garbage collection meets it before the switch. A restart forgets which records have changed, so it ends the
+conversion.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Final
+
+from sadik.comms.endpoint import Endpoint
+from sadik.comms.messages import BULK, Kind
+from sadik.comms.peers import Peers
+from sadik.env.listeners import Listeners
+from sadik.errors import InvalidRequest, LimitReached, ProtocolError, Unavailable
+from sadik.features.consistent.hard_state import STAMP_LIMIT
+from sadik.features.consistent.service import ExactService
+from sadik.features.conversions.messages import (
+    Action,
+    Check,
+    ConvertReply,
+    ConvertRequest,
+    Fetch,
+    Order,
+    Records,
+    Step,
+)
+from sadik.features.conversions.sender import SHARE_MIN, CopySender
+from sadik.ids import NodeId
+from sadik.kernels import packets, replica
+from sadik.members.view import View
+from sadik.node.buckets.facts import Bucket, ConversionPhase
+from sadik.node.data import pages
+from sadik.node.data.store import Store
+from sadik.node.pace import Pace
+from sadik.storage.engine import DIGEST_BYTES
+from sadik.storage.service import SyncService
+
+_TIMEOUT_MS: Final = 60_000
+"""The limit of a call that no client waits for. It is long, because the receiver serves its clients first."""
+_PROGRESS_S: Final = 0.5
+
+
+@dataclass(slots=True)
+class _Copy:
+    """A copy under way.
+
+    Attributes:
+        stamp: That of its conversion.
+        losses: ``Engine.losses`` when it began.
+    """
+
+    stamp: int
+    source: Bucket
+    target: Bucket
+    sender: CopySender
+    losses: int
+
+
+class ConversionParticipant:
+    """Answers CONVERT calls.
+
+    Attributes:
+        on_cancel: Calls off the conversion of a bucket that this node drives.
+    """
+
+    def __init__(
+        self,
+        view: Callable[[], View],
+        store: Store,
+        sync: SyncService,
+        peers: Peers,
+        exact: ExactService,
+        pace: Pace,
+    ) -> None:
+        self.on_cancel: Listeners[[bytes]] = Listeners()
+        self._view = view
+        self._store, self._buckets = store, store.buckets
+        self._sync = sync
+        self._peers = peers
+        self._exact = exact
+        self._pace = pace
+        self._copies: dict[bytes, _Copy] = {}
+        self.endpoint = Endpoint(
+            peers,
+            Kind.CONVERT,
+            ConvertRequest,
+            ConvertReply,
+            self._answer,
+            timeout_ms=_TIMEOUT_MS,
+            round_trips=4,
+        )
+
+    def stop(self) -> None:
+        for copy in self._copies.values():
+            copy.sender.stop()
+
+    def on_bucket(self, name: bytes) -> None:
+        """End the work on a copy that has become the bucket, or is called off."""
+        if name in self._copies and not self._buckets.get(name).has_staged(self._copies[name].stamp):
+            self._copies.pop(name).sender.stop()
+
+    def _answer(
+        self, sender: NodeId, request: ConvertRequest
+    ) -> ConvertReply | Coroutine[Any, Any, ConvertReply]:
+        order, began_ns = request.order, self._store.clock.monotonic_ns()
+        if isinstance(order, Step):
+            return self._do(request, order)
+        copy = self._copy_of(request)
+        if isinstance(order, Fetch):
+            reply = copy.sender.page_for(order)
+        else:
+            reply = self._check(order) if isinstance(order, Check) else self._save(copy, order)
+        # A page of the source leaves at once, because a barrier waits only for the values that were sent.
+        if reply.packet or (isinstance(order, Records) and not order.is_paced):
+            return reply
+        self._pace.count(self._store.clock.monotonic_ns() - began_ns, share_min=SHARE_MIN)
+        return self._after_rest(reply)
+
+    async def _after_rest(self, reply: ConvertReply) -> ConvertReply:
+        await self._pace.rest_before_reply()
+        return reply
+
+    def _copy_of(self, request: ConvertRequest) -> _Copy:
+        copy, engine = self._copies.get(request.bucket), self._store.engine
+        if copy is None or copy.stamp != request.stamp:
+            raise Unavailable(f"node {self._peers.node} has restarted, or has called the conversion off")
+        if engine.losses != copy.losses or engine.in_doubt:
+            raise Unavailable(f"node {self._peers.node} has lost data that is not repaired yet")
+        return copy
+
+    # The driver's steps.
+
+    async def _do(self, request: ConvertRequest, step: Step) -> ConvertReply:
+        name, is_copied = request.bucket, False
+        if step.action == Action.CANCEL:
+            self.on_cancel(name)
+            return ConvertReply()
+        if step.action == Action.STAGE:
+            self._check_layout(step)
+            # After a power cut, records in an unknown space would pass for those of a lost flush.
+            await self._sync.on_disk(self._stage(name, request.stamp))
+        copy = self._copy_of(request)
+        sender = copy.sender
+        self._check_layout(step)
+        if copy.source.floor != step.floor:
+            raise Unavailable("the bucket was flushed during the copy")
+        match step.action:
+            case Action.COPY:
+                is_copied = await sender.copy(_PROGRESS_S)
+            case Action.CATCH_UP:
+                await sender.catch_up()
+                await self._sync.on_disk(self._store.ticket_last)
+            case Action.SEAL:
+                self._buckets.get(name).is_sealed = True
+                await sender.catch_up()
+            case Action.FINISH:
+                await self._finish(copy)
+            case Action.PREPARE:
+                if copy.target.is_exact:
+                    self._exact.prepare(copy.target, incarnation=copy.stamp, stamp=step.stamp)
+                await self._sync.on_disk(self._buckets.prepare(name))
+        return ConvertReply(sender.sent, sender.checked, is_copied, sender.stamp)
+
+    def _check_layout(self, step: Step) -> None:
+        if self._view().layout.mark != step.layout:
+            raise Unavailable("the layout has changed during the copy")
+
+    def _stage(self, name: bytes, stamp: int) -> int:
+        """Begin a copy; returns the engine's ticket."""
+        known = self._buckets.get(name).conversion
+        if (
+            known is None
+            or (known.stamp, known.phase) != (stamp, ConversionPhase.COPYING)
+            or name in self._copies
+        ):
+            raise Unavailable(f"node {self._peers.node} has called the conversion off")
+        ticket = self._buckets.stage(name)
+        source, target = self._buckets.source_of(name), self._buckets.staged_form(name)
+        sender = CopySender(
+            source,
+            target,
+            view=self._view(),
+            store=self._store,
+            peers=self._peers,
+            pace=self._pace,
+            call=partial(self._call, name, stamp),
+        )
+        self._copies[name] = _Copy(stamp, source, target, sender, self._store.engine.losses)
+        return ticket
+
+    async def _call(self, name: bytes, stamp: int, node: NodeId, order: Order) -> ConvertReply:
+        return await self.endpoint.call(node, ConvertRequest(name, stamp, order), lane=BULK)
+
+    async def _finish(self, copy: _Copy) -> None:
+        name, partitions = copy.source.name, copy.sender.partitions if copy.source.is_exact else []
+        is_current = not partitions or await self._exact.wait_until_current(name, partitions)
+        await copy.sender.catch_up(is_last=True)
+        if not is_current or (partitions and not self._exact.is_sound(name, partitions)):
+            raise Unavailable(f"node {self._peers.node} lacks writes to the exact bucket")
+
+    # The staged copy.
+
+    def _save(self, copy: _Copy, records: Records) -> ConvertReply:
+        store, batch, stamp = self._store, None, 0
+        if records.packet:
+            if store.memory.is_full:
+                raise LimitReached(f"node {self._peers.node} has no memory for the copy of the bucket")
+            batch = packets.decode_sets([records.packet])[0]
+            # Replicas of a plain bucket would never repair or move a record from the future.
+            is_bound = copy.source.is_exact and not copy.target.is_exact
+            stamp = pages.as_replacements(
+                batch, copy.target.space, store.hybrid.limit() if is_bound else STAMP_LIMIT
+            )
+            if replica.CLOCK in batch.status[: batch.count]:
+                raise InvalidRequest(
+                    "a wrong clock has stamped some keys in the future, so they cannot become plain yet: "
+                    "use `sadik export` and `sadik import`"
+                )
+            if batch.status.count(replica.MERGED, 0, batch.count) < batch.count:
+                raise ProtocolError("a page of a conversion holds an invalid version set")
+        store.store_staged(copy.target, batch, pages.split_digests(records.removed), stamp)
+        return ConvertReply(stamp=stamp)
+
+    def _check(self, check: Check) -> ConvertReply:
+        status = self._store.compare(
+            len(check.digests) // DIGEST_BYTES, check.digests, check.fingerprints
+        ).status
+        same = len(status) - len(status.lstrip(bytes((replica.SAME,))))
+        return ConvertReply(differing=same if same < len(status) else None)

@@ -1,0 +1,338 @@
+"""A replica's work on the copy of a bucket, while clients write.
+
+The first replica of a partition is its *sender*. It sends its pages to the new replicas of their keys, and
+follows with each record that is written or removed meanwhile. A link keeps the order of messages, so all new
+replicas end with the very records of the sender. A second pass compares the pages with their copies.
+
+A replica of a plain bucket may lack writes. So the sender merges each page of another replica that differs
+from its own, and the other replicas bring it the records that change there.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
+from functools import partial
+from typing import Any, Final
+
+import numpy as np
+from numpy.typing import NDArray
+
+from sadik.comms.peers import Peers
+from sadik.errors import ProtocolError, Unavailable
+from sadik.features.conversions.exact_form import in_exact_form, page_in_exact_form
+from sadik.features.conversions.messages import Check, ConvertReply, Fetch, Order, Records
+from sadik.ids import NodeId
+from sadik.kernels import digest, packets, replica
+from sadik.members.view import View
+from sadik.node.buckets.facts import Bucket
+from sadik.node.data import pages
+from sadik.node.data.items import EXCHANGE, Item, key_bytes
+from sadik.node.data.store import Store
+from sadik.node.pace import Pace
+from sadik.node.ranges import partition_ranges
+from sadik.node.repair.pushes import push
+from sadik.storage.engine import DIGEST_BYTES, PackedScan
+
+PAGE_KEYS: Final = 2048
+PAGE_BYTES: Final = 1 << 19
+SHARE_MIN: Final = 0.25
+"""The least share of time for pages. Each write costs more until they are done, so rests save little."""
+_CALLS_MAX: Final = 32
+_BYTES_MAX: Final = 4 << 20
+"""The sender waits while more calls than ``_CALLS_MAX``, or more bytes than this, have no reply."""
+_GATHER_S: Final = 0.02
+"""Changed records gather for this long, so that a busy key is sent once."""
+_KEY_BYTES_SHOWN: Final = 100
+
+Ranges = list[tuple[bytes, bytes]]
+
+
+class _Window:
+    """Calls that are under way. They begin in the order in which they were added."""
+
+    def __init__(self) -> None:
+        self._calls: deque[tuple[asyncio.Task[object], int]] = deque()
+
+    def add(self, call: Coroutine[Any, Any, object], size: int = 0) -> None:
+        self._calls.append((asyncio.get_running_loop().create_task(call), size))
+
+    async def wait(self, calls_max: int = 0) -> None:
+        """Return once few calls are left, by default none. Raises the error of a call."""
+        calls = self._calls
+        while len(calls) > calls_max or sum([size for _, size in calls]) > _BYTES_MAX:
+            await calls[0][0]
+            calls.popleft()
+
+    def cancel(self) -> None:
+        for task, _ in self._calls:
+            _drop(task)
+
+
+class CopySender:
+    """Sends this node's records of a bucket to the staged copy, or to their sender.
+
+    Args:
+        target: The bucket as it will be.
+        call: Gives an order to a node, which may be this one.
+
+    Attributes:
+        partitions: The partitions of the source that this node sends.
+        sent, checked: The records in the pages that are sent, and in those that are compared.
+        stamp: The greatest stamp that the new replicas have reported.
+    """
+
+    def __init__(
+        self,
+        source: Bucket,
+        target: Bucket,
+        *,
+        view: View,
+        store: Store,
+        peers: Peers,
+        pace: Pace,
+        call: Callable[[NodeId, Order], Awaitable[ConvertReply]],
+    ) -> None:
+        self._source, self._target = source, target
+        self._view, self._store, self._peers, self._pace, self._call = view, store, peers, pace, call
+        self._old, self._new = (view.targets(one.properties.n).primaries for one in (source, target))
+        self._used = (
+            [source.properties.partition or 0] if source.properties.together else range(len(self._old))
+        )
+        self.partitions = [one for one in self._used if self._old[one, 0] == view.me]
+        self.sent = self.checked = self.stamp = 0
+        self._loses_siblings = target.is_exact and not source.is_exact
+        self._resolve = partial(store.buckets.resolvers.resolve_or_none, source)
+        # Both passes must choose the same sibling, so they go by one time.
+        self._now_ms = store.clock.wall_ms()
+        # By digest, the names of the changed records that are not sent yet.
+        self._changed: dict[bytes, bytes] = {}
+        self._page_calls, self._change_calls = _Window(), _Window()
+        self._sending = asyncio.Lock()
+        self._tasks: list[asyncio.Task[None]] = []
+        self._is_following = True
+        store.changes.track(source.name, self._changed)
+
+    def stop(self) -> None:
+        self._stop_following()
+        for task in self._tasks:
+            _drop(task)
+        self._page_calls.cancel()
+        self._change_calls.cancel()
+
+    def _stop_following(self) -> None:
+        if self._is_following:
+            self._is_following = False
+            self._store.changes.track(self._source.name, None)
+
+    # The steps of the driver. Each raises the first error of any work so far.
+
+    async def copy(self, timeout_s: float) -> bool:
+        """Work on the pages. Returns False if they need more time."""
+        if not self._tasks:
+            self._tasks = [asyncio.create_task(self._copy_pages()), asyncio.create_task(self._follow())]
+        done, _ = await asyncio.wait(self._tasks, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
+        self._raise_failure()
+        return bool(done)
+
+    async def catch_up(self, *, is_last: bool = False) -> None:
+        """Send the records that have changed so far. The last call leaves the copy as of one moment."""
+        async with self._sending:
+            await self._send_changes()
+            while is_last and self._changed:
+                await self._send_changes()
+            if is_last:
+                self._stop_following()
+            await self._change_calls.wait()
+        self._raise_failure()
+
+    def _raise_failure(self) -> None:
+        for task in self._tasks:
+            if task.cancelled():
+                raise Unavailable("the conversion is called off")
+            if task.done():
+                task.result()
+
+    # Pages.
+
+    def page_for(self, fetch: Fetch) -> ConvertReply:
+        """Answer the sender of a partition. The limits leave room for more garbage than it has met."""
+        page = self._read(fetch.ranges, 4)
+        is_known = not page.last and _hash_of(page) == fetch.known
+        return ConvertReply(packet=b"" if is_known else packets.join_sets([page], EXCHANGE), last=page.last)
+
+    async def _copy_pages(self) -> None:
+        if not self._source.is_exact:
+            # A former replica may have the only copy of a write, until its cleanup has handed that over.
+            is_foreign = (self._old != self._view.me).all(axis=1)
+            await self._walk([one for one in self._used if is_foreign[one]], self._note_page)
+        groups: dict[frozenset[int], list[int]] = {}
+        for partition in self.partitions:
+            groups.setdefault(frozenset(self._old[partition].tolist()), []).append(partition)
+        for partitions in groups.values():
+            await self._walk(partitions, self._send_page)
+        await self._walk(self.partitions, self._check_page)
+        await self._page_calls.wait()
+
+    async def _walk(self, partitions: Sequence[int], take: Callable[[PackedScan, Ranges], int]) -> None:
+        """Give ``take`` each page of some partitions with its ranges. It returns the bytes that it sends."""
+        ranges = list(partition_ranges(partitions, self._view.partition_bits)) if partitions else []
+        now_ns = self._store.clock.monotonic_ns
+        while ranges:
+            began_ns, page = now_ns(), self._read(ranges)
+            covered, ranges = _split(ranges, page.last)
+            size = take(page, covered)
+            self._pace.count(now_ns() - began_ns, size, share_min=SHARE_MIN)
+            await self._pace.rest()
+            await self._page_calls.wait(_CALLS_MAX)
+            if len(self._changed) > _CALLS_MAX * PAGE_KEYS:
+                await self.catch_up()
+
+    def _read(self, ranges: Ranges, scale: int = 1) -> PackedScan:
+        engine = self._store.engine
+        others = [space for space in engine.spaces() if not self._source.has(space)]
+        page = pages.read_page(engine, ranges, scale * PAGE_KEYS, scale * PAGE_BYTES, others)
+        if page.unreadable:
+            self._store.check_losses()
+            raise self._unreadable()
+        return page
+
+    def _unreadable(self) -> Unavailable:
+        return Unavailable(f"node {self._peers.node} has lost data that is not repaired yet")
+
+    def _note_page(self, page: PackedScan, ranges: Ranges) -> int:
+        self._changed.update([item[:2] for item in pages.items_of(page)])
+        return pages.size_of(page)
+
+    def _send_page(self, page: PackedScan, ranges: Ranges) -> int:
+        if not self._source.is_exact:
+            fetch = Fetch(ranges, _hash_of(page))
+            for number in self._old[self._view.partition_of(ranges[0][1]), 1:].tolist():
+                self._page_calls.add(self._merge_from(self._view.nodes[number], fetch))
+        self.sent += page.taken
+        self._send(self._converted(page), self._page_calls)
+        return pages.size_of(page)
+
+    async def _merge_from(self, node: NodeId, fetch: Fetch) -> None:
+        """Merge another replica's records of some ranges. Those that are news count as changed."""
+        while fetch.ranges:
+            reply = await self._call(node, fetch)
+            if reply.last and reply.last <= fetch.ranges[0][0]:
+                raise ProtocolError("a page of a copy that does not go on")
+            if reply.packet:
+                batch = packets.decode_sets([reply.packet])[0]
+                self._store.merge(batch)
+                if max(batch.status[: batch.count]) > replica.KNOWN:
+                    raise Unavailable(f"node {self._peers.node} refuses a record of node {node}")
+            fetch = Fetch(_split(fetch.ranges, reply.last)[1], b"")
+
+    def _check_page(self, page: PackedScan, ranges: Ranges) -> int:
+        self.checked += page.taken
+        if self._changed and not self._changed.keys().isdisjoint(pages.split_digests(page.digests)):
+            page = pages.page_of([item for item in pages.items_of(page) if item[0] not in self._changed])
+        page = self._converted(page)
+        fingerprints = np.frombuffer(pages.fingerprints_of(page), np.uint64)
+        for node, index in self._shares(page):
+            check = Check(_digests_at(page, index), fingerprints[index].tobytes())
+            self._page_calls.add(self._check(node, check, page, index))
+        return 0
+
+    async def _check(self, node: NodeId, check: Check, page: PackedScan, index: NDArray[np.int32]) -> None:
+        if (differing := (await self._call(node, check)).differing) is not None:
+            name = pages.items_of(page)[index[differing % len(index)]][1]
+            key = name[len(self._target.prefix) + 2 : key_bytes(name)][:_KEY_BYTES_SHOWN]
+            raise Unavailable(f"the copy of key {repr(key)[1:]} differs from its source on node {node}")
+
+    # Changed records.
+
+    async def _follow(self) -> None:
+        while self._is_following:
+            async with self._sending:
+                await self._send_changes()
+            await asyncio.sleep(_GATHER_S)
+
+    async def _send_changes(self) -> None:
+        """Send each record that has changed so far, as it is when its turn comes."""
+        digests, at = list(self._changed), 0
+        while at < len(digests):
+            found = self._store.sets(digests[at : at + PAGE_KEYS], PAGE_BYTES)
+            some, at = digests[at : at + len(found)], at + len(found)
+            senders = self._old[self._view.partitions_of(len(some), b"".join(some)), 0].tolist()
+            shares: dict[int, list[Item]] = {number: [] for number in senders}
+            for number, place, stored in zip(senders, some, found, strict=True):
+                if stored is None:
+                    raise self._unreadable()
+                shares[number].append((place, self._changed.pop(place), stored))
+            if own := shares.pop(self._view.me, None):
+                self._send_items(own)
+            for number, items in () if self._source.is_exact else shares.items():
+                size = sum([len(stored) for _, _, stored in items])
+                self._change_calls.add(self._bring(self._view.nodes[number], items), size)
+            await self._change_calls.wait(_CALLS_MAX)
+
+    async def _bring(self, sender: NodeId, items: list[Item]) -> None:
+        items = [item for item in items if item[2]]
+        if items and any(await push(self._peers, sender, items, "conversion")):
+            raise Unavailable(f"node {sender} refuses a record of node {self._peers.node}")
+
+    def _send_items(self, items: list[Item]) -> None:
+        if self._loses_siblings:
+            floor = self._source.floor
+            items = [(*item[:2], in_exact_form(item, floor, self._now_ms, self._resolve)) for item in items]
+        self._send(self._placed(pages.page_of([item for item in items if item[2]])), self._change_calls)
+        gone = self._placed(pages.page_of([item for item in items if not item[2]]))
+        for node, index in self._shares(gone):
+            self._change_calls.add(self._save(node, Records(b"", _digests_at(gone, index))))
+
+    # The way to the new replicas.
+
+    def _converted(self, page: PackedScan) -> PackedScan:
+        if self._loses_siblings:
+            page = page_in_exact_form(page, self._source.floor, self._now_ms, self._resolve)
+        return self._placed(page)
+
+    def _placed(self, page: PackedScan) -> PackedScan:
+        old, new = self._source.prefix, self._target.prefix
+        if old != new:
+            # The source is a spare bucket.
+            page = pages.page_of([(one[0], new + one[1][len(old) :], one[2]) for one in pages.items_of(page)])
+        return pages.placed_in(self._target, page)
+
+    def _shares(self, page: PackedScan) -> Iterator[tuple[NodeId, NDArray[np.int32]]]:
+        return pages.shares(self._view, self._new, page.taken, page.digests)
+
+    def _send(self, page: PackedScan, window: _Window) -> None:
+        whole, batch = packets.join_sets([page], EXCHANGE), None
+        for node, index in self._shares(page):
+            packet = whole
+            if len(index) < page.taken:
+                batch = packets.decode_sets([whole])[0] if batch is None else batch
+                packet = packets.pass_sets(batch, index.tobytes(), EXCHANGE)
+            window.add(self._save(node, Records(packet, is_paced=window is self._page_calls)), len(packet))
+
+    async def _save(self, node: NodeId, records: Records) -> None:
+        reply = await self._call(node, records)
+        self.stamp = max(self.stamp, reply.stamp)
+
+
+def _split(ranges: Ranges, last: bytes) -> tuple[Ranges, Ranges]:
+    """The parts of some ranges up to the end of a page, and those after it."""
+    if not last:
+        return ranges, []
+    before = [(after, min(end, last)) for after, end in ranges if after < last]
+    return before, [(max(after, last), end) for after, end in ranges if end > last]
+
+
+def _hash_of(page: PackedScan) -> bytes:
+    return digest.digest(pages.fingerprints_of(page))
+
+
+def _digests_at(page: PackedScan, index: NDArray[np.int32]) -> bytes:
+    return np.frombuffer(page.digests, f"V{DIGEST_BYTES}")[index].tobytes()
+
+
+def _drop(task: asyncio.Task[Any]) -> None:
+    """Cancel a task whose result nobody needs any more."""
+    if not task.cancel() and not task.cancelled():
+        task.exception()

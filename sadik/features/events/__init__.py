@@ -1,0 +1,1 @@
+"""Keyspace notifications, and invalidations for client-side caches."""

@@ -1,0 +1,236 @@
+"""Gives each expired or evicted key one event, whichever node coordinates the key at the time.
+
+Each replica ends a key by itself, and the key's coordinator announces that. But the coordinator may stop just
+then, or may get the key after it has ended it. So it reports its events to all nodes by ANNOUNCED. A replica
+that gets no report announces the key itself, after the same check by a read quorum.
+
+Two nodes may so announce one key. The subscriber's node therefore drops an event that it knows from another
+node. So a replica that is too impatient costs only messages.
+
+A node that returns does not know yet which nodes have subscribers. Its events would miss these, and its
+reports would silence the replicas. So it first waits for the report that each node sends on a new link.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from typing import Final, NamedTuple
+
+from sadik.comms.messages import Kind, Packed, Unsigned, decoded, encode
+from sadik.comms.peers import Peers
+from sadik.comms.transport import Frame, Identity
+from sadik.env.clock import Clock
+from sadik.errors import ProtocolError
+from sadik.features.capabilities import Capabilities
+from sadik.features.events.expiry_checks import ExpiredRecord, ExpiryChecks
+from sadik.ids import NodeId, is_node_majority
+from sadik.kernels import digest
+from sadik.node.buckets.registry import Bucket
+from sadik.node.coordinator.batches import Batches
+from sadik.node.coordinator.routing import Routing
+from sadik.node.hooks import Feature
+
+log = logging.getLogger("sadik.coordinator")
+
+EventId = tuple[Unsigned, Unsigned]
+"""A hash of the key and the event's name, and a number that rises with each such event of the key."""
+
+_WAIT_MS: Final = 1500
+"""A replica waits this long for a report, if the key may have changed its coordinator."""
+_WAIT_ROUND_TRIPS: Final = 2
+"""The coordinator asks a read quorum, and then reports."""
+_LONG_WAIT_MS: Final = 30_000
+"""The wait without such a change. The coordinator is then busy, or has never had the key."""
+_EVENTS_MAX: Final = 65_536
+"""The most events that wait, and the least that a node remembers."""
+_REPORTED_AGAIN_MAX: Final = 8192
+"""A new link gets a report of this many of the node's latest events."""
+_CHECKS_PER_TICK: Final = 2048
+
+
+def event_id(bucket: bytes, key: bytes, event: str, number: int) -> EventId:
+    hashed = digest.digest(event.encode() + digest.address_name(bucket, key))
+    return int.from_bytes(hashed[:7], "little"), max(number, 0)
+
+
+class AnnouncedEvents(Packed, frozen=True):
+    """ANNOUNCED: events that the sender has published."""
+
+    events: list[EventId]
+
+
+class Ending(NamedTuple):
+    """A record that this replica has ended.
+
+    Attributes:
+        ended_ms: No node has announced it before this time.
+        stamp: The newest stamp that this replica has of the record.
+    """
+
+    bucket: Bucket
+    key: bytes
+    field: bytes | None
+    id: EventId
+    ended_ms: int
+    stamp: int
+    announce: Callable[[], None]
+
+
+class Endings(Feature):
+    """The events that the nodes have announced, and those that this replica still waits for.
+
+    Attributes:
+        is_on: Events of expired or evicted keys are switched on.
+    """
+
+    def __init__(
+        self,
+        batches: Batches,
+        routing: Routing,
+        peers: Peers,
+        clock: Clock,
+        checks: ExpiryChecks,
+        capabilities: Capabilities,
+    ) -> None:
+        self._batches, self._routing, self._peers = batches, routing, peers
+        self._clock, self._checks = clock, checks
+        self.is_on, self._capabilities = False, capabilities
+        self._linked: set[NodeId] = set()
+        self._heard: set[NodeId] = set()
+        self._returned_ns: int | None = None
+        self._rejoined_ns = 0
+        self._deferred: deque[tuple[Bucket, ExpiredRecord]] = deque(maxlen=_EVENTS_MAX)
+        # By the hash of an event, its latest number and the node that has announced it.
+        self._known: dict[int, tuple[int, NodeId]] = {}
+        self._known_before: dict[int, tuple[int, NodeId]] = {}
+        self._known_since_ms = self._forgotten_ms = self._rerouted_ms = 0
+        self._routed_by: tuple[object, object] = None, None
+        self._unreported: list[EventId] = []
+        self._reported: deque[EventId] = deque(maxlen=_REPORTED_AGAIN_MAX)
+        # Each ending has the monotonic time at which its wait began.
+        self._waiting: deque[tuple[int, Ending]] = deque(maxlen=_EVENTS_MAX)
+        self._waiting_long: deque[tuple[int, Ending]] = deque(maxlen=_EVENTS_MAX)
+        peers.on_batch(Kind.ANNOUNCED, self._on_reports)
+        peers.watch(self._on_link_up, self._on_link_down)
+
+    # Events that are announced.
+
+    def _announcer(self, event: EventId) -> NodeId | None:
+        known = self._known.get(event[0]) or self._known_before.get(event[0])
+        return known[1] if known is not None and known[0] >= event[1] else None
+
+    def note(self, node: NodeId, event: EventId) -> bool:
+        """Note that a node has announced an event; False if another node was first."""
+        if (first := self._announcer(event)) is not None:
+            return first == node
+        self._known[event[0]] = event[1], node
+        if len(self._known) >= _EVENTS_MAX:
+            self._known, self._known_before = {}, self._known
+            self._forgotten_ms, self._known_since_ms = self._known_since_ms, self._clock.wall_ms()
+        return True
+
+    def claim(self, event: EventId) -> bool:
+        """Whether this node is to publish an event now. If so, the other nodes get a report."""
+        if self._announcer(event) is not None:
+            return False
+        self.note(self._batches.node, event)
+        if not self._unreported:
+            asyncio.get_running_loop().call_soon(self._report)
+        self._unreported.append(event)
+        return True
+
+    def _report(self) -> None:
+        events, self._unreported = self._unreported, []
+        self._reported += events
+        self._send(sorted(self._linked), events)
+
+    def _on_link_up(self, peer: Identity) -> None:
+        was_cut_off = not is_node_majority([self._batches.node, *self._linked], self._batches.view.nodes)
+        self._linked.add(peer.node)
+        if not self.is_on:
+            return
+        if was_cut_off:
+            self._returned_ns = self._rejoined_ns = self._clock.monotonic_ns()
+        # The report shares its frame with this node's LISTEN, which leaves in the next turn.
+        asyncio.get_running_loop().call_soon(self._send, [peer.node], list(self._reported))
+
+    def _on_link_down(self, node: NodeId, reason: str) -> None:
+        self._linked.discard(node)
+        self._heard.discard(node)
+
+    def _send(self, nodes: list[NodeId], events: list[EventId]) -> None:
+        if nodes and self._capabilities.keeps_message_order:
+            payload = encode(AnnouncedEvents(events))
+            for node in nodes:
+                self._peers.send(node, Kind.ANNOUNCED, 0, (payload,))
+
+    def _on_reports(self, batch: list[tuple[NodeId, Frame]]) -> None:
+        for node, frame in batch:
+            self._heard.add(node)
+            try:
+                for event in decoded(frame.payload, AnnouncedEvents).events:
+                    self.note(node, event)
+            except ProtocolError as error:
+                log.warning("node %s sent a malformed report of events: %s", node, error)
+
+    # Events that are still to come.
+
+    def coordinates(self, bucket: Bucket, key: bytes) -> bool:
+        """Whether this node is the first to announce the end of a key."""
+        return self._has_majority(bucket) and self._routing.route(bucket.name, key, single=True) is None
+
+    def _has_majority(self, bucket: Bucket) -> bool:
+        """A node that is cut off may have an old expiry."""
+        view = self._batches.view
+        return 2 * view.live_node_count >= view.targets(bucket.properties.n, bucket.name).n
+
+    def check(self, ending: Ending, *, is_late: bool = False) -> None:
+        """Announce an ending if a read quorum confirms it, and wait for a report if there is no quorum."""
+        stamp, wait = ending.stamp if is_late else None, partial(self.wait_for, ending)
+        record = ExpiredRecord(ending.key, ending.field, stamp, ending.announce, wait)
+        if self._returned_ns is None:
+            self._checks.add(ending.bucket, record)
+        else:
+            self._deferred.append((ending.bucket, record))
+
+    def wait_for(self, ending: Ending) -> None:
+        """Announce an ending later, unless another node does."""
+        if self._capabilities.keeps_message_order and self._is_open(ending):
+            self._waiting.append((self._clock.monotonic_ns(), ending))
+
+    def _is_open(self, ending: Ending) -> bool:
+        return ending.ended_ms > self._forgotten_ms and self._announcer(ending.id) is None
+
+    def on_tick(self, now_ns: int) -> None:
+        """Check the endings that no node has reported in time."""
+        view, degraded = self._batches.view, self._batches.health.degraded
+        if view is not self._routed_by[0] or degraded is not self._routed_by[1]:
+            self._routed_by, self._rerouted_ms = (view, degraded), self._clock.wall_ms()
+        if self._returned_ns is None and not (self._waiting or self._waiting_long):
+            return
+        wait_ns = _WAIT_MS * 1_000_000 + self._peers.limits.extra_ns(_WAIT_ROUND_TRIPS)
+        if self._returned_ns is not None:
+            has_heard_all = self._heard.issuperset(set(view.nodes) - {self._batches.node})
+            # A node that is down sends no report.
+            if has_heard_all or now_ns - self._returned_ns > wait_ns:
+                self._returned_ns = None
+                while self._deferred:
+                    self._checks.add(*self._deferred.popleft())
+        while self._waiting and now_ns - self._waiting[0][0] > wait_ns:
+            if self._is_open((first := self._waiting.popleft())[1]):
+                self._waiting_long.append(first)
+        if now_ns - self._rejoined_ns < 2 * wait_ns:
+            # This node may have missed renewals, so the replicas that know the true expiry go first.
+            return
+        for _ in range(min(len(self._waiting_long), _CHECKS_PER_TICK)):
+            since_ns, ending = self._waiting_long[0]
+            is_due = ending.ended_ms <= self._rerouted_ms or now_ns - since_ns > _LONG_WAIT_MS * 1_000_000
+            if (is_open := self._is_open(ending)) and not (is_due and self._has_majority(ending.bucket)):
+                break
+            self._waiting_long.popleft()
+            if is_open and self._capabilities.keeps_message_order:
+                self.check(ending, is_late=True)

@@ -1,0 +1,101 @@
+"""Asks a read quorum whether records have really expired, before their keyspace events go out.
+
+A replica may have missed the write that gave a record a later expiry. Its event would end a live session.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from sadik.errors import SadikError
+from sadik.features.collections.remote_copies import RemoteCopies, Unread
+from sadik.features.transactions.interface import Replication
+from sadik.features.transactions.transaction import Transaction
+from sadik.kernels import typed, versions
+from sadik.node.buckets.registry import Bucket
+from sadik.node.data.items import has_value
+from sadik.node.hooks import Feature
+from sadik.node.quorums.options import DEFAULT
+
+_RECORDS_PER_READ: Final = 256
+_READS_MAX: Final = 16
+"""A replica cuts a large answer short, so some records need another read."""
+
+
+class ExpiredRecord(NamedTuple):
+    """A key, or a field of a hash, that has expired in this node's replica.
+
+    Attributes:
+        stamp: If given, a newer write of the record means that it has not lasted until this expiry.
+        on_failure: Called if no quorum has answered.
+    """
+
+    key: bytes
+    field: bytes | None
+    stamp: int | None
+    announce: Callable[[], None]
+    on_failure: Callable[[], None]
+
+
+class ExpiryChecks(Feature):
+    """Reads the expired records of one turn together."""
+
+    def __init__(self, replication: Replication, deadline_ns: Callable[[], int]) -> None:
+        self._replication, self._deadline_ns = replication, deadline_ns
+        self._waiting: dict[bytes, list[ExpiredRecord]] = {}
+        self._is_stopped = False
+
+    def add(self, bucket: Bucket, record: ExpiredRecord) -> None:
+        if bucket.name not in self._waiting:
+            asyncio.get_running_loop().call_soon(self._check_waiting, bucket)
+        self._waiting.setdefault(bucket.name, []).append(record)
+
+    def stop(self) -> None:
+        self._is_stopped = True
+
+    def _check_waiting(self, bucket: Bucket) -> None:
+        records = self._waiting.pop(bucket.name)
+        for first in range(0, len(records), _RECORDS_PER_READ):
+            part = records[first : first + _RECORDS_PER_READ]
+            self._check(bucket, part, RemoteCopies(), self._deadline_ns())
+
+    def _check(
+        self, bucket: Bucket, records: list[ExpiredRecord], copies: RemoteCopies, deadline_ns: int
+    ) -> None:
+        """Announce the records that have no value. This runs again after each answer of other replicas."""
+        if self._is_stopped:
+            return
+
+        def check_again(is_same: bool) -> None:
+            asyncio.get_running_loop().call_soon(self._check, bucket, records, copies, deadline_ns)
+
+        results: list[bool | None] = [None] * len(records)
+        with contextlib.suppress(SadikError):
+            with contextlib.closing(self._replication.begin(bucket, DEFAULT, copies)) as transaction:
+                found = [_is_gone(transaction, record) for record in records]
+            if not transaction.unasked:
+                results = found
+            elif copies.asks < _READS_MAX:
+                copies.asks += 1
+                self._replication.ask(transaction, DEFAULT, deadline_ns, check_again)
+                return
+        for record, is_gone in zip(records, results, strict=True):
+            if is_gone:
+                record.announce()
+            elif is_gone is None:
+                record.on_failure()
+
+
+def _is_gone(transaction: Transaction, expired: ExpiredRecord) -> bool | None:
+    """Whether a record has ended; None if that is unknown."""
+    try:
+        record = transaction.key(expired.key)
+        if expired.field is not None:
+            record = transaction.element(record, typed.HASH, expired.field)
+        is_rewritten = expired.stamp is not None and versions.stamp_max(record.stored) > expired.stamp
+        return not (is_rewritten or has_value(record.view))
+    except (Unread, SadikError):
+        return None

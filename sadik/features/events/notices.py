@@ -1,0 +1,174 @@
+"""Brings the changes of a bucket to each node whose clients cache its keys.
+
+Such a node *follows* the bucket at all other nodes. Each replica then sends it a *notice* of each key that it
+stores. So a read that has met a replica before a write is always followed by that replica's notice. No node
+keeps anything for single keys of another node.
+
+A *gap* says that any key of the bucket may have changed. A flush is a gap. So is a link that comes or goes,
+and a notice that did not fit into its link.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection, Sequence
+from types import NoneType
+from typing import Final
+
+from sadik.comms.endpoint import Endpoint
+from sadik.comms.messages import Kind, Packed, Unsigned, decoded, encode
+from sadik.comms.peers import Peers
+from sadik.comms.standing import StandingRequest
+from sadik.comms.transport import Frame
+from sadik.env.listeners import Listeners
+from sadik.errors import ProtocolError
+from sadik.ids import NodeId
+from sadik.kernels import versions
+from sadik.node.data.items import BucketName, Item, key_bytes
+from sadik.node.data.store import Store
+from sadik.node.hooks import Feature
+
+log = logging.getLogger("sadik.coordinator")
+
+FOLLOW_MS: Final = 1000
+"""The time for an answer to FOLLOW."""
+
+
+class FollowRequest(Packed, array_like=True, frozen=True):
+    """FOLLOW: all buckets that the sender follows from now on."""
+
+    buckets: list[BucketName]
+
+
+class ChangeNotice(Packed, array_like=True, frozen=True):
+    """CHANGED: the changed keys of one bucket.
+
+    Attributes:
+        keys: The fingerprints of the records that each key has got. They tell one write from another.
+        author: If not 0, the notice only says that this client has written these records.
+    """
+
+    bucket: BucketName
+    keys: dict[bytes, list[Unsigned]]
+    is_gap: bool = False
+    author: Unsigned = 0
+
+
+class ChangeNotices(Feature):
+    """Sends notices of changed keys to the nodes that follow a bucket, and receives those of others.
+
+    Attributes:
+        on_notice: Takes the notices of the buckets that this node follows, its own notices too.
+    """
+
+    def __init__(self, me: NodeId, store: Store, peers: Peers) -> None:
+        self.on_notice: Listeners[[ChangeNotice]] = Listeners()
+        self._me, self._store, self._peers = me, store, peers
+        self._wanted: frozenset[bytes] = frozenset()
+        # For each linked node, the buckets that it is known to report.
+        self._confirmed: dict[NodeId, frozenset[bytes]] = {}
+        self._followers: dict[bytes, list[NodeId]] = {}
+        self._states: dict[bytes, object] = {}
+        self._gaps: set[tuple[NodeId, bytes]] = set()
+        peers.on_batch(Kind.CHANGED, self._on_changed)
+        peers.watch(lambda peer: self._on_link_up(peer.node), self._on_link_down)
+        self._following = StandingRequest(
+            peers,
+            Endpoint(peers, Kind.FOLLOW, FollowRequest, NoneType, self._on_follow, timeout_ms=FOLLOW_MS),
+            lambda node: FollowRequest(sorted(self._wanted)),
+            self._on_answer,
+            at_first=FollowRequest([]),
+        )
+
+    def stop(self) -> None:
+        self._following.stop()
+
+    # The follower.
+
+    def follow(self, buckets: Collection[bytes]) -> None:
+        """Follow these buckets from now on, and no others."""
+        self._wanted = frozenset(buckets)
+        self._set_follower(self._me, self._wanted)
+        self._following.refresh()
+
+    def is_confirmed(self) -> bool:
+        """Whether no answer to FOLLOW is missing. Each later answer is a gap."""
+        return not self._following.is_calling
+
+    def _on_answer(self, node: NodeId, request: FollowRequest, outcome: Exception | None) -> None:
+        asked, before = frozenset(request.buckets), self._confirmed[node]
+        self._confirmed[node] = asked if outcome is None else asked & before
+        self._note_gaps(asked - before)
+
+    def _note_gaps(self, buckets: Collection[bytes]) -> None:
+        for bucket in sorted(buckets):
+            self.on_notice(ChangeNotice(bucket, {}, is_gap=True))
+
+    def _on_changed(self, messages: Sequence[tuple[NodeId, Frame]]) -> None:
+        for node, frame in messages:
+            try:
+                self.on_notice(decoded(frame.payload, ChangeNotice))
+            except ProtocolError as error:
+                log.warning("node %s sent a malformed notice of changed keys: %s", node, error)
+                self._note_gaps(self._wanted)
+
+    def _on_link_up(self, node: NodeId) -> None:
+        self._confirmed[node] = frozenset()
+
+    def _on_link_down(self, node: NodeId, reason: str) -> None:
+        self._confirmed.pop(node, None)
+        self._set_follower(node, ())
+        self._note_gaps(self._wanted)
+
+    def on_tick(self, now_ns: int) -> None:
+        """Send a gap for the notices that have failed."""
+        gaps, self._gaps = self._gaps, set()
+        for node, bucket in sorted(gaps):
+            if node in self._followers.get(bucket, ()):
+                self._send(node, ChangeNotice(bucket, {}, is_gap=True))
+
+    # The replica.
+
+    def _on_follow(self, node: NodeId, request: FollowRequest) -> None:
+        self._set_follower(node, set(request.buckets))
+
+    def _set_follower(self, node: NodeId, buckets: Collection[bytes]) -> None:
+        others = {name: [one for one in nodes if one != node] for name, nodes in self._followers.items()}
+        for name in buckets:
+            others.setdefault(name, []).append(node)
+        self._followers = {name: nodes for name, nodes in others.items() if nodes}
+        self._states = {name: self._state_of(name) for name in self._followers}
+        self._store.changes.listen_to_buckets(dict.fromkeys(self._followers, self.report))
+
+    def _state_of(self, name: bytes) -> object:
+        """The facts of a bucket that change the results of reads without a write."""
+        bucket = self._store.buckets.get(name)
+        return bucket.floor, bucket.life, bucket.generation, bucket.is_exact, bucket.properties.resolver
+
+    def on_bucket(self, name: bytes) -> None:
+        """A fact of a bucket has changed."""
+        if name in self._states and self._states[name] != (state := self._state_of(name)):
+            self._states[name] = state
+            self._send_all(ChangeNotice(name, {}, is_gap=True))
+
+    def report(self, bucket: bytes, items: Sequence[Item], author: int = 0) -> None:
+        """Tell the followers of a bucket of some records."""
+        keys: dict[bytes, list[int]] = {}
+        start = len(bucket) + 3
+        for digest, name, stored in items:
+            keys.setdefault(name[start : key_bytes(name)], []).append(versions.fingerprint(digest, stored))
+        self._send_all(ChangeNotice(bucket, keys, author=author))
+
+    def report_gaps(self) -> None:
+        """Tell all followers at the next tick that any key may have changed."""
+        self._gaps.update([(node, name) for name, nodes in self._followers.items() for node in nodes])
+
+    def _send_all(self, notice: ChangeNotice) -> None:
+        for node in self._followers.get(notice.bucket, ()):
+            self._send(node, notice)
+
+    def _send(self, node: NodeId, notice: ChangeNotice) -> None:
+        if node == self._me:
+            self.on_notice(notice)
+        elif not self._peers.send(node, Kind.CHANGED, self._peers.next_request(), (encode(notice),)):
+            self._gaps.add((node, notice.bucket))

@@ -1,0 +1,1 @@
+"""Operations on all keys of a bucket: listing, counting, flushing and pausing writes."""

@@ -1,0 +1,204 @@
+"""Flushes of eventually consistent buckets (decision 4).
+
+A flush is one timestamp, the *floor*, which hides every value at or below it. A node that writes above the
+floor before it knows the floor builds on flushed data. So a flush takes four rounds: all nodes hold back
+their clients' writes, report their timestamps, store the floor, and resume.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection
+from typing import Final
+
+from msgspec.structs import replace
+
+from sadik.causality.clock import STAMP_MAX
+from sadik.comms.endpoint import Endpoint, all_replies, replies_in
+from sadik.comms.messages import Kind
+from sadik.comms.peers import Peers
+from sadik.errors import QuorumMissed, SadikError, Unavailable
+from sadik.features.keyspace.messages import TruncateReply, TruncateRequest
+from sadik.features.keyspace.pauses import WritePauses, being_converted
+from sadik.features.keyspace.requests import NOTHING_DONE
+from sadik.ids import NodeId, stamp_at
+from sadik.members.membership import Membership
+from sadik.node.data.items import digest_in_bucket
+from sadik.node.data.store import Store
+from sadik.storage.service import SyncService
+
+_HOLD_ATTEMPTS: Final = 3
+
+
+class BucketFlusher:
+    """Flushes buckets on all nodes, and takes part in the flushes of other nodes."""
+
+    def __init__(
+        self,
+        members: Membership,
+        store: Store,
+        sync: SyncService,
+        peers: Peers,
+        pauses: WritePauses,
+        timeout_ms: int,
+    ) -> None:
+        self._me = peers.node
+        self._members = members
+        self._store, self._buckets = store, store.buckets
+        self._sync = sync
+        self._pauses = pauses
+        self._count = 0
+        # A hold waits for the requests in flight, and may be relayed.
+        self._endpoint = Endpoint(
+            peers,
+            Kind.TRUNCATE,
+            TruncateRequest,
+            TruncateReply,
+            self._answer,
+            timeout_ms=timeout_ms,
+            round_trips=4,
+        )
+
+    def check_quorum(self, name: bytes) -> None:
+        """Raise ``QuorumMissed`` unless a majority of the primaries of each key is up.
+
+        Fallbacks and a lower W do not count: the other primaries could still acknowledge writes.
+        """
+        view, bucket = self._members.view, self._buckets.get(name)
+        reading = view.targets(bucket.properties.n, name)
+        for targets in filter(None, (reading, reading.also)):
+            partition = int(targets.live_primaries.argmin())
+            if bucket.properties.together:
+                partition = view.partition_of(digest_in_bucket(bucket, b""))
+            live, required = int(targets.live_primaries[partition]), targets.n // 2 + 1
+            if live < required:
+                text = f"a flush needs {required} replicas of partition {partition}, and reaches {live}"
+                raise QuorumMissed(f"{text}; {NOTHING_DONE}", required=required, received=live)
+
+    async def flush(self, name: bytes) -> None:
+        """Hide everything that is in a bucket now, on every live node, before this returns.
+
+        A flush is O(1), except in the first moments after a restart. Nodes that are down learn of it before
+        they serve again.
+
+        Raises:
+            ClockError: No timestamp can be minted above all stored ones, because a wall clock went back.
+            Unavailable: Nothing was done, because there is no quorum, a live node did not answer, or its
+                clock is too far behind. Or the outcome is unknown, because a node did not confirm.
+        """
+        if self._members.view.alone and not self._members.linked():
+            if self._buckets.get(name).stored:
+                with self._pauses.writing([name]):
+                    await self.flush_paused(name)
+            return
+        self._count += 1
+        release = TruncateRequest(name, holder=f"{self._me} {self._count}")
+        held: Collection[NodeId] = ()
+        try:
+            for _ in range(_HOLD_ATTEMPTS):
+                began_ns = self._store.clock.monotonic_ns()
+                outcomes = await self._ask([self._me, *self._members.linked()], replace(release, holds=True))
+                held = replies_in(outcomes)
+                all_replies(outcomes, _no_answer)
+                # After a slow answer, the first holds might expire before the floor arrives.
+                if self._store.clock.monotonic_ns() - began_ns < self._pauses.lease_ms * 1_000_000 // 2:
+                    break
+            self.check_quorum(name)
+            if self._buckets.get(name).is_exact:
+                raise being_converted(name)
+            with self._pauses.writing([name]):
+                await self.flush_paused(name)
+        except SadikError:
+            # The client does not wait a second time for a node that hangs.
+            self._pauses.release_here(name, release.holder)
+            for node in sorted({*held} - {self._me}):
+                self._endpoint.begin(node, release, lambda outcome: None)
+            raise
+        await self._ask([self._me, *self._members.linked()], release)
+
+    async def flush_paused(self, name: bytes) -> None:
+        """Flush a bucket whose quorum and writes the caller has taken care of. Raises like ``flush``."""
+        store, others = self._store, self._members.linked()
+        asked_ns = store.clock.monotonic_ns()
+        replies = all_replies(await self._ask(others, TruncateRequest(name)), _no_answer)
+        own = TruncateReply(await self._highest_stamp(name), store.hybrid.limit())
+        # The timestamps of a clock that was too far ahead raise the floor, but not this node's clock.
+        stamps = [(reply.stamp, reply.limit or STAMP_MAX) for reply in (own, *replies.values())]
+        floor = store.stamp_above(max((stamp for stamp, limit in stamps if stamp <= limit), default=0))
+        elapsed = stamp_at((store.clock.monotonic_ns() - asked_ns) // 1_000_000 + 1)
+        for node, reply in replies.items():
+            # The node could not write until its clock has reached the floor.
+            if reply.limit and floor > reply.limit + elapsed:
+                raise Unavailable(
+                    f"the clocks of node {self._me} and node {node} are too far apart; {NOTHING_DONE}"
+                )
+        floor = max(floor, *(stamp + 1 for stamp, _ in stamps))
+        if others:
+            await self._order_flush(sorted({*others, *self._members.linked()}), TruncateRequest(name, floor))
+        else:
+            store.ticket_last = self._buckets.truncate(name, floor)
+            await self._sync.durable(store.ticket_last)
+
+    async def _order_flush(self, others: list[NodeId], order: TruncateRequest) -> None:
+        outcomes = await self._ask(others, order)
+        # This node comes last. If it were cut off with the only copy of the floor, its return would remove
+        # what the others have acknowledged meanwhile.
+        if replies_in(outcomes):
+            outcomes |= await self._endpoint.ask_all([self._me], order)
+        all_replies(outcomes, _unconfirmed)
+
+    async def _ask(
+        self, nodes: Collection[NodeId], request: TruncateRequest
+    ) -> dict[NodeId, TruncateReply | SadikError]:
+        """Ask some nodes, and through them any other node that they reach, which could get a quorum."""
+        outcomes = await self._endpoint.ask_all(nodes, request)
+        for relay, reply in replies_in(outcomes).items():
+            for node in sorted({*reply.linked} - {*outcomes, self._me}):
+                relayed = await self._endpoint.ask_all([relay], replace(request, relay_to=node))
+                outcomes[node] = relayed[relay]
+        return outcomes
+
+    async def _highest_stamp(self, name: bytes) -> int:
+        """An upper bound of the timestamps that this node has in a bucket."""
+        store = self._store
+        if store.stamp_above(0) <= store.bound.at_start:
+            # An earlier run may have minted higher stamps, right after a restart or if the wall clock went
+            # back. The stored stamps tell. A jump ahead would drive the stamps away from the wall clock.
+            greatest = 0
+            for stamp in store.stamps_greatest(self._buckets.get(name)):
+                greatest = max(greatest, stamp)
+                await asyncio.sleep(0)
+            return max(store.hybrid.last, greatest)
+        return max(store.hybrid.last, self._buckets.get(name).newest)
+
+    async def _answer(self, sender: NodeId, request: TruncateRequest) -> TruncateReply:
+        if request.relay_to:
+            return await self._endpoint.call(request.relay_to, replace(request, relay_to=None))
+        store, name, stamp = self._store, request.bucket, request.stamp
+        if request.facts:
+            self._buckets.merge(request.facts)
+        if request.holds:
+            await self._pauses.hold_here(name, request.holder)
+        elif request.holder:
+            self._pauses.release_here(name, request.holder)
+        elif not stamp:
+            stamp = await self._highest_stamp(name)
+        else:
+            # Later writes of this node must have higher stamps, or the flush would hide them. A stamp beyond
+            # the clock's limit holds for this bucket alone.
+            if stamp <= store.hybrid.limit():
+                store.hybrid.observe(stamp)
+            # Gossip may have brought the floor already, without waiting for the disk.
+            buckets = self._buckets
+            store.ticket_last = buckets.raise_floor(name, stamp) or buckets.store(buckets.get(name))
+            await self._sync.durable(store.ticket_last)
+        return TruncateReply(stamp, store.hybrid.limit(), tuple(self._members.linked()))
+
+
+def _no_answer(node: NodeId, error: SadikError) -> Unavailable:
+    return Unavailable(f"node {node} is not ready to flush: {str(error).partition(';')[0]}; {NOTHING_DONE}")
+
+
+def _unconfirmed(node: NodeId, error: SadikError) -> Unavailable:
+    text = f"node {node} did not confirm the flush: {str(error).partition(';')[0]}"
+    return Unavailable(text, maybe_applied=True)

@@ -1,0 +1,469 @@
+"""Listing of a bucket: pages of its keys in digest order, from the nodes that hold a part of them.
+
+One live replica lists each partition, and this node does so if it is a replica. A page is read in rounds over
+1, 2, 4, ... partitions of other nodes, which are asked at once. So a full bucket costs little more than its
+page, and an empty bucket takes a few rounds. If a replica says that it may lack keys, all live replicas list
+the page.
+
+The owner lists a partition of an exact bucket, and a majority confirms the list.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from typing import Final, NamedTuple
+
+import msgspec
+import numpy as np
+import numpy.typing as npt
+
+from sadik.comms.endpoint import Endpoint
+from sadik.comms.messages import Kind
+from sadik.comms.peers import Peers
+from sadik.comms.time_limits import REQUEST_ROUND_TRIPS
+from sadik.env.awaiting import result_of
+from sadik.errors import InvalidRequest, ProtocolError, Unavailable
+from sadik.features.consistent.places import PartitionRoute
+from sadik.features.consistent.service import ExactService
+from sadik.features.consistent.term import Term, outcome_of
+from sadik.features.keyspace.messages import BucketPage, ListingGaps, ScanReply, ScanRequest
+from sadik.features.keyspace.pauses import outlast_switch
+from sadik.ids import NodeId
+from sadik.kernels import typed, versions
+from sadik.members.view import NOBODY, View
+from sadik.node.buckets.registry import Bucket
+from sadik.node.coordinator.batches import Batches
+from sadik.node.data.items import HashedKey, digest_in_bucket
+from sadik.node.data.store import Store
+from sadik.node.data.trees import digest_range
+from sadik.node.ranges import partition_ranges
+from sadik.node.repair.exchange_messages import pack, unpack
+from sadik.storage.engine import DIGEST_BYTES, Entry
+
+CURSOR_BITS: Final = 52
+"""JavaScript and JSON can hold whole numbers of this size."""
+POSITION_BITS: Final = 44
+"""The first bits of a digest are its *position*. Keys with the same position are on one page."""
+COUNT_MAX: Final = 10_000
+"""The most keys of a page."""
+PAGE_BYTES: Final = 1 << 20
+"""Bytes of keys that fill a page; keys may be 64 KiB each."""
+_RETRY_S: Final = 0.05
+_ROUNDS_MAX: Final = 256
+"""A page ends after this many rounds, even if it is empty.
+
+Hidden keys cost rounds, and so do nodes that list all buckets.
+"""
+_STEP_KEYS: Final = 512
+"""The keys, and the calls of the engine, of one step. A step takes half a millisecond."""
+_STEP_BYTES: Final = 4 * 1024 * 1024
+_SCAN_KEYS_MAX: Final = 50_000
+_SCAN_BYTES_MAX: Final = 16 * 1024 * 1024
+"""Keys, and bytes of their values, that a node looks at for one request."""
+
+Found = dict[bytes, bytes]
+"""Keys by their digests, in digest order."""
+Partitions = npt.NDArray[np.bool_]
+"""A mask of selected partitions."""
+Shares = dict[int, list[int]]
+"""By the number of a node, the partitions that it lists."""
+
+
+class _NodeList(NamedTuple):
+    """The keys of one node, and the last digest that it has read; ``b""`` at the end."""
+
+    found: Found
+    last: bytes
+    gaps: ListingGaps = ListingGaps.NONE
+
+
+class _Round(NamedTuple):
+    """The keys of some partitions, and the next cursor.
+
+    Attributes:
+        is_whole: No key of these partitions is left for the next round.
+        gaps: Those of each node, by its number.
+    """
+
+    found: Found
+    cursor: int
+    is_whole: bool
+    gaps: dict[int, ListingGaps]
+
+
+class BucketLister:
+    """Lists buckets for clients, and partitions of them for other nodes.
+
+    Attributes:
+        is_complete: Tells whether this node has no known loss of data.
+    """
+
+    def __init__(
+        self,
+        batches: Batches,
+        store: Store,
+        exact: ExactService,
+        peers: Peers,
+        is_complete: Callable[[], bool],
+        timeout_ms: int,
+    ) -> None:
+        self.is_complete = is_complete
+        self._exact = exact.buckets
+        self._batches = batches
+        self._store = store
+        self._buckets = store.buckets
+        # The receiver may have to ask the owners of exact partitions.
+        self._endpoint = Endpoint(
+            peers,
+            Kind.SCAN,
+            ScanRequest,
+            ScanReply,
+            self._answer,
+            timeout_ms=timeout_ms,
+            round_trips=REQUEST_ROUND_TRIPS,
+        )
+
+    async def page(
+        self,
+        bucket: bytes,
+        cursor: int,
+        count: int,
+        only: Partitions | None = None,
+        *,
+        asks_all: bool = False,
+    ) -> BucketPage:
+        """About ``count`` existing keys from a cursor on; fewer at the end, or if the keys are large.
+
+        Nothing is kept between calls, so a cursor survives restarts and changes of nodes. A key that exists
+        all the time is in exactly one page. With ``only``, the keys of other partitions are left out.
+
+        Args:
+            asks_all: List the keys that any live replica has.
+        Raises:
+            InvalidRequest: A cursor outside 0 .. 2**52 - 1 or from before a conversion, or ``count`` < 1.
+            Unavailable: No replica of the next partition can be reached. With ``asks_all``, a replica that
+                has lost data does not count.
+        """
+        await outlast_switch(self._buckets, bucket)
+        position = position_in(self._buckets.get(bucket), cursor)
+        keys, following = await self.page_at(bucket, position, count, only, asks_all=asks_all)
+        # A conversion may have made the cursor stale meanwhile.
+        position_in(found := self._buckets.get(bucket), cursor)
+        return BucketPage(keys, cursor_at(found, following))
+
+    async def page_at(
+        self, bucket: bytes, position: int, count: int, only: Partitions | None, *, asks_all: bool = False
+    ) -> BucketPage:
+        """Like ``page``, with positions in place of cursors."""
+        if count < 1:
+            raise InvalidRequest("count must be at least 1")
+        deadline_ns = 0
+        while True:
+            await outlast_switch(self._buckets, bucket)
+            conversion = self._buckets.get(bucket).conversion
+            try:
+                page = await self._page(bucket, position, min(count, COUNT_MAX), only, asks_all=asks_all)
+            except Unavailable:
+                # An exact partition may be in an election, as after each conversion.
+                deadline_ns = deadline_ns or self._batches.deadline_ns()
+                if bucket not in self._exact or self._batches.now_ns() >= deadline_ns:
+                    raise
+                await asyncio.sleep(_RETRY_S)
+                continue
+            # A node that has switched meanwhile has listed its keys in another order.
+            if self._buckets.get(bucket).conversion == conversion:
+                return page
+
+    async def _page(
+        self, bucket: bytes, cursor: int, count: int, only: Partitions | None, *, asks_all: bool
+    ) -> BucketPage:
+        if (found_bucket := self._buckets.get(bucket)).properties.together:
+            # The replicas of other partitions need not be up.
+            view = self._batches.view
+            is_own = np.arange(1 << view.partition_bits) == view.partition_of(
+                digest_in_bucket(found_bucket, b"")
+            )
+            only = is_own if only is None else only & is_own
+        keys: list[bytes] = []
+        size, width = 0, 1
+        for _ in range(_ROUNDS_MAX):
+            view = self._batches.view
+            shift = POSITION_BITS - view.partition_bits
+            wanted = np.arange(cursor >> shift, 1 << view.partition_bits)
+            if only is not None:
+                wanted = wanted[only[wanted]]
+                if not wanted.size:
+                    return BucketPage(keys, 0)
+                cursor = max(cursor, int(wanted[0]) << shift)
+            shares = self._shares(view, bucket, wanted, width)
+            if not shares:
+                if keys:
+                    break
+                raise Unavailable(f"no replica of partition {cursor >> shift} can be reached")
+            read = partial(self._round, view, bucket, cursor, count - len(keys))
+            listed = None if asks_all and bucket not in self._exact else await read(shares)
+            if listed is None or any(listed.gaps.values()):
+                listed = await read(shares := self._all_replicas(view, bucket, shares))
+                if asks_all:
+                    _check_gaps(shares, listed.gaps)
+            found, cursor, is_whole, _ = listed
+            keys += found.values()
+            size += sum(map(len, found.values()))
+            if cursor == 1 << POSITION_BITS:
+                return BucketPage(keys, 0)
+            if len(keys) >= count or size >= PAGE_BYTES or (keys and not is_whole):
+                break
+            width += width * is_whole
+        return BucketPage(keys, cursor)
+
+    def _shares(self, view: View, bucket: bytes, wanted: npt.NDArray[np.int64], width: int) -> Shares:
+        """Assign the first ``wanted`` partitions to the nodes that list them. Keys are numbers of nodes.
+
+        Other nodes get up to ``width`` partitions, and this node gets its own between them. The result is
+        empty if no node can list the first partition.
+        """
+        targets = view.targets(self._buckets.get(bucket).properties.n, bucket)
+        # A fallback cannot list the keys of primaries that are down.
+        numbers = np.where(targets.live_primaries, targets.coordinator, np.uint16(NOBODY))[wanted]
+        if bucket in self._exact:
+            # An owner has all acknowledged writes.
+            known: dict[PartitionRoute, int] = {None: NOBODY} | {
+                node: number for number, node in enumerate(view.nodes)
+            }
+            places = self._exact[bucket].places()
+            numbers = np.array([known.get(place, view.me % (NOBODY + 1)) for place in places], np.uint16)[
+                wanted
+            ]
+        ends = [len(numbers), *np.flatnonzero(numbers != view.me)[width : width + 1].tolist()]
+        ends += np.flatnonzero(numbers == NOBODY)[:1].tolist()
+        numbers = numbers[: min(ends)]
+        return {
+            number: wanted[np.flatnonzero(numbers == number)].tolist()
+            for number in np.unique(numbers).tolist()
+        }
+
+    def _all_replicas(self, view: View, bucket: bytes, shares: Shares) -> Shares:
+        """Assign the partitions of some shares to all of their live primaries."""
+        primaries = view.targets(self._buckets.get(bucket).properties.n, bucket).primaries
+        wider: Shares = {}
+        for partition, first in sorted((one, node) for node, some in shares.items() for one in some):
+            live = [number for number in primaries[partition].tolist() if view.up[number]]
+            for number in live or [first]:
+                wider.setdefault(number, []).append(partition)
+        return wider
+
+    async def _round(self, view: View, bucket: bytes, cursor: int, count: int, shares: Shares) -> _Round:
+        """List up to ``count`` keys of some partitions."""
+        after = ((cursor << (128 - POSITION_BITS)) - 1).to_bytes(DIGEST_BYTES, "big") if cursor else b""
+        total = len({one for partitions in shares.values() for one in partitions})
+        stop = max(partitions[-1] for partitions in shares.values()) + 1
+        _, last = digest_range(stop - 1, view.partition_bits)
+        end = stop << (POSITION_BITS - view.partition_bits)
+        asked = []
+        for number, partitions in shares.items():
+            # Keys are spread evenly, so twice a node's share of the page is seldom too little.
+            wanted = min(count, 2 * count * len(partitions) // total + 8)
+            is_range = len(shares) == 1 and stop - partitions[0] == total
+            packed = b"" if is_range else pack(partitions, 2)
+            request = ScanRequest(bucket, after, last, wanted, packed)
+            asked.append(
+                self._list_local(request) if number == view.me else self._ask(view.nodes[number], request)
+            )
+        found: Found = {}
+        following = end
+        lists = [await asked[0]] if len(asked) == 1 else await asyncio.gather(*asked)
+        gaps = {number: one.gaps for number, one in zip(shares, lists, strict=True)}
+        for keys, reached, _ in lists:
+            found |= keys
+            if reached:
+                following = min(following, (int.from_bytes(reached, "big") + 1) >> (128 - POSITION_BITS))
+        if len(asked) == 1 and view.me in shares:
+            return _Round(found, following, following == end, gaps)
+        ordered = sorted(found)
+        if len(ordered) > count:
+            # Keys of one position stay together.
+            following = min(following, position_of(ordered[count - 1]) + 1)
+        chosen = {key: found[key] for key in ordered if position_of(key) < following}
+        return _Round(chosen, following, following == end, gaps)
+
+    async def _ask(self, node: NodeId, request: ScanRequest) -> _NodeList:
+        reply = await self._endpoint.call(node, request)
+        if reply.last and not request.after < reply.last <= request.stop:
+            raise ProtocolError(f"node {node} lists keys up to {reply.last.hex()}, which was not asked for")
+        bucket = self._buckets.get(request.bucket)
+        found = {HashedKey.of(bucket, key).digest: key for key in reply.keys}
+        if reply.last and reply.last < (end := min(request.stop, _end_of(position_of(reply.last)))):
+            # Earlier versions have finer positions, and may stop within one of this version's.
+            remainder = msgspec.structs.replace(request, after=reply.last, stop=end, count=COUNT_MAX)
+            rest = await self._ask(node, remainder)
+            return _NodeList(found | rest.found, end, max(reply.gaps, rest.gaps))
+        return _NodeList(found, reply.last, reply.gaps)
+
+    async def _list_local(self, request: ScanRequest) -> _NodeList:
+        return await (self._list_exact if request.bucket in self._exact else self._list_stored)(request)
+
+    async def _list_stored(self, request: ScanRequest) -> _NodeList:
+        bucket = self._buckets.get(request.bucket)
+        scan = self._store.engine.scan
+        found: Found = {}
+        gaps = ListingGaps.NONE if bucket.is_exact or self.is_complete() else ListingGaps.LOST
+        looked = read = size = steps = 0
+        for after, last in self._ranges(request) if bucket.stored else ():
+            is_full = False
+            while True:
+                wanted = _STEP_KEYS if is_full else min(_STEP_KEYS, request.count - len(found))
+                page = scan(after, last, wanted, _STEP_BYTES, bucket.space)
+                names = sum([len(entry.name) for entry in page])
+                if size + names > PAGE_BYTES:
+                    page = page[: max(1, len(page) * (PAGE_BYTES - size) // max(1, names))]
+                gaps = max([gaps, *(self._gap_at(entry.digest) for entry in page if entry.value is None)])
+                living = (_keys_with_values if request.with_hidden else self._existing_keys)(bucket, page)
+                found |= living
+                looked += len(page)
+                read += sum([len(entry.value or b"") for entry in page])
+                size += sum(map(len, living.values()))
+                steps += len(page) + 1
+                if steps >= _STEP_KEYS:
+                    steps = 0
+                    await asyncio.sleep(0)
+                if not page:
+                    break
+                after = page[-1].digest
+                if not is_full and (
+                    len(found) >= request.count
+                    or size >= PAGE_BYTES
+                    or looked >= _SCAN_KEYS_MAX
+                    or read >= _SCAN_BYTES_MAX
+                ):
+                    # Keys of one position stay together.
+                    is_full = True
+                    last = min(last, _end_of(position_of(after)))
+            if is_full:
+                # If no key follows, this page is the last one. The client gets no empty page.
+                has_more = scan(last, request.stop, 1, _STEP_BYTES, bucket.space)
+                return _NodeList(found, last if has_more else b"", gaps)
+        return _NodeList(found, b"", gaps)
+
+    def _gap_at(self, digest: bytes) -> ListingGaps:
+        """Report an unreadable record for repair. The owner of an exact partition gives that partition up."""
+        engine, trees = self._store.engine, self._store.trees
+        if engine.in_doubt:
+            return ListingGaps.LOST
+        if trees is not None:
+            trees.note_unreadable(digest)
+        return ListingGaps.DAMAGED if engine.is_rotten(digest) else ListingGaps.LOST
+
+    async def _list_exact(self, request: ScanRequest) -> _NodeList:
+        """The confirmed keys of exact partitions. A follower passes the request on to its owner."""
+        exact = self._exact[request.bucket]
+        hard_state, places = exact.hard_state, exact.places(is_passed=True)
+        first = (int.from_bytes(request.after, "big") + 1) >> (128 - hard_state.partition_bits)
+        shares: dict[NodeId | None, list[int]] = {}
+        terms: dict[Term, None] = {}
+        for one in unpack(request.partitions, 2) or range(first, hard_state.partition_of(request.stop) + 1):
+            if one >= len(places):
+                raise ProtocolError(f"partitions must be below {len(places)}")
+            if (place := places[one]) is None:
+                raise Unavailable(f"partition {one} of the exact bucket has no owner now; nothing was read")
+            if isinstance(place, Term):
+                terms[place] = None
+            shares.setdefault(None if isinstance(place, Term) else place, []).append(one)
+        found: Found = {}
+        ends: list[bytes] = []
+        for node, partitions in shares.items():
+            part = msgspec.structs.replace(request, partitions=pack(partitions, 2))
+            keys, end, gaps = await (self._list_stored(part) if node is None else self._ask(node, part))
+            # A salvaged partition has no better copy.
+            if gaps and not (gaps == ListingGaps.DAMAGED and all(one.is_salvaged for one in terms)):
+                raise Unavailable("the owner of an exact partition cannot read a record; nothing was read")
+            found |= keys
+            ends += [end] if end else []
+        deadline_ns = self._batches.deadline_ns()
+        try:
+            await asyncio.gather(*(result_of(partial(one.confirm, deadline_ns=deadline_ns)) for one in terms))
+        except Unavailable as error:
+            raise outcome_of(error, wrote=False) from None
+        last = min(ends, default=request.stop)
+        return _NodeList({one: found[one] for one in sorted(found) if one <= last}, last if ends else b"")
+
+    def _existing_keys(self, bucket: Bucket, page: Sequence[Entry]) -> Found:
+        """The keys of a page that exist. A collection exists if it has a live element."""
+        look, floor, now_ms = typed.look, bucket.floor, self._store.clock.wall_ms()
+        start = len(bucket.prefix) + 2
+        found: Found = {}
+        for entry in page:
+            if entry.value is None:
+                continue
+            view = look(entry.value, floor, now_ms)
+            if view.kind:
+                named = HashedKey(bucket, entry.name[start:], entry.name, entry.digest)
+                exists = self._store.record_of(named, entry.value, base=entry.value).exists
+            else:
+                exists = view.value is not None or view.total is not None
+            if exists:
+                found[entry.digest] = entry.name[start:]
+        return found
+
+    def _ranges(self, request: ScanRequest) -> Iterator[tuple[bytes, bytes]]:
+        """The ranges of digests to read. Neighbouring partitions are one range."""
+        if not request.partitions:
+            yield request.after, request.stop
+            return
+        bits = self._batches.view.partition_bits
+        for after, last in partition_ranges(unpack(request.partitions, 2), bits):
+            if last > request.after:
+                yield max(after, request.after), min(last, request.stop)
+
+    async def _answer(self, sender: NodeId, request: ScanRequest) -> ScanReply:
+        if len(request.after) not in (0, DIGEST_BYTES) or len(request.stop) != DIGEST_BYTES:
+            raise ProtocolError("a scan without a range")
+        if request.count < 1:
+            raise ProtocolError(f"a scan of {request.count} keys")
+        found, last, gaps = await self._list_local(request)
+        return ScanReply(list(found.values()), last, gaps)
+
+
+def _keys_with_values(bucket: Bucket, page: Sequence[Entry]) -> Found:
+    """The keys of a page that have more than tombstones."""
+    start = len(bucket.prefix) + 2
+    return {one.digest: one.name[start:] for one in page if one.value and not versions.is_dead(one.value)}
+
+
+def _check_gaps(shares: Shares, gaps: dict[int, ListingGaps]) -> None:
+    """Raise ``Unavailable`` if only nodes that have lost data have listed some partition."""
+    sound = {one for number, some in shares.items() if gaps[number] != ListingGaps.LOST for one in some}
+    if lacking := {one for some in shares.values() for one in some} - sound:
+        raise Unavailable(
+            f"all live replicas of partition {min(lacking)} have lost data that is not repaired yet"
+        )
+
+
+def cursor_at(bucket: Bucket, position: int) -> int:
+    """The cursor of a position. Its low bits hold the bucket's generation, which decides the order of keys.
+
+    The generation is subtracted, so an earlier version, which takes all bits for a position, skips no key.
+    """
+    step = 1 << (CURSOR_BITS - POSITION_BITS)
+    return position and position * step - bucket.generation % step
+
+
+def position_in(bucket: Bucket, cursor: int) -> int:
+    """The inverse of ``cursor_at``. Raises ``InvalidRequest`` for a cursor of another generation."""
+    step = 1 << (CURSOR_BITS - POSITION_BITS)
+    position, rest = divmod(cursor + bucket.generation % step, step)
+    if cursor < 0 or position >= 1 << POSITION_BITS:
+        raise InvalidRequest("invalid cursor")
+    if cursor and rest and bucket.generation:
+        raise InvalidRequest("invalid cursor: the bucket was converted, so start again from 0")
+    return position
+
+
+def position_of(digest: bytes) -> int:
+    return int.from_bytes(digest[:8], "big") >> (64 - POSITION_BITS)
+
+
+def _end_of(position: int) -> bytes:
+    """The last digest of a position."""
+    return (((position + 1) << (128 - POSITION_BITS)) - 1).to_bytes(DIGEST_BYTES, "big")

@@ -1,0 +1,73 @@
+"""Gives a bucket ``updates=one`` before its first transaction on keys of several partitions.
+
+Such a transaction is isolated only if no other node coordinates updates of its keys. While each node holds
+all keys, one node can coordinate them all (``coordinator/routing.py``), and takes them over like any other
+key (``node/takeover``). In a larger cluster the property changes no route, and marks the bucket as one that
+needs ``together``.
+
+This module is compiled (``one_coordinator.pxd``).
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Sequence
+from typing import Final
+
+import msgspec
+
+from sadik.errors import StorageError
+from sadik.kernels import digest
+from sadik.members.membership import Membership
+from sadik.node import levels
+from sadik.node.buckets.facts import Bucket
+from sadik.node.buckets.registry import BucketRegistry
+
+log = logging.getLogger("sadik.buckets")
+
+_RETRY_NS: Final = 1_000_000_000
+
+
+class OneCoordinator:
+    """Switches a bucket to ``updates=one``."""
+
+    def __init__(self, members: Membership, buckets: BucketRegistry, now_ns: Callable[[], int]) -> None:
+        self._members = members
+        self._buckets = buckets
+        self._now_ns = now_ns
+        self._unable_until_ns = 0
+
+    def is_needed(self, bucket: Bucket, keys: Sequence[bytes]) -> bool:
+        """Return True if a transaction on some keys must come after ``switch``."""
+        if not bucket.is_undecided or _share_partition(bucket, keys, self._members.view.partition_bits):
+            return False
+        if bucket.stops_writes or self._now_ns() < self._unable_until_ns:
+            return False
+        return self._members.has_level(levels.PAUSES)
+
+    def switch(self, name: bytes) -> None:
+        """Give a bucket the property, unless it has a value of ``updates`` by now.
+
+        Raises:
+            LimitReached: The bucket does not exist, and no more can be made.
+        """
+        try:
+            bucket = self._buckets.for_write(name)
+            if bucket.is_undecided and not bucket.stops_writes:
+                # The least stamp, so that this change never undoes one of an operator.
+                self._buckets.set_properties(name, msgspec.structs.replace(bucket.properties, updates="one"))
+                log.info("bucket %s has transactions on several partitions: updates=one", repr(name)[1:])
+        except StorageError:
+            # A full disk must not fail the transaction. Another node coordinates it, and makes the switch.
+            self._unable_until_ns = self._now_ns() + _RETRY_NS
+
+
+def _share_partition(bucket: Bucket, keys: Sequence[bytes], bits: int) -> bool:
+    first = -1
+    for key in keys:
+        place = digest.name_digest(digest.address_name(bucket.name, key), bucket.rule, bucket.hasher)
+        partition = (place[0] << 8 | place[1]) >> (16 - bits)
+        if first not in (-1, partition):
+            return False
+        first = partition
+    return True

@@ -1,0 +1,214 @@
+"""Pauses of a bucket's writes in the whole cluster, during which it is flushed or converted.
+
+Each node holds back the new writes of its own clients (``commands/paused.py``), and lets forwarded ones pass.
+It then waits for the requests that it has begun. So no write is under way once all nodes have answered.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Collection, Iterator
+from contextlib import contextmanager
+from typing import Final
+
+from sadik.comms.endpoint import Endpoint, all_replies, replies_in
+from sadik.comms.messages import Kind
+from sadik.comms.peers import Peers
+from sadik.env.awaiting import until
+from sadik.errors import SadikError, Unavailable
+from sadik.features.keyspace.messages import PauseReply, PauseRequest
+from sadik.ids import NodeId
+from sadik.node.barrier import Barrier
+from sadik.node.buckets.registry import ELEMENTS, Bucket, BucketRegistry
+from sadik.node.data.store import Store
+from sadik.node.hooks import Feature
+from sadik.node.repair.hints import HintStore
+from sadik.node.room import UsageMeter
+from sadik.storage.service import SyncService
+
+PATIENCE_MS: Final = 30_000
+"""The longest wait of a request that has no time limit of its own."""
+_HOLD_MS: Final = 250
+"""A hold waits this long for the requests under way. One of them may be waiting for the hold itself."""
+_LEASE_MS: Final = 1000
+"""A hold ends by itself after this time, because the node that has asked for it may die."""
+_HOLD_ROUND_TRIPS: Final = 2
+"""The round trips of a request under way, which slow links add to both times."""
+
+
+class WritePauses(Feature):
+    """Asks other nodes to pause the writes to a bucket, and answers their requests.
+
+    Attributes:
+        on_told: Awaited with a bucket's name after its facts are merged, before the node answers.
+    """
+
+    def __init__(
+        self,
+        barrier: Barrier,
+        store: Store,
+        sync: SyncService,
+        peers: Peers,
+        hints: HintStore,
+        meter: UsageMeter,
+        timeout_ms: int,
+    ) -> None:
+        self.on_told: Callable[[bytes], Awaitable[None]] | None = None
+        self._barrier = barrier
+        self._store, self._buckets = store, store.buckets
+        self._sync = sync
+        self._peers = peers
+        self._hints = hints
+        self._meter = meter
+        self._timeout_ms = timeout_ms
+        self._leases: dict[tuple[bytes, str], asyncio.TimerHandle] = {}
+        self._changed: dict[bytes, asyncio.Event] = {}
+        self._endpoint = Endpoint(
+            peers,
+            Kind.PAUSE,
+            PauseRequest,
+            PauseReply,
+            self._answer,
+            timeout_ms=_LEASE_MS // 2,
+            round_trips=1 + _HOLD_ROUND_TRIPS,
+        )
+
+    @property
+    def _drain_ms(self) -> int:
+        """The time in which all requests end. Loans last longest, for twice the time limit of a request."""
+        return 3 * (self._timeout_ms + self._peers.limits.request_extra_ms)
+
+    @property
+    def lease_ms(self) -> int:
+        """The length of a hold. It covers the slowest node's answer, and the following rounds of a flush."""
+        return _LEASE_MS + self._peers.limits.extra_ms(2 * (_HOLD_ROUND_TRIPS + 2))
+
+    def stop(self) -> None:
+        for lease in self._leases.values():
+            lease.cancel()
+
+    # For the requests of clients.
+
+    def on_bucket(self, name: bytes) -> None:
+        """A fact of a bucket has changed."""
+        if (event := self._changed.pop(name, None)) is not None:
+            event.set()
+
+    async def next_change(self, name: bytes) -> None:
+        """Return when a paused bucket has changed."""
+        await self._changed.setdefault(name, asyncio.Event()).wait()
+
+    def brake(self, bucket: Bucket, *, is_on: bool) -> None:
+        """Pause the writes of this node's own clients to a cache, or end that pause."""
+        if is_on != bucket.is_braked:
+            self._buckets.brake(bucket, is_on=is_on)
+            self.on_bucket(bucket.name)
+
+    def mark(self) -> str:
+        """A tag that changes with each conversion. Raises ``Unavailable`` during the pause of one."""
+        with self.writing(self._buckets.paused):
+            known = [one for one in self._buckets.by_name.values() if one.conversion]
+            return str(sum(one.generation + one.conversion.stamp for one in known if one.conversion))
+
+    @contextmanager
+    def writing(self, names: Collection[bytes]) -> Iterator[None]:
+        """Count work that writes without commands, such as a restore, as a request that pauses wait for.
+
+        Raises:
+            Unavailable: A conversion has paused one of the buckets.
+        """
+        for name in names:
+            if self._buckets.get(name).stops_writes:
+                raise being_converted(name)
+        with self._barrier.under_way():
+            yield
+
+    # For the node that changes a bucket.
+
+    async def hold(self, name: bytes, nodes: Collection[NodeId]) -> dict[NodeId, PauseReply]:
+        """Pause a bucket until the next ``tell``, or the end of its lease. Commands that have begun go on.
+
+        Raises:
+            Unavailable: A node does not answer. The other nodes have answered.
+        """
+        return await self._ask_all(nodes, PauseRequest(name, holds=True))
+
+    async def tell(self, name: bytes, nodes: Collection[NodeId]) -> dict[NodeId, PauseReply]:
+        """Exchange the facts of a bucket with some nodes, and end their holds.
+
+        In the pause of a conversion each node answers when its requests have ended.
+        Raises as ``hold``.
+        """
+        return await self._ask_all(nodes, PauseRequest(name, self._buckets.export([name])))
+
+    async def _ask_all(self, nodes: Collection[NodeId], request: PauseRequest) -> dict[NodeId, PauseReply]:
+        timeout_ms = 2 * self._drain_ms if self._buckets.get(request.bucket).is_converted else None
+        outcomes = await self._endpoint.ask_all(sorted(nodes), request, timeout_ms=timeout_ms)
+        for node, reply in replies_in(outcomes).items():
+            if node != self._peers.node:
+                self._buckets.merge(reply.facts)
+        return all_replies(outcomes, _unconfirmed)
+
+    # For all nodes.
+
+    async def _answer(self, sender: NodeId, request: PauseRequest) -> PauseReply:
+        name, buckets, engine = request.bucket, self._buckets, self._store.engine
+        bucket = buckets.for_merge(name)
+        if request.facts:
+            buckets.merge(request.facts)
+        if request.holds:
+            await self.hold_here(name)
+        else:
+            self.release_here(name)
+        if not request.holds and (conversion := bucket.conversion) is not None and conversion.stops_writes:
+            if self.on_told is not None:
+                await self.on_told(name)
+            if not (conversion.is_switching or await self._barrier.requests_ended(self._drain_ms)):
+                raise Unavailable("its requests under way do not end")
+            if conversion.is_switching or not conversion.generation:
+                # The log keeps its order, so a sync of this record takes all earlier ones along.
+                await self._sync.on_disk(buckets.store(bucket))
+        spaces = bucket.space, bucket.space | ELEMENTS
+        return PauseReply(
+            buckets.export([name]),
+            self._store.actor,
+            any(map(engine.count_bytes, spaces)),
+            self._hints.has_sets,
+            self._meter.usage(bucket),
+        )
+
+    async def hold_here(self, name: bytes, holder: str = "") -> None:
+        """Hold back the writes of this node's clients for one lease, and wait for the requests in flight."""
+        self._buckets.for_merge(name)
+        if (lease := self._leases.get((name, holder))) is not None:
+            lease.cancel()
+        loop = asyncio.get_running_loop()
+        self._leases[name, holder] = loop.call_later(self.lease_ms / 1000, self.release_here, name, holder)
+        self._buckets.hold(name, is_held=True)
+        await self._barrier.requests_ended(_HOLD_MS + self._peers.limits.extra_ms(_HOLD_ROUND_TRIPS))
+
+    def release_here(self, name: bytes, holder: str = "") -> None:
+        """End one hold. Writes resume when the bucket has no other holder."""
+        if (lease := self._leases.pop((name, holder), None)) is not None:
+            lease.cancel()
+            self._buckets.hold(name, is_held=any(held == name for held, _ in self._leases))
+        self.on_bucket(name)
+
+
+def _unconfirmed(node: NodeId, error: SadikError) -> Unavailable:
+    return Unavailable(f"node {node} does not confirm: {str(error).partition(';')[0]}")
+
+
+async def outlast_switch(buckets: BucketRegistry, name: bytes) -> None:
+    """Return once all nodes agree on the digests of a bucket's keys. Raises ``Unavailable`` after a while."""
+    if buckets.get(name).stops_reads and not await until(
+        lambda: not buckets.get(name).stops_reads, PATIENCE_MS
+    ):
+        raise being_converted(name)
+
+
+def being_converted(name: bytes) -> Unavailable:
+    """The refusal of a request that a conversion keeps from running."""
+    return Unavailable(
+        f"bucket {repr(name)[1:]} is being converted, as `sadik doctor` shows; nothing was done"
+    )

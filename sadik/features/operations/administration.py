@@ -1,0 +1,424 @@
+"""Operator commands: members, layout, hints and repair, through any node of the cluster.
+
+Answers are documents of plain values, as the HTTP API serves them and the command line shows them.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import replace
+from functools import partial
+from itertools import islice
+from typing import Any, Final
+from urllib.parse import quote
+
+import msgspec
+
+from sadik.comms.peers import Peers
+from sadik.errors import InvalidRequest, Unavailable
+from sadik.features.keyspace.scattering import at_risk, is_scattered, still_whole, warning
+from sadik.features.operations.rebalancing import MoveOverview
+from sadik.features.operations.status_documents import StatusDocuments
+from sadik.features.operations.stop_check import absences, losses, non_voters
+from sadik.features.processes import whole_nodes
+from sadik.features.processes.local_processes import LocalProcesses
+from sadik.ids import NodeId, node_of, process_name
+from sadik.members.copies import sites_of
+from sadik.members.layout import COPYING
+from sadik.members.layout_change import LayoutChange, changed_placement
+from sadik.members.membership import Membership
+from sadik.members.move_reports import changes_of, missing_majority
+from sadik.members.placements import Placement, tokens
+from sadik.members.plan import LayoutPlan
+from sadik.node.buckets.registry import BucketProperties, BucketRegistry
+from sadik.node.repair.exchange_rounds import Exchanges
+from sadik.node.repair.hints import HintStore
+from sadik.node.room import shortages
+
+log = logging.getLogger("sadik.administration")
+
+_LOSSES_SHOWN: Final = 3
+"""The most buckets that the refusal of a stop names."""
+_MAKE_ROOM: Final = "make room or add a node, or commit with --force"
+
+
+class Administration:
+    """Commands of an operator, carried out by this node for the whole cluster.
+
+    Attributes:
+        overview: Gives reports of all nodes. The API layer sets it.
+        cut_sites: Splits or heals a demo. The API layer sets it.
+        history: Gives the last hour of the cluster. Set by the overview.
+        processes: The other processes of this node. Hints, repair and leaving are those of this process
+            alone.
+    """
+
+    overview: Callable[[], Awaitable[dict[str, Any]]]
+    history: Callable[[], dict[str, Any]]
+    cut_sites: Callable[[list[str]], dict[str, Any]]
+
+    def __init__(
+        self,
+        *,
+        members: Membership,
+        about: StatusDocuments,
+        peers: Peers,
+        buckets: BucketRegistry,
+        hints: HintStore,
+        exchange: Exchanges,
+        overview: MoveOverview,
+        wait_hints: Callable[[float], Awaitable[bool]],
+        sync_layout: Callable[[], Awaitable[None]],
+        passed_over: Callable[[], Mapping[NodeId, str]],
+        timeout_ms: int,
+    ) -> None:
+        self._members = members
+        self._passed_over = passed_over
+        self._about = about
+        self._peers = peers
+        self._buckets = buckets
+        self._hints = hints
+        self._exchange = exchange
+        self._overview = overview
+        self.moves = overview.document
+        self.moves_of = overview.document_of
+        self.limit_moves = overview.limit
+        self._wait_hints = wait_hints
+        self._sync_layout = sync_layout
+        self._timeout_ms = timeout_ms
+        self.processes = LocalProcesses(members, peers, timeout_ms)
+
+    # Members and layout.
+
+    def members(self) -> dict[str, Any]:
+        """All members that this node knows of."""
+        return {"members": whole_nodes.members(self.member_entries())}
+
+    def member_entries(self) -> list[dict[str, Any]]:
+        """An entry for each process of the cluster. One that is up and passed over has the reason."""
+        reasons, entries = self._passed_over(), [dict(one) for one in self._members.members()]
+        for one in entries:
+            if one["state"] == "alive" and one["node"] in reasons:
+                one["passed_over"] = reasons[one["node"]]
+        return entries
+
+    def layout(self) -> dict[str, Any]:
+        """The layout and its staged changes."""
+        return self._about.layout()
+
+    async def tokens(self) -> dict[str, Any]:
+        """All tokens of the layout; none unless its placement is ``tokens``."""
+        layout = self._members.state.layout
+        await self._members.compute(partial(tokens.ring_of, layout))
+        return tokens.as_document(layout)
+
+    async def plan(self, names_buckets: bool = True) -> dict[str, Any]:
+        """Effects of committing the staged changes now; ``duration_ms`` is a guess.
+
+        Args:
+            names_buckets: False for a user who may not read all buckets.
+        """
+        plan = self._require_replicas(await self._plan(), names_buckets=names_buckets)
+        most = plan.partition_bytes * max(plan.receives.values(), default=0)
+        buckets = at_risk(self._buckets)
+        broken = [
+            one for one in buckets if is_scattered(one, plan.after) and not one.is_exact and plan.changes
+        ]
+        warnings = [f"{one}: {_MAKE_ROOM}" for one in plan.shortages]
+        warnings += [warning(one.name if names_buckets else None) for one in broken]
+        return {
+            **plan.as_document(),
+            **({"warnings": warnings} if warnings else {}),
+            "duration_ms": self._overview.takes_ms(most),
+            "under_way": await self._under_way(),
+        }
+
+    async def _under_way(self) -> str:
+        """Describe the move that blocks the next commit, and why it waits; empty without a move."""
+        layout = self._members.state.layout
+        if layout.is_settled:
+            return ""
+        reason = (await self.moves())["waits_for"]
+        return f"the data of layout {layout.version} is still moving{reason and f'. Blocked: {reason}'}"
+
+    async def stage(self, change: Mapping[str, Any]) -> dict[str, Any]:
+        """Stage a change for the next commit.
+
+        It is ``{"action", "node", "capacity"?, "with"?}``, or ``{"action": "placement", "placement"?,
+        "vnodes"?}``.
+
+        Raises:
+            InvalidRequest: It is no such change, or does not fit the layout.
+            Unavailable: As ``Membership.stage``.
+        """
+        is_placement = change.get("action") == "placement"
+        fields = {"placement", "vnodes"} if is_placement else {"node", "capacity", "with"}
+        if unknown := sorted(set(change) - {"action", *fields}):
+            raise InvalidRequest(f"a change{' of the placement' * is_placement} has no {unknown[0]!r}")
+        if is_placement:
+            self._members.stage(LayoutChange.of_placement(self._placement(change)))
+            return await self.plan()
+        try:
+            made = msgspec.convert(
+                (
+                    change.get("action"),
+                    change.get("node"),
+                    change.get("capacity") or 0,
+                    "",
+                    "",
+                    change.get("with") or "",
+                ),
+                LayoutChange,
+            )
+        except msgspec.ValidationError as error:
+            raise InvalidRequest(f"this is no change of the layout: {error}") from None
+        self._members.stage(msgspec.structs.replace(made, processes=self._processes_coming(made)))
+        return await self.plan()
+
+    def _placement(self, change: Mapping[str, Any]) -> Placement:
+        """The placement that a change names. With vnodes alone it is the one that is planned or in use."""
+        name, vnodes, state = change.get("placement"), change.get("vnodes"), self._members.state
+        if name is None and vnodes is None:
+            raise InvalidRequest("a change of the placement needs 'placement' or 'vnodes'")
+        if name is None:
+            name = changed_placement(state.layout, state.staged).name
+        return Placement.chosen(name, vnodes)
+
+    def _processes_coming(self, change: LayoutChange) -> int:
+        """The number of processes with which a change brings a node in. The node corrects it afterwards."""
+        if change.action not in ("join", "replace"):
+            return 1
+        node, count = change.other or change.node, 1
+        states = {one["node"]: one["state"] for one in self._members.members()}
+        while node in states and states.get(process_name(node, count + 1)) == states[node]:
+            count += 1
+        return count
+
+    async def revert(self) -> dict[str, Any]:
+        """Drop the staged changes; without any, and while data is copied, go back to the layout before.
+
+        Raises:
+            QuorumMissed, Unavailable: As ``commit``.
+        """
+        state = self._members.state
+        if not state.staged and state.layout.step == COPYING:
+            await self._members.commits.take_back()
+            await self._sync_layout()
+        else:
+            self._members.revert()
+        return await self.plan()
+
+    async def commit(self, version: int, *, force: bool, plan_name: str = "") -> dict[str, Any]:
+        """Make the staged changes the layout ``version``; its data moves from then on.
+
+        Args:
+            plan_name: The name of the plan that the operator has seen; empty accepts any plan.
+        Raises:
+            InvalidRequest: They were planned for another version, the plan has changed since, data of the
+                last change still moves, a node has no room for its new data, or a bucket needs ``together``
+                or would have no replicas.
+            QuorumMissed: Too few nodes of the current layout agree.
+        """
+        plan = await self._plan()
+        if version != plan.version:
+            raise InvalidRequest(
+                f"version {version} was planned, and the next is {plan.version}: look at the plan again"
+            )
+        if plan_name not in ("", plan.name):
+            raise InvalidRequest(
+                f"the plan has changed since {plan_name}: it is {plan.name} now; look at it again"
+            )
+        if plan.changes and (under_way := await self._under_way()):
+            raise InvalidRequest(f"{under_way}. Commit when that is over")
+        if refusal := self._require_replicas(plan, force=force).refusal:
+            raise InvalidRequest(refusal)
+        if plan.shortages and not force:
+            raise InvalidRequest(f"{plan.shortages[0]}: {_MAKE_ROOM}")
+        for bucket in (
+            () if force or not plan.changes else still_whole(self._buckets, self._members.state.layout)
+        ):
+            if is_scattered(bucket, plan.after):
+                raise InvalidRequest(f"{warning(bucket.name)}. Then commit again")
+        await self._members.commit(plan, force=force)
+        log.info("layout %d: %s", plan.version, plan.in_words())
+        # Durable before the answer: a power cut must not bring back the previous layout.
+        await self._sync_layout()
+        return self.layout()
+
+    async def can_stop(self, node: str, names_buckets: bool = True) -> dict[str, Any]:
+        """Check whether a node may be stopped now, by the recent reports of all nodes.
+
+        Args:
+            node: Empty for this one.
+            names_buckets: False for a user who may not read all buckets.
+        Raises:
+            InvalidRequest: It is no member.
+            Unavailable: Some bucket would lose a quorum.
+        """
+        name = NodeId(node or node_of(self._members.me))
+        overview = await self.overview()
+        present = self._members.present()
+        if name not in present:
+            raise InvalidRequest(f"node {name} is no member of the cluster")
+        members = [one for one in self._members.members() if one["node"] in present]
+        down, behind = absences(members, overview, self._peers.limits.extra_ms())
+        not_voting = non_voters(overview)
+        layout = self._members.view.layout
+        buckets = {bucket: kind for kind, bucket in self._buckets.samples().items()}
+        buckets |= {one.bucket: self._buckets.get(one.bucket).properties for one in layout.resized}
+        buckets = buckets or {b"0": BucketProperties()}
+        found = losses(name, layout, present - down.keys(), behind, buckets.items(), not_voting)
+        lost = [
+            f"{self._named(bucket) if names_buckets else 'a bucket'} with {what}"
+            for bucket, what in islice(found, _LOSSES_SHOWN)
+        ]
+        if lost:
+            reasons = not_voting | down | behind
+            causes = [reason for other, reason in reasons.items() if name not in (other, node_of(other))]
+            raise Unavailable("; ".join([f"stopping {name} leaves {', '.join(lost)}", *causes]))
+        return {"node": name, "can_stop": True}
+
+    def _named(self, bucket: bytes) -> str:
+        """Name a bucket for a message, with the number of buckets that have the same properties."""
+        more = self._buckets.count_like(bucket)
+        return f"bucket {quote(bucket)}" + (f" and {more} like it" if more > 0 else "")
+
+    def remove(self, node: str) -> dict[str, Any]:
+        """End the membership of a node that is down, and will not come back.
+
+        While it is only in the layout before the current one, the data that nobody else has is given up.
+
+        Raises:
+            InvalidRequest: It is no member, is up, or is in the layout.
+        """
+        # The first process comes first: if it may be removed, its node has left the layout.
+        further = sorted(name for name in self._members.present() - {NodeId(node)} if node_of(name) == node)
+        if up := [name for name in further if name == self._members.me or self._peers.is_up(name)]:
+            raise InvalidRequest(f"process {up[0]} is up: only a node that is down for good is removed")
+        for name in (NodeId(node), *further):
+            self._members.remove(name)
+        return self.members()
+
+    async def leave(self) -> dict[str, Any]:
+        """Leave the cluster for good; the layout must not have this node any more.
+
+        Raises:
+            InvalidRequest: The layout has it, or it keeps hints that nobody would take from it any more.
+            Unavailable: No other node could be told yet.
+        """
+        self.check_leave()
+        await self._members.leave()
+        return self.members()
+
+    def check_leave(self) -> None:
+        """Raise ``InvalidRequest`` if this process may not leave the cluster yet."""
+        layout, node = self._members.state.layout, node_of(self._members.me)
+        if node in layout.names:
+            raise InvalidRequest(f"node {node} is in the layout: plan its leave and commit that first")
+        if node in layout.everybody:
+            raise InvalidRequest(f"the data of node {node} is still being copied to others")
+        if kept := self._hints.statistics().present:
+            raise InvalidRequest(
+                f"node {node} keeps {kept} hints for other nodes: wait for `sadik hints --wait`"
+            )
+
+    async def _plan(self) -> LayoutPlan:
+        parts = await self._overview.parts()
+        size = max(part.partition_bytes for part in parts.values())
+        await self._members.plan_ahead()
+        plan, view = self._members.plan(size), self._members.view
+        usages = {node: part.usage for node, part in parts.items() if part.usage is not None}
+        held = dict(zip(plan.before.names, plan.before.held()[0].tolist(), strict=True))
+        plan = replace(plan, shortages=shortages(usages, held, plan.receives))
+        down = {node for node, up in zip(view.nodes, view.up, strict=True) if not up}
+        if plan.refusal or not down:
+            return plan
+        changes = changes_of(plan.after, self._buckets.copies())
+        waits = [
+            f"node {node} is down, and gets its data once it is back"
+            for node in sorted({*map(node_of, down)} & set(plan.receives))
+        ]
+        if reason := missing_majority(plan.after, down, changes):
+            waits.append(f"the data moves only when some of them are back: {reason}")
+        return replace(plan, violations=[*plan.violations, *sorted(waits)])
+
+    def _require_replicas(
+        self, plan: LayoutPlan, *, names_buckets: bool = True, force: bool = False
+    ) -> LayoutPlan:
+        """Give a plan a refusal if it removes the last site of a bucket.
+
+        Args:
+            force: Give up the buckets whose nodes are all down. Their data cannot be moved first.
+        """
+        view, remaining = self._members.view, {node.zone for node in plan.after.nodes}
+        zones = view.layout.zones
+        present = {zones[node] for node, up in zip(view.nodes, view.up, strict=True) if up or not force}
+        if plan.refusal or present <= remaining:
+            return plan
+        for properties, bucket in self._buckets.samples().items():
+            sites = {*sites_of(properties.n)} if isinstance(properties.n, str) else set()
+            if sites & present and not sites & remaining:
+                subject = f"{self._named(bucket)} (n={properties.n})" if names_buckets else "a bucket"
+                advice = "first move it to a remaining site with `sadik bucket set NAME -n`, or remove it"
+                return replace(plan, refusal=f"{subject} would have no replicas: {advice}")
+        return plan
+
+    # Hints and repair.
+
+    def hints(self) -> dict[str, Any]:
+        """Hints that this node keeps."""
+        statistics = self._hints.statistics()
+        return {
+            "owners": [
+                {
+                    "owner": owner,
+                    "hints": share.hints,
+                    "bytes": share.bytes,
+                    "oldest_ms": share.oldest_ms,
+                }
+                for owner, share in sorted(self._hints.owners().items())
+            ],
+            "stored": statistics.stored,
+            "delivered": statistics.delivered,
+            "expired": statistics.expired,
+            "dropped": statistics.dropped,
+            "bytes": statistics.bytes,
+        }
+
+    async def wait_hints(self, timeout_ms: int) -> dict[str, Any]:
+        """Return once every present hint is delivered, expired or dropped.
+
+        Raises:
+            Unavailable: Not within ``timeout_ms``.
+        """
+        if not await self._wait_hints(timeout_ms / 1000):
+            raise Unavailable(f"not all hints are delivered after {timeout_ms} ms")
+        return self.hints()
+
+    def repair(self, partition: int | None) -> dict[str, Any]:
+        """Compare with the other replicas now: one partition, or all of this node's.
+
+        Raises:
+            InvalidRequest: There is no such partition.
+        """
+        if partition is not None and not 0 <= partition < self._members.view.layout.partitions:
+            raise InvalidRequest(f"there is no partition {partition}")
+        self._exchange.repair(partition)
+        return self.repair_status()
+
+    def repair_status(self) -> dict[str, Any]:
+        """Progress of the current round of exchange, or the figures of the last one."""
+        now = self._exchange.statistics()
+        return {
+            "running": now.running,
+            "peer": now.peer,
+            "partitions_total": now.round.partitions_total,
+            "partitions_done": now.round.partitions_done,
+            "partitions_unbuilt": now.round.unbuilt,
+            "keys_compared": now.round.keys_compared,
+            "keys_repaired": now.round.keys_repaired,
+            "bytes": now.round.bytes_sent + now.round.bytes_received,
+            "errors": list(now.errors),
+            "complete": self._exchange.is_complete,
+        }

@@ -1,0 +1,195 @@
+"""Changes of whole buckets that clients ask for: flushes, new properties, and removals."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+
+import msgspec
+
+from sadik.causality.resolvers import load_resolver
+from sadik.errors import InvalidRequest, LimitReached, SadikError, Unavailable
+from sadik.features.access.rights import refuse_spare
+from sadik.features.consistent.records import ExactRecords
+from sadik.features.consistent.service import BUCKETS_MAX
+from sadik.features.conversions.driver import Conversions
+from sadik.features.keyspace import pauses
+from sadik.features.keyspace.flushing import BucketFlusher
+from sadik.features.keyspace.pauses import WritePauses, being_converted
+from sadik.features.keyspace.requests import NOTHING_DONE, BucketRequests
+from sadik.members.copies import Copies, sites_of
+from sadik.members.membership import Membership
+from sadik.members.view import order_by
+from sadik.node import levels
+from sadik.node.buckets.facts import SPARE_PREFIX
+from sadik.node.buckets.key_placement import are_placed_alike, least_used
+from sadik.node.buckets.registry import BucketProperties, check_properties
+from sadik.node.data.store import Store
+from sadik.node.quorums.options import RequestOptions
+from sadik.storage.service import SyncService
+
+
+class BucketChanges:
+    """Checks and carries out flushes, changes of properties, and removals of buckets."""
+
+    def __init__(
+        self,
+        members: Membership,
+        store: Store,
+        sync: SyncService,
+        whole: BucketRequests,
+        flusher: BucketFlusher,
+        exact: ExactRecords,
+        paused: WritePauses,
+        conversions: Conversions,
+    ) -> None:
+        self._members = members
+        self._store = store
+        self._buckets = store.buckets
+        self._sync = sync
+        self._whole = whole
+        self._flusher = flusher
+        self._exact = exact
+        self._pauses = paused
+        self._conversions = conversions
+
+    async def flush(self, buckets: Sequence[bytes]) -> None:
+        """Hide everything that is in the buckets now, on every live node.
+
+        The buckets are flushed at the same time, so they share the syncs of the disks.
+        """
+        for one in buckets:
+            await pauses.outlast_switch(self._buckets, one)
+        # If one bucket would be refused, none is flushed.
+        with self._pauses.writing(buckets):
+            for bucket in buckets:
+                self._flusher.check_quorum(bucket)
+        outcomes = await asyncio.gather(*map(self._flush_one, buckets), return_exceptions=True)
+        failures = [outcome for outcome in outcomes if outcome is not None]
+        if not failures:
+            return
+        done = len(buckets) - len(failures)
+        # A failure that may have hidden something is reported first, because other errors say that nothing
+        # has happened.
+        worst = max(failures, key=lambda one: not isinstance(one, SadikError) or _may_be_done(one))
+        if done and isinstance(worst, SadikError):
+            why = str(worst).removesuffix(f"; {NOTHING_DONE}")
+            text = f"{why}; {done} of {len(buckets)} buckets are flushed"
+            raise Unavailable(text, maybe_applied=True) from worst
+        raise worst
+
+    async def _flush_one(self, bucket: bytes) -> None:
+        if self._buckets.get(bucket).is_exact:
+            with self._pauses.writing([bucket]):
+                await self._exact.clear(bucket, RequestOptions())
+        else:
+            await self._flusher.flush(bucket)
+
+    async def set_properties(self, bucket: bytes, properties: BucketProperties) -> None:
+        """Replace a bucket's properties on this node's disk. Gossip spreads them.
+
+        If N changes, the bucket's data begins to move. If the keys get other digests or another protocol, the
+        bucket is converted before this returns (``features/conversions``).
+
+        Raises:
+            InvalidRequest: A property is out of range, this node lacks the resolver, or N changes while data
+                moves.
+            QuorumMissed, Unavailable: Too few nodes agree to another N, or a conversion has failed.
+        """
+        known, layout = self._buckets.get(bucket), self._members.view.layout
+        if known.is_converted:
+            raise being_converted(bucket)
+        properties = self._with_partition(bucket, self._buckets.completed(bucket, properties))
+        check_properties(properties)
+        self._check_sites(bucket, properties.n)
+        if properties.resolver and properties.resolver != known.properties.resolver:
+            load_resolver(properties.resolver)
+            self._members.check_level(levels.RESOLVERS, "buckets with a resolver")
+        if properties.eviction:
+            self._members.check_level(levels.EVICTION_POLICIES, "other policies than allkeys-lru")
+        if properties.evict and not known.properties.evict:
+            self._members.check_level(levels.CACHES, "buckets with evict")
+        if properties.updates == "anywhere":
+            self._members.check_level(levels.FORWARDED_UPDATES, "updates anywhere")
+        elif properties.updates:
+            self._members.check_level(levels.PAUSES, f"buckets with updates={properties.updates}")
+        converts = bool(properties.consistent) != known.is_exact or not are_placed_alike(
+            known.properties, properties
+        )
+        if converts:
+            self._check_conversion(
+                bucket,
+                "changes of consistent, together, tags or slots",
+                becomes_exact=bool(properties.consistent) and not known.is_exact,
+            )
+        changing = {one.bucket: one.after for one in layout.resized}
+        if changing.get(bucket, properties.n) != properties.n:
+            raise InvalidRequest(f"n of this bucket is becoming {changing[bucket]}: wait until that is done")
+        before, after = (order_by(layout, one) for one in (known.properties.n, properties.n))
+        is_same = bucket in changing or (before[0] is after[0] and before[1] == after[1])
+        # A bucket that is unknown here may have been made at another node just now.
+        if not is_same and (known.stored or await self._whole.count(bucket)):
+            await self._members.commits.resize(bucket, known.properties.n, properties.n)
+            if converts:
+                await self._conversions.wait_for_move()
+        if converts:
+            await self._conversions.run(bucket, properties)
+        else:
+            stamp = self._store.stamp_above(0)
+            await self._sync.durable(self._buckets.set_properties(bucket, properties, stamp))
+
+    async def remove(self, bucket: bytes) -> bool:
+        """Remove a bucket with its keys and properties; False if there is none. Raises like a conversion."""
+        known = self._buckets.get(bucket)
+        if bucket not in self._buckets.listed() and not await self._whole.count(bucket):
+            return False
+        if bucket.startswith(SPARE_PREFIX):
+            await self._conversions.remove_unused(bucket)
+            return True
+        if any(one.bucket == bucket for one in self._members.view.layout.resized):
+            raise InvalidRequest(
+                f"n of this bucket is becoming {known.properties.n}: wait until that is done"
+            )
+        self._check_conversion(bucket, "removals of buckets", becomes_exact=False)
+        await self._conversions.run(bucket, None)
+        return True
+
+    def _with_partition(self, bucket: bytes, properties: BucketProperties) -> BucketProperties:
+        """Choose or check the partition of a bucket with ``together``, and return its properties."""
+        view = self._members.view
+        if not properties.together:
+            return properties
+        if isinstance(properties.partition, int):
+            if not 0 <= properties.partition < (count := 1 << view.partition_bits):
+                raise InvalidRequest(f"partition must be 0 to {count - 1}, not {properties.partition}")
+            return properties
+        others = [one.properties for name, one in self._buckets.together.items() if name != bucket]
+        partition = least_used(view, properties, others)
+        return msgspec.structs.replace(properties, partition=partition)
+
+    def _check_conversion(self, bucket: bytes, what: str, *, becomes_exact: bool) -> None:
+        refuse_spare(bucket)
+        self._conversions.check(bucket)
+        self._members.check_level(levels.PAUSES, what)
+        if becomes_exact and sum(one.is_exact for one in self._buckets.by_name.values()) >= BUCKETS_MAX:
+            raise LimitReached(f"a cluster has at most {BUCKETS_MAX} exact buckets")
+
+    def _check_sites(self, bucket: bytes, copies: Copies) -> None:
+        """Raise ``InvalidRequest`` for copies in a site without nodes, or only in sites that come or go."""
+        if isinstance(copies, int):
+            return
+        layout = self._members.view.layout
+        there = set(layout.zones.values())
+        for site in sites_of(copies):
+            if site not in there:
+                names = ", ".join(sorted(there - {""})) or "none: start nodes with --zone"
+                raise InvalidRequest(f"no node of the layout is in zone {site}; there are {names}")
+        if not all(order_by(layout, copies, then=then)[1] for then in (False, True)):
+            raise InvalidRequest(
+                f"bucket {repr(bucket)[1:]} would have no replicas with n={copies}, "
+                "because all of these nodes are joining or leaving"
+            )
+
+
+def _may_be_done(failure: BaseException) -> bool:
+    return bool(getattr(failure, "maybe_applied", False))

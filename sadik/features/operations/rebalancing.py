@@ -1,0 +1,117 @@
+"""The progress of a move in the whole cluster, which is gathered from all nodes on request."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from sadik.comms.endpoint import Endpoint, replies_in
+from sadik.comms.messages import Kind, Packed
+from sadik.comms.peers import Peers
+from sadik.errors import Unavailable
+from sadik.features.processes import whole_nodes
+from sadik.ids import NodeId
+from sadik.members.layout import STEP_NAMES
+from sadik.members.membership import Membership
+from sadik.node.rebalancing.moves import MoveService
+from sadik.node.rebalancing.statistics import MoveStatistics
+
+_ASSUMED_BYTES_PER_SECOND: Final = 5 << 20
+"""The assumed rate of a move until one is measured: that of a small node with clients."""
+
+
+class MovesRequest(Packed, frozen=True):
+    """MOVES: asks for a node's progress. ``bytes_per_second_max`` sets its limit, unless it is None."""
+
+    bytes_per_second_max: int | None = None
+
+
+class MoveOverview:
+    """Gathers the progress of a move from all nodes, and reports that of this node."""
+
+    def __init__(self, *, members: Membership, moves: MoveService, peers: Peers, timeout_ms: int) -> None:
+        self._members = members
+        self._moves = moves
+        self._bytes_per_second = _ASSUMED_BYTES_PER_SECOND
+        self._endpoint = Endpoint(
+            peers, Kind.MOVES, MovesRequest, MoveStatistics, self._answer, timeout_ms=timeout_ms
+        )
+
+    def _answer(self, sender: NodeId, request: MovesRequest) -> MoveStatistics:
+        if request.bytes_per_second_max is not None:
+            self._moves.limit(request.bytes_per_second_max)
+        return self._moves.statistics()
+
+    async def parts(self) -> dict[NodeId, MoveStatistics]:
+        """The statistics of all members that answer, including this one."""
+        nodes = sorted({*self._members.present(), self._members.me})
+        return replies_in(await self._endpoint.ask_all(nodes, MovesRequest()))
+
+    async def document(self) -> dict[str, Any]:
+        """The JSON document of the current or last move, with an entry for each node."""
+        return await self._ask(MovesRequest())
+
+    async def limit(self, bytes_per_second: int) -> dict[str, Any]:
+        """Limit the rate of moves on every node until its restart; 0 means no limit.
+
+        Raises:
+            Unavailable: Some node could not be told.
+        """
+        document = await self._ask(MovesRequest(bytes_per_second))
+        missed = [one["node"] for one in document["nodes"] if not one["up"]]
+        if missed:
+            raise Unavailable(f"all nodes have the limit but {', '.join(missed)}", maybe_applied=True)
+        return document
+
+    def takes_ms(self, size: int) -> int:
+        """Estimate the time to receive some bytes, by the last unlimited rate and the present limit."""
+        limit = self._moves.bytes_per_second_max
+        return 1000 * size // min(self._bytes_per_second, limit or self._bytes_per_second)
+
+    async def _ask(self, request: MovesRequest) -> dict[str, Any]:
+        # A node that has left the layout may still be cleaning up.
+        nodes = sorted(self._members.present())
+        parts = replies_in(await self._endpoint.ask_all(nodes, request))
+        return self.document_of({node: parts.get(node) for node in nodes})
+
+    def document_of(self, answers: Mapping[NodeId, MoveStatistics | None]) -> dict[str, Any]:
+        """Make the JSON document of a move from the nodes' answers. None stands for a silent node."""
+        layout = self._members.state.layout
+        parts = [part for part in answers.values() if part is not None]
+        copying = max((part.bytes_per_second for part in parts), default=0)
+        limit = self._moves.bytes_per_second_max
+        if copying and not limit:
+            self._bytes_per_second = copying
+        left = max((part.bytes_total - part.bytes for part in parts), default=0)
+        is_moving = not layout.is_settled
+        # The node that fetches knows why nothing comes; the others wait for that node.
+        waits = self._moves.waits or next((part.error for part in parts if part.error and not copying), "")
+        return {
+            "version": layout.version,
+            "base_version": layout.before.version if layout.before is not None else layout.version,
+            "step": STEP_NAMES[layout.step],
+            "running": is_moving or any(part.surplus for part in parts),
+            "waits_for": waits if is_moving else "",
+            "partitions_total": sum(part.partitions_total for part in parts),
+            "partitions_done": sum(part.partitions_done for part in parts),
+            "keys": sum(part.keys for part in parts),
+            "bytes": sum(part.bytes for part in parts),
+            "bytes_total": sum(part.bytes_total for part in parts),
+            "bytes_per_second": sum(part.bytes_per_second for part in parts),
+            "left_ms": 1000 * left // copying if is_moving and copying else None,
+            "bytes_per_second_max": limit,
+            "work": [
+                {"node": node, **one._asdict()} for node, part in answers.items() if part for one in part.work
+            ],
+            "nodes": whole_nodes.moves(
+                [
+                    {"node": node, "up": part is not None, **_shown(part or MoveStatistics())}
+                    for node, part in answers.items()
+                ]
+            ),
+        }
+
+
+def _shown(part: MoveStatistics) -> dict[str, Any]:
+    names = ("partitions_total", "partitions_done", "keys", "bytes", "bytes_per_second", "surplus", "error")
+    return {name: getattr(part, name) for name in names}

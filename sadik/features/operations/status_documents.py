@@ -1,0 +1,104 @@
+"""Status of a node and layout of its cluster, as documents of plain values."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from sadik.features.processes import whole_nodes
+from sadik.members.placements import tokens
+from sadik.node.node import Node
+
+
+class StatusDocuments:
+    """Builds the JSON documents of this node's status and of the layout."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+
+    def status(self) -> dict[str, Any]:
+        """State of this node: identity, membership, engine."""
+        node = self._node
+        statistics = node.store.engine.statistics()
+        gossip = node.members.statistics()
+        return {
+            "node": node.identity.node_id,
+            "cluster": node.identity.cluster,
+            "cluster_id": node.identity.cluster_id,
+            "actor": f"{node.store.actor:016x}",
+            "zone": node.config.zone,
+            "host": node.config.host_label or node.identity.node_id,
+            "peer": str(node.config.advertise or node.config.peer),
+            "partitions": node.identity.partitions,
+            "hash": node.identity.hash,
+            "members": gossip.members,
+            "live_members": gossip.live,
+            "layout_version": node.members.view.layout.version,
+            "in_layout": node.members.view.me >= 0,
+            "hints": node.hints.statistics().present,
+            "in_flight": len(node.batches),
+            "engine": statistics.engine,
+            "sync": node.config.storage.sync,
+            "writable": statistics.writable,
+            "memory_max_bytes": node.store.memory.bytes_max,
+            "value_bytes_max": node.config.limits.value_bytes_max,
+            "keys": statistics.keys,
+            "stored_bytes": statistics.stored_bytes,
+            "live_bytes": statistics.live_bytes,
+            "index_bytes": statistics.index_bytes,
+            "segments": statistics.segments,
+            "corrupt_records": statistics.corrupt_records,
+            "quarantined_segments": statistics.quarantined_segments,
+            "buckets": len(node.buckets.summary),
+            "stale_reads": node.instruments.stale_reads.value,
+            "ready": node.readiness.ready(),
+            "trouble": node.health.reason,
+            "passed_over": node.takeover.reasons(),
+        }
+
+    def layout(self) -> dict[str, Any]:
+        """The layout: owners of each partition, their addresses, staged changes."""
+        document, layout = self._node.members.state.as_document(), self._node.members.state.layout.by_node
+        if layout.placement.name == tokens.NAME:
+            counts = tokens.token_counts(layout.nodes, layout.placement.vnodes)
+            for node, count in zip(document["nodes"], counts, strict=True):
+                node["tokens"] = count
+        return self._described(document, whole_nodes.members(self._node.members.members()))
+
+    def _described(self, document: dict[str, Any], members: list[dict[str, Any]]) -> dict[str, Any]:
+        """Add each node's state and addresses to the document of a layout."""
+        known = {member["node"]: member for member in members}
+        for node in document["nodes"]:
+            member = known.get(node["node"], {})
+            node["up"] = member.get("state") == "alive"
+            for name in ("peer", "resp", "http"):
+                node[name] = member.get(name, "")
+        return document
+
+    def client_layout(self, bucket: bytes) -> dict[str, Any]:
+        """The layout by which clients find a key's primaries. During a move it is the one for reads."""
+        properties = self._node.buckets.get(bucket).properties
+        document = self._described(
+            self._node.members.state.layout.reading.as_document(), self._node.members.members()
+        )
+        return {
+            "cluster_id": self._node.identity.cluster_id,
+            "version": document["version"],
+            "partitions": document["partitions"],
+            "replicas": document["replicas"],
+            "width": document["width"],
+            "nodes": [{name: node[name] for name in ("node", "resp", "up")} for node in document["nodes"]],
+            "assignment": document["assignment"],
+            "placement": "slots" if properties.slots else "tags" if properties.tags else "digests",
+            **({"partition": properties.partition} if properties.together else {}),
+            **({} if self._node.buckets.hasher is None else {"hash": self._node.identity.hash_label}),
+            **({"consistent": True} if properties.consistent else {}),
+            **({"resolver": properties.resolver} if properties.resolver else {}),
+        }
+
+    def expiring(self, bucket: bytes) -> int:
+        """The number of a bucket's keys with a time to live, as of the last round of garbage collection."""
+        return self._node.collector.expiring.get(bucket, 0)
+
+    def expired(self) -> int:
+        """Keys that were removed here because their time to live had passed."""
+        return self._node.collector.expired

@@ -1,0 +1,175 @@
+"""Checks whether stopping a node would cost some bucket its quorum in some partition.
+
+Only a quorum that the stop makes worse counts:
+
+* **Requests** are counted as the coordinator counts them. Live fallbacks replace primaries that are down, and
+  during a move a write also needs its quorum among the new replicas.
+* **Copies.** A replica that is still catching up answers, but lacks acknowledged writes. As many up-to-date
+  replicas must remain as a request needs, but at most N - 1. The stopping node counts as up to date.
+* **Exact buckets** need a majority of their primaries. A replica that cannot confirm writes does not count.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from typing import Any, Final
+
+import numpy as np
+import numpy.typing as npt
+
+from sadik.features.processes import whole_nodes
+from sadik.ids import NodeId, node_of
+from sadik.members.layout import Layout
+from sadik.members.view import NOBODY, Targets, View
+from sadik.node.buckets.registry import BucketProperties
+from sadik.node.quorums.sizes import quorum_sizes_of
+
+_Counts = npt.NDArray[np.int64]
+_NO_NODE: Final = NodeId("")
+_REPORT_AGE_MAX_MS: Final = 3000
+"""The greatest age of a report in the overview."""
+
+
+def absences(
+    members: Iterable[Mapping[str, Any]], overview: Mapping[str, Any], extra_ms: int = 0
+) -> tuple[dict[NodeId, str], dict[NodeId, str]]:
+    """Nodes that take no part in quorums, and those that lack acknowledged writes, each with the reason.
+
+    Args:
+        members: The present state of each process.
+        overview: The document of ``/v1/overview``.
+        extra_ms: The time that slow links add to the age of its reports.
+    """
+    down: dict[NodeId, str] = {}
+    behind: dict[NodeId, str] = {}
+    reports = {
+        one["node"]: one["report"] for one in whole_nodes.processes(overview["nodes"]) if one["report"]
+    }
+    kept = {node_of(owner["owner"]) for report in reports.values() for owner in report["hints"]["owners"]}
+    for member in members:
+        name = member["node"]
+        report = reports.get(name)
+        if member["state"] != "alive":
+            down[name] = f"{name} is down"
+        elif report is None:
+            down[name] = f"{name} has not reported yet"
+        elif not report["status"]["writable"]:
+            down[name] = f"{name} refuses writes"
+        elif node_of(name) in kept:
+            behind[name] = f"{name} is being sent what it has missed"
+        elif not report["repair"].get("complete", True):
+            behind[name] = f"{name} has lost data, which the other replicas are bringing back"
+        elif overview["time_ms"] - member["since_ms"] < _REPORT_AGE_MAX_MS + extra_ms:
+            # Other nodes may have stored hints for it after their reports.
+            behind[name] = f"{name} was away until a moment ago"
+    return down, behind
+
+
+def non_voters(overview: Mapping[str, Any]) -> dict[NodeId, str]:
+    """Nodes that cannot confirm writes in some of their exact partitions, each with the reason."""
+    return {
+        one["node"]: f"{one['node']} is not up to date in an exact bucket"
+        for one in whole_nodes.processes(overview["nodes"])
+        if one["report"] and one["report"].get("exact", {}).get("behind")
+    }
+
+
+def losses(
+    node: NodeId,
+    layout: Layout,
+    up: Collection[NodeId],
+    behind: Collection[NodeId],
+    buckets: Iterable[tuple[bytes, BucketProperties]],
+    not_voting: Collection[NodeId] = (),
+) -> Iterator[tuple[bytes, str]]:
+    """Yield each bucket that would lose a quorum if ``node`` stopped, with a text on the remainder.
+
+    Args:
+        node: A node with all its processes, or one further process.
+        up: Nodes that can be reached, ``node`` too if it runs.
+        behind: Nodes that lack acknowledged writes.
+        buckets: Names and properties. A name matters only where the layout changes the bucket's N.
+        not_voting: Further nodes that lack writes of exact buckets.
+    Cost: two views of the layout, 1 ms each for 1024 partitions and 5 nodes; then 0.1 ms for each bucket.
+    """
+    stopping = {name for name in layout.everybody if node in (name, node_of(name))}
+    now, then = (View(0, layout, _NO_NODE, nodes) for nodes in ({*up}, {*up} - stopping))
+    of_plain, of_exact = (
+        [_up_to_date(view, lacking - stopping) for view in (now, then)]
+        for lacking in ({*behind}, {*behind, *not_voting})
+    )
+    for name, properties in buckets:
+        whole_now, whole_then = of_exact if properties.consistent else of_plain
+        before, after = now.targets(properties.n, name), then.targets(properties.n, name)
+        if not after.n:
+            continue
+        quorum_sizes = quorum_sizes_of(properties, None, after.n)
+        most = max(quorum_sizes.r, quorum_sizes.w)
+        if by_site := min(quorum_sizes.r, quorum_sizes.w) < 0:
+            most = max(most, after.n // 2 + 1)
+        copies = whole_now[before.primaries].sum(axis=1), whole_then[after.primaries].sum(axis=1)
+        found = [
+            _describe_loss(_answering(before), _answering(after), most, "live replica"),
+            _describe_loss(
+                _live(before), _live(after), max(quorum_sizes.pr, quorum_sizes.pw), "live primary replica"
+            ),
+            _describe_loss(
+                _sites_with_majority(now, before),
+                _sites_with_majority(then, after),
+                by_site * len(set(now.sites)),
+                "answering site",
+            ),
+            _describe_loss(*copies, max(1, min(most, after.n - 1)), "up-to-date replica"),
+        ]
+        if before.also and after.also:
+            quorum_sizes = quorum_sizes_of(properties, None, after.also.n)
+            found += [
+                _describe_loss(
+                    _answering(before.also), _answering(after.also), quorum_sizes.w, "live new replica"
+                ),
+                _describe_loss(
+                    _live(before.also), _live(after.also), quorum_sizes.pw, "live new primary replica"
+                ),
+            ]
+        if reason := next(filter(None, found), ""):
+            yield name, reason
+
+
+def _up_to_date(view: View, lacking: Collection[NodeId]) -> npt.NDArray[np.bool_]:
+    """By the number of a node, whether it is up and has all writes."""
+    return np.array([is_up and name not in lacking for name, is_up in zip(view.nodes, view.up, strict=True)])
+
+
+def _answering(targets: Targets) -> _Counts:
+    count: _Counts = (targets.reachable != NOBODY).sum(axis=1)
+    return count
+
+
+def _sites_with_majority(view: View, targets: Targets) -> _Counts:
+    """By partition, the number of sites that have a live majority of their replicas, or no replica."""
+    # The last entry is the site of NOBODY.
+    sites = np.array([*view.sites, -1])
+    asked, held = sites[np.minimum(targets.reachable, len(view.sites))], sites[targets.primaries]
+    count: _Counts = np.zeros(len(held), dtype=np.int64)
+    for site in set(view.sites):
+        replicas = (held == site).sum(axis=1)
+        count += (asked == site).sum(axis=1) >= replicas // 2 + (replicas > 0)
+    return count
+
+
+def _live(targets: Targets) -> _Counts:
+    return targets.live_primaries.astype(np.int64)
+
+
+def _describe_loss(before: _Counts, after: _Counts, needed: int, what: str) -> str:
+    """Describe a lost quorum, as in "1 live replica (it needs 2)"; empty if no partition loses one.
+
+    Args:
+        what: The noun for the counted things, in the singular.
+    """
+    lost = (after < needed) & (after < before)
+    if not lost.any():
+        return ""
+    left = after[lost].min()
+    where = "" if lost.all() else f" in {lost.sum()} of {len(after)} partitions"
+    return f"{left} {what}{'' if left == 1 else 's'}{where} (it needs {needed})"

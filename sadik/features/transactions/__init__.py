@@ -1,0 +1,1 @@
+"""Optimistic transactions, in which command handlers run, and their replication."""

@@ -1,0 +1,27 @@
+cimport cython
+from libc.stdint cimport int64_t
+
+from sadik.comms.messages cimport decoded
+from sadik.comms.peers cimport Peers
+from sadik.env.clock cimport monotonic_ns
+from sadik.node.coordinator.batches cimport Batches
+from sadik.features.collections.remote_copies cimport SentFingerprints
+
+
+@cython.final
+cdef class _CallsMessage:
+    cdef object node, kind, payload, done, number
+    cdef int64_t timeout_ms
+
+
+cdef class CommandForwarder:
+    cdef Batches _batches
+    cdef readonly Peers _peers
+    cdef readonly set under_way
+    cdef public object run_command, run_calls, return_calls, run_write
+    cdef object _clock, _number, _waiting, _waking
+
+    cdef _send(self, _CallsMessage message)
+    cdef _begin(self, _CallsMessage message)
+    cpdef _attempt(self, _CallsMessage message, int64_t deadline_ns)
+    cpdef _on_answer(self, _CallsMessage message, deadline_ns, outcome)

@@ -1,0 +1,281 @@
+"""The messages that bring commands to the coordinator of their keys.
+
+Commands travel apart from the operations of FORWARD. A message is answered as a whole, so a slow script would
+hold up the reads beside it.
+
+This module is compiled (``calls.pxd``).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from itertools import count
+from typing import Annotated, Final, NoReturn, TypeAlias
+
+import msgspec
+
+from sadik.comms.messages import DATA, Kind, Packed, decoded, encode
+from sadik.comms.peers import Answer, Peers
+from sadik.env.awaiting import result_of
+from sadik.env.clock import monotonic_ns
+from sadik.errors import Misrouted, Unavailable
+from sadik.features.collections.remote_copies import KeyFingerprint, SentFingerprints
+from sadik.features.transactions.conditions import Condition
+from sadik.ids import NodeId
+from sadik.node.buckets.quorum_names import Quorum
+from sadik.node.coordinator.batches import TICK_MS, TIMEOUT_MS_MAX, Batches
+from sadik.node.coordinator.waking import Waking
+from sadik.node.data.items import BucketName
+from sadik.node.quorums.options import RequestOptions
+
+_CALLS_MAX: Final = 512
+"""The most messages with commands under way. Further ones wait, because calls to other nodes are limited."""
+
+
+class CallRequest(Packed, array_like=True, frozen=True):
+    """One command for the coordinator of its key by ``layout``. All versions know it, and answer in RESP.
+
+    ``options`` are those of the client's connection.
+    """
+
+    bucket: BucketName
+    protocol: Annotated[int, msgspec.Meta(ge=2, le=3)]
+    arguments: list[bytes]
+    timeout_ms: int
+    layout: int = 0
+    options: RequestOptions | None = None
+
+
+class CallOrigin(Packed, array_like=True, frozen=True):
+    """The origin of forwarded commands, for invalidations and keyspace events.
+
+    Attributes:
+        client: The id of a connection that wants no invalidations for its own writes, or 0.
+        event: The commands are parts of another one, and this is the keyspace event of its SADIK.TAKE. If it
+            is empty, the parts have no events, and count as neither hits nor misses.
+    """
+
+    client: Annotated[int, msgspec.Meta(ge=0)] = 0
+    event: str | None = None
+
+
+class CallsOfClient(Packed, array_like=True, frozen=True, gc=False):
+    """Commands of one connection in their order, with the connection's options.
+
+    Attributes:
+        is_part: The commands are parts of other commands.
+        is_monitored: The replies should bring the calls of scripts along.
+    """
+
+    bucket: BucketName
+    protocol: Annotated[int, msgspec.Meta(ge=2, le=3)]
+    commands: list[list[bytes]]
+    options: RequestOptions | None = None
+    is_part: bool = False
+    origin: CallOrigin | None = None
+    is_monitored: bool = False
+
+
+class CallsRequest(Packed, array_like=True, frozen=True):
+    """Commands for the coordinator of their keys by ``layout``. The reply has their values.
+
+    Attributes:
+        is_grouped: A node of level 3 may run the commands side by side. Later nodes keep their order anyway.
+        fingerprints: The sender's copies of the keys, if it is their replica.
+        tag: ``Routes.tag`` of the view in which the sender has read its copies; 0 from an earlier version.
+    """
+
+    clients: list[CallsOfClient]
+    layout: int
+    is_grouped: bool
+    fingerprints: tuple[KeyFingerprint, ...] = ()
+    tag: int = 0
+
+
+class WriteRequest(Packed, array_like=True, frozen=True):
+    """One write with context, from HTTP. A ``payload`` of None deletes. A time of 0 is the default."""
+
+    bucket: bytes
+    key: bytes
+    payload: bytes | None
+    context: bytes | None
+    metadata: bytes
+    w: Quorum | None
+    pw: int | None
+    timeout_ms: int
+    ttl_ms: int | None
+    layout: int = 0
+    condition: Condition | None = None
+
+
+class WriteReply(Packed, array_like=True, frozen=True):
+    """The result of a write. It has no context if siblings remain that the client has not seen.
+
+    A value that was written to an exact bucket has a ``version`` (``conditions.version_of``).
+    """
+
+    context: bytes | None
+    version: bytes = b""
+
+
+RunCommand: TypeAlias = Callable[[bytes, int, list[bytes], RequestOptions | None], Awaitable[bytes]]
+"""Takes a bucket, a RESP version, a command and the connection's options; returns the encoded reply."""
+RunCalls: TypeAlias = Callable[[list[CallsOfClient], SentFingerprints | None, Answer], None]
+"""Takes the commands of several clients, the sender's fingerprints, and a callback for the replies."""
+RunWrite: TypeAlias = Callable[[WriteRequest], Awaitable[bytes]]
+"""Takes a write, and returns its encoded ``WriteReply``."""
+
+
+class _CallsMessage:
+    """A message with commands. ``payload`` takes the layout's mark and the milliseconds that are left."""
+
+    def __init__(
+        self,
+        node: NodeId,
+        kind: int,
+        payload: Callable[[int, int], bytes],
+        timeout_ms: int,
+        done: Answer,
+        number: int,
+    ) -> None:
+        self.node, self.kind, self.payload = node, kind, payload
+        self.timeout_ms, self.done, self.number = min(timeout_ms, TIMEOUT_MS_MAX), done, number
+
+
+def _no_server(*arguments: object) -> NoReturn:
+    raise Unavailable("this node does not serve commands yet; nothing was done")
+
+
+class CommandForwarder:
+    """Forwards commands to other nodes, and runs those that they forward.
+
+    Attributes:
+        run_command, run_calls, run_write: Run the commands of CALL, CALLS and WRITE. The executor sets them.
+        return_calls: Takes the place of ``run_calls`` for a message that may have waited through a pause.
+        under_way: The numbers of the messages that have no answer yet.
+    """
+
+    def __init__(self, batches: Batches, peers: Peers, waking: Waking) -> None:
+        self._waking = waking
+        self._batches, self._clock = batches, batches.health.clock
+        self.run_command: RunCommand = _no_server
+        self.run_calls: RunCalls = _no_server
+        self.return_calls: RunCalls = _no_server
+        self.run_write: RunWrite = _no_server
+        self._peers = peers
+        self.under_way: set[int] = set()
+        self._number = count().__next__
+        self._waiting: deque[_CallsMessage] = deque()
+        peers.serve(Kind.CALL, self._serve_call)
+        peers.serve_later(Kind.CALLS, self._serve_calls)
+        peers.serve(Kind.WRITE, self._serve_write)
+
+    async def forward_command(
+        self,
+        node: NodeId,
+        bucket: bytes,
+        protocol: int,
+        arguments: Sequence[bytes],
+        timeout_ms: int,
+        options: RequestOptions | None = None,
+    ) -> bytes:
+        """Have a node of any version run one command, and return its reply in RESP.
+
+        Args:
+            options: The options of the client's connection.
+        Raises:
+            Unavailable: See ``Peers.call``. The error says whether the command may have been applied.
+        """
+
+        def payload(layout: int, left_ms: int) -> bytes:
+            return encode(CallRequest(bucket, protocol, list(arguments), left_ms, layout, options))
+
+        return await self._reply(node, Kind.CALL, payload, timeout_ms)
+
+    def forward_calls(
+        self,
+        node: NodeId,
+        clients: list[CallsOfClient],
+        timeout_ms: int,
+        fingerprints: Sequence[KeyFingerprint],
+        done: Answer,
+    ) -> None:
+        """Have another node run commands.
+
+        Args:
+            fingerprints: The present fingerprints of the keys. A retry in another layout leaves them out.
+            done: Gets their packed replies, or an error of ``forward_command``. It is not called at once.
+        """
+        first, tag = self._batches.layout_mark, self._batches.tag
+
+        def payload(layout: int, left_ms: int) -> bytes:
+            sent = tuple(fingerprints) if layout == first else ()
+            return encode(CallsRequest(clients, layout, False, sent, tag))
+
+        self._send(_CallsMessage(node, Kind.CALLS, payload, timeout_ms, done, self._number()))
+
+    async def forward_write(self, node: NodeId, request: WriteRequest, timeout_ms: int) -> bytes:
+        """Have a node of any version run a write with a context. Raises like ``forward_command``."""
+
+        def payload(layout: int, left_ms: int) -> bytes:
+            return encode(msgspec.structs.replace(request, timeout_ms=left_ms, layout=layout))
+
+        return await self._reply(node, Kind.WRITE, payload, timeout_ms)
+
+    async def _reply(
+        self, node: NodeId, kind: int, payload: Callable[[int, int], bytes], timeout_ms: int
+    ) -> bytes:
+        return await result_of(
+            lambda done: self._send(_CallsMessage(node, kind, payload, timeout_ms, done, self._number()))
+        )
+
+    def _send(self, message: _CallsMessage) -> None:
+        self.under_way.add(message.number)
+        if len(self.under_way) > _CALLS_MAX:
+            self._waiting.append(message)
+        else:
+            self._begin(message)
+
+    def _begin(self, message: _CallsMessage) -> None:
+        self._attempt(message, monotonic_ns(self._clock) + message.timeout_ms * 1_000_000)
+
+    def _attempt(self, message: _CallsMessage, deadline_ns: int) -> None:
+        node, kind, payload = message.node, message.kind, message.payload
+        left_ms = max(-((monotonic_ns(self._clock) - deadline_ns) // 1_000_000), 1)
+        done = partial(self._on_answer, message, deadline_ns)
+        try:
+            request = payload(self._batches.layout_mark, left_ms)
+            self._peers.ask(node, kind, request, left_ms, done, DATA, 0)
+        except Exception as failure:  # noqa: BLE001  The sender of the message gets the error.
+            asyncio.get_running_loop().call_soon(done, failure)
+
+    def _on_answer(self, message: _CallsMessage, deadline_ns: int, outcome: bytes | Exception) -> None:
+        """End a message. A misrouted one is repeated after a tick, if that much time is left."""
+        if isinstance(outcome, Misrouted) and monotonic_ns(self._clock) + TICK_MS * 1_000_000 < deadline_ns:
+            asyncio.get_running_loop().call_later(TICK_MS / 1000, self._attempt, message, deadline_ns)
+            return
+        self.under_way.remove(message.number)
+        if self._waiting:
+            self._begin(self._waiting.popleft())
+        message.done(outcome)
+
+    def _serve_call(self, peer: NodeId, payload: bytes) -> Awaitable[bytes]:
+        request = decoded(payload, CallRequest)
+        self._batches.check_layout(peer, request.layout)
+        return self.run_command(request.bucket, request.protocol, request.arguments, request.options)
+
+    def _serve_calls(self, peer: NodeId, payload: bytes, answer: Answer) -> None:
+        request = decoded(payload, CallsRequest)
+        self._batches.check_layout(peer, request.layout)
+        tag = request.tag or request.layout
+        sent = SentFingerprints(peer, tag, request.fingerprints) if request.fingerprints else None
+        is_stale = monotonic_ns(self._clock) > self._batches.awake_until_ns and self._waking.is_stale(peer)
+        (self.return_calls if is_stale else self.run_calls)(request.clients, sent, answer)
+
+    def _serve_write(self, peer: NodeId, payload: bytes) -> Awaitable[bytes]:
+        request = decoded(payload, WriteRequest)
+        self._batches.check_layout(peer, request.layout)
+        return self.run_write(request)

@@ -1,0 +1,63 @@
+cimport cython
+
+from sadik.comms.peers cimport Peers
+from sadik.kernels.native.batch cimport Batch
+from sadik.node.buckets.facts cimport Bucket
+from sadik.node.coordinator.batches cimport Batches
+from sadik.node.coordinator.flight cimport Flight
+from sadik.node.coordinator.updates cimport Updates
+from sadik.node.data.records cimport Record
+from sadik.features.collections.remote_copies cimport RemoteCopies, SentFingerprints
+from sadik.features.transactions.transaction cimport Transaction
+from sadik.features.transactions cimport fingerprints
+
+
+@cython.final
+cdef class BucketQuorums:
+    cdef object name, properties, routes, n, quorum_sizes, replicas
+    cdef bint is_alone, is_one_group, holds_all
+
+
+@cython.final
+cdef class PendingReads:
+    cdef public Transaction transaction
+    cdef public list records
+    cdef public Py_ssize_t open
+    cdef public bint is_same
+    cdef object _done
+
+    @cython.locals(copies=RemoteCopies)
+    cpdef take_collection(self, tuple reference, found)
+    cpdef count(self)
+
+
+cdef class QuorumReplication:
+    cdef readonly object route, step_group, part_group
+    cdef Batches _batches
+    cdef Updates _updates
+    cdef BucketQuorums _last_facts
+    cdef object _collections, _fallback, _store, _hints, _local
+    cdef public object set_bytes_max
+    cdef object _siblings_max
+    cdef Peers _peers
+
+    @cython.locals(facts=BucketQuorums)
+    cdef BucketQuorums _facts(self, Bucket bucket)
+    @cython.locals(facts=BucketQuorums, transaction=Transaction)
+    cpdef begin(self, bucket, options, copies)
+    cdef _other_replicas(self, bucket, options)
+    @cython.locals(facts=BucketQuorums)
+    cdef _sizes_for(self, bucket, options)
+    @cython.locals(pending=PendingReads)
+    cpdef ask(self, Transaction transaction, options, deadline_ns, done, bint is_update=*)
+    cpdef commit(self, Transaction transaction, options, deadline_ns, done, bint is_update=*)
+    cpdef state(self, Bucket bucket)
+    @cython.locals(batch=Batch)
+    cpdef _take_records(self, PendingReads pending, deadline_ns, Flight flight, news)
+    cpdef confirm(self, Transaction transaction, options, SentFingerprints sent)
+
+
+@cython.locals(record=Record)
+cdef _note_asked(RemoteCopies copies, list records)
+@cython.locals(record=Record)
+cdef list _uncovered(list records, covered)

@@ -1,0 +1,359 @@
+"""Plain buckets: a transaction asks R replicas for what it has read, and W replicas acknowledge its writes.
+
+The questions on records and those on whole collections leave together, so they take one round trip.
+
+This module is compiled (``quorum.pxd``).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Sequence
+from functools import partial
+
+from sadik.comms.peers import Peers
+from sadik.config import LimitsConfig
+from sadik.errors import SadikError, Unavailable
+from sadik.features.collections.comparison import OtherReplicas
+from sadik.features.collections.local import LocalCollections
+from sadik.features.collections.reading import CollectionReader, LocalCopy
+from sadik.features.collections.remote_copies import (
+    CLOCKS,
+    CollectionRef,
+    KeyFingerprint,
+    RemoteCopies,
+    SentFingerprints,
+)
+from sadik.features.transactions import fingerprints
+from sadik.features.transactions.interface import SUCCESS, CommitOutcome
+from sadik.features.transactions.routes import RouteCache
+from sadik.features.transactions.transaction import Transaction
+from sadik.ids import NodeId
+from sadik.kernels import batch as columns
+from sadik.kernels import versions
+from sadik.node.buckets.facts import Bucket
+from sadik.node.coordinator.batches import Batches
+from sadik.node.coordinator.fallback import FallbackCoordinator
+from sadik.node.coordinator.flight import Flight
+from sadik.node.coordinator.read_repair import repair_own
+from sadik.node.coordinator.routing import Routes, Routing
+from sadik.node.coordinator.updates import Failures, News
+from sadik.node.data.items import digest_in_bucket
+from sadik.node.data.records import Record
+from sadik.node.data.store import Store
+from sadik.node.quorums.options import DEFAULT, RequestOptions
+from sadik.node.quorums.sizes import QuorumSizes, quorum_sizes_of
+from sadik.node.repair.hints import HintStore
+
+
+class BucketQuorums:
+    """The facts that follow from the properties of a bucket under one set of routes.
+
+    Attributes:
+        is_one_group: All nodes hold all keys, or all keys are in one partition.
+        holds_all: This node holds all keys.
+        quorum_sizes, replicas: For requests without options.
+    """
+
+    def __init__(self, bucket: Bucket, routes: Routes, collections: CollectionReader) -> None:
+        self.name, self.properties, self.routes, view = bucket.name, bucket.properties, routes, routes.view
+        targets = view.targets(bucket.properties.n, bucket.name)
+        self.n, self.is_alone = targets.n, view.alone
+        self.is_one_group = view.alone or targets.everywhere
+        self.holds_all = self.is_one_group and view.me >= 0
+        if bucket.properties.together:
+            replicas = targets.primaries[view.partition_of(digest_in_bucket(bucket, b""))].tolist()
+            self.is_one_group, self.holds_all = True, view.me in replicas
+        self.quorum_sizes = routes.widened(quorum_sizes_of(bucket.properties, DEFAULT, targets.n), targets.n)
+        self.replicas = collections.replicas(view, bucket, self.quorum_sizes)
+
+
+class QuorumReplication:
+    """The ``Replication`` of plain buckets."""
+
+    is_linearizable = False
+
+    def __init__(
+        self,
+        batches: Batches,
+        routing: Routing,
+        collections: CollectionReader,
+        fallback: FallbackCoordinator,
+        store: Store,
+        hints: HintStore,
+        peers: Peers,
+        local: LocalCollections,
+        limits: LimitsConfig,
+    ) -> None:
+        self._batches = batches
+        self._collections = collections
+        self._fallback = fallback
+        self._store = store
+        self._hints = hints
+        self._local = local
+        self.set_bytes_max, self._siblings_max = limits.set_bytes_max, limits.siblings_max
+        self._updates = batches.updates
+        self._peers = peers
+        self._last_facts: BucketQuorums | None = None
+        routes = RouteCache(batches, routing)
+        self.route = routes.route
+        self.step_group = self.part_group = routes.coordinator
+
+    # Routes.
+
+    def state(self, bucket: Bucket) -> object:
+        return self._batches.routes, bucket.properties, bucket.is_paused, bucket.is_sealed, bucket.conversion
+
+    def is_local(self, bucket: Bucket) -> bool:
+        return self._batches.is_alone
+
+    def commit_group(self, bucket: Bucket, key: bytes) -> Hashable:
+        return (
+            -1
+            if self.is_one_group(bucket)
+            else self._batches.view.partition_of(digest_in_bucket(bucket, key))
+        )
+
+    def is_one_part(self, bucket: Bucket) -> bool:
+        return self.is_local(bucket)
+
+    def is_one_group(self, bucket: Bucket) -> bool:
+        return self._facts(bucket).is_one_group
+
+    def _facts(self, bucket: Bucket) -> BucketQuorums:
+        facts, routes = self._last_facts, self._batches.routes
+        if (
+            facts is None
+            or facts.routes is not routes
+            or facts.properties is not bucket.properties
+            or facts.name != bucket.name
+        ):
+            facts = self._last_facts = BucketQuorums(bucket, routes, self._collections)
+        return facts
+
+    def options_of_write(
+        self, bucket: Bucket, key: bytes, others: Sequence[bytes] | None, options: RequestOptions
+    ) -> RequestOptions:
+        return options
+
+    # Runs.
+
+    def begin(self, bucket: Bucket, options: RequestOptions, copies: RemoteCopies) -> Transaction:
+        facts = self._facts(bucket)
+        transaction = Transaction(
+            self._store,
+            self._local,
+            bucket,
+            copies,
+            not facts.is_alone,
+            None if facts.holds_all else self._prepare,
+            self.set_bytes_max,
+            self._siblings_max,
+        )
+        transaction.is_one_group = facts.is_one_group
+        return transaction
+
+    def _prepare(self, transaction: Transaction, record: Record) -> None:
+        """If this node is no replica of a record, let the fallback coordinator handle the record."""
+        if record.owner is not None:
+            record.is_foreign = record.owner.is_foreign
+        else:
+            view, bucket = self._batches.view, transaction.bucket
+            primaries = view.targets(bucket.properties.n, bucket.name).primaries
+            record.is_foreign = view.me not in primaries[view.partition_of(record.digest)].tolist()
+        if record.is_foreign:
+            self._fallback.adopt(record)
+            fastest = transaction.copies.facts.get(record.digest)
+            record.fastest = NodeId(fastest) if isinstance(fastest, str) else None
+
+    def mark(self, record: Record, is_marked: bool) -> str:
+        if is_marked and not record.is_foreign:
+            return f"{self._local.marks.of(record.digest, self._batches.view.layout)} {record.exists}"
+        if not record.exists:
+            return ""
+        values = [] if record.kind else [(one.actor, one.stamp) for one in record.siblings()]
+        collection = record.collection.shown if record.kind else None
+        return repr(
+            (
+                record.kind,
+                record.expires_at_ms,
+                record.view.total,
+                values,
+                collection and collection.fingerprint,
+            )
+        )
+
+    async def remote_mark(self, bucket: Bucket, key: bytes, options: RequestOptions) -> str | None:
+        return None
+
+    # Questions.
+
+    def fingerprints_of(
+        self, bucket: Bucket, keys: list[bytes], options: RequestOptions, node: NodeId
+    ) -> list[KeyFingerprint]:
+        if self._batches.has_earlier or self._batches.touched.is_recording:
+            # An update of a key's earlier coordinator may still be on its way.
+            return []
+        found = fingerprints.fingerprints_of(
+            self._store, self._local.cache, bucket, keys, self._other_replicas(bucket, options), node
+        )
+        if self._hints.has_sets:
+            # Hints count in the answer to a question, and fingerprints leave them out.
+            return [one for one in found if not self._hints.may_have_sets(one.digest)]
+        return found
+
+    def confirm(self, transaction: Transaction, options: RequestOptions, sent: SentFingerprints) -> None:
+        if self._hints.has_sets and self._hints.may_have_sets(b"".join(sent.by_digest)):
+            return
+        if sent.layout == self._batches.tag:
+            fingerprints.confirm(transaction, self._other_replicas(transaction.bucket, options), sent)
+
+    def _other_replicas(self, bucket: Bucket, options: RequestOptions) -> OtherReplicas:
+        if options is DEFAULT:
+            return self._facts(bucket).replicas
+        return self._collections.replicas(self._batches.view, bucket, self._sizes_for(bucket, options))
+
+    def _sizes_for(self, bucket: Bucket, options: RequestOptions) -> QuorumSizes:
+        facts = self._facts(bucket)
+        if options is DEFAULT:
+            return facts.quorum_sizes
+        return facts.routes.widened(quorum_sizes_of(bucket.properties, options, facts.n), facts.n)
+
+    def ask(
+        self,
+        transaction: Transaction,
+        options: RequestOptions,
+        deadline_ns: int,
+        done: Callable[[bool], None],
+        is_update: bool = False,
+    ) -> None:
+        pending, given = PendingReads(transaction, done), None if options is DEFAULT else options
+        if is_update and self._batches.touched.is_recording:
+            asked = [*transaction.unasked, *transaction.uncompared.values()]
+            self._batches.touched.note(b"".join([record.digest[:8] for record in asked]))
+        self._peers.hold()
+        try:
+            if transaction.uncompared:
+                pending.open += len(transaction.uncompared)
+                bucket = transaction.bucket
+                quorum_sizes = self._sizes_for(bucket, options)
+                covered = self._collections.compare(
+                    bucket, transaction.uncompared, quorum_sizes, deadline_ns, pending.take_collection
+                )
+                # A comparison that fails may have met another record, so later questions ask for the records.
+                if transaction.copies.asks == 1:
+                    pending.records = _uncovered(pending.records, covered)
+            if pending.records:
+                pending.open += 1
+                then = partial(self._take_records, pending, deadline_ns)
+                self._updates.read(pending.records, given, deadline_ns, then, pending.refuse, is_update)
+        finally:
+            self._peers.flush()
+        pending.count()
+
+    def _take_records(self, pending: PendingReads, deadline_ns: int, flight: Flight, news: News) -> None:
+        batch, records, copies = flight.batch, pending.records, pending.transaction.copies
+        if not news and not batch.errors and not batch.has_place(columns.END):
+            _note_asked(copies, records)
+            pending.count()
+            return
+        pending.is_same = False
+        # A replica stops its answer at the read limit. A second question on fewer records may succeed.
+        asks_again = bool(flight.theirs) and len(batch.errors) < batch.count
+        asks_again &= self._batches.now_ns() < deadline_ns
+        fastest = {i: node for node, index in flight.answered[:1] for i in memoryview(index).cast("i")}
+        own = []
+        for i, record in enumerate(records):
+            if i in batch.errors and not asks_again:
+                copies.failed[record.digest] = batch.errors[i]
+            if i in batch.errors or batch.places[i] == columns.END:
+                continue
+            copies.asked.add(record.digest)
+            if i in fastest and batch.places[i] != columns.HERE:
+                copies.facts[record.digest] = fastest[i]
+            if i in news:
+                copies.sets[record.digest] = merged = versions.merge(
+                    copies.sets.get(record.digest, b""), news[i]
+                )
+                if merged and merged != record.base and record.readable and not record.is_foreign:
+                    own.append((record.digest, record.name, merged))
+        if own:
+            # Collections in memory, marks and waiting clients hear of the news in this way.
+            repair_own(self._store, own)
+        pending.count()
+
+    # Commits.
+
+    def commit(
+        self,
+        transaction: Transaction,
+        options: RequestOptions,
+        deadline_ns: int,
+        done: Callable[[CommitOutcome], None],
+        is_update: bool = False,
+    ) -> Failures | None:
+        records = transaction.changes()
+        if not records:
+            done(SUCCESS)
+            return None
+        given = None if options is DEFAULT else options
+        return self._updates.commit(records, given, deadline_ns, partial(_tell, done), is_update)
+
+
+def _note_asked(copies: RemoteCopies, records: list[Record]) -> None:
+    for record in records:
+        copies.asked.add(record.digest)
+
+
+def _uncovered(records: list[Record], covered: set[bytes]) -> list[Record]:
+    return [record for record in records if record.digest not in covered]
+
+
+def _tell(done: Callable[[CommitOutcome], None], failures: Failures) -> None:
+    done(CommitOutcome(failures, {}) if failures else SUCCESS)
+
+
+class PendingReads:
+    """Counts the answers to the questions of one run.
+
+    Attributes:
+        records: The records that are asked for. The comparison of a collection covers the record of its key.
+        open: The questions without an answer, and one more until all are sent.
+    """
+
+    def __init__(self, transaction: Transaction, done: Callable[[bool], None]) -> None:
+        self.transaction = transaction
+        self.records = transaction.unasked
+        self.open = 1
+        self.is_same = True
+        self._done = done
+
+    def refuse(self, failure: SadikError) -> None:
+        """Fail all records, because none was asked for."""
+        self.transaction.copies.failed.update({record.digest: failure for record in self.records})
+        self.is_same = False
+        self.count()
+
+    def take_collection(self, reference: CollectionRef, found: bool | LocalCopy | SadikError | None) -> None:
+        """Record the result of a collection's quorum read (``CollectionReader.compare``)."""
+        copies = self.transaction.copies
+        if found is not True:
+            self.is_same = False
+        if isinstance(found, SadikError):
+            copies.failed[reference] = found
+            if isinstance(found, Unavailable) and reference[0] not in copies.asked:
+                copies.failed[reference[0]] = found
+        elif found is None:
+            copies.asked.discard(reference[0])
+        else:
+            copies.compared.add(reference)
+            if (found is True or found is False) and reference[1] != CLOCKS:
+                copies.asked.add(reference[0])
+            elif isinstance(found, LocalCopy):
+                copies.collections[reference[0]] = found.shown
+                copies.sets.update({place: one for place, (_, one) in found.apart.items()})
+        self.count()
+
+    def count(self) -> None:
+        self.open -= 1
+        if not self.open:
+            self._done(self.is_same)

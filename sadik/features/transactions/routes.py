@@ -1,0 +1,123 @@
+"""The node that runs a command in a plain bucket. The choice for each partition is made once for all routes.
+
+This module is compiled (``routes.pxd``).
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sadik.errors import Misrouted
+from sadik.features.transactions import interface
+from sadik.ids import NodeId
+from sadik.kernels import digest
+from sadik.members.view import NOBODY
+from sadik.node.buckets.facts import Bucket
+from sadik.node.buckets.properties import are_updates_anywhere
+from sadik.node.coordinator.batches import Batches
+from sadik.node.coordinator.routing import Routes, Routing
+from sadik.node.quorums.options import RequestOptions
+
+_BUCKETS_MAX: Final = 256
+"""The cache of routes is cleared once it holds this many buckets."""
+_CHANGING: Final = "the coordinator of the key is changing; nothing was done, try again"
+# The compiled module keeps these numbers where no lookup is needed.
+_ANY_NODE: Final = interface.ANY_NODE
+_REPLICA: Final = interface.REPLICA
+_LENDER: Final = interface.LENDER
+_COORDINATOR: Final = interface.COORDINATOR
+_ONE_NODE: Final = interface.ONE_NODE
+
+
+class BucketRoutes:
+    """The routes of one bucket. They hold while the bucket's properties and the node's routes do.
+
+    Attributes:
+        nodes: By partition and need, the nodes that are chosen so far.
+        waits: By partition, whether updates must wait; empty if none must.
+        single_need: The least need for which all nodes choose the same coordinator.
+    """
+
+    def __init__(self, bucket: Bucket, routes: Routes) -> None:
+        view = routes.view
+        self.bucket, self.properties, self.routes = bucket, bucket.properties, routes
+        self.name, self.r = bucket.name, bucket.properties.r
+        self.is_alone, self.has_sites, self.is_checked = (
+            view.alone,
+            len(view.site_names) > 1,
+            routes.is_checked,
+        )
+        self.shift = 16 - view.partition_bits
+        self.nodes: dict[int, NodeId | None] = {}
+        may_wait = bool(routes.earlier or routes.is_leaving or routes.choice.missing or routes.indirect)
+        self.waits: list[bool] = routes.updaters(bucket).waits.tolist() if may_wait else []
+        self.single_need = _ONE_NODE if are_updates_anywhere(bucket.properties) else _COORDINATOR
+
+
+class RouteCache:
+    """Remembers the choices of ``Routing``."""
+
+    def __init__(self, batches: Batches, routing: Routing) -> None:
+        self._batches = batches
+        self._routing = routing
+        self._by_bucket: dict[bytes, BucketRoutes] = {}
+        self._last: BucketRoutes | None = None
+
+    def route(
+        self, bucket: Bucket, key: bytes, need: int, options: RequestOptions, is_sent: bool
+    ) -> NodeId | None:
+        """The node that runs a command on a key (``Replication.route``), from the cache if possible."""
+        if need <= _ANY_NODE:
+            return None
+        known = self._routes_of(bucket)
+        is_single = need >= known.single_need
+        # Only an update is forwarded again. It goes to an earlier primary, or by a later view, so it never
+        # runs in a circle.
+        if known.is_alone or (is_sent and not (is_single and known.is_checked)):
+            return None
+        if need == _LENDER and (known.has_sites or (options.r or known.r) == 1):
+            # These readers want no hop to another node, which may be far away.
+            need = _REPLICA
+        partition = _partition_of(known, key)
+        node = self._node_of(known, key, partition, need)
+        if is_single and known.waits and known.waits[partition]:
+            relay = int(known.routes.updaters(bucket).relays[partition])
+            if is_sent or relay == NOBODY:
+                raise Misrouted(_CHANGING)
+            return known.routes.view.nodes[relay]
+        if is_sent and node is not None and node in known.routes.disagreeing:
+            raise Misrouted(_CHANGING)
+        return node
+
+    def coordinator(self, bucket: Bucket, key: bytes) -> NodeId | None:
+        """The coordinator of a key, even if its updates must wait."""
+        known = self._routes_of(bucket)
+        return None if known.is_alone else self._node_of(known, key, _partition_of(known, key), _COORDINATOR)
+
+    def _node_of(self, known: BucketRoutes, key: bytes, partition: int, need: int) -> NodeId | None:
+        number = partition << 3 | need
+        if number in known.nodes:
+            return known.nodes[number]
+        if need == _REPLICA:
+            node = self._routing.holder(known.name, key)
+        else:
+            node = self._routing.route(known.name, key, single=need == _ONE_NODE)
+        known.nodes[number] = node
+        return node
+
+    def _routes_of(self, bucket: Bucket) -> BucketRoutes:
+        known, routes = self._last, self._batches.routes
+        if known is None or known.bucket is not bucket:
+            known = self._by_bucket.get(bucket.name)
+        if known is None or known.routes is not routes or known.properties is not bucket.properties:
+            if len(self._by_bucket) >= _BUCKETS_MAX:
+                self._by_bucket.clear()
+            known = self._by_bucket[bucket.name] = BucketRoutes(bucket, routes)
+        self._last = known
+        return known
+
+
+def _partition_of(known: BucketRoutes, key: bytes) -> int:
+    bucket = known.bucket
+    place = digest.name_digest(digest.address_name(known.name, key), bucket.rule, bucket.hasher)
+    return (place[0] << 8 | place[1]) >> known.shift

@@ -1,0 +1,102 @@
+cimport cython
+from libc.stdint cimport int64_t, uint64_t
+
+from sadik.env.clock cimport wall_ms
+from sadik.kernels.native cimport digest, typed, versions
+from sadik.kernels.native.collection_index cimport CollectionIndex
+from sadik.node.buckets.facts cimport Bucket
+from sadik.node.data.batch_store cimport BatchStore
+from sadik.features.transactions.keys_ahead cimport KeysAhead
+from sadik.node.data.records cimport Record, RecordOwner
+from sadik.features.collections.remote_copies cimport RemoteCopies
+from sadik.features.collections.collection_cache cimport CacheEntry, CollectionCache
+from sadik.features.collections.used cimport UsedElements
+
+
+cdef int _HASH, _LIST
+cdef Py_ssize_t _NAME_BYTES_MAX, _SIBLINGS_MAX
+cdef frozenset _NO_LOANS
+
+
+cdef class Transaction(RecordOwner):
+    cdef public object store, now_ms, default_expiry_ms, on_key, on_progress, loaded
+    cdef public RemoteCopies copies
+    cdef public bint asks, is_blind, has_read, is_dependent, is_fragile, has_loans, is_guessed, is_one_group
+    cdef public list unasked, used, log
+    cdef public dict uncompared
+    cdef public Py_ssize_t size, read_bytes_max, blanks, draws, hits, misses
+    cdef object _first_actor, _local, _loans, _prepare, _get, _floor, _ticket, _name, _rule, _hasher
+    cdef uint64_t _stamp, _stamp_limit, _step_stamp, _earliest
+    cdef BatchStore _store
+    cdef readonly CollectionCache index
+    cdef Py_ssize_t _set_bytes_max, _siblings_max, _step
+    cdef bint _any_loans, _keeps_newest, _limits_siblings, _is_stored, _is_committed
+    cdef dict _keys, _elements, _shown, _lending
+    cdef list _records, _earlier
+    cdef public Bucket bucket
+    cdef KeysAhead _ahead
+
+    @cython.locals(record=Record)
+    cpdef Record key(self, bytes key)
+    @cython.locals(record=Record, elements=UsedElements)
+    cpdef Record element(self, Record owner, Py_ssize_t kind, bytes name)
+    @cython.locals(record=Record)
+    cpdef Record new_element(self, Record owner, Py_ssize_t kind, bytes name)
+    @cython.locals(record=Record, elements=UsedElements)
+    cdef Record _element(self, Record owner, int kind, bytes element, bint is_new=*)
+    cdef UsedElements _elements_of(self, Record owner)
+    @cython.locals(record=Record, readable=bint)
+    cdef Record _load(self, bytes key, bytes name, bytes place, Record owner, int kind, bytes base)
+    cdef bint _is_lent(self, Record owner) except -1
+    cdef _note_unconfirmed(self, Record record)
+    cdef _check_failed(self, place)
+    @cython.locals(elements=UsedElements)
+    cpdef before_change(self, Record record, bint ends_key)
+    @cython.locals(elements=UsedElements)
+    cpdef CollectionIndex members(self, Record owner, int kind)
+    @cython.locals(record=Record, elements=UsedElements, collection=CollectionIndex, kind=int)
+    cdef CollectionIndex _show(self, Record owner)
+    @cython.locals(collection=CollectionIndex, first_kind=int, bottom=uint64_t, is_compared=bint, is_whole=bint)
+    cdef CollectionIndex _unmodified(self, Record owner, UsedElements elements, int kind)
+    @cython.locals(cached=CacheEntry)
+    cdef CollectionIndex _own_collection(self, Record owner, int kind, uint64_t floor, CollectionIndex copy)
+    cpdef uint64_t stamp_above(self, uint64_t stamp) except? 0
+    cpdef overwrite(self)
+    @cython.locals(elements=UsedElements)
+    cpdef uint64_t stamp_of_write(self, Record record, uint64_t known, uint64_t fresh, bint deletes, bint may_repeat) except? 0
+    cdef uint64_t _backdated(self, uint64_t known, uint64_t fresh) except? 0
+    cdef _loans_of(self, Record owner)
+    @cython.locals(cached=CacheEntry)
+    cdef bint _is_unchanged(self, Record owner, UsedElements elements) except -1
+    @cython.locals(record=Record, elements=UsedElements)
+    cpdef bint has_elements(self, Record owner) except -1
+    @cython.locals(record=Record)
+    cdef bint _find_live(self, Record owner, UsedElements elements) except -1
+    @cython.locals(elements=UsedElements)
+    cpdef lent(self, Record owner)
+    @cython.locals(record=Record, elements=UsedElements)
+    cdef _hide_lent(self, Record owner, positions)
+    @cython.locals(elements=UsedElements)
+    cpdef bint is_found(self, Record owner) except -1
+    cpdef Py_ssize_t begin_step(self) except -1
+    @cython.locals(record=Record, at=Py_ssize_t, stored=bytes)
+    cpdef check_changes(self, Py_ssize_t mark)
+    @cython.locals(record=Record, at=Py_ssize_t, found=dict)
+    cpdef dict keys_written(self, Py_ssize_t first, Py_ssize_t stop)
+    @cython.locals(record=Record, collection=CollectionIndex)
+    cpdef close(self)
+    @cython.locals(record=Record, at=Py_ssize_t, found=list, store=BatchStore)
+    cpdef is_valid(self)
+    @cython.locals(record=Record)
+    cpdef list changes(self)
+    @cython.locals(record=Record, elements=UsedElements, at=Py_ssize_t, lending=dict, is_first=bint)
+    cpdef on_commit(self)
+    @cython.locals(record=Record)
+    cpdef release(self)
+    cpdef read_ahead(self, list keys)
+    @cython.locals(elements=UsedElements)
+    cpdef delete(self, Record owner)
+    cpdef learn_stamps(self, Record owner)
+
+
+cdef int _kind_of(Record record) except -1

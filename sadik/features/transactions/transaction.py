@@ -1,0 +1,711 @@
+"""A transaction: this node's replica of one bucket, as some commands see it and change it.
+
+Commands get records and whole collections from the transaction. The transaction notes what they have read,
+and buffers what they have written. It never waits, and it leaves no trace in the node before its commit.
+
+Data that other replicas must confirm is only noted (``unasked``, ``uncompared``). The bucket's replication
+fetches it into ``RemoteCopies``. If that brings news, the commands run again on a new transaction.
+
+A collection in memory is shared with the whole node. The transaction changes it in place when a command looks
+at it, and ``close`` takes these changes out again.
+
+This module is compiled (``transaction.pxd``). Over 600 lines, because a compiled class cannot be split.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
+from itertools import islice
+from typing import Final
+
+from sadik.env.clock import wall_ms
+from sadik.errors import CorruptRecord, LimitReached, SadikError, WrongType
+from sadik.features.collections.local import LocalCollections
+from sadik.features.collections.remote_copies import CLOCKS, CollectionRef, RemoteCopies, Unloaded, Unread
+from sadik.features.collections.used import UsedElements
+from sadik.features.transactions.keys_ahead import KeysAhead
+from sadik.kernels import collection_index as kernel
+from sadik.kernels import digest, typed, versions
+from sadik.node.buckets.facts import Bucket
+from sadik.node.data import amounts
+from sadik.node.data.items import HashedKey
+from sadik.node.data.records import Record, RecordOwner
+from sadik.node.data.stamps import GAP
+from sadik.node.data.store import Store
+from sadik.storage.engine import NAME_BYTES_MAX
+
+_SEARCHED_MAX: Final = 256
+"""A search for one live element gives up after this many others, and reads the whole collection."""
+_REMOVED_SINGLY_MAX: Final = 65_536
+_COMPARED_MAX: Final = 1024
+"""A larger collection is not compared before its delete, because the other replicas would have to load it."""
+_SMALL_BYTES: Final = 256
+_SIBLINGS_MAX: Final = versions.SIBLINGS_MAX
+_HASH: Final = typed.HASH
+_LIST: Final = typed.LIST
+_NAME_BYTES_MAX: Final = NAME_BYTES_MAX
+_LONG_NAME: Final = (
+    f"a bucket's name, a key and an element must be at most {NAME_BYTES_MAX - 4} bytes together"
+)
+_NO_LOANS: Final[frozenset[bytes]] = frozenset()
+
+
+class Transaction(RecordOwner):
+    """The reads and buffered writes of one run of some commands.
+
+    A *step* is a command of a client, with all commands inside of it.
+
+    Args:
+        asks: Other replicas must confirm what the commands read.
+        prepare: Called with each new record. It may give the record another set, or another source of dots.
+        set_bytes_max, siblings_max: The limits of one version set.
+
+    Attributes:
+        now_ms: The time at which the run sees keys expire.
+        default_expiry_ms: The expiry of a value without a time to live of its own; -1 for none.
+        unasked, uncompared: The records and collections that other nodes must be asked for.
+        used: The record of a key, for each use of the key.
+        log: The record of each change, in their order.
+        size: The bytes that commands have read and written.
+        is_blind: The present command does not depend on what it reads.
+        has_read: An earlier command of the present step has read, or the step has watched keys.
+        is_dependent: The present command's writes may depend on what the step has read.
+        is_fragile: Any write to this node's data makes the run invalid.
+        blanks: How often a record or collection was unconfirmed, and this node had nothing of it.
+        on_key: Called with each key before its use. It may raise to refuse the key.
+        loaded: By digest, collections that were loaded for the present command. They may have left memory.
+        is_one_group: All keys of the bucket can change in one commit.
+        has_loans: The commit begins or ends loans.
+        is_guessed: A script has got a made-up reply, so the run only finds out what the next run needs.
+        on_progress: Called between the parts of a long command in a script or an EXEC. It may raise.
+        draws: The random numbers that the present step has drawn.
+        hits, misses: The keys that reads have found, and have not found.
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        local: LocalCollections,
+        bucket: Bucket,
+        copies: RemoteCopies,
+        asks: bool,
+        prepare: Callable[[Transaction, Record], None] | None,
+        set_bytes_max: int,
+        siblings_max: int,
+    ) -> None:
+        self.store = self._store = store
+        self.read_bytes_max = self._store.read_bytes_max
+        self.bucket = bucket
+        self.copies = copies
+        self.asks = asks
+        self.now_ms = wall_ms(self._store.clock)
+        self.unasked: list[Record] = []
+        self.uncompared: dict[CollectionRef, Record] = {}
+        self.used: list[Record] = []
+        self.log: list[Record] = []
+        # For each change, the argument of ``Record.restore`` that undoes it.
+        self._earlier: list[bytes | None] = []
+        self.size = self.blanks = self.draws = self.hits = self.misses = 0
+        self.is_blind = self.is_fragile = self.has_loans = self.is_guessed = self.is_one_group = False
+        self.has_read = self.is_dependent = False
+        self.on_progress: Callable[[], None] | None = None
+        self.on_key: Callable[[bytes], None] | None = None
+        self.loaded: dict[bytes, kernel.CollectionIndex] | None = None
+        self._local, self._loans = local, local.loans
+        self._any_loans = not self._loans.is_empty
+        self._prepare = prepare
+        self._get = self._store.engine.get
+        self.index = local.cache
+        self._set_bytes_max = set_bytes_max
+        self._siblings_max = min(siblings_max, bucket.properties.siblings_max)
+        self._limits_siblings = self._siblings_max < _SIBLINGS_MAX
+        self._keeps_newest = self.bucket.lww
+        self._floor = self.bucket.floor
+        self.default_expiry_ms = -1 if self.bucket.ttl_ms < 0 else self.now_ms + self.bucket.ttl_ms
+        self._keys: dict[bytes, Record] = {}
+        self._elements: dict[bytes, Record] = {}
+        self._records: list[Record] = []
+        self._ahead: KeysAhead | None = None
+        self._step = 0
+        self._is_committed = False
+        self._store.check_losses()
+        self.actor, self.horizon = self._store.actor, self._store.horizon
+        self._first_actor, self._ticket = self.actor, self._store.ticket_last
+        self._stamp = self._stamp_limit = self._step_stamp = self._earliest = 0
+        self._name, self._rule, self._hasher = self.bucket.name, self.bucket.rule, self.bucket.hasher
+        self._is_stored = self.bucket.stored
+        # The changes to the node's own collections.
+        self._shown: dict[Record, kernel.CollectionIndex] = {}
+        self._lending: dict[bytes, UsedElements] = {}
+
+    # Records.
+
+    def read_ahead(self, keys: list[bytes]) -> None:
+        """Read the keys that the next commands will open, in their order. This only saves time."""
+        self._ahead = KeysAhead(self._store.engine, self.bucket, keys)
+        self._store.check_losses()
+        self.index.prefetch(self._ahead.digests)
+
+    def key(self, key: bytes) -> Record:
+        """The record of a key. Raises ``Unread``."""
+        if self.on_key is not None:
+            self.on_key(key)
+        record = self._keys.get(key)
+        if record is None:
+            if self._ahead is not None and self._store.ticket_last is self._ticket and self._ahead.find(key):
+                name, place, base = self._ahead.name(), self._ahead.digest(), self._ahead.stored()
+            else:
+                name, base = digest.address_name(self._name, key), None
+                place = digest.name_digest(name, self._rule, self._hasher)
+            record = self._load(key, name, place, None, 0, base)
+            self._keys[key] = record
+        if not record.is_current and not self.is_blind:
+            self._note_unconfirmed(record)
+        self.used.append(record)
+        return record
+
+    def element(self, owner: Record, kind: int, name: bytes) -> Record:
+        """The record of an element of a key. Raises ``Unread``."""
+        record = self._element(owner, kind, name)
+        elements = owner.collection
+        if not (record.is_current or elements.is_compared or elements.is_ended):
+            self._note_unconfirmed(record)
+        elif not (record.is_current or record.readable or elements.is_ended):
+            # Only other replicas know what a write must cover, and ``close`` could not put the element back.
+            self._note_unconfirmed(record)
+            if elements.shown is not None and elements.is_shared:
+                elements.shown, elements.is_shared = elements.shown.above(0), False
+        return record
+
+    def new_element(self, owner: Record, kind: int, name: bytes) -> Record:
+        """The record of an element whose name was never used, so nobody is asked for it."""
+        record = self._element(owner, kind, name, True)
+        record.is_current = True
+        return record
+
+    def _element(self, owner: Record, kind: int, element: bytes, is_new: bool = False) -> Record:
+        name = digest.name_under(owner.name, kind, element)
+        record = self._elements.get(name)
+        if record is None:
+            if len(name) > _NAME_BYTES_MAX:
+                raise LimitReached(_LONG_NAME)
+            place = digest.element_digest(name, owner.digest, self._hasher)
+            record = self._load(owner.key, name, place, owner, kind, b"" if is_new else None)
+            self._elements[name] = record
+            self._elements_of(owner).add(record)
+        return record
+
+    def _elements_of(self, owner: Record) -> UsedElements:
+        if owner.collection is None:
+            owner.collection = UsedElements()
+        elements: UsedElements = owner.collection
+        return elements
+
+    def _load(
+        self, key: bytes, name: bytes, place: bytes, owner: Record | None, kind: int, base: bytes | None
+    ) -> Record:
+        """Open a record. ``base`` is its version set in the engine, if that is known."""
+        readable = True
+        if base is None:
+            try:
+                base = self._get(place) or b""
+            except CorruptRecord:
+                base, readable = b"", False
+                self.store.check_losses()
+        stored = base
+        # The node draws a new actor when it meets a record that cannot be read.
+        self.actor = self._store.actor
+        if self.copies.sets and place in self.copies.sets:
+            # If the record cannot be read here, the answer of the other replicas counts, even an empty one.
+            stored, readable = versions.merge(base, self.copies.sets[place]), True
+        if self._keeps_newest:
+            stored = versions.keep_newest(stored)
+        record = Record(self._name, key, name, place, stored, base, readable, self._floor, self.now_ms, self)
+        record.owner, record.element_kind, record.journal = owner, kind, self
+        record.is_current = not self.asks or place in self.copies.asked
+        self._records.append(record)
+        self.size += len(stored)
+        if self._prepare is not None:
+            self._prepare(self, record)
+        return record
+
+    def _note_unconfirmed(self, record: Record) -> None:
+        """Note that other replicas must confirm a record."""
+        self._check_failed(record.digest)
+        record.is_current = True
+        self.unasked.append(record)
+        self.blanks += not record.stored
+
+    def _check_failed(self, place: bytes | CollectionRef) -> None:
+        failure = self.copies.failed.get(place, self.copies.late) if self.copies.failed else self.copies.late
+        if failure is not None:
+            raise Unread(failure)
+
+    def stamp_above(self, stamp: int) -> int:
+        """A new stamp of this node (``DotSource``). Only the first stamp of a run reads the clock."""
+        if self._stamp < self._stamp_limit and stamp < self._stamp_limit:
+            self._stamp = max(self._stamp, stamp) + 1
+        else:
+            hybrid = self._store.hybrid
+            if self._stamp:
+                hybrid.advance(self._stamp)
+            elif self.asks:
+                hybrid.reserve(GAP)
+            self._stamp, self._stamp_limit = hybrid.mint(stamp), self._store.stamp_limit()
+        return self._stamp
+
+    def overwrite(self) -> None:
+        """Note that the present command writes the same whatever it reads, as HSET does."""
+        self.is_dependent = self.has_read
+
+    def stamp_of_write(self, record: Record, known: int, fresh: int, deletes: bool, may_repeat: bool) -> int:
+        """Backdate a write that depends on a read, and give the other writes of a step one stamp.
+
+        So a SET or HSET wins over an update that has missed it, and of two concurrent steps one wins as a
+        whole. A write that ends elements keeps its new stamp, because it must be above all of them.
+        """
+        if not (self.asks and record.readable):
+            return fresh
+        is_backdated = False
+        if record.owner is None:
+            elements = record.collection
+            if _kind_of(record) or (elements is not None and elements.records):
+                return fresh
+            if self.is_dependent and record.is_current and not record.is_foreign:
+                if deletes and self.store.may_have_elements(self.bucket, record.name):
+                    return fresh
+                if record.bottom > known and _has_kinds(record.stored):
+                    # A counter or collection has expired.
+                    known = record.bottom
+                is_backdated = True
+        elif deletes or record.element_kind >= _LIST:
+            return fresh
+        elif self.is_dependent and record.element_kind == _HASH and not record.is_foreign:
+            elements = record.owner.collection
+            is_backdated = record.is_current or elements.is_compared
+        if is_backdated:
+            stamp = self._backdated(known, fresh)
+            return stamp if stamp > self._store.backdating.fence else self.fenced(record, known, stamp, fresh)
+        if self._step_stamp < known or (self._step_stamp == known and not may_repeat):
+            if fresh > self._stamp_limit:
+                # A key that is ahead of the clock must not pull other keys along.
+                return fresh
+            self._step_stamp = fresh
+        return self._step_stamp
+
+    def _backdated(self, known: int, fresh: int) -> int:
+        if not self._earliest:
+            self._earliest = self._store.backdating.earliest(self.now_ms, self.horizon, self.bucket.evicts)
+            self._earliest = max(self._earliest, self._store.backdating.floor)
+        return min(fresh, max(known + 1, self._earliest))
+
+    def fenced(self, record: Record, known: int, stamp: int, fresh: int) -> int:
+        """Raise a backdated stamp above the failed updates of earlier coordinators (``RecordOwner``)."""
+        backdating = self._store.backdating
+        if not self.asks or stamp > backdating.fence:
+            return stamp
+        least = backdating.least(record.digest, record.stored, known, self.actor, self.bucket.evicts)
+        return max(stamp, min(least, fresh))
+
+    def before_change(self, record: Record, ends_key: bool) -> None:
+        """Remember how to undo a change (``RecordOwner``)."""
+        self.log.append(record)
+        self._earlier.append(record.stored if record.changed else None)
+        if record.owner is not None:
+            elements = record.owner.collection
+            if elements.shown is not None:
+                elements.note_change(record)
+        elif ends_key and record.readable and _kind_of(record):
+            # The stamp of this write must be above all elements that are stored before the commit.
+            self.is_fragile = True
+            elements = self._elements_of(record)
+            elements.shown, elements.is_ended = None, True
+
+    def resolved(self, record: Record) -> bytes | None:
+        """The result of the bucket's resolver (``RecordOwner``)."""
+        return self._store.buckets.resolvers.resolve(self.bucket, record.siblings)
+
+    # Whole collections.
+
+    def members(self, owner: Record, kind: int) -> kernel.CollectionIndex | None:
+        """The collection of a key with the transaction's changes; None if the key has no elements.
+
+        A change shows in the result once this is called again.
+
+        Raises:
+            WrongType: The key holds something else.
+            LimitReached: The collection takes too much memory.
+            Unread, Unloaded: The command cannot go on.
+        """
+        if _kind_of(owner) != kind:
+            if owner._exists():
+                raise WrongType
+            return None
+        collection = self._show(owner)
+        self._elements_of(owner).read_in = self._step
+        return collection if len(collection) else None
+
+    def _show(self, owner: Record) -> kernel.CollectionIndex:
+        elements, kind = self._elements_of(owner), _kind_of(owner)
+        collection = elements.shown
+        if collection is None or collection.kind != kind:
+            collection = self._unmodified(owner, elements, kind)
+            elements.is_shared = collection is not None
+            if collection is None:
+                collection = kernel.CollectionIndex(
+                    owner.name, kind, owner.bottom, amounts.add_up, self._hasher
+                )
+            for record in elements.records:
+                if record.changed:
+                    elements.note_change(record)
+            elements.shown = collection
+            if kind == _LIST and (self._is_lent(owner) or elements.lent):
+                self._hide_lent(owner, self.lent(owner))
+            elif kind == _LIST:
+                elements.seen_loans = _NO_LOANS
+        if owner.changed and collection.floor < owner.bottom:
+            # The transaction has ended elements by a stamp. Other clients must not see that yet.
+            collection = elements.shown = collection.above(owner.bottom)
+            elements.is_shared = False
+        if elements.unshown:
+            for record in elements.unshown:
+                if collection.put(record.digest, record.name, record.stored) and elements.is_shared:
+                    self._shown[record] = collection
+            elements.unshown.clear()
+            collection.expire(owner.now_ms)
+        return collection
+
+    def _unmodified(self, owner: Record, elements: UsedElements, kind: int) -> kernel.CollectionIndex | None:
+        """The collection of a key before the transaction; None if it has ended, or was of another kind."""
+        first_kind, bottom = kind, owner.bottom
+        if owner.changed:
+            first = typed.glance(owner.first, owner.floor, owner.now_ms, False)
+            first_kind, bottom = first[0], first[2]
+        if elements.is_ended or first_kind != kind:
+            return None
+        is_compared = bool(self.copies.compared) and (owner.digest, kind, bottom) in self.copies.compared
+        collection = self.copies.collections.get(owner.digest) if is_compared else None
+        if not owner.is_foreign:
+            collection = self._own_collection(owner, kind, bottom, collection)
+        if collection is not None and collection.count_expired(owner.now_ms):
+            owner.dot_source.expire_fields(owner.digest, collection, owner.now_ms)
+        is_whole = collection is not None and collection.is_whole
+        if (self.asks or not is_whole) and not is_compared:
+            reference = owner.digest, kind, bottom
+            self._check_failed(reference)
+            self.uncompared[reference] = owner
+            self.blanks += collection is None
+        if collection is not None and not elements.is_compared:
+            elements.seen, elements.seen_fingerprint = collection, collection.fingerprint
+        elements.is_compared = True
+        return collection
+
+    def _own_collection(
+        self, owner: Record, kind: int, floor: int, copy: kernel.CollectionIndex | None
+    ) -> kernel.CollectionIndex:
+        cached = self.index.find(owner.name, owner.digest, kind, floor)
+        # A clock that was set back brings expired fields back, so the hash is read again.
+        if cached is not None and cached.collection.expired_at_ms <= owner.now_ms:
+            return cached.collection
+        if copy is None and self.loaded is not None:
+            copy = self.loaded.get(owner.digest)
+        if copy is not None and copy.kind == kind and copy.floor == floor and not copy.is_outdated:
+            return copy
+        collection = self.index.read_small(owner.name, owner.digest, kind, floor)
+        if collection is None:
+            raise Unloaded(HashedKey(self.bucket, owner.key, owner.name, owner.digest), kind, floor)
+        return collection
+
+    def has_elements(self, owner: Record) -> bool:
+        """Whether a collection has a live element. One is proof enough, so the rest need not be loaded."""
+        elements = self._elements_of(owner)
+        if elements.shown is not None or elements.is_ended or self._is_lent(owner):
+            return len(self._show(owner)) > 0
+        if elements.witness is not None and elements.witness.exists:
+            return True
+        for record in islice(reversed(elements.records), _SEARCHED_MAX):
+            if (record.is_current or record.changed) and record.readable and record.exists:
+                elements.witness = record
+                return True
+        if elements.exists is not None and not owner.changed:
+            return elements.exists
+        if not owner.is_foreign and self.index.get(owner.digest) is None and self._find_live(owner, elements):
+            return True
+        try:
+            return len(self._show(owner)) > 0
+        except LimitReached:
+            # Only live elements take memory.
+            return True
+
+    def is_found(self, owner: Record) -> bool:
+        """Whether a read of a key counts as a hit. This asks for no further data."""
+        if not owner.readable:
+            return False
+        if not _kind_of(owner):
+            return owner._exists()
+        elements = owner.collection
+        return elements is None or elements.shown is None or len(elements.shown) > 0
+
+    def trust(self, owner: Record, exists: bool) -> None:
+        """Accept another node's report on whether a stored collection has an element."""
+        self._elements_of(owner).exists = exists
+
+    def _find_live(self, owner: Record, elements: UsedElements) -> bool:
+        """Look for a live element in the engine."""
+        for name in islice(self.store.search_elements(self.bucket, owner), _SEARCHED_MAX):
+            if name is not None:
+                record = self._element(owner, owner.kind, name)
+                if record.exists:
+                    if not (record.is_current or self.is_blind):
+                        if self.copies.asks > 1:
+                            # Other replicas may have removed many elements, and each would cost a question.
+                            return False
+                        self._note_unconfirmed(record)
+                    elements.witness = record
+                    return True
+        return False
+
+    def delete(self, owner: Record) -> None:
+        """Delete a key.
+
+        The stamp of a delete also ends elements that another node is writing now. A step that has read the
+        whole collection has not seen these, so it removes the elements that it has read one by one.
+        """
+        elements = owner.collection
+        if self.asks and elements is not None and elements.read_in == self._step and owner.kind:
+            collection = self._show(owner)
+            if len(collection) <= _REMOVED_SINGLY_MAX:
+                for name in collection.names():
+                    self.element(owner, collection.kind, name).delete()
+                owner.forget_expiry()
+                return
+        self.learn_stamps(owner)
+        owner.delete()
+
+    def learn_stamps(self, owner: Record) -> None:
+        """Ask the other replicas of a collection for their stamps, before a write that ends it by a stamp.
+
+        A fast clock may have stamped an element that this node lacks. The write is then stamped above it. A
+        small collection is compared, which mostly needs no further message.
+        """
+        if self.asks and not owner.is_foreign and _kind_of(owner):
+            cached = self.index.get(owner.digest)
+            if cached is None or len(cached.collection) <= _COMPARED_MAX:
+                # A collection that cannot be read can still be deleted.
+                with suppress(Unloaded, Unread, LimitReached):
+                    self._show(owner)
+                    return
+            if (
+                reference := (owner.digest, CLOCKS, 0)
+            ) not in self.copies.compared and not self.bucket.is_exact:
+                self.uncompared[reference] = owner
+
+    def has_hidden(self, owner: Record, kind: int) -> bool:
+        """Whether this node stores elements of a key that its present kind hides (``RecordOwner``)."""
+        return any(name is not None for name in self.store.search_elements(self.bucket, owner, kind))
+
+    # Loans. The lent elements of a list are hidden.
+
+    def _loans_of(self, owner: Record) -> frozenset[bytes]:
+        return _NO_LOANS if self._loans.is_empty else frozenset(self._loans.of(owner.digest))
+
+    def _is_lent(self, owner: Record) -> bool:
+        return self._any_loans and bool(self._loans.of(owner.digest))
+
+    def lent(self, owner: Record) -> Collection[bytes]:
+        """The positions of a key that are lent, after the transaction's own changes."""
+        elements, known = self._elements_of(owner), self._loans_of(owner)
+        elements.seen_loans = known
+        if elements.lent or elements.returned:
+            return known.difference(elements.returned).union(elements.lent)
+        return known
+
+    def lend(self, owner: Record, positions: Sequence[bytes]) -> None:
+        """Begin loans at the commit. Raises ``Misrouted`` on a node that stops."""
+        if positions and self._loans.check_new is not None:
+            self._loans.check_new(owner.bucket, owner.key)
+        elements = self._elements_of(owner)
+        elements.lent = [*elements.lent, *positions]
+        if positions:
+            self.has_loans, self._lending[owner.digest] = True, elements
+        if elements.shown is not None:
+            self._hide_lent(owner, positions)
+
+    def end_loans(self, owner: Record, positions: Sequence[bytes]) -> None:
+        """End loans at the commit."""
+        elements = self._elements_of(owner)
+        elements.returned = [*elements.returned, *positions]
+        if elements.lent:
+            elements.lent = sorted(set(elements.lent).difference(positions))
+        self.has_loans, self._lending[owner.digest] = True, elements
+
+    def _hide_lent(self, owner: Record, positions: Collection[bytes]) -> None:
+        elements = owner.collection
+        for position in sorted(positions):
+            record = self._element(owner, _LIST, position)
+            if not record.stored:
+                continue
+            elements.unshown.pop(record, None)
+            if elements.shown.remove(record.digest) and elements.is_shared:
+                self._shown[record] = elements.shown
+
+    # Steps.
+
+    def begin_step(self) -> int:
+        """Begin a step, and return the mark for ``undo``."""
+        self._step += 1
+        self.draws = self._step_stamp = 0
+        self.has_read = self.is_dependent = False
+        return len(self.log)
+
+    def check_changes(self, mark: int) -> None:
+        """Raise a ``SadikError`` if one of the changes since a mark cannot be stored."""
+        if mark == len(self.log):
+            return
+        if not self._is_stored:
+            self.store.buckets.check_room(self.bucket.name)
+        for at in range(mark, len(self.log)):
+            record = self.log[at]
+            stored = record.stored
+            self.size += len(stored)
+            if len(stored) > self._set_bytes_max:
+                raise LimitReached(f"the values of this key would take more than {self._set_bytes_max} bytes")
+            limit = self._siblings_max
+            if self._limits_siblings and len(versions.decode(stored)[1]) > limit:
+                raise LimitReached(
+                    f"more than {limit} siblings would remain; read the key and write with its context"
+                )
+
+    def refusal_of(self, mark: int) -> SadikError | None:
+        """The error of an earlier commit that the changes since a mark would meet again."""
+        for owner in self.keys_written(mark, len(self.log)) if self.copies.refused else ():
+            if owner.digest in self.copies.refused:
+                return self.copies.refused[owner.digest]
+        return None
+
+    def keys_written(self, first: int, stop: int) -> dict[Record, None]:
+        """The keys that the changes between two marks belong to."""
+        found: dict[Record, None] = {}
+        for at in range(first, stop):
+            record = self.log[at]
+            found[record if record.owner is None else record.owner] = None
+        return found
+
+    def undo(self, mark: int, only: Collection[Record] | None = None) -> None:
+        """Take back the changes since a mark. With ``only``, other keys keep their changes."""
+        undone, remaining = list(zip(self.log[mark:], self._earlier[mark:], strict=True)), []
+        del self.log[mark:], self._earlier[mark:]
+        for record, earlier in reversed(undone):
+            if only is not None and (record if record.owner is None else record.owner) not in only:
+                remaining.append((record, earlier))
+                continue
+            record.restore(earlier)
+            if record.owner is not None:
+                elements = record.owner.collection
+                elements.note_change(record)
+            elif record.collection is not None:
+                elements = record.collection
+                elements.shown = None
+                if elements.is_ended:
+                    first = typed.look(record.first, record.floor, record.now_ms)
+                    elements.is_ended = record.readable and record.view.bottom > first.bottom
+                for one in elements.records:
+                    if one in self._shown:
+                        elements.note_change(one)
+        for record, earlier in reversed(remaining):
+            self.log.append(record)
+            self._earlier.append(earlier)
+
+    def shorten_log(self, mark: int) -> None:
+        """Free the large intermediate states in the undo log after a mark. ``undo(mark)`` still works."""
+        oldest: dict[Record, bytes | None] = {}
+        for at in range(mark, len(self.log)):
+            earlier = self._earlier[at]
+            first = oldest.setdefault(self.log[at], earlier)
+            if earlier is not None and len(earlier) > _SMALL_BYTES:
+                self._earlier[at] = first
+
+    # The end.
+
+    def close(self) -> None:
+        """End the run, and take its changes out of the node's cached collections."""
+        self._ahead = None
+        # Backwards, a set has its old order again after two runs. So SPOP soon repeats a choice.
+        while self._shown:
+            record, collection = self._shown.popitem()
+            collection.put(record.digest, record.name, record.first)
+        if self.bucket.evicts:
+            digests = b"".join([record.digest for record in self._keys.values()])
+            self._store.buckets.on_use(self.bucket, digests, False, False)
+        if self._stamp:
+            self._store.hybrid.advance(self._stamp)
+
+    def is_valid(self) -> bool:
+        """Whether all that the run has read is unchanged, so that its writes may be stored."""
+        store = self._store
+        try:
+            found = store.engine.get_many([record.digest for record in self._records])
+        except CorruptRecord:
+            return False
+        store.check_losses()
+        if store.actor != self._first_actor or store.bucket(self._name).floor != self._floor:
+            return False
+        if 0 < self._earliest < store.backdating.floor:
+            # The fence has moved since the writes were backdated.
+            return False
+        if self.is_fragile and store.ticket_last != self._ticket:
+            return False
+        now_ms = wall_ms(self._store.clock)
+        for at, record in enumerate(self._records):
+            if record.collection is not None and not self._is_unchanged(record, record.collection):
+                return False
+            if record.is_foreign or (found[at] or b"") != record.base:
+                return False
+            if now_ms != self.now_ms and 0 <= versions.next_expiry(record.first, self.now_ms) <= now_ms:
+                return False
+        return True
+
+    def _is_unchanged(self, owner: Record, elements: UsedElements) -> bool:
+        """True if the key's collection and loans have not changed since the transaction read them."""
+        if elements.seen is not None:
+            cached = self.index.get(owner.digest)
+            if cached is None or cached.collection is not elements.seen:
+                return False
+            if cached.collection.fingerprint != elements.seen_fingerprint:
+                return False
+        return elements.seen_loans is None or elements.seen_loans == self._loans_of(owner)
+
+    def changes(self) -> list[Record]:
+        """The records to store."""
+        return [record for record in self._records if record.changed] if self.log else []
+
+    def on_commit(self) -> None:
+        """Begin and end the loans, because the changes are stored. A second call does nothing."""
+        lending, self._lending = self._lending, {}
+        for place, elements in lending.items():
+            self._loans.end(place, elements.returned)
+            self._loans.add(place, elements.lent)
+        is_first, self._is_committed = not self._is_committed, True
+        for at in range(len(self.log) if is_first else 0):
+            # A member that was removed and added again looks unchanged in the commit.
+            record, earlier = self.log[at], self._earlier[at]
+            if earlier is not None and record.owner is not None and versions.is_dead(earlier):
+                self._local.marks.forget(record.digest)
+
+    def release(self) -> None:
+        """Drop the records, which refer to each other. Large copies must not wait for the cycle collector."""
+        for record in self._records:
+            record.journal = record.collection = None
+        self._keys, self._elements, self._records, self._lending = {}, {}, [], {}
+        self.unasked, self.uncompared, self.used, self.log, self._earlier = [], {}, [], [], []
+
+
+def _has_kinds(stored: bytes) -> bool:
+    """Whether a version set has more than plain strings and deletes."""
+    return any(value.kind for value in versions.decode(stored)[1])
+
+
+def _kind_of(record: Record) -> int:
+    record._look()
+    return record.seen_kind

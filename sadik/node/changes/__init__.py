@@ -1,1 +1,0 @@
-"""Tells waiting clients, WATCH, client caches and subscribers that keys have changed."""

@@ -1,0 +1,44 @@
+"""Keeps membership, the layout and other small values of the cluster in the storage engine."""
+
+from __future__ import annotations
+
+from sadik.env.clock import Clock
+from sadik.members.persistence import ALIVE, LAYOUT, STAGED
+from sadik.node.identity import (
+    CLUSTER_PREFIX,
+    stored_cluster_state,
+)
+from sadik.storage.engine import Engine
+from sadik.storage.service import SyncService
+
+_CLOCK_SET_MS = 1_735_689_600_000
+"""The beginning of 2025. A wall clock that reads less has not been set yet."""
+
+
+class ClusterState:
+    """Named values that survive a restart.
+
+    Attributes:
+        stored: The values as of the start.
+        is_started: The sync service is running.
+    """
+
+    def __init__(self, engine: Engine, sync: SyncService, clock: Clock) -> None:
+        self.stored = stored_cluster_state(engine)
+        self.is_started = False
+        self._engine, self._sync, self._clock = engine, sync, clock
+        self._layout_ticket = 0
+
+    def store(self, name: str, data: bytes) -> None:
+        if name == ALIVE and self._clock.wall_ms() < _CLOCK_SET_MS:
+            # With such a time stored, the next start would refuse the node as down for too long.
+            return
+        ticket = self._engine.system_put(CLUSTER_PREFIX + name.encode(), data)
+        if name in (LAYOUT, STAGED):
+            self._layout_ticket = ticket
+            if self.is_started:
+                # In every mode: a founder that has lost later layouts would serve as if it were alone.
+                self._sync.sync_soon()
+
+    async def sync_layout(self) -> None:
+        await self._sync.on_disk(self._layout_ticket)

@@ -1,0 +1,51 @@
+"""The opaque contexts that a read returns, and that the next write passes back (Dynamo 4.1, 4.4)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from sadik.causality.context import decode_whole, encode_context, is_flush
+from sadik.errors import InvalidContext
+from sadik.kernels import versions
+from sadik.node.coordinator.batches import Batches
+from sadik.node.coordinator.routing import node_hint
+from sadik.node.data.records import Record
+from sadik.node.data.store import Store
+
+
+class Contexts:
+    """Encodes and checks contexts.
+
+    Args:
+        key: Authenticates the contexts of this cluster.
+        purged: Gives the timestamp below which the cluster purges tombstones.
+    """
+
+    def __init__(self, batches: Batches, store: Store, key: bytes, purged: Callable[[], int]) -> None:
+        self._batches, self._store, self._key, self._purged = batches, store, key, purged
+
+    def encode(self, record: Record, entries: versions.Entries | None = None) -> bytes:
+        """The opaque context of all that ``record`` knows, or of other entries; ``b""`` for nothing."""
+        entries = record.context() if entries is None else entries
+        has_choice = not (self._batches.is_alone or self._store.buckets.is_exact(record.bucket))
+        # Otherwise a session would take a read for stale once the deletes that it has seen are forgotten.
+        floor = max(record.floor, self._purged() - 1) if has_choice else record.floor
+        if not (entries or floor):
+            return b""
+        hint = node_hint(record.fastest or self._batches.node) if has_choice else None
+        return encode_context(entries, record.digest, self._key, hint=hint, floor=floor)
+
+    def decode(self, context: bytes, record: Record) -> Sequence[tuple[int, int]]:
+        """The entries of a context that was made for the same address. Raises InvalidContext.
+
+        The client may know of a flush that this node has not heard of yet. The record takes the floor of that
+        flush, so the client's write is not hidden.
+        """
+        entries, floor = decode_whole(context, record.digest, self._key)
+        bucket = self._store.bucket(record.bucket)
+        if entries and (last := bucket.conversion) and last.has_spare and floor < last.stamp <= bucket.floor:
+            # An earlier version has written the values anew, so the context would replace none of them.
+            raise InvalidContext("the context is older than the conversion of its bucket; read the key again")
+        if is_flush(floor):
+            record.floor = max(record.floor, floor)
+        return entries

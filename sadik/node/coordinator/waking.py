@@ -1,0 +1,141 @@
+"""Keeps a node that resumes after a pause from running stale requests.
+
+A client that has timed out may have retried at another node, and written newer values. Its first request is
+still in a socket of the paused node, and would overwrite them. So the node probes its peers, and:
+
+- holds the input of clients until a majority has replied, and the event loop has read the sockets. By then it
+  knows whether it was demoted, and which clients have closed their connections.
+- returns the forwarded requests that precede a peer's reply, because only that peer knows whether their
+  clients still wait. A node that learns of its demotion does this too, since its links may have stalled.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from sadik.comms.messages import Kind, encode
+from sadik.comms.peers import Peers
+from sadik.comms.transport import Identity
+from sadik.config import ClusterConfig
+from sadik.errors import SadikError
+from sadik.ids import NodeId, is_node_majority
+from sadik.node.coordinator.batches import TICK_MS, Batches
+from sadik.node.coordinator.touched import ConflictsRequest
+
+STALL_NS: Final = 250_000_000
+"""A longer gap between two ticks is a pause, and a client that closes after a longer wait has timed out."""
+TICK_NS: Final = TICK_MS * 1_000_000
+
+_POLL_S: Final = 0.002
+_POLLS_MIN: Final = 10
+"""Enough iterations of the event loop to accept a connection, and to read its requests and its end."""
+_PROBE: Final = encode(ConflictsRequest(b"", 0))
+"""A call without effect. Unlike a PONG, its reply is delivered after the peer's earlier requests."""
+
+
+class Waking:
+    """Detects pauses of this process. The data path consults it only after ``Batches.awake_until_ns``."""
+
+    def __init__(self, config: ClusterConfig, batches: Batches, peers: Peers) -> None:
+        self._probed_ns = 0
+        self._batches, self._peers, self._now_ns = batches, peers, batches.now_ns
+        self._timeout_ms = config.peer_timeout_ms
+        self._awake_ns = min(TICK_NS + config.takeover_ms * 1_000_000 // 4, STALL_NS)
+        self._ticked_ns: int | None = None
+        self._linked: set[NodeId] = set()
+        # The peers that have neither answered the latest probe nor opened a new link.
+        self._unheard: set[NodeId] = set()
+        self._held: dict[Callable[[], object], None] = {}
+        self._poller: asyncio.TimerHandle | None = None
+        self._polls = 0
+        peers.watch(self._on_link_up, self._on_link_down)
+
+    def stop(self) -> None:
+        self._ticked_ns = None
+        self._release()
+
+    def is_holding(self) -> bool:
+        """Whether the input of clients must wait."""
+        self._detect_pause()
+        return self._poller is not None
+
+    def holds(self, resume: Callable[[], object]) -> bool:
+        """Like ``is_holding``. If True, ``resume`` is called once when the wait is over."""
+        if is_holding := self.is_holding():
+            self._held[resume] = None
+        return is_holding
+
+    def is_stale(self, peer: NodeId) -> bool:
+        """Whether a request that a peer has forwarded must be returned to it."""
+        self._detect_pause()
+        return peer in self._unheard
+
+    def has_paused_since(self, begun_ns: int) -> bool:
+        """Whether this node has paused, or was demoted by a peer, since a request arrived."""
+        self._detect_pause()
+        return begun_ns < self._probed_ns
+
+    def is_timeout(self, waited_ns: int) -> bool:
+        """Whether a client that has closed after waiting this long may have retried at another node."""
+        return waited_ns > STALL_NS and not self._batches.is_alone
+
+    def probe(self) -> None:
+        """Treat each peer's forwarded requests as stale until it has answered a new call."""
+        self._probed_ns, self._batches.awake_until_ns = self._now_ns(), 0
+        self._unheard |= self._linked
+        for peer in sorted(self._linked):
+            done = partial(self._on_reply, peer, self._probed_ns)
+            try:
+                self._peers.ask(peer, Kind.CONFLICTS, _PROBE, self._timeout_ms, done)
+            except SadikError as error:
+                asyncio.get_running_loop().call_later(TICK_NS / 1e9, done, error)
+
+    def on_tick(self) -> None:
+        self._detect_pause()
+        self._ticked_ns = now_ns = self._now_ns()
+        if now_ns - self._probed_ns > self._timeout_ms * 1_000_000:
+            self._unheard &= self._linked
+        if self._poller is None and not self._unheard:
+            self._batches.awake_until_ns = now_ns + self._awake_ns
+
+    def _detect_pause(self) -> None:
+        now_ns = self._now_ns()
+        if self._ticked_ns is not None and self.is_timeout(now_ns - self._ticked_ns):
+            self._ticked_ns, self._polls = now_ns, 0
+            self._poller = self._poller or asyncio.get_running_loop().call_later(_POLL_S, self._poll)
+            self.probe()
+
+    def _poll(self) -> None:
+        self._detect_pause()
+        self._polls += 1
+        view = self._batches.view
+        heard = [
+            node for node, up in zip(view.nodes, view.up, strict=True) if up and node not in self._unheard
+        ]
+        if self._polls >= _POLLS_MIN and (not self._unheard or is_node_majority(heard, view.nodes)):
+            self._release()
+        else:
+            self._poller = asyncio.get_running_loop().call_later(_POLL_S, self._poll)
+
+    def _release(self) -> None:
+        if self._poller is not None:
+            self._poller.cancel()
+        held, self._held, self._poller = self._held, {}, None
+        for resume in held:
+            asyncio.get_running_loop().call_soon(resume)
+
+    def _on_reply(self, peer: NodeId, probed_ns: int, outcome: bytes | Exception) -> None:
+        self._detect_pause()
+        if probed_ns == self._probed_ns and self._peers.is_up(peer):
+            self._unheard.discard(peer)
+
+    def _on_link_up(self, peer: Identity) -> None:
+        self._linked.add(peer.node)
+        self._unheard.discard(peer.node)
+
+    def _on_link_down(self, peer: NodeId, reason: str) -> None:
+        self._detect_pause()
+        self._linked.discard(peer)

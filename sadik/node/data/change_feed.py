@@ -1,0 +1,192 @@
+"""The change feed: it reports every record that this node's replica stores or removes.
+
+Clients, repair, expiry and eviction all write through the store, so a listener misses none of them. While
+nobody listens, the store reads one flag for each batch.
+
+| listener | listens to |
+|---|---|
+| waiting clients (``features/collections/watches.py``), WATCH (``marks.py``) | single keys |
+| client caches (``notices.py``) | buckets |
+| the events ``expired`` and ``evicted`` (``events.py``) | records that are replaced or removed |
+| conversions (``features/conversions/sender.py``) | the names of a bucket's changed records |
+
+This module is compiled (``change_feed.pxd``).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+from sadik.errors import CorruptRecord
+from sadik.kernels import batch as columns
+from sadik.kernels import versions
+from sadik.node.data.items import Item, key_bytes, token_of
+from sadik.storage.engine import Engine, Entry
+
+KeyListener = Callable[[bytes, bytes, bytes], None]
+"""Takes the digest, the name and the new version set of a key or an element. A removed record has no set."""
+BucketListener = Callable[[bytes, list[Item]], None]
+"""Takes the name of a bucket, and the digest, name and version set of its changed records."""
+EndListener = Callable[[Entry, bytes], "Callable[[], None] | None"]
+"""Takes a stored record, and the set that will replace it. Its result is called once that has happened."""
+
+_SIEVE_BYTES: Final = 1 << 16
+_SIEVE_SHIFT: Final = 48
+_COUNT_MAX: Final = 255
+
+
+class ChangeFeed:
+    """Calls the listeners of changed keys, before the cached collections are updated.
+
+    Attributes:
+        has_listeners: Somebody listens. Only then does the store call the feed.
+        is_evicting: The present write evicts its keys from a cache.
+    """
+
+    def __init__(self, engine: Engine) -> None:
+        self.has_listeners = self.is_evicting = False
+        self._engine = engine
+        self._of_keys: dict[int, tuple[KeyListener, ...]] = {}
+        self._of_buckets: dict[bytes, BucketListener] = {}
+        self._of_ends: EndListener | None = None
+        self._tracked: dict[bytes, dict[bytes, bytes]] = {}
+        # By two bytes of a digest, the number of such keys with listeners. So most writes need no lookup.
+        self._sieve = bytearray(_SIEVE_BYTES)
+        # The news that ``prepare`` has read for the present write.
+        self._ends: list[Callable[[], None]] = []
+        self._removed: list[Item] = []
+
+    # For listeners.
+
+    def listen(self, token: int, listener: KeyListener) -> None:
+        """Report each change of a key and of its elements (``token_of``)."""
+        known = self._of_keys.get(token, ())
+        if not known and self._sieve[token >> _SIEVE_SHIFT] < _COUNT_MAX:
+            self._sieve[token >> _SIEVE_SHIFT] += 1
+        if listener not in known:
+            self._of_keys[token] = (*known, listener)
+        self.has_listeners = True
+
+    def leave(self, token: int, listener: KeyListener) -> None:
+        """Undo ``listen``."""
+        known = self._of_keys.pop(token)
+        if len(known) > 1:
+            self._of_keys[token] = tuple([one for one in known if one != listener])
+        elif self._sieve[token >> _SIEVE_SHIFT] < _COUNT_MAX:
+            self._sieve[token >> _SIEVE_SHIFT] -= 1
+        self._note_listeners()
+
+    def listen_to_buckets(self, listeners: dict[bytes, BucketListener]) -> None:
+        """Report all changes of these buckets from now on, and of no others."""
+        self._of_buckets = listeners
+        self._note_listeners()
+
+    def listen_to_ends(self, listener: EndListener | None) -> None:
+        """Report each record that expires or is evicted, before it ends. This costs each write a read."""
+        self._of_ends = listener
+        self._note_listeners()
+
+    def track(self, bucket: bytes, changed: dict[bytes, bytes] | None) -> None:
+        """Note the name of each record that a bucket writes or removes under its digest. None ends that."""
+        if changed is None:
+            del self._tracked[bucket]
+        else:
+            self._tracked[bucket] = changed
+        self._note_listeners()
+
+    def _note_listeners(self) -> None:
+        self.has_listeners = (
+            bool(self._of_keys or self._of_buckets or self._tracked) or self._of_ends is not None
+        )
+
+    # For the store.
+
+    def track_removal(self, removed: Sequence[bytes]) -> None:
+        """Note the names of some records for ``track``, before the engine removes them."""
+        for entry in self._engine.entries(b"".join(removed)) if self._tracked and removed else ():
+            if entry.name and (bucket := entry.name[1 : 1 + entry.name[0]]) in self._tracked:
+                self._tracked[bucket][entry.digest] = entry.name
+
+    def prepare(self, batch: columns.Batch | None, removed: Sequence[bytes] = ()) -> None:
+        """Read the records that a write will end. ``tell`` follows if the engine takes the write."""
+        self._ends, self._removed = [], []
+        self.track_removal(removed)
+        for digest in removed:
+            if self._of_buckets or self._of_ends is not None or token_of(digest) in self._of_keys:
+                self._read(digest, b"")
+        if batch is not None and self._of_ends is not None:
+            written = {digest: stored for digest, _, stored in _written(batch, 0, batch.count)}
+            for digest in written if self.is_evicting else self._expiring(list(written)):
+                self._read(digest, written[digest])
+
+    def _expiring(self, digests: list[bytes]) -> list[bytes]:
+        """Filter some digests for the records that may have an expiry."""
+        try:
+            return [one for one in digests if versions.next_expiry(self._engine.get(one) or b"", -1) >= 0]
+        except CorruptRecord:
+            return digests
+
+    def _read(self, digest: bytes, following: bytes) -> None:
+        for entry in self._engine.entries(digest):
+            if not entry.value or versions.is_dead(entry.value):
+                continue
+            if self._of_ends is not None and (end := self._of_ends(entry, following)) is not None:
+                self._ends.append(end)
+            # An element without an expiry is only removed when its key has hidden it.
+            is_key = key_bytes(entry.name) == len(entry.name)
+            if not following and (is_key or versions.next_expiry(entry.value, -1) >= 0):
+                self._removed.append((digest, entry.name, b""))
+
+    def tell(self, batch: columns.Batch | None) -> None:
+        """Call the listeners of a write that the engine has taken."""
+        by_bucket: dict[bytes, list[Item]] = {}
+        for digest, name, stored in self._removed:
+            self._tell_key(digest, name, stored)
+            by_bucket.setdefault(name[1 : 1 + name[0]], []).append((digest, name, stored))
+        if batch is not None:
+            for i in _sifted(batch, self._sieve, self._of_keys):
+                if stored := batch.set(i):
+                    self._tell_key(batch.digest(i), batch.name(i), stored)
+            for bucket, first, stop, _ in batch.buckets() if self._of_buckets or self._tracked else ():
+                if bucket in self._tracked:
+                    self._tracked[bucket].update([item[:2] for item in _written(batch, first, stop)])
+                if bucket in self._of_buckets:
+                    by_bucket.setdefault(bucket, []).extend(_written(batch, first, stop))
+        for bucket, items in by_bucket.items():
+            if items and bucket in self._of_buckets:
+                self._of_buckets[bucket](bucket, items)
+        for end in self._ends:
+            end()
+
+    def tell_expired(self, digest: bytes) -> None:
+        """Report a record that has expired, but stays in the store as it is."""
+        self.prepare(None, [digest])
+        self.tell(None)
+
+    def _tell_key(self, digest: bytes, name: bytes, stored: bytes) -> None:
+        for listener in self._of_keys.get(token_of(digest), ()):
+            listener(digest, name, stored)
+
+
+def _written(batch: columns.Batch, first: int, stop: int) -> list[Item]:
+    """The writes among some operations. A batch also has the reads that came with them."""
+    found = []
+    for i in range(first, stop):
+        if stored := batch.set(i):
+            found.append((batch.digest(i), batch.name(i), stored))
+    return found
+
+
+def _sifted(batch: columns.Batch, sieve: bytearray, tokens: dict[int, Any]) -> list[int]:
+    """The operations whose keys have a listener."""
+    digests, found = batch.digests, []
+    for i in range(batch.count):
+        low, high = digests[16 * i + 6], digests[16 * i + 7]
+        if sieve[high << 8 | low]:
+            token = 0
+            for at in range(16 * i + 7, 16 * i - 1, -1):
+                token = token << 8 | digests[at]
+            if token in tokens:
+                found.append(i)
+    return found

@@ -1,0 +1,5 @@
+from sadik.kernels.native.batch cimport Batch
+
+
+cdef class WriteObserver:
+    cpdef update(self, Batch batch)

@@ -1,0 +1,31 @@
+"""The hook for state that is derived from stored records.
+
+This module is compiled (``observer.pxd``).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from sadik.kernels import batch as columns
+from sadik.node.data.records import Record
+
+
+class WriteObserver:
+    """Sees every change of the local replica, once per batch. This base class keeps nothing."""
+
+    def update(self, batch: columns.Batch) -> None:
+        """Apply the writes of a batch that the engine has stored."""
+
+    def remove(self, digests: Sequence[bytes]) -> None:
+        """Drop records that the engine has removed."""
+
+    def forget_empty(self, digest: bytes) -> None:
+        """Drop the state of a deleted key, unless it still has elements."""
+
+    def clear(self) -> None:
+        """Drop all state, because a whole bucket was replaced."""
+
+    def has_elements(self, record: Record) -> bool | None:
+        """Tell whether a key has live elements, or return None if the engine must be searched."""
+        return None

@@ -1,0 +1,111 @@
+"""A node's data directory: its lock, its identity record and its two storage engines."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from sadik.config import NodeConfig
+from sadik.env.clock import Clock
+from sadik.env.entropy import Entropy
+from sadik.env.files import Files, Lock
+from sadik.errors import DirectoryLocked
+from sadik.node.identity import (
+    FROM_BACKUP,
+    IdentityRecord,
+    check_away,
+    copy_to_engine,
+    found_by,
+    read_or_found,
+)
+from sadik.storage.engine import Engine
+
+EngineOpener = Callable[[NodeConfig, IdentityRecord, Files, Clock, Entropy], Engine]
+
+
+@dataclass(frozen=True, slots=True)
+class DataDirectory:
+    """An open data directory. With the memory engine it has no files, and ``lock`` is None."""
+
+    path: str
+    files: Files
+    lock: Lock | None
+    identity: IdentityRecord
+    engine: Engine
+    hint_engine: Engine
+
+    def free_bytes(self) -> int | None:
+        return None if self.lock is None else self.files.free_bytes(self.path)
+
+    def is_from_backup(self) -> bool:
+        return self.lock is not None and self.files.exists(f"{self.path}/{FROM_BACKUP}")
+
+    def remove_backup_mark(self) -> None:
+        self.files.remove(f"{self.path}/{FROM_BACKUP}")
+        self.files.sync_directory(self.path)
+
+    def close(self) -> None:
+        """Close both engines and unlock the directory, even if one step fails."""
+        with contextlib.ExitStack() as end:
+            if self.lock is not None:
+                end.callback(self.lock.release)
+            end.callback(self.engine.close)
+            end.callback(self.hint_engine.close)
+
+
+def open_directory(
+    config: NodeConfig,
+    *,
+    open_engine: EngineOpener,
+    open_hint_engine: EngineOpener,
+    files: Files,
+    clock: Clock,
+    entropy: Entropy,
+    identity: IdentityRecord | None,
+) -> DataDirectory:
+    """Lock the directory, check its identity record, and open the engines.
+
+    Args:
+        identity: The record for an empty directory, of a node that joins a cluster.
+    Raises:
+        DirectoryLocked: Another process has it.
+        WrongFormat: It is not this node's, not Sadik's, of a newer format, or was away for too long.
+        StorageError, OSError: It cannot be opened.
+    """
+    with contextlib.ExitStack() as undo:
+        lock: Lock | None = None
+        if config.storage.engine == "memory":
+            identity = identity or found_by(config, clock, entropy)
+        else:
+            directory = config.data_directory
+            files.make_directory(directory)
+            try:
+                lock = files.lock(f"{directory}/LOCK")
+            except BlockingIOError as error:
+                raise DirectoryLocked(f"{directory} is in use by another process") from error
+            undo.callback(lock.release)
+            identity = read_or_found(
+                files,
+                directory,
+                cluster=config.cluster,
+                node_id=config.member,
+                partitions=config.partitions,
+                engine=config.storage.engine,
+                clock=clock,
+                entropy=entropy,
+                await_layout=config.await_layout,
+                slots=not config.without_slots,
+                hash=config.hash,
+                fresh=identity,
+            )
+        engine = open_engine(config, identity, files, clock, entropy)
+        undo.callback(engine.close)
+        hint_engine = open_hint_engine(config, identity, files, clock, entropy)
+        undo.callback(hint_engine.close)
+        copy_to_engine(files, config.data_directory, identity)
+        if config.storage.accept_loss:
+            engine.accept_loss()
+        check_away(engine, identity, clock, config)
+        undo.pop_all()
+    return DataDirectory(config.data_directory, files, lock, identity, engine, hint_engine)

@@ -1,0 +1,59 @@
+"""The interfaces through which features extend the core.
+
+A feature receives the core's services in its constructor. The core calls it only through these hooks:
+
+| hook | registered with | called |
+|---|---|---|
+| ``Feature`` | ``Node.add_features`` | on lifecycle and cluster events |
+| ``Retention`` | ``Node.add_retention`` | before old data is trusted |
+| ``BucketProtocol`` (``coordinator/protocol.py``) | ``Batches.set_protocol`` | for buckets without quorums |
+| ``WriteObserver`` (``data/observer.py``) | ``Store.set_observer`` | once per stored batch |
+
+A feature may also serve messages (``Peers``), gossip a table (``Membership.share``), run workers
+(``Node.add_workers``), and subscribe to the ``Listeners`` of a service.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Protocol
+
+from sadik.ids import NodeId
+from sadik.members.view import View
+from sadik.node.background import WorkProgress
+
+
+class Feature:
+    """A service on top of the core. It overrides the events that concern it."""
+
+    def on_view(self, view: View) -> None:
+        """Handle a change of the layout or of the live nodes."""
+
+    def on_bucket(self, name: bytes) -> None:
+        """Handle a change of a bucket's properties or state."""
+
+    def on_tick(self, now_ns: int) -> None:
+        """Do periodic work. The first tick comes when the node starts."""
+
+    def on_old_disk(self, *, is_backup: bool) -> None:
+        """Record that the disk may lack acknowledged writes. The node syncs afterwards."""
+
+    def work_in_progress(self) -> list[WorkProgress]:
+        """Return the long-running work that operators should see."""
+        return []
+
+    async def drain(self, timeout_ms: int) -> None:
+        """Finish the work that only this node knows of, before it stops coordinating."""
+
+    def stop(self) -> None:
+        """Cancel timers and tasks, because the node is closing."""
+
+
+class Retention(Protocol):
+    """A feature that purges tombstones without the core's proof (``node/purging``)."""
+
+    def purged(self) -> Mapping[bytes, int]:
+        """Return, by bucket, the timestamp up to which tombstones may have been purged."""
+
+    def is_void(self, owner: NodeId, name: bytes) -> bool:
+        """Return True if a hinted value must not be used, because its tombstone may be gone."""

@@ -1,1 +1,0 @@
-"""Operator commands, status documents, and the steps before a stop."""

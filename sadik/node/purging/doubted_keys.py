@@ -1,0 +1,50 @@
+"""Ends an engine's doubt without bringing deleted values back.
+
+A region that cannot be read may have held a tombstone and its removal. Once the region is given up, the older
+record of that key is readable again, and no other replica remembers the delete.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sadik.ids import stamp_ms
+from sadik.members.proof_record import ProofRecord
+from sadik.node.data.store import Store
+from sadik.node.data.trees import bucket_of
+from sadik.node.pace import Pace
+from sadik.node.purging.participant import ProofParticipant
+from sadik.node.ranges import LAST_DIGEST
+
+_PAGE_KEYS: Final = 256
+_PAGE_BYTES: Final = 4 * 1024 * 1024
+
+
+async def end_doubt(store: Store, proofs: ProofRecord, participant: ProofParticipant, pace: Pace) -> None:
+    """Give up the unreadable regions, and remove the old records that no other replica has.
+
+    Call this after a comparison with all nodes, which has rewritten every key that another replica has.
+    """
+    engine = store.engine
+    if not (proofs.forgotten.stamp or participant.purged()):
+        engine.accept_loss()
+        return
+    doubted: list[bytes] = []
+    after, began_ns = b"", store.clock.monotonic_ns()
+    while page := engine.scan(after, LAST_DIGEST, _PAGE_KEYS, _PAGE_BYTES):
+        doubted += [entry.digest for entry in page if entry.value is None]
+        await pace.rest(store.clock.monotonic_ns() - began_ns)
+        after, began_ns = page[-1].digest, store.clock.monotonic_ns()
+    participant.note_loss()
+    is_outdated = await participant.outdated_since(stamp_ms(proofs.forgotten.stamp))
+    # No request may run between the end of the doubt and the removals.
+    engine.accept_loss()
+    outdated = [
+        digest
+        for digest in doubted
+        for entry in engine.entries(digest)
+        if bucket_of(entry, store.buckets.get) and is_outdated((digest, entry.name, entry.value or b""))
+    ]
+    engine.remove_many(outdated)
+    store.observer.remove(outdated)
+    store.check_losses()

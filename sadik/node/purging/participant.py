@@ -1,0 +1,209 @@
+"""A member's part in a proof: it does the leader's steps, and stops forgetting at any disturbance.
+
+A replica that is being filled gets old records in any order, such as the head of a collection before its
+elements. So a proof counts only until the next restart, broken link, move, restore or loss of data.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+
+import numpy as np
+
+from sadik.comms.endpoint import Endpoint, replies_in
+from sadik.comms.messages import Kind
+from sadik.comms.peers import Peers
+from sadik.comms.time_limits import REQUEST_ROUND_TRIPS
+from sadik.errors import InvalidRequest, SadikError
+from sadik.ids import NodeId, stamp_ms
+from sadik.kernels import digest, versions
+from sadik.members.membership import Membership
+from sadik.node.barrier import Barrier
+from sadik.node.data.items import Item
+from sadik.node.data.store import Store
+from sadik.node.purging.messages import TIMEOUT_MS, ProofReply, ProofRequest, ProofStep
+from sadik.node.rebalancing.moves import MoveService
+from sadik.node.repair.exchange_rounds import Exchanges
+from sadik.node.repair.hints import HintStore
+
+
+class ProofParticipant:
+    """Answers PROOF calls, and sets ``Store.proven``.
+
+    Args:
+        has_cleared: ``Collector.has_cleared``.
+        sync: Returns once all writes to the data and to the hints are on disk.
+        purged: ``Retention.purged`` of all features.
+    """
+
+    def __init__(
+        self,
+        *,
+        members: Membership,
+        peers: Peers,
+        store: Store,
+        hints: HintStore,
+        exchange: Exchanges,
+        moves: MoveService,
+        barrier: Barrier,
+        has_cleared: Callable[[int], bool],
+        sync: Callable[[], Awaitable[None]],
+        purged: Callable[[], dict[bytes, int]],
+    ) -> None:
+        self.purged = purged
+        self._members = members
+        self._record = members.proofs
+        self._store = store
+        self._hints = hints
+        self._exchange = exchange
+        self._moves = moves
+        self._barrier = barrier
+        self._has_cleared = has_cleared
+        self._sync = sync
+        self._suspensions = self._losses = 0
+        members.subscribe(lambda view: self.suspend())
+        # The step DRAIN waits for the requests under way, and then probes all nodes.
+        self.endpoint = Endpoint(
+            peers,
+            Kind.PROOF,
+            ProofRequest,
+            ProofReply,
+            self._answer,
+            timeout_ms=TIMEOUT_MS,
+            round_trips=2 + REQUEST_ROUND_TRIPS,
+        )
+
+    def suspend(self) -> None:
+        """Stop removing tombstones until a new proof is complete."""
+        self._suspensions += 1
+        self._store.proven = 0
+        self._exchange.merges_moving = False
+
+    def note_loss(self) -> None:
+        """Record that this node may lack writes that it once had, or should have."""
+        self.suspend()
+        self._record.note_loss(self._now_ms())
+
+    def check(self) -> None:
+        """Suspend the proof if the engine has lost data, or if new writes could get stamps below it."""
+        if self._store.engine.losses != self._losses:
+            self._losses = self._store.engine.losses
+            self.note_loss()
+        if self._now_ms() < stamp_ms(self._store.proven):
+            self.suspend()
+
+    async def outdated_since(self, made_ms: int) -> Callable[[Item], bool]:
+        """Prepare all members for records from an old copy of this cluster's data.
+
+        Args:
+            made_ms: The time of the copy.
+        Returns:
+            A test for records that must stay out. A replica that has lost nothing since then has such a
+            record already, or has forgotten its delete.
+        """
+        members = self._members
+        replies = await self._suspend_all()
+        damaged = _damaged_since(replies, made_ms)
+        evicted = dict(sorted(one for reply in replies.values() for one in reply.evicted.items()))
+        # The horizon of a node alone lies in the future, and ends no tombstone.
+        horizon = self._store.horizon if stamp_ms(self._store.horizon) < self._now_ms() else 0
+
+        def is_outdated(item: Item) -> bool:
+            place, name, stored = item
+            bucket, view = self._store.buckets.of(name), members.view
+            forgotten = max(self._record.forgotten.stamp, horizon, evicted.get(bucket.name, 0))
+            if bucket.life:
+                # The bucket has kept no tombstones while it was exact.
+                forgotten = max(forgotten, bucket.stamp)
+            # A cache forgets deletes within seconds, and the nodes that have done so may be gone.
+            if versions.stamp_max(stored) >= forgotten and not bucket.properties.evict:
+                return False
+            owners = view.owners(view.partition_of(place), bucket.properties.n, bucket.name)
+            return not bucket.is_exact and not damaged.issuperset(owners)
+
+        return is_outdated
+
+    async def unsure_since(self, made_ms: int) -> list[NodeId]:
+        """The members that have lost data since a time, if they are all replicas of some partition.
+
+        Nobody can tell whether an old record of such a partition was lost or deleted.
+        """
+        damaged, view = _damaged_since(await self._suspend_all(), made_ms), self._members.view
+        is_damaged = np.array([node in damaged for node in view.nodes])
+        primaries = [view.targets(n).primaries for n in self._store.buckets.copies()] if damaged else []
+        return sorted(damaged) if any(is_damaged[one].all(axis=1).any() for one in primaries) else []
+
+    async def _suspend_all(self) -> dict[NodeId, ProofReply]:
+        """Suspend the members that can be reached. A broken link has suspended the others."""
+        nodes = [self._members.me, *self._members.linked()]
+        return replies_in(await self.endpoint.ask_all(nodes, ProofRequest(ProofStep.SUSPEND)))
+
+    async def _answer(self, sender: NodeId, request: ProofRequest) -> ProofReply:
+        if sender != self._members.me and sender not in self._members.linked():
+            raise InvalidRequest(f"node {sender} is not a member here")
+        waits = ""
+        if request.step == ProofStep.SUSPEND:
+            self.suspend()
+        elif request.epoch == self._epoch():
+            waits = await self._do(request)
+        return ProofReply(
+            waits=waits,
+            epoch=self._epoch(),
+            cluster=self._cluster(),
+            wall_ms=self._now_ms(),
+            rounds=self._exchange.rounds_begun,
+            hops=self._exchange.hops,
+            recorded=(self._record.recorded or self._record.forgotten).number,
+            lost_ms=self._record.lost_ms,
+            evicted=self.purged() if request.step == ProofStep.SUSPEND else {},
+        )
+
+    async def _do(self, request: ProofRequest) -> str:
+        """Work on a step. Returns the reason why it is not done yet, or ``""``."""
+        match request.step:
+            case ProofStep.DRAIN:
+                return await self._drain()
+            case ProofStep.GIVE_BACK if not self._moves.is_cleaned_up():
+                return "moves data"
+            case ProofStep.COMPARE:
+                self._exchange.merges_moving = True
+                if self._exchange.last_complete <= request.after:
+                    return "has not completed its next round of exchange"
+            case ProofStep.RECORD if request.proof > self._record.forgotten:
+                if not self._has_cleared(request.after):
+                    return "removes the elements of deleted keys"
+                await self._sync()
+                self._record.record(request.proof)
+                await self._sync()
+            case ProofStep.FORGET if request.proof == self._record.recorded:
+                # The log has this value before the first removal.
+                self._record.forget(request.proof)
+                self._store.proven = request.proof.stamp
+        return ""
+
+    async def _drain(self) -> str:
+        if not all(self._members.view.up):
+            return "does not see all nodes"
+        if not self._hints.waiting:
+            try:
+                await self._barrier.drain(
+                    sorted(self._members.present() - {self._members.me}), TIMEOUT_MS // 3
+                )
+            except SadikError as error:
+                return f"waits, because {error}"
+        return f"has hints for node {min(self._hints.waiting)}" if self._hints.waiting else ""
+
+    def _cluster(self) -> bytes:
+        members = self._members
+        return digest.digest(" ".join([str(members.state.layout.mark), *sorted(members.present())]).encode())
+
+    def _epoch(self) -> bytes:
+        self.check()
+        return digest.digest(b"%d %d %b" % (self._members.facts.actor, self._suspensions, self._cluster()))
+
+    def _now_ms(self) -> int:
+        return max(0, self._store.clock.wall_ms())
+
+
+def _damaged_since(replies: Mapping[NodeId, ProofReply], time_ms: int) -> set[NodeId]:
+    return {node for node, reply in replies.items() if reply.lost_ms >= max(1, time_ms)}

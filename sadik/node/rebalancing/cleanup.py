@@ -1,0 +1,288 @@
+"""Cleanup after a move: removes the partitions of which this node is no longer a replica.
+
+For each page of keys, a present replica is asked whether it has the same versions, and gets those that it
+lacks. Once it has them on disk, the keys are removed here, unless they were written meanwhile.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final
+
+import numpy as np
+import numpy.typing as npt
+
+from sadik.comms.messages import BULK, Kind
+from sadik.comms.peers import Peers
+from sadik.env.clock import Clock
+from sadik.env.entropy import Entropy
+from sadik.errors import ProtocolError, SadikError, Unavailable
+from sadik.ids import NodeId
+from sadik.kernels import versions
+from sadik.kernels.buffers import Buffer
+from sadik.members.copies import Copies, is_within
+from sadik.node.buckets.spaces import SkippedSpaces
+from sadik.node.data.items import Item
+from sadik.node.data.records import draw_actor
+from sadik.node.data.store import Store
+from sadik.node.pace import Pace
+from sadik.node.ranges import digest_range
+from sadik.node.repair import exchange_messages as messages
+from sadik.node.repair.oversized import OversizedSets
+from sadik.node.repair.pushes import push
+from sadik.storage.engine import DIGEST_BYTES, VALUE_BYTES_MAX, PackedScan
+
+log = logging.getLogger("sadik.moves")
+
+PAGE_KEYS: Final = messages.SAME_KEYS_MAX
+PAGE_BYTES: Final = 1 << 20
+CALL_TIMEOUT_MS: Final = 60_000
+ERRORS_KEPT: Final = 8
+_STEP_NS: Final = 1_000_000
+"""The longest time that scans of empty partitions may hold the event loop."""
+
+KeyMask = npt.NDArray[np.bool_]
+Fingerprints = npt.NDArray[np.uint64]
+
+
+@dataclass(slots=True)
+class CleanupProgress:
+    """The progress of the current or last cleanup.
+
+    Attributes:
+        partitions: The number of partitions to remove. done: Those that were scanned.
+        keys, bytes: Removed, since this node started.
+        keys_sent: Keys that a present replica lacked, since this node started.
+        errors: The first few reasons why some partitions stay.
+    """
+
+    partitions: int = 0
+    done: int = 0
+    keys: int = 0
+    bytes: int = 0
+    keys_sent: int = 0
+    errors: list[str] = field(default_factory=list)
+
+
+class PartitionCleanup:
+    """Hands the keys of former partitions to their present replicas, and removes them here.
+
+    Args:
+        partition_bits: log2 of the cluster's partitions.
+        layout: Gives ``Layout.mark``. Only a node with the same layout takes keys over.
+        before_removal: Gets the digests of a page, and a function that reads some of its items.
+    Attributes:
+        progress: Replaced by the next call of ``clean_up``.
+    """
+
+    def __init__(
+        self,
+        *,
+        store: Store,
+        oversized: OversizedSets,
+        partition_bits: int,
+        peers: Peers,
+        pace: Pace,
+        clock: Clock,
+        entropy: Entropy,
+        layout: Callable[[], int],
+        before_removal: Callable[[bytes, Callable[[Sequence[int]], Sequence[Item]]], Awaitable[None]],
+    ) -> None:
+        self._before_removal = before_removal
+        self._store = store
+        self._oversized = oversized
+        self._bits = partition_bits
+        self._skipped = SkippedSpaces(store.buckets)
+        self._peers = peers
+        self._pace = pace
+        self._clock = clock
+        self._entropy = entropy
+        self._layout = layout
+        self._drawn_for = -1
+        self._began_ns = 0
+        self.progress = CleanupProgress()
+
+    async def clean_up(
+        self, n: Copies, partitions: Sequence[int], owners: Callable[[int], Sequence[NodeId]]
+    ) -> set[int]:
+        """Remove some partitions' keys in buckets with property ``n``.
+
+        To be called when no request is coordinated by an older layout any more. It ends early when the layout
+        changes: this node may be a replica again.
+
+        Args:
+            partitions: Ascending; this node is no replica of them.
+            owners: Gives a partition's replicas now.
+        Returns:
+            Partitions of which nothing is left. Others have keys that were written meanwhile, that cannot be
+            read now, or that no replica could take.
+        Raises:
+            StorageError: This node's engine refuses.
+        """
+        done = self.progress
+        self.progress = CleanupProgress(len(partitions), 0, done.keys, done.bytes, done.keys_sent)
+        layout = self._layout()
+        empty: set[int] = set()
+        failed: set[NodeId] = set()
+        self._began_ns = self._clock.monotonic_ns()
+        for partition in partitions:
+            after, last = digest_range(partition, self._bits)
+            left = 0
+            while after != last:
+                if self._layout() != layout:
+                    return empty
+                others = self._skipped.for_copies(n)
+                page = self._store.engine.scan_packed(after, last, PAGE_KEYS, PAGE_BYTES, others)
+                if page.unreadable:
+                    left += self._drop_corrupt(n, after, page.last)
+                if page.taken:
+                    left += await self._clean_page(n, page, owners(partition), layout, failed)
+                after = page.last
+                if self._clock.monotonic_ns() - self._began_ns > _STEP_NS:
+                    await self._rest(0)
+            self.progress.done += 1
+            if not left:
+                empty.add(partition)
+        return empty
+
+    def _drop_corrupt(self, n: Copies, after: bytes, last: bytes) -> int:
+        """Remove the permanently corrupt records of a page; returns the number of other unreadable ones.
+
+        The present replicas have got their data from a quorum without these records. A record stays if this
+        node may still be its replica, because its bucket has other copies or is unknown.
+        """
+        engine, left = self._store.engine, 0
+        while page := engine.scan(after, last, PAGE_KEYS, PAGE_BYTES):
+            after = page[-1].digest
+            for entry in page:
+                if entry.value is not None:
+                    continue
+                known = self._store.buckets.copies(entry.space)
+                if all(is_within(one, n) for one in known) and engine.is_rotten(entry.digest):
+                    engine.remove(entry.digest)
+                else:
+                    left += 1
+        return left
+
+    async def _clean_page(
+        self, n: Copies, page: PackedScan, nodes: Sequence[NodeId], layout: int, failed: set[NodeId]
+    ) -> int:
+        """Hand a page to one of ``nodes``, and remove it here; returns how many keys stay."""
+        offsets = _offsets(page.value_lengths).tobytes()
+        fingerprints = _fingerprints(page.taken, page.digests, page.values, offsets)
+        taken = await self._hand_over(page, fingerprints, nodes, layout, failed)
+        if taken.any():
+            await self._before_removal(bytes(page.digests), partial(_items, page))
+        if self._layout() != layout:
+            return page.taken
+        if self._drawn_for != layout:
+            # An actor may mint for a key only while its node holds all of the actor's writes to it. This node
+            # may become a replica again, so it needs a new actor.
+            self._store.actor = draw_actor(self._entropy)
+            self._drawn_for = layout
+        return page.taken - self._remove(n, page, fingerprints, taken)
+
+    async def _hand_over(
+        self,
+        page: PackedScan,
+        fingerprints: Fingerprints,
+        nodes: Sequence[NodeId],
+        layout: int,
+        failed: set[NodeId],
+    ) -> KeyMask:
+        """Hand a page to the first of ``nodes`` that take it; returns a mask of the keys on their disks."""
+        taken = np.zeros(page.taken, np.bool_)
+        for node in nodes:
+            if taken.all() or node in failed or not self._peers.is_up(node):
+                continue
+            try:
+                taken |= await self._hand_to(node, page, fingerprints, layout)
+            except (ProtocolError, Unavailable) as error:
+                failed.add(node)
+                log.info("node %s cannot take over what it is a replica of now: %s", node, error)
+                if len(self.progress.errors) < ERRORS_KEPT:
+                    self.progress.errors.append(f"{node}: {error}")
+        return taken
+
+    async def _hand_to(
+        self, node: NodeId, page: PackedScan, fingerprints: Fingerprints, layout: int
+    ) -> KeyMask:
+        """Send a node the keys of a page that it lacks; returns a mask of the keys that it now has."""
+        taken = np.zeros(page.taken, np.bool_)
+        asked = 0
+        while asked < page.taken:
+            digests = bytes(page.digests[DIGEST_BYTES * asked :])
+            question = messages.Same(layout, digests, fingerprints[asked:].tobytes())
+            reply = await messages.ask(partial(self._call, node), question, messages.Flags)
+            stop = asked + len(reply.flags)
+            if not asked < stop <= page.taken:
+                raise ProtocolError(f"{len(reply.flags)} answers for {page.taken - asked} keys")
+            taken[asked:stop] = np.frombuffer(reply.flags, np.uint8) == messages.EQUAL
+            asked = stop
+        if not taken.all():
+            different = np.flatnonzero(~taken).tolist()
+            items = _items(page, different)
+            await self._rest(sum([len(one) for _, _, one in items]))
+            statuses = await self._oversized.send(partial(push, self._peers, node, reason="hint"), items)
+            self._began_ns = self._clock.monotonic_ns()
+            self.progress.keys_sent += len(items)
+            taken[different] = np.frombuffer(statuses, np.uint8) == 0
+        return taken
+
+    async def _call(self, node: NodeId, payload: bytes) -> bytes:
+        await self._rest(len(payload))
+        try:
+            given = await self._peers.call(
+                node, Kind.EXCHANGE, payload, timeout_ms=CALL_TIMEOUT_MS, lane=BULK
+            )
+        except SadikError as error:
+            # A storage error of the peer must not look like a local one.
+            raise Unavailable(str(error)) from error
+        self._began_ns = self._clock.monotonic_ns()
+        return given
+
+    def _remove(self, n: Copies, page: PackedScan, fingerprints: Fingerprints, taken: KeyMask) -> int:
+        """Remove the keys of a page that were handed over and have not changed since; returns how many."""
+        engine, trees = self._store.engine, self._store.trees
+        stored = engine.read_batch(page.taken, page.digests, VALUE_BYTES_MAX)
+        now = _fingerprints(stored.taken, page.digests, stored.data, stored.offsets)
+        going = np.flatnonzero(taken & (now == fingerprints))
+        digests = [bytes(page.digests[at : at + DIGEST_BYTES]) for at in (DIGEST_BYTES * going).tolist()]
+        engine.remove_many(digests)
+        self._store.observer.remove(digests)
+        if trees is not None:
+            trees.update(
+                n, len(digests), b"".join(digests), fingerprints[going].tobytes(), bytes(8 * len(digests))
+            )
+        self.progress.keys += len(digests)
+        self.progress.bytes += (len(page.names) + len(page.values)) * len(digests) // page.taken
+        return len(digests)
+
+    async def _rest(self, bytes_moved: int) -> None:
+        await self._pace.rest(self._clock.monotonic_ns() - self._began_ns, bytes_moved)
+        self._began_ns = self._clock.monotonic_ns()
+
+
+def _items(page: PackedScan, chosen: Sequence[int]) -> list[Item]:
+    """The items at some indices of a scanned page."""
+    names, sets = _offsets(page.name_lengths).tolist(), _offsets(page.value_lengths).tolist()
+    return [
+        (
+            bytes(page.digests[DIGEST_BYTES * i : DIGEST_BYTES * (i + 1)]),
+            page.names[names[i] : names[i + 1]],
+            page.values[sets[i] : sets[i + 1]],
+        )
+        for i in chosen
+    ]
+
+
+def _offsets(lengths: bytes | bytearray) -> npt.NDArray[np.int64]:
+    """Turn uint32 lengths into offsets: the start of each item, and the end of the last one."""
+    return np.concatenate(([0], np.cumsum(np.frombuffer(lengths, np.uint32), dtype=np.int64)))
+
+
+def _fingerprints(count: int, digests: Buffer, sets: Buffer, offsets: Buffer) -> Fingerprints:
+    return np.frombuffer(versions.fingerprints(count, digests, sets, offsets), np.uint64)

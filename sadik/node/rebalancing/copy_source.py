@@ -1,0 +1,90 @@
+"""The sending side of a move: it serves pages of this node's keys, and keeps no state between them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from sadik.comms.messages import Kind, encode
+from sadik.comms.peers import Peers
+from sadik.env.clock import Clock
+from sadik.errors import ProtocolError
+from sadik.ids import NodeId
+from sadik.kernels import packets
+from sadik.node.buckets.registry import BucketRegistry
+from sadik.node.buckets.spaces import SkippedSpaces
+from sadik.node.data import pages
+from sadik.node.data.items import EXCHANGE
+from sadik.node.pace import Pace
+from sadik.node.ranges import partition_ranges
+from sadik.node.rebalancing.copy_messages import PARTITIONS_MAX, CopyPage, CopyRequest, decode_request
+from sadik.node.repair.exchange_messages import unpack
+from sadik.storage.engine import Engine
+
+PAGE_KEYS: Final = 1024
+"""The most keys in a page. Each call of the engine counts as a key, too."""
+PAGE_BYTES: Final = 1 << 20
+"""Bytes of names and version sets that fill a page; a greater set is the last of its page."""
+
+
+class CopySource:
+    """Answers COPY requests with pages of version sets.
+
+    Args:
+        partition_bits: log2 of the cluster's partitions.
+        bytes_max: ``OversizedSets.bytes_max``.
+    """
+
+    def __init__(
+        self,
+        engine: Engine,
+        buckets: BucketRegistry,
+        partition_bits: int,
+        *,
+        bytes_max: int,
+        peers: Peers,
+        pace: Pace,
+        clock: Clock,
+    ) -> None:
+        self._engine, self._buckets = engine, buckets
+        self._skipped = SkippedSpaces(buckets)
+        self._bits = partition_bits
+        self._bytes_max = bytes_max
+        self._pace = pace
+        self._clock = clock
+        peers.serve(Kind.COPY, self._answer)
+
+    async def _answer(self, node: NodeId, payload: bytes) -> bytes:
+        return encode(await self.paced_page(decode_request(payload)))
+
+    async def paced_page(self, request: CopyRequest, reason: int = EXCHANGE) -> CopyPage:
+        """Read a page, and rest for it. The caller must send it at once."""
+        began_ns = self._clock.monotonic_ns()
+        page = self.page(request, reason)
+        self._pace.count(self._clock.monotonic_ns() - began_ns, len(page.packet))
+        await self._pace.rest_before_reply()
+        # An eviction waits only for the values that were sent, so the page could bring an evicted key back.
+        return self.page(request, reason) if self._buckets.caches else page
+
+    def page(self, request: CopyRequest, reason: int = EXCHANGE) -> CopyPage:
+        """Read the next page of version sets of some partitions.
+
+        Raises:
+            ProtocolError: The partitions are out of range, unsorted, or too many.
+            StorageError: The engine cannot answer.
+        """
+        ranges = [(max(start, request.after), end) for start, end in self._ranges(request)]
+        page = pages.read_page(
+            self._engine, ranges, PAGE_KEYS, PAGE_BYTES, self._skipped.for_copies(request.n)
+        )
+        if pages.size_of(page) > self._bytes_max:
+            # The last set does not fit. The comparison after the pages asks for it alone.
+            page = pages.page_of(pages.items_of(page)[:-1], page.last)
+        return CopyPage(packets.join_sets([page], reason), page.last)
+
+    def _ranges(self, request: CopyRequest) -> Iterator[tuple[bytes, bytes]]:
+        """The digest ranges of the requested partitions. Adjacent partitions are one range."""
+        partitions = unpack(request.partitions, 2)
+        if not 1 <= len(partitions) <= PARTITIONS_MAX:
+            raise ProtocolError(f"{len(partitions)} partitions asked for, must be 1 to {PARTITIONS_MAX}")
+        return partition_ranges(partitions, self._bits)

@@ -1,0 +1,291 @@
+"""Brings partitions to a node that is to become a replica of them, while clients read and write.
+
+By now all coordinators send their new writes to this node. The older data comes in two steps. Pages from one
+old replica bring the bulk. Then a Merkle comparison with each old replica finds the rest, and only it proves
+a partition complete. All data is merged, so neither step can replace a newer write.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final
+
+from sadik.comms.messages import BULK, Kind, encode
+from sadik.comms.peers import Peers
+from sadik.env.clock import Clock
+from sadik.errors import ProtocolError, SadikError, Unavailable
+from sadik.ids import NodeId, node_of
+from sadik.kernels import packets, replica
+from sadik.members.copies import Copies
+from sadik.node.data.items import Item
+from sadik.node.data.store import Store
+from sadik.node.pace import Pace
+from sadik.node.ranges import digest_range
+from sadik.node.rebalancing.arrivals import Arrivals, ArrivedShare
+from sadik.node.rebalancing.copy_messages import PARTITIONS_MAX, CopyPage, CopyRequest, decode_page
+from sadik.node.repair.exchange_comparison import ExchangeProgress as ComparisonProgress
+from sadik.node.repair.exchange_comparison import MerkleComparison
+from sadik.node.repair.exchange_messages import Begin, pack
+from sadik.node.repair.holdings import ExchangeStore
+from sadik.node.repair.pushes import push
+from sadik.storage.service import SyncService
+
+log = logging.getLogger("sadik.moves")
+
+PLANNED_MAX: Final = 1024
+"""The most partitions that one step assigns to source nodes. Such a step takes 2 ms."""
+REQUESTS_PER_NODE: Final = 2
+"""The number of concurrent requests to one node. It reads a page while this node merges another."""
+PAUSE_MS: Final = 500
+"""The pause before a difference is checked again, as in the exchange."""
+CALL_TIMEOUT_MS: Final = 60_000
+"""The time-out for a page. It is long, because the source serves its clients first."""
+ERRORS_KEPT: Final = 8
+
+
+@dataclass(slots=True)
+class CopyProgress:
+    """The progress of the current or last call of ``bring``.
+
+    Attributes:
+        partitions: The number of partitions to fetch. copied: Those whose pages have all arrived.
+        keys, bytes: In these pages, since this node started.
+        comparison: Counts of the comparisons after it.
+        errors: The first few reasons why some pages or comparisons have failed.
+    """
+
+    partitions: int = 0
+    copied: int = 0
+    keys: int = 0
+    bytes: int = 0
+    comparison: ComparisonProgress = field(default_factory=ComparisonProgress)
+    errors: list[str] = field(default_factory=list)
+
+
+class PartitionFetcher:
+    """Fetches this node's new partitions from their old replicas.
+
+    Args:
+        begin: Gives the message that opens a comparison. A peer with another layout refuses it.
+    Attributes:
+        progress: Replaced by the next call of ``bring``.
+    """
+
+    def __init__(
+        self,
+        *,
+        me: NodeId,
+        store: Store,
+        holdings: ExchangeStore,
+        sync: SyncService,
+        peers: Peers,
+        pace: Pace,
+        clock: Clock,
+        begin: Callable[[], Begin],
+        pause_ms: int = PAUSE_MS,
+    ) -> None:
+        self._me = me
+        self._store = store
+        self._holdings = holdings
+        self._sync = sync
+        self._peers = peers
+        self._pace = pace
+        self._clock = clock
+        self._begin = begin
+        self._pause_s = pause_ms / 1000
+        self._bits = holdings.trees.partition_bits
+        self._arrivals = Arrivals(store.engine, clock)
+        self._resumed_ns = 0
+        self.progress = CopyProgress()
+
+    async def bring(
+        self, version: int, n: Copies, sources: Mapping[int, Sequence[NodeId]]
+    ) -> dict[int, frozenset[NodeId]]:
+        """Fetch some partitions of the buckets with ``n`` copies from their old replicas.
+
+        Work that was done for this version is not repeated, even after a restart. A failure is noted and
+        skipped, so call this again until the result has enough nodes.
+
+        Args:
+            version: Identifies the layout that makes this node a replica.
+            sources: By partition, its old replicas for this ``n``; those that are down are passed over. Where
+                this node is one of them it is only compared with the others.
+        Returns:
+            By partition, the old replicas that this node has been compared with: it has all that they had, as
+            durably as it promises.
+        Raises:
+            StorageError: This node's engine refuses.
+        """
+        share = self._arrivals.share(version, n)
+        share.finish(partition for partition, nodes in sources.items() if self._me in nodes)
+        self.progress = CopyProgress(
+            partitions=len(sources), keys=self.progress.keys, bytes=self.progress.bytes
+        )
+        await self._copy(n, share, sources)
+        await self._compare(n, share, sources)
+        self._arrivals.write()
+        await self._sync.secure(self._store.ticket_last)
+        return {
+            partition: frozenset(
+                node for node in nodes if node == self._me or partition in share.compared.get(node, ())
+            )
+            for partition, nodes in sources.items()
+        }
+
+    # Pages
+
+    async def _copy(self, n: Copies, share: ArrivedShare, sources: Mapping[int, Sequence[NodeId]]) -> None:
+        """Fetch the pages of all partitions that are not copied yet."""
+        failed: set[NodeId] = set()
+        left = sorted(sources.keys() - share.copied)
+        self.progress.copied = len(sources) - len(left)
+        for first in range(0, len(left), PLANNED_MAX):
+            await self._copy_some(n, share, left[first : first + PLANNED_MAX], sources, failed)
+
+    async def _copy_some(
+        self,
+        n: Copies,
+        share: ArrivedShare,
+        partitions: Sequence[int],
+        sources: Mapping[int, Sequence[NodeId]],
+        failed: set[NodeId],
+    ) -> None:
+        """Fetch pages of each partition from one node that is up, and from another one where that fails."""
+        own = node_of(self._me)
+        while True:
+            loads: dict[NodeId, list[int]] = {}
+            for partition in partitions:
+                if partition in share.copied:
+                    continue
+                up = [node for node in sources[partition] if node not in failed and self._peers.is_up(node)]
+                if up:
+                    # Another process of this node is asked first, because that needs no network.
+                    least = min(up, key=lambda node: (node_of(node) != own, len(loads.get(node, ()))))
+                    loads.setdefault(least, []).append(partition)
+            if not loads:
+                return
+            try:
+                async with asyncio.TaskGroup() as streams:
+                    for node, load in loads.items():
+                        groups = deque(_groups(load, share))
+                        for _ in range(REQUESTS_PER_NODE):
+                            streams.create_task(self._copy_from(node, n, share, groups, failed))
+            except ExceptionGroup as errors:
+                raise errors.exceptions[0] from errors
+
+    async def _copy_from(
+        self, node: NodeId, n: Copies, share: ArrivedShare, groups: deque[list[int]], failed: set[NodeId]
+    ) -> None:
+        """Fetch groups of partitions from a node, one after the other, until none is left or it fails."""
+        while groups and node not in failed:
+            try:
+                await self._copy_group(node, n, share, groups.popleft())
+            except (ProtocolError, Unavailable) as error:
+                failed.add(node)
+                self._note_failure(node, error)
+
+    async def _copy_group(self, node: NodeId, n: Copies, share: ArrivedShare, partitions: list[int]) -> None:
+        after = share.under_way.get(partitions[0], b"")
+        while partitions:
+            page, _ = await self.fetch_page(node, CopyRequest(n, pack(partitions, 2), after))
+            after = page.last
+            done = [p for p in partitions if not after or digest_range(p, self._bits)[1] <= after]
+            share.finish(done)
+            partitions = partitions[len(done) :]
+            if partitions:
+                share.under_way[partitions[0]] = after
+            self.progress.copied += len(done)
+            self._arrivals.write_if_due()
+
+    async def fetch_page(self, node: NodeId, request: CopyRequest) -> tuple[CopyPage, int]:
+        """Fetch and merge a page, and rest. Returns it with the number of sets that it has changed here."""
+        reply = await self._ask(node, Kind.COPY, encode(request))
+        began_ns = self._clock.monotonic_ns()
+        page = decode_page(reply, request.after)
+        changed = self._merge(page) if page.packet else 0
+        await self._pace.rest(self._clock.monotonic_ns() - began_ns, len(reply))
+        return page, changed
+
+    def _merge(self, page: CopyPage) -> int:
+        """Merge a page into this node's data. The later comparison finds any set that is refused."""
+        batch, _, _, _ = packets.decode_sets([page.packet])
+        self._store.merge(batch)
+        self.progress.keys += batch.count
+        self.progress.bytes += len(page.packet)
+        return batch.status.count(replica.MERGED, 0, batch.count)
+
+    # Comparisons
+
+    async def _compare(self, n: Copies, share: ArrivedShare, sources: Mapping[int, Sequence[NodeId]]) -> None:
+        """Compare the copied partitions with each of their old replicas, once."""
+        for node in sorted({node for nodes in sources.values() for node in nodes}):
+            compared = share.compared.setdefault(node, set())
+            wanted = sorted(
+                partition
+                for partition, nodes in sources.items()
+                if node in nodes and partition in share.copied and partition not in compared
+            )
+            if node == self._me or not wanted or not self._peers.is_up(node):
+                continue
+            comparison = MerkleComparison(
+                self._holdings,
+                begin=self._begin(),
+                shared=lambda n, wanted=wanted: wanted,  # type: ignore[misc]
+                progress=self.progress.comparison,
+                call=partial(self._call, node),
+                push=partial(self._push, node),
+                pause=self._pause,
+                merge_moving=True,
+            )
+            self._resumed_ns = self._clock.monotonic_ns()
+            try:
+                await comparison.run(n)
+            except (ProtocolError, Unavailable) as error:
+                self._note_failure(node, error)
+            compared |= comparison.covered
+
+    async def _ask(self, node: NodeId, kind: Kind, payload: bytes) -> bytes:
+        """Call a node. Any error becomes ``Unavailable``, so that it does not look like a local one."""
+        try:
+            return await self._peers.call(node, kind, payload, timeout_ms=CALL_TIMEOUT_MS, lane=BULK)
+        except SadikError as error:
+            raise Unavailable(str(error)) from error
+
+    async def _call(self, node: NodeId, payload: bytes) -> bytes:
+        await self._rest(len(payload))
+        given = await self._ask(node, Kind.EXCHANGE, payload)
+        self._resumed_ns = self._clock.monotonic_ns()
+        return given
+
+    async def _push(self, node: NodeId, items: Sequence[Item]) -> bytes:
+        await self._rest(sum(len(stored) for _, _, stored in items))
+        statuses = await push(self._peers, node, items, "exchange")
+        self._resumed_ns = self._clock.monotonic_ns()
+        return statuses
+
+    async def _pause(self) -> None:
+        await asyncio.sleep(self._pause_s)
+        self._resumed_ns = self._clock.monotonic_ns()
+
+    async def _rest(self, bytes_moved: int) -> None:
+        await self._pace.rest(self._clock.monotonic_ns() - self._resumed_ns, bytes_moved)
+
+    def _note_failure(self, node: NodeId, error: SadikError) -> None:
+        log.info("what node %s has cannot be had now: %s", node, error)
+        if len(self.progress.errors) < ERRORS_KEPT:
+            self.progress.errors.append(f"{node}: {error}")
+
+
+def _groups(partitions: Sequence[int], share: ArrivedShare) -> list[list[int]]:
+    """Group partitions into requests. Only the first partition of a group may be partly copied."""
+    groups: list[list[int]] = []
+    for partition in partitions:
+        if not groups or len(groups[-1]) == PARTITIONS_MAX or partition in share.under_way:
+            groups.append([])
+        groups[-1].append(partition)
+    return groups

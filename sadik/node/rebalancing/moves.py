@@ -1,0 +1,368 @@
+"""Takes this node through a change of the layout: it fetches new partitions, and removes former ones.
+
+Every node runs the same loop, and there is no leader. Each step of the layout follows from the reports of all
+nodes. The first node that has the reports takes the step, and gossip spreads it.
+
+    COPYING     once all nodes write to both layouts: fetch the new partitions, and report them complete
+    SWITCHED    once all nodes read by the new layout: the old replicas are not needed any more
+    SETTLED     remove the partitions of which this node is no longer a replica
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
+from typing import Final
+
+import numpy as np
+
+from sadik.env.awaiting import end, woken
+from sadik.env.clock import Clock
+from sadik.env.listeners import Listeners
+from sadik.ids import NodeId, node_of
+from sadik.members.copies import Copies, in_order
+from sadik.members.layout import COPYING, STEP_NAMES, Layout, owners_of
+from sadik.members.membership import Membership
+from sadik.members.move_reports import CopiesChange, changes_of, incoming, waits_for
+from sadik.members.view import View
+from sadik.node.background import BackgroundWorker, WorkProgress
+from sadik.node.buckets.registry import BucketProperties, BucketRegistry
+from sadik.node.pace import Pace
+from sadik.node.quorums.sizes import quorum_sizes_of
+from sadik.node.rebalancing.cleanup import PartitionCleanup
+from sadik.node.rebalancing.copying import PartitionFetcher
+from sadik.node.rebalancing.statistics import MoveStatistics
+from sadik.node.room import Usage
+
+CLEANED_UP: Final = "returned"
+"""The name of a stored value: the mark of the last layout whose cleanup this node has completed."""
+
+_POLL_S: Final = 0.2
+"""The interval at which a waiting step checks the reports of other nodes."""
+_RATE_SAMPLES: Final = 10
+"""The reported rate is a moving average over about this many samples."""
+_RETRY_S: Final = 1.0
+"""The pause before cleanup retries the keys that were written meanwhile, or not handed over."""
+_LATE_S: Final = 10.0
+"""Requests that were coordinated by the previous layout may arrive for this long after a step."""
+_REST_S: Final = 60.0
+"""The interval between two searches for keys that arrived after their cleanup, as by a late hint."""
+
+
+class MoveService(BackgroundWorker):
+    """Runs this node's part of each move, and advances the layout when all nodes are ready.
+
+    Args:
+        pace: Throttles the copying and the cleanup.
+        oldest_view: Number of the oldest view by which a request under way is coordinated.
+        sync_layout: Returns once the layout is on disk.
+        live_bytes: Gives the size of this node's data.
+        has_late_writes: Tells whether this node may still bring other nodes writes from before the last move.
+            They do not take the move for over until then.
+        blocker: ``BucketProtocol.rebalancing_blocker``.
+        usage, other_work: For the statistics.
+        stored: Last values given to ``store``, by name. store: Keeps a small value over restarts.
+    Attributes:
+        waits: What the next step waits for, in words, or empty.
+        on_loss: Called when this node takes over a partition whose old replicas are all gone.
+    """
+
+    def __init__(
+        self,
+        *,
+        members: Membership,
+        buckets: BucketRegistry,
+        fetcher: PartitionFetcher,
+        cleanup: PartitionCleanup,
+        pace: Pace,
+        oldest_view: Callable[[], int],
+        sync_layout: Callable[[], Awaitable[None]],
+        live_bytes: Callable[[], int],
+        has_late_writes: Callable[[], bool],
+        blocker: Callable[[], str],
+        usage: Callable[[], Usage],
+        other_work: Callable[[], list[WorkProgress]],
+        clock: Clock,
+        stored: Mapping[str, bytes],
+        store: Callable[[str, bytes], None],
+    ) -> None:
+        super().__init__("moves")
+        self.waits = ""
+        self._has_late_writes, self._blocker = has_late_writes, blocker
+        self._usage, self._other_work = usage, other_work
+        self.on_loss: Listeners[[]] = Listeners()
+        self._members = members
+        self._buckets = buckets
+        self._fetcher = fetcher
+        self._cleanup = cleanup
+        self._pace = pace
+        self._oldest_view = oldest_view
+        self._sync_layout = sync_layout
+        self._live_bytes = live_bytes
+        self._clock = clock
+        self._store = store
+        self._cleaned_mark = int.from_bytes(stored.get(CLEANED_UP, b""), "big")
+        # The mark of the present layout, and the number of its first view.
+        self._mark = self._since = -1
+        self._stepped_ns = 0
+        self._fetched_mark = -1
+        # The marks of the layouts for which a second cleanup of all keys is wanted, and is done.
+        self._rescan_mark = self._rescanned_mark = -1
+        # By the mark of a layout, the reason why the copy is incomplete.
+        self._incomplete_reasons: dict[int, str] = {}
+        # The last layout that has changed the N of buckets.
+        self._resizing: Layout | None = None
+        # The keys and bytes received before this version, and the last sample of the rate.
+        self._version = -1
+        self._before = (0, 0)
+        self._measured = (clock.monotonic_ns(), 0)
+        self._bytes_per_second = 0.0
+        self._wake = asyncio.Event()
+
+    def on_view(self, view: View) -> None:
+        """Note a new view, and wake the loop."""
+        if view.layout.mark != self._mark:
+            self._mark, self._since = view.layout.mark, view.number
+            self._stepped_ns = self._clock.monotonic_ns()
+            if view.layout.version != self._version:
+                progress = self._fetcher.progress
+                self._version, self._before = view.layout.version, (progress.keys, progress.bytes)
+            self._wake.set()
+
+    def limit(self, bytes_per_second: int) -> None:
+        """Limit the rate at which this node sends and receives moving data; 0 means no limit."""
+        self._pace.limit(bytes_per_second)
+
+    async def _run(self) -> None:
+        while True:
+            self._wake.clear()
+            await woken(self._wake, await self._step())
+
+    def _on_error(self, error: Exception) -> float:
+        self.waits = f"node {self._members.me}: {error}"
+        return super()._on_error(error)
+
+    async def _step(self) -> float:
+        """Do this node's work for the layout's present step; returns the seconds until the next call."""
+        layout = self._members.view.layout
+        self._resize(layout)
+        if layout.is_settled:
+            self.waits = ""
+            pause_s = await self._clean_up(layout)
+            self._members.report(
+                layout.mark, is_whole=self._cleaned_mark == layout.mark and not self._has_late_writes()
+            )
+            return pause_s
+        if self._oldest_view() < self._since:
+            self.waits = f"node {self._members.me} still has earlier requests in flight"
+            return _POLL_S
+        if any(bucket.staged.is_prepared for bucket in self._buckets.converted.values()):
+            # The staged copy lies on the old replicas, and may become the bucket.
+            self.waits = "a bucket conversion is still undecided; see `sadik doctor`"
+            return _POLL_S
+        # Other nodes rely on the report, so the layout must be on disk first.
+        await self._sync_layout()
+        self._members.report(layout.mark, is_whole=self._fetched_mark == layout.mark)
+        self.waits = waits_for(layout, self._members.reports, self._members.present(), self._changes(layout))
+        if self.waits:
+            return _POLL_S
+        if layout.step == COPYING:
+            if self._fetched_mark != layout.mark:
+                # Show the reason of the last attempt until the next one has ended.
+                self.waits = self._incomplete_reasons.get(layout.mark, "")
+                await self._fetch(layout)
+            if self._fetched_mark != layout.mark:
+                return _POLL_S
+            self.waits = ""
+            self._members.report(layout.mark, is_whole=True)
+            if lacking := self._incomplete_node(layout):
+                if not self._members.view.up[self._members.view.nodes.index(lacking)]:
+                    self.waits = f"node {lacking} is down, and does not have all of its data yet"
+                return _POLL_S
+        # The view that follows wakes this loop; that of a large layout takes a while.
+        self._members.advance(layout)
+        return _POLL_S
+
+    def _resize(self, layout: Layout) -> None:
+        """Apply a layout's changes of N to the buckets, and undo those of a commit that has lost."""
+        last = self._resizing
+        if last is not None and last.version == layout.version and last.target != layout.target:
+            for one in last.resized:
+                self._buckets.resize(one.bucket, one.before, layout.mark)
+            self._resizing = None
+        if layout.resized:
+            self._resizing = layout
+        for one in layout.resized:
+            self._buckets.resize(one.bucket, one.after, layout.mark)
+
+    def _changes(self, layout: Layout) -> list[CopiesChange]:
+        return changes_of(layout, self._buckets.copies())
+
+    def _incomplete_node(self, layout: Layout) -> NodeId:
+        """A node that has not fetched all of its new partitions yet, or ``""``."""
+        getting = {node for one in self._changes(layout) for node in incoming(layout, one)}
+        reports = self._members.reports
+        lacking = (node for node in sorted(getting) if not reports.is_whole(node, layout.mark))
+        return next(lacking, NodeId(""))
+
+    def is_over(self) -> bool:
+        """Whether the layout is settled, and all other members have completed their cleanup."""
+        layout, reports = self._members.state.layout, self._members.reports
+        return layout.is_settled and all(
+            reports.is_whole(node, layout.mark) for node in self._members.present() - {self._members.me}
+        )
+
+    def is_cleaned_up(self) -> bool:
+        """Whether this node has removed all keys of which it is no replica, including late arrivals.
+
+        The first call for a layout starts another cleanup of all keys.
+        """
+        mark = self._members.state.layout.mark
+        if self._rescan_mark != mark:
+            self._rescan_mark = mark
+            self._wake.set()
+        return self._rescanned_mark == mark
+
+    # Statistics.
+
+    @property
+    def bytes_per_second_max(self) -> int:
+        """The limit on the rate of moving data; 0 means no limit."""
+        return self._pace.bytes_per_second_max
+
+    def statistics(self) -> MoveStatistics:
+        """A snapshot of this node's progress in the move."""
+        layout, progress = self._members.state.layout, self._fetcher.progress
+        cleaned = self._cleanup.progress
+        me = self._members.me
+        total = len({it for one in self._changes(layout) for it in incoming(layout, one).get(me, ())})
+        done = (
+            total
+            if self._fetched_mark == layout.mark or layout.step > COPYING
+            else min(progress.copied, total)
+        )
+        keys, size = progress.keys - self._before[0], progress.bytes - self._before[1]
+        return MoveStatistics(
+            step=STEP_NAMES[layout.step],
+            partitions_total=total,
+            partitions_done=done,
+            keys=keys,
+            bytes=size,
+            bytes_total=size * total // done if done else 0,
+            bytes_per_second=int(self._bytes_per_second),
+            bytes_per_second_max=self.bytes_per_second_max,
+            surplus=cleaned.partitions - cleaned.done,
+            partition_bytes=self._partition_bytes(),
+            error=self.waits or "; ".join(progress.errors[:1]),
+            keys_received_total=progress.keys,
+            bytes_received_total=progress.bytes,
+            bytes_given_back_total=cleaned.bytes,
+            usage=self._usage(),
+            work=tuple(self._other_work()),
+        )
+
+    def _partition_bytes(self) -> int:
+        view = self._members.view
+        held = int((view.targets(BucketProperties().n).primaries == view.me).sum())
+        return self._live_bytes() // held if held else 0
+
+    def _measure(self) -> None:
+        """Update the moving average of the rate at which data arrives."""
+        now_ns, size = self._clock.monotonic_ns(), self._fetcher.progress.bytes
+        then_ns, before = self._measured
+        if now_ns > then_ns:
+            rate = (size - before) * 1e9 / (now_ns - then_ns)
+            self._bytes_per_second += (rate - self._bytes_per_second) / _RATE_SAMPLES
+            self._measured = (now_ns, size)
+
+    # Fetching.
+
+    async def _fetch(self, layout: Layout) -> None:
+        """Fetch this node's new partitions, unless the layout changes meanwhile."""
+        work = asyncio.get_running_loop().create_task(self._fetch_all(layout), name="copying")
+        try:
+            while not work.done() and self._members.state.layout.mark == layout.mark:
+                self._members.report(layout.mark, is_whole=False)
+                self._measure()
+                await asyncio.wait({work}, timeout=_POLL_S)
+        finally:
+            work.cancel()
+        self._bytes_per_second = 0.0
+        await end(work)
+
+    async def _fetch_all(self, layout: Layout) -> None:
+        before, me, present = layout.before, self._members.me, self._members.present()
+        assert before is not None, "data is only fetched from a layout before"
+        for change in self._changes(layout):
+            replicas = owners_of(before, change.before)
+            old = {
+                partition: [before.names[number] for number in replicas[partition].tolist()]
+                for partition in incoming(layout, change).get(me, ())
+            }
+            if not old:
+                continue
+            known = await self._fetcher.bring(layout.mark, change.copies, old)
+            needed = self._sources_needed(change.copies, replicas.shape[1])
+            for partition, nodes in old.items():
+                # If all old replicas have left the cluster, their data is lost.
+                left = sum(node in present for node in nodes)
+                if not left:
+                    self.on_loss()
+                if len(known.get(partition, ())) < min(needed, left):
+                    old_ones = ", ".join(nodes)
+                    why = f"partition {partition} has not yet been synced with enough of {old_ones}"
+                    why += self._advice(layout, [node for node in nodes if node in present])
+                    self._incomplete_reasons = {layout.mark: why}
+                    return
+        if why := self._blocker():
+            self._incomplete_reasons = {layout.mark: why}
+            return
+        self._fetched_mark = layout.mark
+
+    def _advice(self, layout: Layout, nodes: Sequence[NodeId]) -> str:
+        """Advice for the operator on old replicas that are down, to append to a message."""
+        view = self._members.view
+        down = [node for node in nodes if not view.up[view.nodes.index(node)]]
+        if not down:
+            return ""
+        if staying := [node for node in down if node_of(node) in layout.names]:
+            return f": start {' and '.join(staying)}, or roll back with `sadik plan --revert`"
+        removals = " and ".join(f"`sadik remove {node_of(node)}`" for node in down)
+        return f": start {' and '.join(down)}, or abandon data that has no other replica with {removals}"
+
+    def _sources_needed(self, n: Copies, count: int) -> int:
+        """The number of old replicas, out of ``count``, that together have every acknowledged write."""
+        properties = [one for one in self._buckets.kinds() if one.n == n] or [BucketProperties()]
+        return max(count - quorum_sizes_of(one, None, count).write + 1 for one in properties)
+
+    # Cleanup.
+
+    async def _clean_up(self, layout: Layout) -> float:
+        """Remove the keys of which this node is no replica; returns the seconds until the next call.
+
+        After a change of the layout all keys are checked, because buckets differ in their N. Later calls
+        check only the partitions that this node holds for no bucket.
+        """
+        view, is_done = self._members.view, True
+        copies = sorted(self._buckets.copies(), key=in_order)
+        foreign_by_n = {one: (view.targets(one).primaries != view.me).all(axis=1) for one in copies}
+        everywhere = np.all([*foreign_by_n.values()], axis=0)
+        rescans = self._rescan_mark == layout.mark != self._rescanned_mark
+        scans_all = rescans or self._cleaned_mark != layout.mark
+        for n, is_foreign in foreign_by_n.items():
+            foreign = np.flatnonzero(is_foreign if scans_all else everywhere).tolist()
+            if foreign:
+                owners = partial(view.preference, count=view.effective_n(n), copies=n)
+                is_done &= len(await self._cleanup.clean_up(n, foreign, owners)) == len(foreign)
+        if not is_done or self._members.state.layout.mark != layout.mark:
+            return _RETRY_S
+        if rescans:
+            self._rescanned_mark = layout.mark
+        late_s = _LATE_S - (self._clock.monotonic_ns() - self._stepped_ns) / 1e9
+        if self._cleaned_mark != layout.mark:
+            if late_s > 0:
+                return late_s
+            self._cleaned_mark = layout.mark
+            self._store(CLEANED_UP, layout.mark.to_bytes(8, "big"))
+        return _REST_S

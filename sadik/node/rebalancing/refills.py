@@ -1,0 +1,85 @@
+"""Copies whole partitions between two replicas, by the pages of a move, if one of them lacks much.
+
+An exchange decides on that (``repair/exchange_comparison.py``), and finds the rest afterwards. A refill keeps
+no progress, because the Merkle trees show which partitions are done.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final
+
+from sadik.comms.messages import BULK, Kind
+from sadik.comms.peers import Peers
+from sadik.errors import Unavailable
+from sadik.ids import NodeId
+from sadik.kernels import replica
+from sadik.members.copies import Copies
+from sadik.node.background import wait_all
+from sadik.node.data.batch_store import NOT_STORED
+from sadik.node.data.items import REFILL
+from sadik.node.rebalancing.copy_messages import CopyRequest
+from sadik.node.rebalancing.copy_source import CopySource
+from sadik.node.rebalancing.copying import CALL_TIMEOUT_MS, PartitionFetcher
+from sadik.node.repair.exchange_comparison import ExchangeProgress
+from sadik.node.repair.exchange_messages import pack
+
+_STREAMS: Final = 4
+"""The number of pages that are under way at once."""
+
+
+class Refill:
+    """The ``PageCopier`` of one exchange with a node.
+
+    Args:
+        on_page: Called after each page. It raises ``Unavailable`` if the exchange must end.
+    """
+
+    def __init__(
+        self,
+        node: NodeId,
+        progress: ExchangeProgress,
+        on_page: Callable[[], None],
+        *,
+        fetcher: PartitionFetcher,
+        source: CopySource,
+        peers: Peers,
+    ) -> None:
+        self._node, self._progress, self._on_page = node, progress, on_page
+        self._fetcher, self._source, self._peers = fetcher, source, peers
+
+    async def fetch(self, n: Copies, partitions: Sequence[int]) -> None:
+        await self._copy(self._fetch_page, n, partitions)
+
+    async def send(self, n: Copies, partitions: Sequence[int]) -> None:
+        await self._copy(self._send_page, n, partitions)
+
+    async def _copy(
+        self, copy_page: Callable[[CopyRequest], Awaitable[bytes]], n: Copies, partitions: Sequence[int]
+    ) -> None:
+        async def stream(packed: bytes) -> None:
+            after = b""
+            while after := await copy_page(CopyRequest(n, packed, after)):
+                self._on_page()
+            self._on_page()
+
+        count = min(_STREAMS, len(partitions))
+        await wait_all(stream(pack(partitions[first::count], 2)) for first in range(count))
+
+    async def _fetch_page(self, request: CopyRequest) -> bytes:
+        page, changed = await self._fetcher.fetch_page(self._node, request)
+        self._progress.keys_repaired += changed
+        self._progress.bytes_received += len(page.packet)
+        return page.last
+
+    async def _send_page(self, request: CopyRequest) -> bytes:
+        page = await self._source.paced_page(request, REFILL)
+        if page.packet:
+            statuses = await self._peers.call(
+                self._node, Kind.REPAIRS, page.packet, timeout_ms=CALL_TIMEOUT_MS, lane=BULK
+            )
+            self._progress.keys_repaired += statuses.count(replica.MERGED)
+            self._progress.bytes_sent += len(page.packet)
+            if max(statuses, default=0) >= NOT_STORED:
+                raise Unavailable("its disk or its memory takes no more data")
+        return page.last

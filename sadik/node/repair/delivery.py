@@ -1,0 +1,83 @@
+"""Brings records to their replicas outside of a client's request."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Sequence
+
+from sadik.comms.peers import Peers
+from sadik.errors import SadikError
+from sadik.ids import NodeId
+from sadik.kernels import replica
+from sadik.members.membership import Membership
+from sadik.node.data.items import Item, digest_in
+from sadik.node.data.store import Store
+from sadik.node.repair.hints import HintStore
+from sadik.node.repair.pushes import push_missed, share
+from sadik.storage.service import SyncService
+
+
+class RecordDelivery:
+    """Reads and sends records for hinted handoff and garbage collection.
+
+    Args:
+        repair_record: Requests an unreadable record from the other replicas.
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        sync: SyncService,
+        hints: HintStore,
+        members: Membership,
+        peers: Peers,
+        repair_record: Callable[[bytes], None],
+    ) -> None:
+        self._store, self._sync, self._hints = store, sync, hints
+        self._members, self._peers, self._repair_record = members, peers, repair_record
+
+    def local_sets(self, digests: Sequence[bytes], bytes_max: int) -> list[bytes | None]:
+        """Read the records that some hints name. A hint stays until an unreadable one is repaired."""
+        found = self._store.sets(digests, bytes_max)
+        for digest in [one for one, stored in zip(digests, found, strict=False) if stored is None]:
+            self._repair_record(digest)
+        return found
+
+    async def push_hints(self, node: NodeId, items: Sequence[Item]) -> bytes:
+        statuses = await self._store_at(node, items)
+        if not any(statuses):
+            return statuses
+        # An old disk may have hints from before a conversion, which no replica will ever take.
+        buckets = [self._store.buckets.of(name) for _, name, _ in items]
+        return bytes(
+            0
+            if bucket.is_exact
+            or (bucket.generation and not bucket.is_sealed and digest_in(bucket, name) != digest)
+            else status
+            for bucket, (digest, name, _), status in zip(buckets, items, statuses, strict=True)
+        )
+
+    async def _store_at(self, node: NodeId, items: Sequence[Item]) -> bytes:
+        if node != self._members.me:
+            return await push_missed(self._peers, self._members.view, node, items)
+        statuses = self._store.merge_items(items)
+        # A set that was known already may not be durable yet, and its hint is removed after this.
+        await self._sync.secure(self._store.ticket_last)
+        return bytes(0 if status <= replica.KNOWN else status for status in statuses)
+
+    def share(self, item: Item) -> None:
+        """Send a revived key to its replicas. Those that are down get a hint, as they do for its elements."""
+        others = [node for node in self.primaries_of(*item[:2]) if node != self._members.me]
+        share(self._peers, others, item)
+        for node in others:
+            if not self._peers.is_up(node):
+                digest, name, _ = item
+                with contextlib.suppress(SadikError):
+                    self._hints.add_keys(node, 1, digest, name, bytes(8), len(name).to_bytes(8, "little"))
+
+    def primaries_of(self, digest: bytes, name: bytes) -> list[NodeId]:
+        view = self._members.view
+        bucket = name[1 : 1 + name[0]]
+        return list(
+            view.owners(view.partition_of(digest), self._store.buckets.get(bucket).properties.n, bucket)
+        )

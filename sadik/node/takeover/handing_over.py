@@ -1,0 +1,100 @@
+"""The steps by which a node that is told to stop leaves its work to the others, so that no request fails.
+
+``begin`` comes before the node closes its ports for clients:
+
+1. Features finish the work that only this node knows of (``Feature.drain``).
+2. It counts itself as degraded, and so steps aside (``node/takeover``).
+
+``finish`` comes before the node closes its links. The node gives up the exact partitions that it still owns,
+and waits for their next owners. Then each other node takes this one out of its view, and answers when none of
+its requests waits for this one.
+
+Each wait has a time limit, because another node may hang.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final
+
+from sadik.comms.messages import Kind
+from sadik.comms.peers import Peers
+from sadik.config import NodeConfig
+from sadik.env.awaiting import until
+from sadik.errors import InvalidRequest, SadikError
+from sadik.ids import NodeId
+from sadik.members.membership import Membership
+from sadik.node.coordinator.batches import TICK_MS, Batches
+from sadik.node.hooks import Feature
+from sadik.node.takeover.service import Takeover
+
+_PATIENCE_MS: Final = 500
+"""The longest wait of each step on fast links."""
+_STEP_ROUND_TRIPS: Final = 2
+
+
+class HandOver:
+    """Hands this node's work over, and answers other nodes that stop."""
+
+    def __init__(
+        self,
+        batches: Batches,
+        takeover: Takeover,
+        features: Sequence[Feature],
+        members: Membership,
+        peers: Peers,
+        config: NodeConfig,
+    ) -> None:
+        self._batches, self._takeover, self._features = batches, takeover, features
+        self._members = members
+        self._peers = peers
+        self._asked = batches.quorums.asked
+        self._request_ms = config.limits.request_timeout_ms
+        self._finish_ms = min(config.drain_timeout_ms, self._request_ms)
+        # Requests wait during all three steps, and must have time left for the next coordinator.
+        self._fast_step_ms = min(self._request_ms // 6, _PATIENCE_MS)
+        self._drain_ms = config.drain_timeout_ms
+        peers.serve(Kind.STOPPING, self._on_stopping)
+
+    @property
+    def _step_ms(self) -> int:
+        return min(self._drain_ms, self._fast_step_ms + self._peers.limits.extra_ms(_STEP_ROUND_TRIPS))
+
+    async def begin(self) -> None:
+        """Let other nodes coordinate in the place of this one. It goes on as a replica."""
+        if not self._members.linked():
+            return
+        for feature in self._features:
+            await feature.drain(self._step_ms)
+        self._batches.health.note_stop()
+        await until(lambda: self._takeover.is_passed_over or self._batches.is_alone, self._step_ms)
+        if self._takeover.has_earlier_version:
+            await self._members.tell_stop(self._step_ms)
+
+    async def finish(self) -> None:
+        """Wait until no request of another node needs this one."""
+        await self._batches.protocol.resign(self._finish_ms + self._peers.limits.extra_ms(), self._step_ms)
+        await asyncio.gather(*map(self._sign_off, self._members.linked()))
+
+    async def _sign_off(self, node: NodeId) -> None:
+        with suppress(SadikError):
+            try:
+                await self._peers.call(node, Kind.STOPPING, b"", timeout_ms=self._finish_ms)
+            except InvalidRequest:
+                # An earlier version passes over a degraded node from its next tick on, and does not say when.
+                await asyncio.sleep(2 * TICK_MS / 1000)
+                batches, peers = self._batches, self._peers
+                await until(lambda: not (len(batches) or peers.statistics().serving), self._step_ms)
+
+    async def _on_stopping(self, node: NodeId, payload: bytes) -> bytes:
+        self._members.note_stop(node)
+        # Two nodes that stop at the same time must not wait for each other's answer.
+        calls = {number for number, kind in self._peers.calls_to(node).items() if kind != Kind.STOPPING}
+        shares = {number for number, one in self._asked.items() if node in (one.node, one.relay)}
+        await until(
+            lambda: shares.isdisjoint(self._asked) and calls.isdisjoint(self._peers.calls_to(node)),
+            self._request_ms,
+        )
+        return b""

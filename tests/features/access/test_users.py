@@ -1,0 +1,132 @@
+"""The table of users: what is kept, what is refused, and that all nodes come to the same."""
+
+from __future__ import annotations
+
+import msgspec
+import pytest
+
+from sadik.errors import CorruptRecord, InvalidRequest, LimitReached, ProtocolError
+from sadik.features.access import users
+from sadik.features.access.rights import Level
+from sadik.features.access.users import Account, UserRegistry
+from sadik.storage.memory_engine import MemoryEngine
+
+
+def test_table_of_users_merges_alike_in_any_order() -> None:
+    """The version with the greater stamp wins, whole; a removed user stays removed."""
+    versions = [
+        Account("ann", 3, b"x", read=(b"a",)),
+        Account("ann", 5, removed=True),
+        Account("ann", 4, b"y", token=b"t"),
+        Account("bob", 1, token=b"u"),
+    ]
+    sources = []
+    for account in versions:
+        sources.append(UserRegistry(MemoryEngine()))
+        sources[-1].put(account)
+    exports = []
+    for order in ((0, 1, 2, 3), (3, 2, 1, 0), (1, 3, 0, 2)):
+        engine = MemoryEngine()
+        table = UserRegistry(engine)
+        for number in order:
+            table.merge(sources[number].export())
+        assert not table.merge(sources[1].export())
+        assert table.account("ann") is None
+        assert table.of_token(b"t") is None
+        assert [one.name for one in table.accounts()] == ["bob"]
+        exports.append((table.export(), table.summary.digest()))
+        assert UserRegistry(engine).export() == table.export()
+        with pytest.raises(ProtocolError):
+            table.merge(b"\x91\x92\xa1 \x01")
+    assert len(set(exports)) == 1
+
+
+@pytest.mark.parametrize(
+    ("account", "reason"),
+    [
+        (Account("", 1), "1 to 64 letters"),
+        (Account("a b", 1), "1 to 64 letters"),
+        (Account("ann\n", 1), "1 to 64 letters"),
+        (Account("a" * 65, 1), "1 to 64 letters"),
+        (Account("default", 1), "'default'"),
+        (Account("ann", 1 << 64), "uint64"),
+        (Account("ann", 1, password=bytes(257)), "credential"),
+        (Account("ann", 1, token=bytes(257)), "credential"),
+        (Account("ann", 1, read=(b"",)), "pattern of buckets"),
+        (Account("ann", 1, admin=(b"b" * 256,)), "pattern of buckets"),
+        (Account("ann", 1, read=(b"a",) * 200, write=(b"b",) * 57), "at most 256 patterns"),
+    ],
+)
+def test_bad_account_is_refused_and_nothing_is_kept(account: Account, reason: str) -> None:
+    engine = MemoryEngine()
+    table = UserRegistry(engine)
+    with pytest.raises((InvalidRequest, LimitReached), match=reason):
+        table.put(account)
+    assert table.accounts() == []
+    assert list(engine.system_items()) == []
+
+
+def test_change_wins_although_the_clock_went_back() -> None:
+    """Whoever changes a password now must not lose to the old one."""
+    table = UserRegistry(MemoryEngine())
+    table.put(Account("ann", 100, b"old", token=b"t", read=(b"a",)))
+    table.put(Account("ann", 50, b"new", write=(b"b",)))
+    found = table.account("ann")
+    assert found is not None
+    assert (found.stamp, found.password) == (101, b"new")
+    assert table.of_token(b"t") is None
+    user = table.user("ann")
+    assert user is not None
+    assert (user.level(b"a"), user.level(b"b")) == (Level.NONE, Level.WRITE)
+
+
+def test_full_table_takes_changes_and_no_new_users(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Removed ones count, as nodes that were away must hear of them; what others have taken is merged."""
+    monkeypatch.setattr(users, "USERS_MAX", 2)
+    table, other = UserRegistry(MemoryEngine()), UserRegistry(MemoryEngine())
+    table.put(Account("ann", 1))
+    table.put(Account("bob", 1, removed=True))
+    with pytest.raises(LimitReached, match="2 users"):
+        table.put(Account("eve", 1))
+    table.put(Account("ann", 2, b"new"))
+    other.put(Account("eve", 1))
+    other.put(Account("joe", 1))
+    assert table.merge(other.export())
+    assert [one.name for one in table.accounts()] == ["ann", "eve", "joe"]
+    fifth = UserRegistry(MemoryEngine())
+    fifth.put(Account("zoe", 1))
+    with pytest.raises(ProtocolError, match="more than 4 users"):
+        table.merge(fifth.export())
+
+
+def test_list_with_one_bad_account_changes_nothing() -> None:
+    good, table = UserRegistry(MemoryEngine()), UserRegistry(MemoryEngine())
+    good.put(Account("ann", 1))
+    with pytest.raises(ProtocolError, match="'default'"):
+        table.merge(b"\x92" + good.export()[1:] + b"\x92\xa7default\x01")
+    assert table.accounts() == []
+
+
+def test_watchers_hear_of_every_change_wherever_it_was_made() -> None:
+    """Open connections of the user hold their rights until then."""
+    here, there, heard = UserRegistry(MemoryEngine()), UserRegistry(MemoryEngine()), []
+    here.on_change.subscribe(heard.append)
+    there.put(Account("bob", 1))
+    here.put(Account("ann", 1))
+    here.merge(there.export())
+    here.merge(there.export())
+    assert heard == ["ann", "bob"]
+
+
+def test_account_at_the_limits_is_kept() -> None:
+    table = UserRegistry(MemoryEngine())
+    account = Account("a" * 64, 0, bytes(256), bytes(256), read=(b"b" * 255,) * 256)
+    table.put(account)
+    assert table.accounts() == [account]
+
+
+def test_a_stored_account_that_is_out_of_range_is_corrupt() -> None:
+    engine = MemoryEngine()
+    engine.system_put(b"user:default", msgspec.msgpack.encode(Account("default", 1)))
+    with pytest.raises(CorruptRecord, match="'default'"):
+        UserRegistry(engine)

@@ -1,0 +1,8 @@
+"""Fixtures of the cache tests."""
+
+import pytest
+
+
+@pytest.fixture(autouse=True)
+def moves_end_soon(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("sadik.node.rebalancing.moves._LATE_S", 0.2)

@@ -1,0 +1,268 @@
+"""Under a volatile policy, a key's coordinator evicts it, and only if a quorum shows that it has a TTL."""
+
+from __future__ import annotations
+
+import asyncio
+from itertools import permutations
+
+import msgspec
+import pytest
+
+from sadik.errors import Unavailable
+from sadik.kernels import versions
+from tests.features.caches.harness import HEARTBEATS, NULL, OK, Cache, cache_on
+from tests.network import pass_ms
+from tests.node.cluster import BUCKET, run
+
+ZERO, ONE = b":0\r\n", b":1\r\n"
+CREATIONS = ["SET k v", "INCR k", "HSET k f v"]
+
+
+def volatile(nodes=3, **options):
+    return cache_on(nodes, policy="volatile-lru", **options)
+
+
+def replicas_of(cache: Cache) -> list[str]:
+    """The replicas of the key ``k``, with its coordinator first."""
+    view = cache.one.node("n1").members.view
+    place = view.partition_of(cache.one.digest(b"k"))
+    return list(view.owners(place, 3, BUCKET))
+
+
+async def nominate(cache: Cache, at: str) -> bool:
+    """Ask a node to evict the key ``k``; True if it has."""
+    node = cache.one.node(at)
+    try:
+        await node.evictor._replicas.nominate(at, node.buckets.get(BUCKET), (b"k",))
+    except Unavailable:
+        return False
+    return True
+
+
+async def write(cache: Cache, *commands: str) -> None:
+    await cache.send("n1", *commands)
+    await cache.one.pass_s(0.01)
+
+
+async def miss(cache: Cache, names: list[str], *commands: str) -> None:
+    """Run commands that leave no trace on some replicas."""
+    roll_backs = [cache.one.snapshot(name) for name in names]
+    await write(cache, *commands)
+    for roll_back in roll_backs:
+        roll_back()
+
+
+@pytest.mark.parametrize("creation", CREATIONS)
+@pytest.mark.parametrize("nodes", [3, 5])
+def test_only_the_coordinator_evicts_and_only_a_key_with_a_ttl(creation, nodes):
+    async def story():
+        async with volatile(nodes) as cache:
+            first, second, _ = replicas_of(cache)
+            assert not await nominate(cache, first)
+            await write(cache, creation)
+            assert not await nominate(cache, first)
+            await write(cache, "EXPIRE k 100")
+            assert not await nominate(cache, second)
+            assert await nominate(cache, first)
+            tombstone = cache.one.holds(first, b"k")
+            await nominate(cache, first)
+            assert cache.one.holds(first, b"k") == tombstone
+            assert await cache.read_everywhere("EXISTS k") == {ZERO}
+            await cache.one.pass_s(1.1)
+            assert cache.size() == 0
+
+    run(story())
+
+
+@pytest.mark.parametrize("creation", CREATIONS)
+@pytest.mark.parametrize("stale", [0, 2])
+def test_a_replica_that_has_missed_a_persist_evicts_nothing(creation, stale):
+    async def story():
+        async with volatile() as cache:
+            await write(cache, creation, "EXPIRE k 100")
+            await miss(cache, [replicas_of(cache)[stale]], "PERSIST k")
+            await write(cache, "CONFIG SET maxmemory 1")
+            await cache.one.pass_s(1.1)
+            assert await cache.read_everywhere("TTL k") == {b":-1\r\n"}
+
+    run(story())
+
+
+@pytest.mark.parametrize("w", [1, "local"])
+def test_a_low_write_quorum_makes_the_coordinator_read_all_live_replicas(w):
+    async def story():
+        async with volatile() as cache:
+            one, (first, second, third) = cache.one, replicas_of(cache)
+            coordinator = one.node(first)
+            await coordinator.bucket_changes.set_properties(
+                BUCKET, msgspec.structs.replace(coordinator.buckets.properties(BUCKET), w=w)
+            )
+            await write(cache, "HSET k f v", "EXPIRE k 100")
+            await miss(cache, [first, second], "PERSIST k")
+            one.network.path(third, first).draw_s = lambda: 0.005
+            assert not await nominate(cache, first)
+            await write(cache, "EXPIRE k 100")
+            await one.isolate(third)
+            assert await nominate(cache, first)
+
+    run(story())
+
+
+@pytest.mark.parametrize("lag_ms", [-3, -1, 0, 1, 3])
+@pytest.mark.parametrize("creation", CREATIONS)
+def test_a_concurrent_persist_either_fails_or_keeps_the_key(creation, lag_ms):
+    async def story():
+        async with volatile() as cache:
+            first, second, _ = replicas_of(cache)
+            await write(cache, creation, "EXPIRE k 100")
+            cache.one.delay = lambda: 0.001
+
+            async def later(delay_ms, work):
+                await pass_ms(max(delay_ms, 0))
+                return await work
+
+            is_evicted, (reply,) = await asyncio.gather(
+                later(-lag_ms, nominate(cache, first)), later(lag_ms, cache.send(second, "PERSIST k"))
+            )
+            assert await cache.read_everywhere("EXISTS k") == {reply} == {ZERO if is_evicted else ONE}
+
+    run(story())
+
+
+@pytest.mark.parametrize("change", ["policy", "demotion", "partition"])
+def test_a_change_during_the_quorum_read_cancels_the_eviction(change):
+    async def story():
+        async with volatile() as cache:
+            one, first = cache.one, replicas_of(cache)[0]
+            await write(cache, "HSET k f v", "EXPIRE k 100")
+            one.delay = lambda: 0.005
+            eviction = asyncio.ensure_future(nominate(cache, first))
+            await pass_ms(1)
+            node = one.node(first)
+            if change == "policy":
+                node.buckets.set_properties(BUCKET, node.buckets.initial_properties(BUCKET))
+            elif change == "demotion":
+                node.health.note_stop()
+            else:
+                one.cut(first)
+            assert not await eviction
+
+    run(story())
+
+
+@pytest.mark.parametrize("policy", ["volatile-lru", "allkeys-lru"])
+@pytest.mark.parametrize(
+    "commands", [("HSET k f v", "PEXPIRE k 100", "HSET k g v"), ("SET k 0 PX 100", "INCR k")]
+)
+def test_evicting_the_tombstone_of_an_expired_key_revives_nothing(policy, commands):
+    async def story():
+        async with cache_on(3, policy=policy) as cache:
+            one = cache.one
+            for command in commands:
+                await write(cache, command)
+            first, _, late = replicas_of(cache)
+            one.node(late).collector.expire = one.node(late).collector.step = lambda: False
+            await one.pass_s(1.15)
+            one.node(first).collector.expire()
+            await one.wait_until(lambda: versions.is_dead(one.holds(first, b"k")))
+            one.node(first).collector.expire()
+            await one.node(late).evictor.stop()
+            await write(cache, "CONFIG SET maxmemory 1")
+            await one.pass_s(1.1)
+            assert await cache.read_everywhere("EXISTS k") == {ZERO}
+            assert cache.size() == 0
+
+    run(story())
+
+
+@pytest.mark.parametrize("policy", ["volatile-lru", "allkeys-lru"])
+def test_a_replica_that_has_missed_an_increment_evicts_the_whole_counter(policy):
+    async def story():
+        async with cache_on(3, policy=policy) as cache:
+            *others, stale = replicas_of(cache)
+            await write(cache, "SET k 10 EX 100")
+            await miss(cache, [stale], "INCR k")
+            for name in others:
+                await cache.one.node(name).evictor.stop()
+            await write(cache, "CONFIG SET maxmemory 1")
+            await cache.one.pass_s(0.3)
+            assert await cache.read_everywhere("GET k") == {NULL}
+
+    run(story())
+
+
+@pytest.mark.parametrize(
+    "commands",
+    [("SET k 0 PX 5", "INCR k"), ("SET k old", "SADIK.PUT k '' new TTL_MS 100000")],
+    ids=["counter", "sibling"],
+)
+def test_a_permanent_value_beside_an_expiry_is_not_evicted(commands):
+    async def story():
+        async with volatile(1) as cache:
+            for command in commands:
+                client = cache.one.connect("n1")
+                client.send(command.encode() + b"\r\n")
+                assert not (await client.wait(1))[0].startswith(b"-")
+                await cache.one.pass_s(0.01)
+            assert not await nominate(cache, "n1")
+
+    run(story())
+
+
+def test_the_elements_of_an_expired_key_are_left_to_garbage_collection():
+    async def story():
+        async with volatile(1) as cache:
+            await write(cache, "HSET k f v", "PEXPIRE k 5")
+            assert not await nominate(cache, "n1")
+
+    run(story())
+
+
+@pytest.mark.parametrize("nodes", [1, pytest.param(5, marks=pytest.mark.deep)])
+def test_hot_keys_stay_when_few_keys_have_a_ttl(nodes):
+    async def story():
+        async with volatile(nodes) as cache:
+            await write(cache, "CONFIG SET maxmemory 1000000")
+            await cache.one.pass_s(0.5)
+            await write(cache, *(f"SET user{number} v" for number in range(4000)))
+            await write(cache, *(f"SET {key} v EX 999" for key in "abcdefgh"))
+            for number in range(90):
+                replies = await cache.send(
+                    "n1", f"SET page{number} {'v' * 12000} EX 999", "EXISTS a b c d e f g h"
+                )
+                assert replies == [OK, b":8\r\n"]
+                await cache.one.pass_s(0.01)
+            assert 4.4 < cache.size() < 5.1
+
+    run(story())
+
+
+@pytest.mark.parametrize("creation", CREATIONS)
+@pytest.mark.parametrize("delay_s", [0.8, 60])
+def test_an_eviction_that_is_cut_off_loses_to_a_persist_at_the_next_coordinator(creation, delay_s):
+    async def story():
+        async with volatile(peers={**HEARTBEATS, "peer_timeout_ms": 2500}) as cache:
+            one, (first, second, _) = cache.one, replicas_of(cache)
+            await write(cache, creation, "EXPIRE k 100")
+            tombstones = one.node(first).evictor._tombstones
+            store = tombstones.store
+            ends = [ends for ends in permutations(one.names, 2) if first in ends]
+
+            def delay(seconds):
+                for pair in ends:
+                    one.network.path(*pair).draw_s = lambda: seconds
+
+            tombstones.store = lambda bucket, items: (items and delay(delay_s)) or store(bucket, items)
+            eviction = asyncio.ensure_future(nominate(cache, first))
+            await one.pass_s(0.01)
+            await cache.send(second, "GET other")
+            await one.wait_until(lambda: first in one.node(second).takeover.reasons())
+            assert await cache.send(second, "PERSIST k") == [ONE]
+            delay(0)
+            await eviction
+            await one.pass_s(3)
+            await one.heal()
+            assert await cache.read_everywhere("TTL k") == {b":-1\r\n"}
+            assert one.differences() == []
+
+    run(story())

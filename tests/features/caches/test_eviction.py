@@ -1,0 +1,308 @@
+"""Caches on whole clusters, in virtual time."""
+
+from __future__ import annotations
+
+import copy
+import random
+from typing import Any
+
+import pytest
+
+from sadik.errors import InvalidRequest, Unavailable
+from sadik.ids import NodeId
+from sadik.node.buckets.registry import BucketProperties
+from tests.api.resp_harness import decode
+from tests.backup.stories import disk_of, merged_of, restoring_at
+from tests.features.caches.harness import LIMIT, NULL, OK, Cache, cache_on, pairs
+from tests.node.cluster import BUCKET, SET, cluster, run
+
+
+@pytest.mark.parametrize(
+    ("nodes", "size", "options"),
+    [(1, 900, {}), (3, 1, {}), (3, 900, {"engine": "memory"}), (5, 900, {}), (5, 900, {"together": True})],
+)
+def test_a_cache_keeps_its_limit_and_no_tombstone(nodes: int, size: int, options: dict[str, Any]) -> None:
+    async def story() -> None:
+        async with cache_on(nodes, **options) as cache:
+            assert await cache.fill(10 if nodes == 1 else 2.5, size=size) < 1.2
+            await cache.one.pass_s(3)
+            assert 0.8 < cache.size() <= 1
+            assert (cache.tombstones(), cache.one.differences(), cache.was_emptied()) == (0, [], False)
+
+    run(story())
+
+
+def test_keys_of_all_types_stay_while_they_are_read_and_go_whole_afterwards() -> None:
+    async def story() -> None:
+        async with cache_on(3) as cache:
+            await cache.send(
+                "n1", "SET s v", "INCR c", f"HSET h {pairs(range(20))}", "RPUSH l a b", "SADD t a b"
+            )
+            reads = "GET s", "GET c", "HGET h f3", "LRANGE l 0 -1", "SCARD t"
+            before = await cache.send("n2", *reads, "HLEN h")
+            await cache.fill(4, *reads, name="n2")
+            assert await cache.send("n3", *reads, "HLEN h") == before
+            await cache.fill(3)
+            assert await cache.read_everywhere("EXISTS s c h l t") == {b":0\r\n"}
+            assert await cache.send("n3", "INCR c", "HSET h new v", "HLEN h", "RPUSH l c") == [b":1\r\n"] * 4
+
+    run(story())
+
+
+@pytest.mark.parametrize("stays_cache", [True, False])
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_a_restore_after_evictions_brings_back_no_deleted_or_replaced_key(nodes, stays_cache):
+    keys = [f"k{number}" for number in range(200)]
+
+    async def story():
+        async with cache_on(nodes) as cache:
+            one = cache.one
+            await cache.send("n1", *(f"SET {key} v" for key in keys), "HSET h f v", "SET replaced old")
+            await one.pass_s(0.1)
+            backup = [disk_of(one, name) for name in one.names]
+            origin = one.node("n1").identity.cluster_id, one.lives["n1"].clock.wall_ms()
+            await cache.send("n1", *(f"DEL {key}" for key in keys), "DEL h", "SET replaced new")
+            await cache.fill(3)
+            await one.pass_s(3)
+            assert not any(one.holds("n1", key.encode()) for key in (*keys, "h", "replaced"))
+            if not stays_cache:
+                await one.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties())
+                for name in one.names:
+                    await one.stop(name)
+                    await one.restart(name)
+            restoring = restoring_at(one, "n1")
+            assert (await restoring.begin(*origin))["warnings"] == []
+            for _, packet in merged_of(backup).packets():
+                await restoring.merge(packet, *origin)
+            assert await cache.read_everywhere(f"EXISTS h replaced {' '.join(keys)}") == {b":0\r\n"}
+
+    run(story())
+
+
+def test_a_lower_limit_evicts_a_large_collection_without_any_write() -> None:
+    async def story() -> None:
+        async with cache_on(3) as cache:
+            await cache.send("n1", "CONFIG SET maxmemory 10mb")
+            await cache.one.pass_s(0.5)
+            await cache.send("n1", *(f"HSET h {pairs(range(at, at + 500))}" for at in range(0, 5000, 500)))
+            assert await cache.send("n1", "HLEN h", "CONFIG SET maxmemory 100k") == [b":5000\r\n", OK]
+            await cache.one.pass_s(3)
+            assert cache.size() == 0
+
+    run(story())
+
+
+def test_writes_wait_for_a_slow_replica() -> None:
+    async def story() -> None:
+        async with cache_on(3) as cache:
+            cache.one.node("n3").sync.secure = lambda ticket: cache.one.pass_s(0.3)  # type: ignore[method-assign]
+            assert await cache.fill(2, size=10) < 1.2
+            assert not cache.was_emptied()
+
+    run(story())
+
+
+def test_a_write_that_the_evicting_node_has_missed_wins() -> None:
+    async def story() -> None:
+        async with cache_on(3) as cache:
+            one = cache.one
+            await one.set("n1", b"k", b"old", w=3)
+            await one.pass_s(0.1)
+            await one.isolate("n3")
+            assert (await one.set("n3", b"k", b"new", w=1)).ok
+            await cache.fill(2)
+            assert await cache.send("n1", "GET k") == [NULL]
+            await cache.send("n1", "CONFIG SET maxmemory 1gb")
+            await one.settle()
+            assert await cache.read_everywhere("GET k") == {b"$3\r\nnew\r\n"}
+
+    run(story())
+
+
+@pytest.mark.parametrize(
+    ("times", "read"),
+    [(2, "GET k"), (7, "GET k"), (7, "EVAL_RO return(redis.call(ARGV[1],KEYS[1])) 1 k GET")],
+)
+def test_a_node_that_was_away_brings_no_older_value_back(times: int, read: str) -> None:
+    """Not even in the moment of its return. After a long outage the node is refilled."""
+
+    async def story() -> None:
+        async with cache_on(3) as cache:
+            one = cache.one
+            await one.set("n1", b"k", b"old", w=3)
+            await one.isolate("n3")
+            await one.set("n1", b"k", b"new")
+            assert await cache.fill(times) * 3 / 2 < 1.2
+            assert not cache.was_emptied()
+            client = one.connect("n3")
+            one.node("n3").members.subscribe(lambda view: client.send(read.encode() + b"\r\n"))
+            one.delay = lambda: 0.002
+            await one.heal()
+            assert set(await client.wait(2)) == {NULL}
+            await one.settle()
+            await cache.fill(2)
+            await one.pass_s(3)
+            assert (await cache.read_everywhere(read), cache.tombstones()) == ({NULL}, 0)
+
+    run(story())
+
+
+def test_a_late_hint_brings_no_older_value_back() -> None:
+    async def story() -> None:
+        async with cache_on(4) as cache:
+            one = cache.one
+            first, _, third, fallback = one.preference(b"k")
+            await one.node(fallback).replay.stop()
+            await one.isolate(third)
+            await one.set(first, b"k", b"old", w=3)
+            await one.heal()
+            await one.set(first, b"k", b"new", w=3)
+            await cache.fill(3)
+            await one.pass_s(3)
+            assert one.kept(fallback, b"k")
+            await one.stop(fallback)
+            await one.restart(fallback)
+            await one.settle()
+            assert await cache.read_everywhere("GET k") == {NULL}
+
+    run(story())
+
+
+@pytest.mark.parametrize("disk", ["power cut", "old copy", "empty"])
+def test_a_disk_that_has_lost_writes_brings_no_older_value_back(disk: str) -> None:
+    async def story() -> None:
+        async with cache_on(3, storage={"sync_interval_ms": 60_000}) as cache:
+            one = cache.one
+            await one.set("n1", b"k", b"old", w=3)
+            await one.stop("n3")
+            old = copy.deepcopy(one.disks["n3"])
+            await one.restart("n3")
+            await one.set("n1", b"k", b"new", w=3)
+            await cache.fill(3)
+            await one.pass_s(2)
+            assert not one.holds("n1", b"k")
+            one.crash("n3").power_cut(random.Random(1), "none")
+            await one.restart("n3", files={"old copy": old, "empty": type(old)()}.get(disk))
+            await one.settle()
+            assert await cache.read_everywhere("GET k") == {NULL}
+            assert not cache.was_emptied()
+
+    run(story())
+
+
+def test_a_node_joins_a_full_cache() -> None:
+    async def story() -> None:
+        async with cache_on(4, spares=1) as cache:
+            await cache.send("n1", "SET hot v")
+            await cache.fill(2, "GET hot")
+            administration = cache.one.node("n1").administration
+            staged = await administration.stage({"action": "join", "node": "n4"})
+            await administration.commit(staged["version"], force=False)
+            await cache.fill(1, "GET hot")
+            await cache.one.wait_until(
+                lambda: all(it.node.moves.is_over() for it in cache.one.lives.values())
+            )
+            await cache.one.pass_s(2)
+            assert await cache.fill(2, "GET hot") < 1.2
+            assert cache.size() > 0.8
+            assert await cache.read_everywhere("GET hot") == {b"$1\r\nv\r\n"}
+
+    run(story())
+
+
+def test_config_and_info_speak_of_the_bucket_of_the_connection() -> None:
+    async def story() -> None:
+        async with cache_on(3) as cache:
+            await cache.fill(2)
+            await cache.one.pass_s(2)
+            settings, keys, info = await cache.send("n2", "CONFIG GET maxmemory *y-policy", "DBSIZE", "INFO")
+            assert decode(settings)[1::2] == [b"200000", b"allkeys-lru"]
+            assert 0.8 < int(info.partition(b"used_memory:")[2].split()[0]) / LIMIT <= 1
+            lines = {b"maxmemory:200000", b"maxmemory_policy:allkeys-lru"}
+            assert {*lines, b"evicted_keys:%d" % (400 - decode(keys))} <= set(info.split())
+            *_, settings, info = await cache.send(
+                "n2", "CONFIG RESETSTAT", "SELECT 1", "CONFIG GET maxmemory", "INFO"
+            )
+            assert decode(settings) == [b"maxmemory", b"0"]
+            assert {b"evicted_keys:0", b"maxmemory_policy:noeviction", b"used_memory_dataset:0"} <= set(
+                info.split()
+            )
+            assert await cache.send("n2", "CONFIG SET maxmemory 1kb maxmemory-policy noeviction") == [OK]
+            await cache.one.pass_s(3)
+            assert (await cache.send("n3", "SET k v"))[0].startswith(b"-QUOTA")
+            assert await cache.send("n3", "DBSIZE", "CONFIG SET maxmemory 0") == [keys, OK]
+            assert cache.one.node("n3").buckets.get(BUCKET).properties == BucketProperties()
+
+    run(story())
+
+
+def test_evict_is_refused_for_exact_buckets_and_beside_older_nodes() -> None:
+    async def story() -> None:
+        async with cache_on(3) as cache:
+            node = cache.one.node("n1")
+            with pytest.raises(InvalidRequest, match="evict does not go with consistent"):
+                await node.bucket_changes.set_properties(b"b", BucketProperties(evict=True, consistent=True))
+            assert node.members.level_needed() == 7
+            node.members._gossip.levels[NodeId("n2")] = 6
+            with pytest.raises(Unavailable, match="buckets with evict"):
+                await node.bucket_changes.set_properties(b"b", BucketProperties(evict=True))
+
+    run(story())
+
+
+def test_the_bytes_of_a_bucket_include_its_tombstones() -> None:
+    async def story() -> None:
+        async with cluster(3, engine="log") as one:
+            await one.answer(one.submit("n1", [(SET, b"k", bytes(1000))]))
+            await Cache(one).send("n1", "DEL k")
+            await one.pass_s(0.1)
+            assert 60 < Cache(one).size() * LIMIT < 150
+
+    run(story())
+
+
+@pytest.mark.parametrize("nodes", [3, 5])
+def test_busy_keys_stay_through_a_long_outage(nodes):
+    async def story():
+        async with cache_on(nodes) as cache:
+            one, keys = cache.one, " ".join(f"f{number}" for number in range(20))
+            await cache.send("n1", f"MSET {pairs(range(20))}", "SET cold old")
+            await one.stop("n3")
+            await one.pass_s(1)
+            await cache.send("n1", "SET cold new")
+            await cache.fill(15, f"MGET {keys}")
+            await one.restart("n3")
+            await one.settle()
+            assert await cache.read_everywhere(f"EXISTS {keys}") == {b":20\r\n"}
+            assert (await cache.read_everywhere("GET cold"), cache.was_emptied()) == ({NULL}, False)
+
+    run(story())
+
+
+@pytest.mark.parametrize("policy", ["volatile-lru", "volatile-lfu", "volatile-random", "volatile-ttl"])
+def test_a_volatile_policy_keeps_the_keys_without_a_time_to_live(policy):
+    async def story():
+        async with cache_on(3) as cache:
+            await cache.send("n1", f"CONFIG SET maxmemory-policy {policy}")
+            await cache.one.pass_s(1)
+            await cache.send("n1", "RPUSH queue a b", "SET k v", "SET late v EX 9999")
+            for _ in range(80):
+                assert set(await cache.send("n1", *(f"{one} EX 999" for one in cache.writes()))) == {OK}
+            assert cache.size() < 1.2
+            assert await cache.send("n2", "LLEN queue", "EXISTS k") == [b":2\r\n", b":1\r\n"]
+            if policy != "volatile-random":
+                assert await cache.send("n2", "EXISTS late") == [b":%d\r\n" % (policy == "volatile-ttl")]
+
+    run(story())
+
+
+@pytest.mark.parametrize("policy", ["allkeys-lru", "allkeys-lfu"])
+def test_only_lfu_keeps_a_frequent_key_through_a_scan(policy):
+    async def story():
+        async with cache_on(3) as cache:
+            await cache.send("n1", f"CONFIG SET maxmemory-policy {policy}", "SET k v")
+            await cache.fill(3, "GET k")
+            await cache.fill(3)
+            assert await cache.send("n1", "EXISTS k") == [b":%d\r\n" % (policy == "allkeys-lfu")]
+
+    run(story())

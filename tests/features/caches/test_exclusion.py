@@ -1,0 +1,75 @@
+"""The conditions under which caches purge tombstones without one node."""
+
+from __future__ import annotations
+
+import pytest
+
+from sadik.errors import Unavailable
+from sadik.features.caches.messages import EvictRequest, Exclusion
+from sadik.kernels import digest
+from sadik.node.buckets.registry import BucketProperties
+from tests.features.caches.harness import cache_on
+from tests.node.cluster import BUCKET, run
+
+
+def test_only_a_complete_node_that_misses_just_the_excluded_one_consents():
+    async def story():
+        async with cache_on(3) as cache:
+            one, node = cache.one, cache.one.node("n1")
+            exclusions, exclusion = node.evictor.exclusions, Exclusion("n3", 1, (BUCKET,))
+            with pytest.raises(Unavailable, match="cannot do without"):
+                await one.node("n2").evictor._replicas._endpoint.call("n1", EvictRequest(exclusion))
+            await one.isolate("n3")
+            await one.set("n1", b"k", b"v")
+            exclusions.check(exclusion)
+            node.hints.add_sets(
+                "n2", [(one.digest(b"k"), digest.address_name(BUCKET, b"k"), one.holds("n1", b"k"))]
+            )
+            with pytest.raises(Unavailable, match="has hints"):
+                exclusions.check(exclusion)
+            node.exchange.note_gap()
+            with pytest.raises(Unavailable, match="cannot do without"):
+                exclusions.check(exclusion)
+            assert one.node("n3").evictor.exclusions.absent() == ""
+
+    run(story())
+
+
+def test_only_an_allkeys_cache_with_two_copies_of_each_write_excludes():
+    async def story():
+        async with cache_on(3) as cache:
+            node = cache.one.node("n1")
+            assert not node.evictor._replicas.can_exclude(node.buckets.get(BUCKET))
+            await cache.one.isolate("n3")
+            for properties in ({}, {"n": 2}, {"w": 1}, {"eviction": "volatile-lru"}):
+                node.buckets.set_properties(b"b", BucketProperties(evict=True, **properties))
+                assert node.evictor._replicas.can_exclude(node.buckets.get(b"b")) == (not properties)
+
+    run(story())
+
+
+def test_an_exclusion_voids_hints_and_survives_restarts_until_a_later_settlement():
+    async def story():
+        async with cache_on(1) as cache:
+            for exclusion in (
+                Exclusion("n2", 1, (b"c",)),
+                Exclusion("n3", 5, (b"a",)),
+                Exclusion("n3", 4, (b"b",)),
+            ):
+                cache.one.node("n1").evictor.exclusions.record(exclusion)
+            await cache.one.stop("n1")
+            node = await cache.one.restart("n1")
+            exclusions, dropped = node.evictor.exclusions, []
+            exclusions.end(5)
+            assert exclusions.latest == Exclusion("n3", 5, (b"a", b"b"))
+            hints = ("n3", b"\1a"), ("n3", b"\1c"), ("n2", b"\1a")
+            assert [node.hints.is_void(*hint) for hint in hints] == [True, False, False]
+            exclusions.end(6)
+            exclusions.end(9)
+            assert exclusions.latest == Exclusion("", 6, ())
+            own, exclusions.drop_copies = Exclusion("n1", 7, (b"a",)), dropped.extend
+            assert (exclusions.is_news(own), exclusions.is_news(Exclusion("n2", 7, ()))) == (True, False)
+            exclusions.take(own)
+            assert (exclusions.is_news(own), dropped) == (False, [b"a"])
+
+    run(story())

@@ -1,0 +1,179 @@
+"""A node with an old disk drops its own copy of a cache if a complete replica is known, and nothing else."""
+
+from __future__ import annotations
+
+import msgspec
+import pytest
+
+from sadik.features.caches.messages import Past
+from sadik.node.buckets.registry import BucketProperties
+from sadik.node.identity import FROM_BACKUP
+from tests.backup.stories import disk_of
+from tests.features.caches.harness import NULL, Cache, cache_on, pairs
+from tests.node.cluster import BUCKET, DIRECTORY, run
+
+COUNT = "EXISTS " + " ".join(f"f{number}" for number in range(40))
+
+
+async def evict(cache: Cache) -> None:
+    """Let all nodes settle an eviction."""
+    await cache.send("n1", f"SET large {'v' * 210_000} EX 99")
+    await cache.one.pass_s(1.1)
+
+
+@pytest.mark.parametrize("nodes", [3, 5])
+def test_an_old_disk_takes_no_key_from_a_former_cache(nodes):
+    async def story():
+        async with cache_on(nodes) as cache:
+            one = cache.one
+            await one.node("n1").bucket_changes.set_properties(b"other", BucketProperties(evict=True))
+            (key,) = one.keys_of(one.preference(b"k")[:3])
+            name = one.preference(key)[0]
+            await one.set("n1", key, b"old", w=3)
+            await one.pass_s(0.3)
+            old = disk_of(one, name)
+            await cache.send("n1", "CONFIG SET maxmemory 1")
+            await one.pass_s(1.5)
+            await one.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties())
+            await one.pass_s(0.3)
+            await cache.send("n1", f"MSET {pairs(range(40))}")
+            await one.stop(name)
+            await one.restart(name, files=old)
+            assert await cache.read_everywhere(COUNT) == {b":40\r\n"}
+            assert await cache.read_everywhere(f"GET {key.decode()}") == {NULL}
+
+    run(story())
+
+
+@pytest.mark.parametrize("is_backup", [True, False])
+@pytest.mark.deep
+def test_disks_that_were_copied_at_different_times_keep_all_permanent_keys(is_backup):
+    async def story():
+        async with cache_on(5, policy="volatile-lru") as cache:
+            one, disks = cache.one, {}
+            await cache.send("n1", f"MSET {pairs(range(40))}")
+            for name in one.names:
+                await evict(cache)
+                disks[name] = disk_of(one, name)
+                if is_backup:
+                    disks[name].open(f"{DIRECTORY}/{FROM_BACKUP}", create=True).close()
+            spaces = [one.node(name).buckets.get(BUCKET).space for name in one.names]
+            for name in one.names:
+                await one.stop(name)
+            for name in one.names:
+                await one.restart(name, files=disks[name], agreed=False)
+            await one.settle()
+            assert await cache.read_everywhere(COUNT) == {b":40\r\n"}
+            assert (spaces == [one.node(name).buckets.get(BUCKET).space for name in one.names]) == is_backup
+
+    run(story())
+
+
+@pytest.mark.parametrize(
+    ("nodes", "stamp", "reports", "drops"),
+    [
+        (3, 1, [("n2",)], True),
+        (3, 1, [None], True),
+        (3, 0, [("n2",)], False),
+        (3, 1, [()], False),
+        (3, 1, [(), ("n3",)], True),
+        (5, 1, [("n2",)], False),
+        (5, 1, [("n2",), ("n3", "n4")], True),
+    ],
+)
+def test_a_copy_is_dropped_once_each_partition_has_a_complete_newer_replica(nodes, stamp, reports, drops):
+    async def story():
+        async with cache_on(nodes) as cache:
+            one = cache.one
+            await cache.send("n1", f"MSET {pairs(range(40))}", "SELECT 1", f"MSET {pairs(range(40))}")
+            await one.stop("n1")
+            node, dropped = await one.restart("n1"), []
+            node.evictor.exclusions.drop_copies = dropped.extend
+            for complete in reports * 2:
+                one.node("n2").evictor._replicas.tell(
+                    "n1", Past(node.buckets.export([]), stamp, None, complete)
+                )
+            await one.pass_s(0.01)
+            assert dropped == [BUCKET] * drops
+
+    run(story())
+
+
+def test_a_node_vouches_only_for_complete_nodes_whose_links_have_stayed_up():
+    async def story():
+        async with cache_on(4) as cache:
+            one, told = cache.one, []
+            await evict(cache)
+            await one.stop("n4")
+            await one.restart("n4")
+            replicas = one.node("n1").evictor._replicas
+            replicas.tell = lambda node, past: told.append(sorted(past.complete))
+            replicas._tell_past(["n4"])
+            for name in ("n2", "n1"):
+                one.node(name).exchange.is_empty = True
+                await one.pass_s(0.15)
+                replicas._tell_past(["n4"])
+            assert told == [["n1", "n2", "n3"], ["n1"], []]
+
+    run(story())
+
+
+def test_a_node_that_has_joined_after_the_last_eviction_keeps_its_copy_at_a_restart():
+    async def story():
+        async with cache_on(4, spares=1, policy="volatile-lru") as cache:
+            one = cache.one
+            await cache.send("n1", f"MSET {pairs(range(40))}")
+            await one.stop("n4")
+            await evict(cache)
+            await one.restart("n4")
+            administration = one.node("n1").administration
+            staged = await administration.stage({"action": "join", "node": "n4"})
+            await administration.commit(staged["version"], force=False)
+            await one.wait_until(one.is_settled)
+            space = one.node("n4").buckets.get(BUCKET).space
+            await one.stop("n4")
+            assert (await one.restart("n4")).buckets.get(BUCKET).space == space
+
+    run(story())
+
+
+@pytest.mark.deep
+def test_an_excluded_node_discards_its_hints_and_flushes_nothing():
+    async def story():
+        async with cache_on(4) as cache:
+            one = cache.one
+            first, _, third, fallback = one.preference(b"k")
+            await one.node(fallback).replay.stop()
+            await one.isolate(third)
+            await one.set(first, b"k", b"old", w=3)
+            await one.heal()
+            assert one.kept(fallback, b"k")
+            await one.stop(fallback)
+            await one.set(first, b"k", b"new", w=3)
+            await one.pass_s(1)
+            await cache.fill(3, name=first, size=200)
+            await one.pass_s(1.1)
+            assert not one.holds(first, b"k")
+            await one.restart(fallback)
+            await one.settle()
+            assert (await cache.read_everywhere("GET k"), cache.was_emptied()) == ({NULL}, False)
+
+    run(story())
+
+
+@pytest.mark.parametrize(("policy", "is_flushed"), [("allkeys-lru", True), ("volatile-lru", False)])
+def test_only_an_allkeys_cache_is_flushed_when_tombstones_fill_it(policy, is_flushed):
+    async def story():
+        async with cache_on(3, policy=policy) as cache:
+            coordinator = cache.one.node("n1")
+            properties = msgspec.structs.replace(
+                coordinator.buckets.properties(BUCKET), w=1, bytes_max=20_000
+            )
+            await coordinator.bucket_changes.set_properties(BUCKET, properties)
+            await cache.one.isolate("n3")
+            for _ in range(8):
+                await cache.send("n1", *(f"{write} EX 99" for write in cache.writes(1)))
+                await cache.one.pass_s(0.05)
+            assert cache.was_emptied() == is_flushed
+
+    run(story())

@@ -1,0 +1,146 @@
+"""The steps bury, settle and forget, driven by hand."""
+
+from __future__ import annotations
+
+import random
+from contextlib import asynccontextmanager
+
+import pytest
+
+from sadik.errors import Unavailable
+from sadik.features.caches.messages import Bury, EvictRequest, Exclusion, Settle, Used
+from sadik.features.caches.tombstones import tombstone_of
+from sadik.kernels import digest
+from tests.features.caches.harness import cache_on
+from tests.node.cluster import BUCKET, run
+
+NAME = digest.address_name(BUCKET, b"k")
+
+
+@asynccontextmanager
+async def by_hand():
+    """Three nodes that hold the hash ``k`` and evict nothing by themselves, and the protocol of n1."""
+    async with cache_on(3) as cache:
+        await cache.send("n1", "HSET k f v")
+        await cache.one.pass_s(0.01)
+        for life in cache.one.lives.values():
+            await life.node.evictor.stop()
+        yield cache, cache.one.node("n1").evictor._replicas
+
+
+async def bury(cache, *, forgets=True):
+    one, node = cache.one, cache.one.node("n1")
+    dead = tombstone_of(one.holds("n1", b"k"), node.store.stamp_above(0), 0, 0)
+    await node.evictor._replicas.bury(
+        node.buckets.get(BUCKET), [(one.digest(b"k"), NAME, dead)], forgets=forgets
+    )
+
+
+def pending(cache):
+    return sum(len(life.node.evictor._tombstones.leaving) for life in cache.one.lives.values())
+
+
+@pytest.mark.parametrize("forgets", [True, False])
+def test_tombstones_are_purged_only_after_all_replicas_have_stored_them(monkeypatch, forgets):
+    monkeypatch.setattr("sadik.features.caches.replicas._UNANSWERED_MAX", 2)
+
+    async def story():
+        async with by_hand() as (cache, replicas):
+            await bury(cache, forgets=forgets)
+            assert (replicas.has_buried, replicas.is_busy) == (False, True)
+            await replicas.settle()
+            assert (replicas.has_buried, replicas.is_busy, replicas.sweeping) == (forgets, False, [])
+            assert (cache.tombstones(), pending(cache)) == (3, 3 * forgets)
+            monkeypatch.setattr("sadik.features.caches.replicas._LEAVING_MAX", 1)
+            assert replicas.is_busy == forgets
+            await replicas.settle()
+            await cache.one.pass_s(0.01)
+            assert (cache.size() == 0, pending(cache), replicas.has_failed) == (forgets, 0, False)
+
+    run(story())
+
+
+@pytest.mark.parametrize("fault", ["refusal", "restart", "hint", "broken link", "move"])
+def test_tombstones_stay_after_a_fault(fault):
+    async def story():
+        async with by_hand() as (cache, replicas):
+            one, other = cache.one, cache.one.node("n2")
+            old = one.holds("n1", b"k")
+            if fault == "refusal":
+                other.evictor._tombstones.store = lambda bucket, items: []
+            await bury(cache)
+            await one.pass_s(0.01)
+            assert replicas.has_failed == (fault == "refusal")
+            if fault == "restart":
+                await one.stop("n3")
+                await one.restart("n3")
+                assert (replicas.has_buried, pending(cache)) == (False, 0)
+            elif fault == "hint":
+                await other.replay.stop()
+                other.hints.add_sets("n3", [(one.digest(b"k"), NAME, old)])
+                with pytest.raises(Unavailable, match="has hints"):
+                    await one.node("n1").barrier.probe(["n2"], 100)
+            elif fault == "broken link":
+                await one.isolate("n2", "n3")
+            elif fault == "move":
+                other.evictor._core.moves.is_over = lambda: False
+                assert other.evictor._replicas.are_all_replicas_up
+                other.members.present = lambda: {*one.names, "former"}
+            await replicas.settle()
+            await one.pass_s(0.01)
+            assert replicas.has_failed == (fault not in ("refusal", "restart"))
+            assert (bool(one.holds("n1", b"k")), pending(cache)) == (True, 0)
+
+    run(story())
+
+
+@pytest.mark.parametrize("is_away", [True, False])
+def test_a_node_is_excluded_only_if_all_others_miss_it(is_away):
+    async def story():
+        async with by_hand() as (cache, replicas):
+            one = cache.one
+            await one.isolate("n3", *(() if is_away else ("n1",)))
+            await bury(cache)
+            await one.pass_s(0.01)
+            await replicas.settle()
+            assert (replicas.exclusions.latest.node == "n3", not one.holds("n1", b"k")) == (is_away, is_away)
+            await one.heal()
+            assert await cache.read_everywhere("EXISTS k") == {b":0\r\n"}
+            assert bool(one.node("n3").store.backdating.evicted) == is_away
+            await bury(cache)
+            await one.pass_s(0.01)
+            await replicas.settle()
+            assert not replicas.exclusions.latest.node
+
+    run(story())
+
+
+def test_a_node_refuses_to_settle_under_another_layout_or_without_a_live_node():
+    async def story():
+        async with by_hand() as (cache, replicas):
+            mark = cache.one.node("n1").members.view.layout.mark
+            for order in (Settle(mark + 1, 5), Settle(mark, 5, Exclusion("n3", 5, ()))):
+                with pytest.raises(Unavailable):
+                    await replicas._endpoint.call("n2", EvictRequest(order))
+
+    run(story())
+
+
+def test_the_settled_timestamp_only_rises_and_survives_a_power_cut():
+    async def story():
+        async with by_hand() as (cache, replicas):
+            mark = cache.one.node("n1").members.view.layout.mark
+            for stamp in (5, 4):
+                await replicas._endpoint.call("n2", EvictRequest(Settle(mark, stamp)))
+            cache.one.crash("n2").power_cut(random.Random(1), "none")
+            assert (await cache.one.restart("n2")).store.backdating.evicted == 5
+
+    run(story())
+
+
+def test_malformed_messages_are_rejected():
+    for name in (digest.address_name(b"other", b"k"), NAME + b"\1element"):
+        with pytest.raises(ValueError, match="not that of a key"):
+            Bury(BUCKET, 0, [(bytes(16), name, b"")])
+    with pytest.raises(ValueError, match="16 bytes"):
+        Used(bytes(17))

@@ -1,0 +1,135 @@
+"""Collections in memory: what a node has, kept up by each write, within a limit of bytes."""
+
+from __future__ import annotations
+
+import gc
+import random
+import weakref
+from typing import Any
+
+from sadik.features.collections.collection_cache import CollectionCache
+from sadik.kernels import typed
+from sadik.node.data.items import HashedKey
+from sadik.node.data.store import Store
+from sadik.node.data.trees import Trees
+from sadik.storage.engine import Entry
+from sadik.storage.memory_engine import MemoryEngine
+from tests.clocks import HandClock
+from tests.node.store import BUCKET, add, put, record_of, store_of
+
+
+def named(store: Store, key: bytes) -> HashedKey:
+    return HashedKey.of(store.buckets.get(BUCKET), key)
+
+
+def read(store: Store, key: bytes, kind: int = typed.HASH) -> CollectionCache:
+    """Take a collection into memory."""
+    for _ in store.observer.read(named(store, key), kind, 0):
+        pass
+    return store.observer
+
+
+def count_of(store: Store, key: bytes, kind: int = typed.HASH) -> int | None:
+    """Elements as memory has them; None where the disk must be asked."""
+    kept = store.observer.current(named(store, key), kind, store.clock.wall_ms())
+    return None if kept is None else len(kept.collection)
+
+
+def test_memory_says_what_the_disk_does_after_any_writes() -> None:
+    """A collection that misses one write would be wrong until the node ends."""
+    rng = random.Random(1)
+    store = store_of(HandClock())
+    model = {b"%d" % number for number in range(20)}
+    add(store, b"k", typed.HASH, dict.fromkeys(model, b"v"))
+    read(store, b"k")
+    for _ in range(60):
+        field = b"%d" % rng.randrange(40)
+        if rng.random() < 0.5:
+            add(store, b"k", typed.HASH, {field: b"new"})
+            model.add(field)
+        else:
+            element = record_of(store, b"k", bytes((typed.HASH,)) + field)
+            element.delete()
+            store.commit([element])
+            model.discard(field)
+        assert count_of(store, b"k") == len(model)
+
+
+def test_what_became_another_type_is_not_shown() -> None:
+    store = store_of(HandClock())
+    add(store, b"k", typed.HASH, {b"a": b"1"})
+    read(store, b"k")
+    assert count_of(store, b"k", typed.SET) is None
+    put(store, b"k", b"text")
+    assert count_of(store, b"k") is None
+
+
+def test_one_that_is_larger_than_the_cache_is_read() -> None:
+    store = store_of(HandClock(), collections_bytes_max=20_000)
+    add(store, b"small", typed.HASH, {b"a": b"1"})
+    read(store, b"small")
+    add(store, b"big", typed.HASH, {b"%d" % number: bytes(200) for number in range(200)})
+    assert read(store, b"big").get(named(store, b"big").digest).collection.values() == [bytes(200)] * 200
+    assert count_of(store, b"big") == 200
+
+
+def test_those_asked_for_longest_ago_make_room() -> None:
+    store = store_of(HandClock(), collections_bytes_max=20_000)
+    for number in range(8):
+        add(store, b"k%d" % number, typed.HASH, {b"a": bytes(4000)})
+        read(store, b"k%d" % number)
+        assert count_of(store, b"k0") == 1
+        assert store.observer.bytes_used <= 20_000
+    assert count_of(store, b"k1") is None
+    assert 1 < len(store.observer) < 8
+
+
+def test_a_new_collection_stays_although_all_others_were_asked_for_again() -> None:
+    store = store_of(HandClock(), collections_bytes_max=20_000)
+    for number in range(8):
+        for older in range(number):
+            count_of(store, b"k%d" % older)
+        add(store, b"k%d" % number, typed.HASH, {b"a": bytes(4000)})
+        read(store, b"k%d" % number)
+        assert count_of(store, b"k%d" % number) == 1
+        assert store.observer.bytes_used <= 20_000
+
+
+class Spoilt(MemoryEngine):
+    """Has a record that cannot be read."""
+
+    spoilt = b""
+
+    def scan(self, *args: Any, **options: Any) -> list[Entry]:
+        found = super().scan(*args, **options)
+        return [entry._replace(value=None) if entry.digest == self.spoilt else entry for entry in found]
+
+
+def test_collection_with_an_unreadable_element_is_not_taken_for_whole() -> None:
+    """Its count would be wrong, and nobody would hear of the loss."""
+    engine = Spoilt()
+    store = store_of(HandClock(), engine=engine)
+    store.trees = Trees(0)
+    add(store, b"k", typed.HASH, {b"a": b"1", b"b": b"2"})
+    engine.spoilt = record_of(store, b"k", bytes((typed.HASH,)) + b"a").digest
+    *_, (last, _) = store.observer.read(named(store, b"k"), typed.HASH, 0)
+    assert not last.is_whole
+    assert count_of(store, b"k") is None
+    assert set(store.trees.unreadable) == {engine.spoilt}
+
+
+def test_element_that_is_given_back_is_gone_from_memory() -> None:
+    store = store_of(HandClock())
+    add(store, b"k", typed.HASH, {b"a": b"1", b"b": b"2"})
+    read(store, b"k")
+    store.observer.remove([record_of(store, b"k", bytes((typed.HASH,)) + b"a").digest])
+    assert count_of(store, b"k") == 1
+
+
+def test_a_collection_does_not_keep_its_node_alive() -> None:
+    store = store_of(HandClock())
+    add(store, b"k", typed.HASH, {b"a": b"1"})
+    cache = weakref.ref(read(store, b"k"))
+    del store
+    gc.collect()
+    assert cache() is None

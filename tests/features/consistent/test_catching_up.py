@@ -1,0 +1,110 @@
+"""A replica is away while the others do one kind of thing. It then copies with pages of a few records.
+
+One kind of change makes one side's records much denser than the other's, so either page may be the shorter.
+"""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from sadik.features.consistent import copying
+from tests.features.consistent.stories import at_rest, exact_cluster, records_at, replicas_of, until_served
+from tests.node.cluster import run
+
+KEYS = 24
+SLOTS = ("k", "k", "k", "other")
+QUICK_SEEDS = 2
+
+
+def key_of(number):
+    return f"{{{SLOTS[number % len(SLOTS)]}}}{number}"
+
+
+def some_of(rng):
+    """Few of the old keys, many, or all."""
+    return rng.sample(range(KEYS), rng.choice((3, 18, 22, KEYS)))
+
+
+def add(rng):
+    yield "MSET", *(word for number in range(KEYS, 4 * KEYS) for word in (key_of(number), "added"))
+
+
+def replace(rng):
+    yield "MSET", *(word for number in some_of(rng) for word in (key_of(number), "replaced"))
+
+
+def delete(rng):
+    yield "DEL", *map(key_of, some_of(rng))
+
+
+def expire(rng):
+    return [("PEXPIRE", key_of(number), 1) for number in some_of(rng)]
+
+
+def flush(rng):
+    yield ("FLUSHDB",)
+
+
+def add_fields(rng):
+    yield "HSET", "{k}hash", *(word for field in range(KEYS, 4 * KEYS) for word in (field, "added"))
+
+
+def delete_fields(rng):
+    yield "HDEL", "{k}hash", *some_of(rng)
+
+
+KINDS = {kind.__name__: kind for kind in (add, replace, delete, expire, flush, add_fields, delete_fields)}
+
+
+async def contents(one, name):
+    keys = [key_of(number) for number in range(4 * KEYS)]
+    fields = range(4 * KEYS)
+    return await until_served(one, name, "MGET", *keys), await until_served(
+        one, name, "HMGET", "{k}hash", *fields
+    )
+
+
+@pytest.mark.parametrize(
+    "seed", [pytest.param(seed, marks=[pytest.mark.deep] * (seed >= QUICK_SEEDS)) for seed in range(8)]
+)
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_replica_that_was_away_ends_with_the_records_of_the_others(kind, seed, monkeypatch):
+    """With an odd seed the owner dies, so the replica copies as a candidate."""
+    rng = random.Random(f"{kind} {seed}")
+    monkeypatch.setattr(copying, "PAGE_RECORDS", rng.randint(2, 5))
+    monkeypatch.setattr(copying, "HELD_BYTES", rng.choice((0, 300, 1 << 20)))
+
+    async def story():
+        async with exact_cluster(3, partitions=4, seed=seed) as one:
+            owner, away, third = replicas_of(one, b"k")
+            await until_served(
+                one, owner, "MSET", *(it for key in range(KEYS) for it in (key_of(key), "old"))
+            )
+            await until_served(
+                one, owner, "HSET", "{k}hash", *(it for key in range(KEYS) for it in (key, "old"))
+            )
+            await at_rest(one)
+            before = records_at(one, away)
+            await one.isolate(away)
+            await contents(one, owner)
+            for words in KINDS[kind](rng):
+                assert not (await until_served(one, owner, *words)).startswith(b"-")
+            await one.pass_s(0.01)
+            expected = await contents(one, owner)
+            # The owners remove the records that no request can see: first elements, and then their keys.
+            for name in (owner, third) * 2:
+                while one.node(name).collect():
+                    pass
+            await contents(one, owner)
+            records = records_at(one, third)
+            assert records != before
+            if seed % 2:
+                one.crash(owner)
+            await one.heal()
+            await at_rest(one)
+            assert await contents(one, away) == expected
+            assert records_at(one, away) == records_at(one, third) == records
+
+    run(story())

@@ -1,0 +1,134 @@
+"""A replica that is behind, or ahead, gets exactly the source's records."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from sadik.features.consistent import copying
+from sadik.features.consistent.messages import Compare
+from sadik.features.consistent.sessions import ReplicaSession
+from sadik.features.consistent.voting import MIXED, SOUND
+from tests.features.consistent.stories import (
+    UNKNOWN,
+    at_rest,
+    bucket_at,
+    call,
+    exact_cluster,
+    partition_of,
+    records_at,
+    replicas_of,
+    until_served,
+)
+from tests.node.cluster import run
+
+
+async def write_some(one, name, rng, count):
+    for _ in range(count):
+        key = f"{{{rng.randrange(2)}}}{rng.randrange(20)}"
+        words = rng.choice(
+            [("SET", key, rng.random()), ("DEL", key), ("HSET", "h" + key, rng.randrange(4), 1)]
+        )
+        await until_served(one, name, *words)
+
+
+@pytest.mark.parametrize(("page_records", "held_bytes"), [(1024, 1 << 20), (3, 1 << 20), (3, 0)])
+def test_pages_of_any_size_end_in_the_same_records_while_writes_go_on(page_records, held_bytes, monkeypatch):
+    monkeypatch.setattr(copying, "PAGE_RECORDS", page_records)
+    monkeypatch.setattr(copying, "HELD_BYTES", held_bytes)
+    rng = random.Random(page_records)
+
+    async def story():
+        async with exact_cluster(3) as one:
+            await write_some(one, "n1", rng, 80)
+            one.crash("n3")
+            await write_some(one, "n1", rng, 80)
+            one.delay = lambda: 0.005
+            await one.restart("n3", agreed=False)
+            await write_some(one, "n1", rng, 80)
+            await at_rest(one)
+            assert records_at(one, "n3") == records_at(one, "n1")
+
+    run(story())
+
+
+@pytest.mark.parametrize(("held_bytes", "meanwhile"), [(1 << 20, SOUND), (0, MIXED)])
+def test_a_partition_with_small_differences_changes_in_one_step(held_bytes, meanwhile, monkeypatch):
+    """So a source that dies half-way leaves a copy that can still be a source."""
+    monkeypatch.setattr(copying, "PAGE_RECORDS", 4)
+    monkeypatch.setattr(copying, "HELD_BYTES", held_bytes)
+
+    async def story():
+        async with exact_cluster(3) as one:
+            await one.isolate("n3")
+            for number in range(20):
+                await until_served(one, "n1", "SET", f"{{t}}{number}", "v")
+            partition, source, hard_state = (
+                partition_of(one, b"t"),
+                bucket_at(one, "n1").hard_state,
+                bucket_at(one, "n3").hard_state,
+            )
+            stand = hard_state.new_cursor(source.cursors[partition].position)
+            copy, seen = copying.CopyReceiver(hard_state, [partition], lambda partition: stand), set()
+            while copy.left:
+                seen.add((hard_state.conditions[partition], bool(records_at(one, "n3"))))
+                copy.take(copying.differences(source, copy.question(), skips_unreadable=False))
+            assert seen == {(SOUND, False), (meanwhile, meanwhile == MIXED)}
+            assert (hard_state.conditions[partition], hard_state.cursors[partition]) == (SOUND, stand)
+            assert records_at(one, "n3") == records_at(one, "n1")
+            assert await call(one, "n1", "DBSIZE") == b":20\r\n"
+
+    run(story())
+
+
+@pytest.mark.parametrize("held_bytes", [1 << 20, 0])
+def test_a_write_behind_the_compared_records_reaches_the_copy(held_bytes, monkeypatch):
+    """The owner changes or deletes every key between any two pages."""
+    monkeypatch.setattr(copying, "PAGE_RECORDS", 4)
+    monkeypatch.setattr(copying, "HELD_BYTES", held_bytes)
+    keys, send, waiting = [f"{{t}}{number}" for number in range(16)], ReplicaSession.send, []
+
+    def held_back(talk, message):
+        if isinstance(message, Compare):
+            waiting.append((talk, message))
+            return True
+        return send(talk, message)
+
+    async def story():
+        async with exact_cluster(3) as one:
+            owner, _, third = replicas_of(one, b"t")
+            await one.isolate(third)
+            for key in keys:
+                await until_served(one, owner, "SET", key, "first")
+            partition, hard_state = partition_of(one, b"t"), bucket_at(one, third).hard_state
+            monkeypatch.setattr(ReplicaSession, "send", held_back)
+            await one.heal()
+            await one.wait_until(lambda: waiting)
+            pages = 0
+            while waiting:
+                pages += 1
+                for number, key in enumerate(keys):
+                    words = ("DEL", key) if number % 4 == pages % 4 else ("SET", key, pages)
+                    await until_served(one, owner, *words)
+                assert hard_state.conditions[partition] == SOUND or not held_bytes
+                send(*waiting.pop(0))
+                await one.pass_s(0.01)
+            assert pages > 2
+            assert records_at(one, third) == records_at(one, owner)
+
+    run(story())
+
+
+def test_a_key_that_only_a_deposed_owner_has_is_removed():
+    async def story():
+        async with exact_cluster(3) as one:
+            owner, second, _ = replicas_of(one, b"k")
+            one.cut(owner)
+            assert UNKNOWN in await call(one, owner, "SET", "k", "unconfirmed")
+            await until_served(one, second, "SET", "{k}2", "confirmed")
+            await one.heal()
+            await at_rest(one)
+            assert await call(one, owner, "EXISTS", "k") == b":0\r\n"
+
+    run(story())

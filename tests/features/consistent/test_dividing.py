@@ -1,0 +1,113 @@
+"""A partition with a long copy holds up no other partition."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from sadik.features.consistent import copying
+from sadik.features.consistent.following import Following
+from tests.api.resp_node import OK, bulk
+from tests.features.consistent.stories import (
+    at_rest,
+    bucket_at,
+    call,
+    exact_cluster,
+    partition_of,
+    records_at,
+    replicas_of,
+    until_served,
+)
+from tests.node.cluster import run
+
+FIELDS = 600
+"""Their copy takes 300 pages, and three seconds."""
+DELAY_S = 0.005
+
+
+@pytest.fixture(autouse=True)
+def small_pages(monkeypatch):
+    monkeypatch.setattr(copying, "PAGE_RECORDS", 2)
+
+
+def keys_of_one_term(one):
+    """One key in each partition that has the same first replica and the same set, by partition."""
+    first, *_ = replicas = replicas_of(one, b"0")
+    keys = (b"%d" % number for number in range(300))
+    found = {
+        partition_of(one, key): key
+        for key in keys
+        if replicas_of(one, key)[0] == first and {*replicas_of(one, key)} == {*replicas}
+    }
+    assert len(found) > 3
+    return [found[partition] for partition in sorted(found)]
+
+
+async def fall_behind(one, name, large, others):
+    """A replica misses one write to a large hash, and one write in other partitions."""
+    owner = replicas_of(one, large)[0]
+    await call(one, owner, "HSET", large, *(word for field in range(FIELDS) for word in (field, 1)))
+    await at_rest(one)
+    await one.isolate(name)
+    assert await until_served(one, owner, "HSET", large, "missed", 1) == b":1\r\n"
+    for key in others:
+        assert await call(one, owner, "SET", key, "missed") == OK
+    one.delay = lambda: DELAY_S
+
+
+async def check_only_the_large_one_waits(one, name, large, others):
+    began = one.loop.time()
+    for key in others:
+        assert await until_served(one, name, "SET", b"{%b}lock" % key, "mine") == OK
+    assert one.loop.time() - began < 1.2
+    assert await until_served(one, name, "HLEN", large) == b":%d\r\n" % (FIELDS + 1)
+    assert one.loop.time() - began > 2
+
+
+@pytest.mark.parametrize("behind", ["candidate", "follower"])
+@pytest.mark.parametrize("place", [0, 2, -1])
+def test_only_the_large_partition_waits_after_its_owner_has_died(behind, place):
+    async def story():
+        async with exact_cluster(3) as one:
+            keys = keys_of_one_term(one)
+            large = keys.pop(place)
+            owner, second, third = replicas_of(one, large)
+            await fall_behind(one, second if behind == "candidate" else third, large, keys[1:])
+            one.crash(owner)
+            await one.heal()
+            await check_only_the_large_one_waits(one, second, large, keys)
+            for key in keys[1:]:
+                assert await until_served(one, third, "GET", key) == bulk(b"missed")
+            await at_rest(one)
+            await one.pass_s(5)
+            assert records_at(one, second) == records_at(one, third)
+            for name in (second, third):
+                firsts = [term.wanted[0] for term in bucket_at(one, name).terms]
+                assert len(firsts) == len({*firsts}), "the parts are one term again"
+
+    run(story())
+
+
+def test_only_the_large_partition_waits_if_the_follower_that_has_it_dies():
+    """A write to the large partition that is under way waits for the copy, because only the owner has it."""
+
+    async def story():
+        async with exact_cluster(3, limits={"request_timeout_ms": 8000}) as one:
+            keys = keys_of_one_term(one)
+            large = keys.pop(1)
+            owner, second, third = replicas_of(one, large)
+            await fall_behind(one, third, large, [])
+            await one.heal()
+            partition, follower = partition_of(one, large), bucket_at(one, third)
+            await one.wait_until(lambda: isinstance(follower.roles[partition], Following))
+            one.cut(second)
+            write = asyncio.ensure_future(call(one, owner, "HSET", large, "missed", 2))
+            await one.pass_s(0.05)
+            one.crash(second)
+            waits = asyncio.ensure_future(check_only_the_large_one_waits(one, owner, large, keys))
+            assert await write == b":0\r\n"
+            assert records_at(one, owner) == records_at(one, third)
+            await waits
+
+    run(story())

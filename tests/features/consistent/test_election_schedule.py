@@ -1,0 +1,135 @@
+"""Exact buckets without requests, or without a majority, take no time of their nodes."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+import pytest
+
+from sadik.features.consistent.bucket import ExactBucket
+from sadik.features.consistent.election import Election
+from sadik.features.consistent.following import Following
+from sadik.features.consistent.messages import End
+from sadik.features.consistent.sessions import ReplicaSession
+from sadik.node.buckets.registry import BucketProperties
+from sadik.sim.files import SimFiles
+from tests.api.resp_node import OK, bulk
+from tests.features.consistent.stories import (
+    at_rest,
+    bucket_at,
+    call,
+    exact_cluster,
+    partition_of,
+    replicas_of,
+    term_of,
+    until_served,
+)
+from tests.node.cluster import run
+
+
+@pytest.fixture
+def work(monkeypatch):
+    """Counts the ticks, the elections and the messages of all exact buckets."""
+    counts = Counter()
+
+    def count(owner, method, name):
+        shipped = getattr(owner, method)
+
+        def counted(*arguments):
+            counts[name] += 1
+            return shipped(*arguments)
+
+        monkeypatch.setattr(owner, method, counted)
+
+    count(ExactBucket, "on_tick", "ticks")
+    count(Election, "run", "elections")
+    count(ReplicaSession, "send", "messages")
+    return counts
+
+
+@pytest.mark.parametrize(
+    ("nodes", "n", "down"), [(1, 1, 0), (3, 3, 0), (5, 3, 0), (3, 3, 1), (2, 2, 1), (3, 3, 2), (5, 5, 3)]
+)
+def test_a_bucket_without_requests_does_nothing_and_wakes_up(nodes, n, down, work):
+    async def story():
+        async with exact_cluster(nodes, n=n, engine="log") as one:
+            assert await call(one, "n1", "SET", "k", "v") == OK
+            gone = one.names[nodes - down :]
+            for name in gone:
+                one.crash(name)
+            await one.pass_s(8)
+            work.clear()
+            await one.pass_s(5)
+            assert not work
+            for name in gone:
+                await one.restart(name, agreed=False)
+            await at_rest(one, within_s=5)
+            assert await call(one, "n1", "GET", "k") == bulk(b"v")
+
+    run(story())
+
+
+def test_an_election_that_fails_again_and_again_becomes_rare(work):
+    async def story():
+        async with exact_cluster(3, engine="log") as one:
+            assert await call(one, "n1", "SET", "k", "v") == OK
+            one.crash("n2")
+            one.crash("n3")
+            await one.restart("n2", files=SimFiles())
+            await one.pass_s(12)
+            work.clear()
+            await one.pass_s(12)
+            assert 0 < work["elections"] <= 2 * 4
+            await one.restart("n3")
+            assert await until_served(one, "n2", "GET", "k", within_s=2) == bulk(b"v")
+
+    run(story())
+
+
+def test_a_node_holds_few_elections_at_once_and_each_bucket_gets_its_turn():
+    async def story():
+        async with exact_cluster(3, engine="log") as one:
+            for number in range(15):
+                await one.node("n1").bucket_changes.set_properties(
+                    b"b%d" % number, BucketProperties(consistent=True)
+                )
+            for name in one.names:
+                await one.stop(name)
+            one.delay = lambda: 0.01
+            for name in one.names:
+                await one.restart(name, agreed=False)
+            nodes = [one.node(name).exact.buckets.values() for name in one.names]
+            at_once = set()
+
+            def are_served():
+                at_once.update(sum(len(bucket.elections) for bucket in buckets) for buckets in nodes)
+                return all(None not in bucket.places() for buckets in nodes for bucket in buckets)
+
+            await one.wait_until(are_served, within_s=3)
+            assert max(at_once) == 4
+
+    run(story())
+
+
+def test_a_follower_hears_that_it_is_dropped_once_the_link_has_room(monkeypatch):
+    """The follower would send its requests to a node that is no owner any more."""
+    send = ReplicaSession.send
+
+    async def story():
+        async with exact_cluster(3) as one:
+            follower, partition = bucket_at(one, replicas_of(one, b"k")[1]), partition_of(one, b"k")
+            following = follower.roles[partition]
+            assert isinstance(following, Following)
+            for name in one.names:
+                monkeypatch.setattr(bucket_at(one, name), "_may_elect", lambda: False)
+            with monkeypatch.context() as full:
+                full.setattr(
+                    ReplicaSession, "send", lambda talk, it: not isinstance(it, End) and send(talk, it)
+                )
+                term_of(one, b"k").close("a test")
+                await one.pass_s(0.2)
+                assert follower.roles[partition] is following
+            await one.pass_s(0.2)
+            assert follower.roles[partition] is None
+
+    run(story())

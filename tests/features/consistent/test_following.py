@@ -1,0 +1,91 @@
+"""A follower takes rounds in order, and only from the owner that it has promised to."""
+
+from __future__ import annotations
+
+from sadik.features.consistent import following
+from sadik.features.consistent.messages import End, Join, Origin
+from sadik.features.consistent.voting import NOWHERE, Ballot
+from tests.api.resp_node import OK, bulk
+from tests.features.consistent.stories import (
+    UNKNOWN,
+    at_rest,
+    bucket_at,
+    call,
+    exact_cluster,
+    partition_of,
+    records_at,
+    replicas_of,
+    term_of,
+    until_served,
+)
+from tests.node.cluster import BUCKET, run
+
+
+def test_a_follower_that_misses_a_round_leaves_and_catches_up():
+    async def story():
+        async with exact_cluster(3) as one:
+            owner, second, _ = replicas_of(one, b"k")
+            talk = term_of(one, b"k")._followers[second].session
+            talk.send = lambda message: delattr(talk, "send") or True
+            assert await call(one, owner, "SET", "k", "lost on the way") == OK
+            assert await call(one, owner, "SET", "{k}2", "v") == OK
+            await at_rest(one)
+            assert records_at(one, second) == records_at(one, owner)
+
+    run(story())
+
+
+def test_an_invitation_under_an_old_ballot_is_refused():
+    async def story():
+        async with exact_cluster(3) as one:
+            heard, old = [], NOWHERE._replace(ballot=Ballot(0, "n1", 0))
+            role = bucket_at(one, "n2").roles[0]
+            bucket_at(one, "n1").sessions.begin("n2", heard.append).send(
+                Join(BUCKET, 1, old, [Origin(0, old, 0)])
+            )
+            await one.wait_until(lambda: bool(heard))
+            assert heard == [End("this replica has promised to a higher ballot", is_outbid=True)]
+            assert bucket_at(one, "n2").roles[0] is role
+
+    run(story())
+
+
+def test_no_write_is_acknowledged_before_a_majority_has_synced_it():
+    async def story():
+        async with exact_cluster(3, engine="log", storage={"sync": "always"}) as one:
+            owner, second, third = replicas_of(one, b"k")
+            one.lives[second].worker.delay_s = 1.5
+            assert await call(one, owner, "SET", "k", "1") == OK
+            one.lives[third].worker.delay_s = 1.5
+            assert UNKNOWN in await call(one, owner, "SET", "k", "2")
+            one.lives[second].worker.delay_s = one.lives[third].worker.delay_s = 0
+            assert await until_served(one, owner, "GET", "k") == bulk(b"2")
+
+    run(story())
+
+
+def test_a_replica_that_comes_back_compares_only_the_partitions_that_have_changed(monkeypatch):
+    async def story():
+        async with exact_cluster(3) as one:
+            await call(one, "n1", "MSET", *range(200))
+            last = replicas_of(one, b"k")[-1]
+            await at_rest(one)
+            await one.isolate(last)
+            await at_rest_without(one, last)
+            await until_served(one, replicas_of(one, b"k")[0], "SET", "k", "v")
+            compared, begin = set(), following.CopyReceiver
+
+            def watched(hard_state, partitions, stand_of):
+                if hard_state is bucket_at(one, last).hard_state:
+                    compared.update(partitions)
+                return begin(hard_state, partitions, stand_of)
+
+            monkeypatch.setattr(following, "CopyReceiver", watched)
+            await one.heal()
+            await at_rest(one)
+            assert compared == {partition_of(one, b"k")}
+
+    async def at_rest_without(one, name):
+        await one.wait_until(lambda: not bucket_at(one, name).terms)
+
+    run(story())

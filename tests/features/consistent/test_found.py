@@ -1,0 +1,263 @@
+"""Stories of bugs that the simulator's profile ``exact`` has found, and of their kin."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+
+import pytest
+
+from sadik.errors import StorageFull
+from sadik.features.consistent.messages import Compare
+from sadik.features.consistent.records import Clear
+from sadik.features.consistent.sessions import ReplicaSession
+from sadik.node.data.store import Store
+from sadik.sim.files import SimFiles
+from tests.api.resp_node import OK, bulk
+from tests.features.consistent.stories import (
+    UNKNOWN,
+    accept_loss,
+    at_rest,
+    bucket_at,
+    call,
+    exact_cluster,
+    owners_of,
+    partition_of,
+    records_at,
+    replicas_of,
+    until_served,
+)
+from tests.node.cluster import cluster, run
+
+
+@pytest.mark.parametrize(("start", "count"), [(exact_cluster, 3), (cluster, 3), (cluster, 1)])
+@pytest.mark.parametrize(
+    ("add", "length"), [("'RPUSH', KEYS[1], 'v'", "LLEN"), ("'XADD', KEYS[1], '*', 'f', 'v'", "XLEN")]
+)
+def test_a_script_stores_the_first_element_of_a_list_or_a_stream(start, count, add, length):
+    async def story():
+        async with start(count) as one:
+            await call(one, "n1", "EVAL", f"return redis.call({add})", 1, "key")
+            assert await call(one, "n1", length, "key") == b":1\r\n"
+
+    run(story())
+
+
+def test_pops_that_wait_for_an_election_go_to_the_new_owner(caplog):
+    async def story():
+        async with exact_cluster(3) as one:
+            owner, _, third = replicas_of(one, b"k")
+            await call(one, owner, "RPUSH", "k", "a", "b", "c")
+            one.crash(owner)
+            one.delay = lambda: 0.01
+            await one.wait_until(lambda: not one.sees(third, owner))
+            replies = await asyncio.gather(*(call(one, third, "LPOP", "k", 1) for _ in range(3)))
+            assert sorted(replies) == [b"*1\r\n" + bulk(value) for value in (b"a", b"b", b"c")]
+
+    run(story())
+    assert [record.message for record in caplog.records if record.levelname == "ERROR"] == []
+
+
+def test_a_transaction_that_has_waited_for_an_owner_sees_its_own_short_lived_key():
+    async def story():
+        async with exact_cluster(3) as one:
+            _, second, third = replicas = replicas_of(one, b"k")
+            one.crash(replicas[0])
+            one.cut(third)
+            client = one.connect(second)
+            await one.wait_until(lambda: not one.sees(second, replicas[0]))
+            for words in ([b"MULTI"], [b"SET", b"k", b"v", b"PX", b"20"], [b"GET", b"k"]):
+                await client.call(*words)
+            one.loop.call_later(0.1, one.network.heal)
+            assert await client.call(b"EXEC") == b"*2\r\n" + OK + bulk(b"v")
+
+    run(story())
+
+
+def test_an_acknowledged_flush_deletes_no_later_write():
+    """The first owner stops with the request in its hands, and passes it on when it wakes up."""
+
+    async def story():
+        async with exact_cluster(3, limits={"request_timeout_ms": 5000}) as one:
+            owner, second, _ = replicas_of(one, b"k")
+            records, awake = one.node(owner).exact_records, asyncio.Event()
+            pass_on = records._pass_on
+
+            async def late(request, *arguments, **named):
+                if isinstance(request, Clear):
+                    one.cut(owner)
+                    await awake.wait()
+                return await pass_on(request, *arguments, **named)
+
+            records._pass_on = late
+            flushed = await call(one, second, "FLUSHDB")
+            assert await until_served(one, second, "SET", "k", "later") == OK
+            await one.heal()
+            await at_rest(one)
+            awake.set()
+            await one.pass_s(0.5)
+            assert UNKNOWN in flushed or await call(one, second, "GET", "k") == bulk(b"later")
+
+    run(story())
+
+
+def test_one_start_with_accept_loss_is_enough_whatever_follows():
+    async def story():
+        async with exact_cluster(3, engine="log", storage={"sync": "always"}) as one:
+            life = bucket_at(one, "n2").hard_state.incarnation
+            await one.stop("n2")
+            accept_loss(one, "n2", True)
+            await one.open("n2")
+            one.crash("n2").power_cut(random.Random(1), "none")
+            accept_loss(one, "n2", False)
+            await one.restart("n2")
+            assert bucket_at(one, "n2").hard_state.incarnation != life
+
+    run(story())
+
+
+def test_a_start_with_accept_loss_fails_if_the_disk_does_not_take_the_new_life(monkeypatch):
+    def refuse(*arguments):
+        raise StorageFull("the disk is full")
+
+    async def story():
+        async with exact_cluster(3, engine="log") as one:
+            await one.stop("n2")
+            accept_loss(one, "n2", True)
+            with monkeypatch.context() as patch:
+                patch.setattr(Store, "store_step", refuse)
+                with pytest.raises(StorageFull):
+                    await one.open("n2")
+
+    run(story())
+
+
+def test_a_follower_whose_question_is_not_sent_catches_up(monkeypatch):
+    send, refused = ReplicaSession.send, []
+
+    def refuse_once(talk, message):
+        if isinstance(message, Compare) and not message.positions and not refused:
+            refused.append(message)
+            return False
+        return send(talk, message)
+
+    async def story():
+        async with exact_cluster(3) as one:
+            owner, _, third = replicas_of(one, b"k")
+            await one.isolate(third)
+            assert await call(one, owner, "SET", "k", "v") == OK
+            monkeypatch.setattr(ReplicaSession, "send", refuse_once)
+            await one.heal()
+            await at_rest(one)
+            assert refused
+            assert records_at(one, third) == records_at(one, owner)
+
+    run(story())
+
+
+@pytest.mark.parametrize(
+    ("before", "meanwhile", "runs"),
+    [
+        ("", "SET k v, DEL k", False),
+        ("", "SET k v PX 10", False),
+        ("", "SET k v, FLUSHDB", False),
+        ("INCR k", "INCR k, DECR k", False),
+        ("SADD k a", "SADD k b, SREM k b", False),
+        ("SET k v", "FLUSHDB", False),
+        ("SET k v PX 300", "", False),
+        ("SET k v PX 10", "", True),
+        ("SET k v, DEL k", "", True),
+        ("SET k v", "GET k, SET {k}2 v, SET k w NX", True),
+    ],
+)
+def test_watch_notices_each_change_also_one_that_was_taken_back(before, meanwhile, runs):
+    async def story():
+        async with exact_cluster(3) as one:
+            owner, second, _ = replicas_of(one, b"k")
+            client = one.connect(second)
+            for commands, wait_s, last in ((before, 0.05, b"WATCH k"), (meanwhile, 3, b"MULTI")):
+                for command in filter(None, commands.split(", ")):
+                    await call(one, owner, *command.split())
+                await one.pass_s(wait_s)
+                assert await client.call(*last.split()) == OK
+            await client.call(b"SET", b"k", b"mine")
+            assert await client.call(b"EXEC") == (b"*1\r\n" + OK if runs else b"*-1\r\n")
+
+    run(story())
+
+
+def test_no_request_goes_to_a_replica_that_has_only_a_link(monkeypatch):
+    async def story():
+        async with exact_cluster(4) as one:
+            first, second, _ = replicas = replicas_of(one, b"k")
+            (outsider,) = {*one.names} - {*replicas}
+            one.crash(first)
+            await one.wait_until(lambda: not one.sees(outsider, first))
+            bucket = bucket_at(one, outsider)
+            with monkeypatch.context() as patch:
+                patch.setattr(bucket.sessions.peers, "is_up", lambda node: True)
+                bucket.on_change()
+                assert bucket.places()[partition_of(one, b"k")] == second
+
+    run(story())
+
+
+@pytest.mark.parametrize("place", [0, 1])
+def test_a_read_of_two_collections_in_one_slot_sees_one_state(place):
+    async def story():
+        async with exact_cluster(3) as one:
+            replicas, rng = replicas_of(one, b"k"), random.Random(1)
+            await call(one, replicas[0], "SADD", "{k}a", "x")
+            one.delay = lambda: rng.uniform(0, 0.004)
+
+            async def move():
+                for source, target in [("{k}a", "{k}b"), ("{k}b", "{k}a")] * 20:
+                    assert await call(one, replicas[0], "SMOVE", source, target, "x") == b":1\r\n"
+
+            moves, seen = asyncio.ensure_future(move()), set()
+            while not moves.done():
+                seen.add(await call(one, replicas[place], "SUNION", "{k}a", "{k}b"))
+            await moves
+            assert seen == {b"*1\r\n" + bulk(b"x")}
+
+    run(story())
+
+
+def test_a_wiped_replica_that_knows_few_members_founds_no_partition():
+    async def story():
+        async with exact_cluster(3, engine="log") as one:
+            await call(one, "n1", "SET", "k", "v")
+            one.crash("n3")
+            node = await one.restart("n3", files=SimFiles(), agreed=False)
+            node.exact.on_tick = lambda now_ns: None
+            await one.wait_until(lambda: one.is_agreed() and node.exact.buckets)
+            await one.isolate("n3")
+            node.exact.members = lambda: {"n3"}
+            del node.exact.on_tick
+            await one.pass_s(5)
+            assert bucket_at(one, "n3").terms == []
+
+    run(story())
+
+
+@pytest.mark.parametrize("cut_from", [(1, 2), (1,)], ids=["both other replicas", "the next owner"])
+@pytest.mark.parametrize("command", ["INCR k", "SET k 1", "HSET k f v"])
+def test_a_node_that_is_no_replica_avoids_a_replica_without_an_owner(cut_from, command):
+    async def story():
+        async with exact_cluster(4) as one:
+            replicas = replicas_of(one, b"k")
+            (outsider,) = {*one.names} - {*replicas}
+            await one.isolate(replicas[0], *replicas[1:])
+            await one.wait_until(lambda: owners_of(one, b"k") == [replicas[1]])
+            one.network.heal()
+            one.cut(replicas[0], *(replicas[place] for place in cut_from))
+            await one.pass_s(3)
+            for _ in range(10):
+                assert not (await call(one, outsider, *command.split())).startswith(b"-")
+                await one.pass_s(0.7)
+            await one.heal()
+            await at_rest(one)
+            await one.pass_s(6)
+            assert bucket_at(one, outsider).places()[partition_of(one, b"k")] == replicas[0]
+
+    run(story())

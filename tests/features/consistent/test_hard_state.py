@@ -1,0 +1,73 @@
+"""The state of a replica over restarts."""
+
+from __future__ import annotations
+
+import pytest
+
+from sadik.errors import ProtocolError, StorageFull
+from sadik.features.consistent.voting import MIXED, SOUND, Ballot
+from sadik.node.data.items import EXCHANGE, encode_items
+from tests.features.consistent.stories import at_rest, bucket_at, call, exact_cluster
+from tests.node.cluster import run
+
+
+def state_of(hard_state):
+    return (
+        hard_state.incarnation,
+        list(hard_state.promised),
+        [one.position for one in hard_state.cursors],
+        list(hard_state.conditions),
+    )
+
+
+def test_a_killed_replica_knows_its_promises_and_positions():
+    async def story():
+        async with exact_cluster(3, engine="log") as one:
+            for number in range(40):
+                await call(one, "n1", "SET", number, "v")
+            await at_rest(one)
+            hard_state = bucket_at(one, "n2").hard_state
+            hard_state.promise([3], Ballot(99, "n3", 7))
+            hard_state.lower([4], MIXED)
+            hard_state.save()
+            before = state_of(hard_state)
+            one.crash("n2")
+            one.cut("n2")
+            await one.restart("n2", agreed=False)
+            assert state_of(bucket_at(one, "n2").hard_state) == before
+
+    run(story())
+
+
+def test_a_step_that_the_engine_refuses_changes_no_position(monkeypatch):
+    async def story():
+        async with exact_cluster(1) as one:
+            hard_state = bucket_at(one, "n1").hard_state
+            stand, before = hard_state.cursors[0], state_of(hard_state)
+
+            def refuse(*arguments):
+                raise StorageFull("no room")
+
+            with monkeypatch.context() as patch:
+                patch.setattr(one.node("n1").engine, "write_step", refuse)
+                with pytest.raises(StorageFull):
+                    hard_state.append(stand, stand.stamp + 1, None, [], ((),))
+                with pytest.raises(StorageFull):
+                    hard_state.adopt(
+                        None, [bytes(16)], {0: hard_state.new_cursor(stand.position._replace(stamp=1))}
+                    )
+            assert state_of(hard_state) == before
+            assert set(hard_state.conditions) == {SOUND}
+
+    run(story())
+
+
+def test_an_invalid_version_set_is_refused():
+    async def story():
+        async with exact_cluster(1) as one:
+            with pytest.raises(ProtocolError, match="invalid version set"):
+                bucket_at(one, "n1").hard_state.batch_of(
+                    encode_items([(bytes(16), b"\x010\x00\x01k", b"?")], EXCHANGE)
+                )
+
+    run(story())

@@ -1,0 +1,135 @@
+"""An acknowledged write is at the owner and at one follower. The owner goes, and the follower has trouble."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from sadik.errors import CorruptRecord
+from sadik.features.consistent import copying
+from sadik.features.consistent.following import Following
+from sadik.features.consistent.messages import Compare
+from sadik.features.consistent.sessions import ReplicaSession
+from sadik.features.consistent.voting import MIXED, SOUND
+from sadik.sim.files import SimFiles
+from tests.api.resp_node import OK, bulk
+from tests.features.consistent.stories import (
+    accept_loss,
+    at_rest,
+    bucket_at,
+    call,
+    exact_cluster,
+    partition_of,
+    records_at,
+    replicas_of,
+    until_served,
+)
+from tests.node.cluster import run
+
+
+def active_segment(disk):
+    return max(path for path in disk.paths() if "/log/" in path and path.endswith(".segment"))
+
+
+@pytest.mark.parametrize(("sync", "twelfth"), [("interval", 11), *(("always", one) for one in range(12))])
+def test_rot_in_the_last_write_of_a_log_is_not_taken_for_a_torn_end(sync, twelfth):
+    """The follower would go back to its position before, and make a majority with the third replica."""
+
+    async def story():
+        async with exact_cluster(3, engine="log", storage={"sync": sync}) as one:
+            owner, second, third = replicas_of(one, b"k")
+            assert await call(one, owner, "SET", "k", "old") == OK
+            await at_rest(one)
+            await one.isolate(third)
+            await one.pass_s(4)
+            disk = one.disks[second]
+            path = active_segment(disk)
+            start = len(disk.content(path))
+            assert await call(one, owner, "SET", "k", "new") == OK
+            stop = disk.content(path).rindex(b"new") + 3
+            await one.pass_s(1.5)
+            one.crash(owner)
+            one.crash(second)
+            disk.flip(path, start + (stop - start) * (2 * twelfth + 1) // 24, 1)
+            one.network.heal()
+            try:
+                await one.restart(second, agreed=False)
+            except CorruptRecord:
+                # The position itself is unreadable.
+                disk.kill()
+                accept_loss(one, second, True)
+                await one.restart(second, agreed=False)
+            await one.pass_s(3)
+            assert await call(one, third, "GET", "k") != bulk(b"old")
+            await one.restart(owner)
+            assert await until_served(one, third, "GET", "k", within_s=30) == bulk(b"new")
+
+    run(story())
+
+
+async def lose_the_owner_in_a_copy(one, monkeypatch, pages):
+    """The second replica joins again, and the owner loses its disk after some pages of the comparison.
+
+    The third replica lacks an acknowledged write, and the owner does not know yet that it is cut off.
+    Returns the condition of the second replica's copy.
+    """
+    owner, second, third = replicas_of(one, b"k")
+    partition, bucket = partition_of(one, b"k"), bucket_at(one, second)
+    for number in range(8):
+        assert await call(one, owner, "SET", f"{{k}}{number}", "old") == OK
+    await at_rest(one)
+    # After a slow round the owner sends each write at once.
+    one.delay = lambda: 0.003
+    one.cut(third)
+    assert await call(one, owner, "SET", "k", "acknowledged") == OK
+    send, questions = ReplicaSession.send, []
+
+    def few_questions(talk, message):
+        if isinstance(message, Compare):
+            questions.append(message)
+            return len(questions) > pages or send(talk, message)
+        return send(talk, message)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(ReplicaSession, "send", few_questions)
+        bucket.roles[partition].leave("the link broke")
+        await one.pass_s(0.01)
+        pairs = [word for number in range(8) for word in (f"{{k}}{number}", "unknown")]
+        writes = [asyncio.ensure_future(call(one, owner, "MSET", *pairs))]
+        await one.wait_until(lambda: isinstance(bucket.roles[partition], Following))
+        writes.append(asyncio.ensure_future(call(one, owner, "MSET", *pairs)))
+        await one.pass_s(0.1)
+        assert len(questions) > pages
+        one.crash(owner)
+    for write in writes:
+        write.cancel()
+    condition = bucket.hard_state.conditions[partition]
+    one.network.heal()
+    await one.restart(owner, files=SimFiles())
+    await at_rest(one)
+    assert await call(one, third, "GET", "k") == bulk(b"acknowledged")
+    assert records_at(one, owner) == records_at(one, second) == records_at(one, third)
+    return condition
+
+
+def test_a_follower_stays_sound_while_it_copies_and_the_owner_writes(monkeypatch):
+    async def story():
+        async with exact_cluster(3, engine="log", peers={"peer_timeout_ms": 1500}) as one:
+            assert await lose_the_owner_in_a_copy(one, monkeypatch, pages=0) == SOUND
+            assert await call(one, "n1", "MGET", "{k}0", "{k}7") == b"*2\r\n" + 2 * bulk(b"old")
+            assert not any(one.node(name).exact.counts.salvaged for name in one.lives)
+
+    run(story())
+
+
+def test_a_salvage_keeps_the_acknowledged_writes_of_a_mixed_copy(monkeypatch):
+    monkeypatch.setattr(copying, "PAGE_RECORDS", 2)
+    monkeypatch.setattr(copying, "HELD_BYTES", 0)
+
+    async def story():
+        async with exact_cluster(3, engine="log", peers={"peer_timeout_ms": 1500}) as one:
+            assert await lose_the_owner_in_a_copy(one, monkeypatch, pages=2) == MIXED
+            assert any(one.node(name).exact.counts.salvaged for name in one.lives)
+
+    run(story())

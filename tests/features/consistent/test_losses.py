@@ -1,0 +1,138 @@
+"""A partition that has lost all of its copies is not taken for a new one."""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import replace
+
+import pytest
+
+from sadik.features.consistent.hard_state import LOSS_SHOWN_MS
+from sadik.node.buckets.registry import BucketProperties
+from sadik.sim.files import SimFiles
+from tests.api.node_reports import overview_of
+from tests.features.consistent.stories import (
+    at_rest,
+    bucket_at,
+    call,
+    exact_cluster,
+    partition_of,
+    replicas_of,
+    until_served,
+)
+from tests.node.cluster import BUCKET, cluster, run
+
+
+def emptied(one):
+    """The partitions of which some node says that they have begun empty."""
+    losses = [loss for name in one.lives for loss in bucket_at(one, name).hard_state.recent_losses()]
+    return sorted(partition for loss in losses if loss.is_total for partition in loss.partitions)
+
+
+def key_apart_from(one, name):
+    return next(key for number in range(99) if name not in replicas_of(one, key := b"%d" % number))
+
+
+async def wipe(one, names):
+    for name in names:
+        one.crash(name)
+    for name in names:
+        await one.restart(name, files=SimFiles(), agreed=False)
+    await at_rest(one)
+
+
+@pytest.mark.parametrize(("nodes", "n"), [(2, 1), (4, 3), (5, 3)])
+def test_the_loss_of_all_copies_is_counted_and_remembered_for_a_day(nodes, n, caplog):
+    async def story():
+        async with exact_cluster(nodes, n=n, engine="log") as one:
+            key = key_apart_from(one, "n1")
+            assert await call(one, "n1", "INCR", key) == b":1\r\n"
+            assert emptied(one) == []
+            losers, wanted = replicas_of(one, key), bucket_at(one, "n1").wanted
+            await wipe(one, losers)
+            assert await until_served(one, "n1", "INCR", key) == b":1\r\n"
+            lost = [partition for partition, replicas in enumerate(wanted) if {*replicas} == {*losers}]
+            assert emptied(one) == lost
+            assert sum(one.node(name).exact.counts.salvaged for name in losers) >= len(lost)
+            for name in losers:
+                one.crash(name)
+                await one.restart(name)
+            await at_rest(one)
+            assert emptied(one) == lost
+            one.set_clocks(LOSS_SHOWN_MS / 3_600_000)
+            assert emptied(one) == []
+
+    with caplog.at_level(logging.WARNING, "sadik.exact"):
+        run(story())
+    assert "have lost all of their copies" in caplog.text
+
+
+def test_the_doctor_names_the_partitions_that_have_lost_data():
+    async def story():
+        async with exact_cluster(4, engine="log") as one:
+            wanted = bucket_at(one, "n1").wanted
+            await wipe(one, ["n2", "n3", "n4"])
+            made = [overview_of(one, name) for name in one.names]
+            await one.pass_s(3)
+            document = await made[0].document()
+            (bucket,) = document["exact"]
+            assert bucket["emptied"] == [number for number, nodes in enumerate(wanted) if "n1" not in nodes]
+            assert bucket["salvaged"] == [number for number, nodes in enumerate(wanted) if "n1" in nodes]
+            lost, doubted = (it["text"] for it in document["troubles"] if "consistent bucket 0" in it["text"])
+            assert lost.startswith(
+                f"Strongly consistent bucket 0 has lost all keys in partitions {bucket['emptied'][0]}"
+            )
+            assert "may have lost acknowledged writes in partitions" in doubted
+            for overview in made:
+                overview.stop()
+
+    run(story())
+
+
+def test_a_member_that_has_lost_its_own_disk_earlier_has_heard_of_the_partitions_again():
+    async def story():
+        async with exact_cluster(2, n=1, engine="log") as one:
+            key = key_apart_from(one, "n2")
+            await wipe(one, ["n2"])
+            assert partition_of(one, key) not in emptied(one)
+            await one.pass_s(5)
+            one.crash("n2")
+            await one.restart("n2")
+            one.configs["n1"] = replace(one.configs["n1"], seed_nodes=(one.configs["n2"].peer,))
+            await wipe(one, ["n1"])
+            assert partition_of(one, key) in emptied(one)
+
+    run(story())
+
+
+def test_a_bucket_that_is_removed_and_made_again_has_lost_nothing():
+    async def story():
+        async with exact_cluster(4, engine="log") as one:
+            for name in ("n2", "n3"):
+                assert await call(one, "n1", "INCR", "k") == b":1\r\n"
+                one.delay = lambda: 0.003
+                await one.node(name).bucket_changes.remove(BUCKET)
+                await one.node(name).bucket_changes.set_properties(BUCKET, BucketProperties(consistent=True))
+                await at_rest(one)
+            assert not any(one.node(name).exact.counts.salvaged for name in one.names)
+
+    run(story())
+
+
+def test_a_new_bucket_has_lost_nothing_if_its_first_elections_fail():
+    async def story():
+        async with cluster(3, engine="log") as one:
+            one.delay = lambda: 0.02
+            node = one.node("n1")
+            node.buckets.set_properties(BUCKET, BucketProperties(consistent=True), node.store.stamp_above(0))
+            hard_state = bucket_at(one, "n1").hard_state
+            await one.wait_until(lambda: any(ballot.number for ballot in hard_state.promised))
+            await one.pass_s(0.03)
+            for name in one.names:
+                one.crash(name)
+            for name in one.names:
+                await one.restart(name, agreed=False)
+            await at_rest(one)
+            assert not any(bucket_at(one, name).hard_state.losses for name in one.names)
+
+    run(story())

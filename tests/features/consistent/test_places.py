@@ -1,0 +1,65 @@
+"""The routes and the stored table follow each change of owners, although only changed partitions are read."""
+
+from __future__ import annotations
+
+import random
+from copy import deepcopy
+
+import pytest
+
+from sadik.features.consistent.hard_state import stored_states
+from sadik.features.consistent.places import Places
+from tests.features.consistent.stories import at_rest, bucket_at, call, exact_cluster
+from tests.node.cluster import run
+
+
+def check_against_a_new_computation(one, name):
+    bucket = bucket_at(one, name)
+    kept, new = bucket._places, Places(bucket)
+    new.down, new._via, new._avoided = kept.down, dict(kept._via), deepcopy(kept._avoided)
+    new.on_layout()
+    for is_passed in (False, True):
+        assert kept.current(is_passed) == new.current(is_passed)
+    hard_state = bucket.hard_state
+    hard_state.save()
+    stored = stored_states(dict(hard_state.store.engine.system_items()), hard_state.bucket.space)
+    assert stored == {
+        partition: (cursor.position, hard_state.conditions[partition])
+        for partition, cursor in enumerate(hard_state.cursors)
+    }
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_routes_and_table_are_right_at_each_moment_of_failures_and_returns(seed):
+    async def story():
+        rng = random.Random(seed)
+        async with exact_cluster(5, engine="log") as one:
+
+            async def watch(names):
+                for _ in range(40):
+                    await one.pass_s(rng.choice((0.001, 0.01, 0.05, 0.2)))
+                    check_against_a_new_computation(one, rng.choice(names))
+
+            for _ in range(2):
+                await call(one, rng.choice(one.names), "SET", rng.random(), "v")
+                gone = rng.sample(one.names, rng.randint(1, 2))
+                for name in gone:
+                    one.crash(name)
+                await watch([name for name in one.names if name not in gone])
+                for name in gone:
+                    await one.restart(name, agreed=False)
+                await watch(one.names)
+                await at_rest(one)
+
+    run(story())
+
+
+def test_routes_stay_the_same_object_while_no_place_changes():
+    async def story():
+        async with exact_cluster(4) as one:
+            bucket = bucket_at(one, "n1")
+            before = bucket.places()
+            bucket.on_news()
+            assert bucket.places() is before
+
+    run(story())

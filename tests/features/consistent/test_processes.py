@@ -1,0 +1,52 @@
+"""An exact bucket keeps its keys and serves while nodes change their numbers of processes."""
+
+from __future__ import annotations
+
+import pytest
+
+from sadik.api.supervision.arrangement import is_spare
+from sadik.ids import node_of, process_number
+from tests.features.consistent.stories import at_rest, bucket_at, call, counting, exact_cluster, records_at
+from tests.features.processes.stories import KEYS, arrange, arrangement_of, fill, step, values
+from tests.node.cluster import run
+
+
+async def end_spare(one, node, count):
+    """End the processes that are no longer wanted, and delete their directories, as the supervisor does."""
+    spare = [name for name in one.lives if node_of(name) == node and process_number(name) > count]
+    for name in spare:
+        await one.wait_until(lambda name=name: is_spare(one.node(name)), f"{name} holds nothing", 60)
+        one.crash(name)
+        del one.disks[name]
+    arrangement = arrangement_of(one, node, count)
+    for _ in range(100):
+        if one.node(node).members.present().isdisjoint(spare):
+            return
+        await step(one, node, arrangement)
+    raise AssertionError(f"{spare} are still members")
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_keys_stay_and_counters_count_while_the_number_of_processes_changes(nodes):
+    async def story():
+        async with exact_cluster(nodes, engine="log") as one:
+            await fill(one)
+            await call(one, "n1", "SADD", "set", *range(20))
+            for count in (3, 2, 1, 2):
+                one.crash("n1")
+                await one.restart("n1")
+                async with counting(one, ["n1"], [b"a", b"b", b"c"]):
+                    await arrange(one, n1=count)
+                    await end_spare(one, "n1", count)
+                await at_rest(one)
+                assert await values(one) == [b"v"] * len(KEYS)
+                assert await call(one, "n1", "SCARD", "set") == b":20\r\n"
+                for key in "abc":
+                    assert await call(one, "n1", "DEL", key) == b":1\r\n"
+                for wanted in bucket_at(one, "n1").wanted:
+                    assert len({*map(node_of, wanted)}) == len(wanted) == nodes
+                await one.pass_s(5)
+                await one.collect(0)
+                assert sum(len(records_at(one, name)) for name in one.lives) == nodes * (len(KEYS) + 21)
+
+    run(story())

@@ -1,0 +1,89 @@
+"""Rules of safety whose states the seeds of the simulator seldom reach. A planted bug breaks each test."""
+
+from __future__ import annotations
+
+from sadik.errors import StorageFull
+from sadik.features.consistent.following import Following
+from sadik.features.consistent.hard_state import HardState
+from tests.api.resp_node import OK
+from tests.features.consistent.stories import (
+    at_rest,
+    bucket_at,
+    call,
+    change_layout,
+    exact_cluster,
+    partition_of,
+    records_at,
+    replicas_of,
+)
+from tests.node.cluster import run
+
+
+def test_an_owner_that_is_cut_off_answers_no_read():
+    async def story():
+        async with exact_cluster(3) as one:
+            owner = replicas_of(one, b"k")[0]
+            assert await call(one, owner, "SET", "k", "old") == OK
+            await at_rest(one)
+            one.cut(owner)
+            assert (await call(one, owner, "GET", "k")).startswith(b"-UNAVAILABLE")
+
+    run(story())
+
+
+def test_old_and_new_voters_decide_together_in_between(monkeypatch):
+    append, changes = HardState.append, []
+
+    def noted(self, stand, stamp, batch, removed, voters):
+        if voters is not None:
+            changes.append((stand.voters, voters))
+        append(self, stand, stamp, batch, removed, voters)
+
+    async def story():
+        async with exact_cluster(5, spares=2) as one:
+            monkeypatch.setattr(HardState, "append", noted)
+            await change_layout(one, ("join", "n4"), ("join", "n5"), ("leave", "n1"), ("leave", "n2"))
+            await at_rest(one, within_s=100)
+
+    run(story())
+    assert changes
+    assert all(set(before) & set(after) for before, after in changes)
+
+
+def test_a_follower_that_lacks_records_confirms_no_write(monkeypatch):
+    async def story():
+        async with exact_cluster(3) as one:
+            owner, second, third = replicas_of(one, b"k")
+            await one.isolate(third)
+            assert await call(one, owner, "SET", "k", "1") == OK
+            monkeypatch.setattr(Following, "_compare", lambda self: None)
+            await one.heal()
+            roles = bucket_at(one, third).roles
+            await one.wait_until(lambda: isinstance(roles[partition_of(one, b"k")], Following))
+            await one.pass_s(0.1)
+            one.cut(second)
+            assert (await call(one, owner, "SET", "k", "2")).startswith(b"-UNAVAILABLE")
+
+    run(story())
+
+
+def test_a_replica_has_the_records_of_its_position_after_a_crash(monkeypatch):
+    async def story():
+        async with exact_cluster(3, engine="log") as one:
+            owner, second, _ = replicas_of(one, b"k")
+            engine = one.node(second).engine
+            write_step = engine.write_step
+
+            def without_records(batch, removed, system):
+                if batch is not None:
+                    raise StorageFull("no room")
+                return write_step(batch, removed, system)
+
+            monkeypatch.setattr(engine, "write_step", without_records)
+            assert await call(one, owner, "SET", "k", "1") == OK
+            one.crash(second)
+            await one.restart(second)
+            await at_rest(one)
+            assert records_at(one, second) == records_at(one, owner)
+
+    run(story())

@@ -1,0 +1,152 @@
+"""Metrics, the overview and can-stop show the state of exact buckets."""
+
+from __future__ import annotations
+
+from sadik.api.overview.health import health_of
+from sadik.errors import Unavailable
+from sadik.features.consistent.report import (
+    ReplicaState,
+    RoleSummary,
+    ownership_of,
+    summarize_roles,
+    without_majority,
+)
+from sadik.features.consistent.voting import NO_BALLOT, Ballot, Position, Voter
+from sadik.features.operations.stop_check import losses, non_voters
+from sadik.node.buckets.registry import BucketProperties
+from tests.api.node_reports import by_name, overview_of, scraped
+from tests.features.consistent.stories import at_rest, bucket_at, call, exact_cluster
+from tests.node.cluster import BUCKET, run
+
+NAMES = ("partitions_owned", "partitions_without_majority", "takeovers_total", "salvaged_partitions_total")
+
+
+def figures(one, name):
+    found = scraped(one, name)
+    return [found[f"sadik_exact_{metric}",] for metric in NAMES]
+
+
+def test_partition_has_a_majority_if_any_node_knows_its_owner():
+    standings = [
+        RoleSummary(b"b", bytes([0b0000_0011, 0]), 0, 0, 0),
+        RoleSummary(b"b", bytes([0b1111_0010, 0b10]), 0, 0, 0),
+        RoleSummary(b"a", b"\xff\xff", 0, 0, 0),
+    ]
+    assert without_majority(standings, 10) == {b"a": [], b"b": [2, 3, 8]}
+
+
+def test_owner_is_that_of_the_newest_ballot():
+    voters = ((Voter("a", 1), Voter("b", 1), Voter("c", 1)),)
+    old, new = Ballot(1, "a", 0), Ballot(2, "b", 0)
+
+    def state(role, ballot):
+        return ReplicaState(role, ballot, Position(ballot, 5, voters), "sound", True)
+
+    assert ownership_of({}) == ("", NO_BALLOT, ())
+    assert ownership_of({"a": state("owner", old), "b": state("owner", new)}) == ("b", new, voters)
+    assert ownership_of({"a": state("owner", old), "c": state("follower", new)}).owner == "b"
+    assert ownership_of({"a": state("owner", old), "c": state("none", new)}).owner == ""
+    assert ownership_of({"b": state("candidate", new), "c": state("follower", new)}).owner == ""
+
+
+def test_metrics_follow_takeovers_and_the_loss_of_a_majority():
+    async def story():
+        async with exact_cluster(3) as one:
+            before = {name: figures(one, name) for name in one.names}
+            assert sum(owned for owned, *_ in before.values()) == 16
+            assert all(lacking == salvaged == 0 for _, lacking, _, salvaged in before.values())
+            await call(one, "n1", "SET", "k", "v")
+            one.crash("n3")
+            await at_rest(one)
+            after = [figures(one, name) for name in ("n1", "n2")]
+            assert sum(owned for owned, *_ in after) == 16
+            assert sum(it[2] for it in after) - before["n1"][2] - before["n2"][2] >= before["n3"][0] > 0
+            one.crash("n2")
+            await one.wait_until(one.is_agreed)
+            assert figures(one, "n1")[:2] == [0, 16]
+            # Both nodes come back without their data.
+            for name in ("n2", "n3"):
+                await one.restart(name)
+            await at_rest(one)
+            assert sum(figures(one, name)[3] for name in one.names) >= 16
+            one.node("n1").exact.counts.failed_elections = 7
+            assert scraped(one)["sadik_exact_failed_elections_total",] == 7
+
+    run(story())
+
+
+def test_overview_names_the_partitions_without_a_majority():
+    """Fallbacks keep plain buckets up, and do not help an exact one."""
+
+    async def story():
+        async with exact_cluster(5) as one:
+            made = {name: overview_of(one, name) for name in one.names}
+            await one.node("n1").bucket_changes.set_properties(b"a b", BucketProperties(consistent=True))
+            await one.pass_s(3)
+            document = await made["n1"].document()
+            assert document["exact"] == [{"bucket": it, "without_majority": []} for it in ("0", "a%20b")]
+            counts = [it["report"]["exact"] for it in by_name(document).values()]
+            assert [sum(it[name] for it in counts) for name in ("owned", "ownerless", "behind")] == [32, 0, 0]
+            assert not [it for it in document["troubles"] if it["level"] == "error"]
+
+            wanted = bucket_at(one, "n1").wanted
+            down = next(nodes for nodes in wanted if "n1" not in nodes)
+            lost = [number for number, nodes in enumerate(wanted) if len({*nodes} & {*down[:2]}) == 2]
+            for name in down[:2]:
+                made.pop(name).stop()
+                one.crash(name)
+            await one.pass_s(3)
+            document = await made["n1"].document()
+            assert [it["without_majority"] for it in document["exact"]] == [lost, lost]
+            worst = document["troubles"][0]
+            assert worst["level"] == "error"
+            assert worst["text"].startswith(
+                "Strongly consistent buckets 0 and a%20b have no majority in partition"
+            )
+            assert worst["text"].endswith(f" {lost[-1]}")
+            health = by_name(document)["n1"]["report"]["health"]
+            assert health["reads_refused"] == health["writes_refused"] == len(lost) / 16
+            assert health_of(one.node("n1").members.view, []).writes_refused == 0
+            for overview in made.values():
+                overview.stop()
+
+    run(story())
+
+
+def test_can_stop_counts_only_primaries_that_vote():
+    async def story():
+        async with exact_cluster(5) as one:
+            made = {name: overview_of(one, name) for name in one.names}
+            administration = one.node("n1").administration
+            administration.overview = made["n1"].document
+            wanted = bucket_at(one, "n1").wanted
+            first, second, _ = next(nodes for nodes in wanted if "n1" not in nodes)
+
+            async def refusal():
+                try:
+                    await administration.can_stop(first)
+                except Unavailable as error:
+                    return str(error)
+                return ""
+
+            await one.pass_s(4)
+            assert await refusal() == ""
+            # The node follows no owner, and its links stay up.
+            await one.node(second).exact.stop()
+            one.node(second).exact.on_tick = lambda now_ns: None
+            await one.pass_s(4)
+            assert summarize_roles(bucket_at(one, second)).behind == sum(second in nodes for nodes in wanted)
+            assert list(non_voters(await made["n1"].document())) == [second]
+            assert "bucket 0 with 1 up-to-date replica in" in await refusal()
+            assert f"{second} is not up to date in an exact bucket" in await refusal()
+            layout = one.node("n1").members.view.layout
+            assert not list(losses(first, layout, one.names, (), [(BUCKET, BucketProperties())], [second]))
+
+            made.pop(second).stop()
+            one.crash(second)
+            await one.pass_s(2)
+            assert "bucket 0 with 1 live primary replica in" in await refusal()
+            for overview in made.values():
+                overview.stop()
+
+    run(story())

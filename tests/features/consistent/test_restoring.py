@@ -1,0 +1,258 @@
+"""A restore gives an exact bucket the keys that it lacks, and leaves all others alone."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from sadik.backup import exact_copies
+from sadik.errors import InvalidRequest, Unavailable
+from sadik.features.consistent import restoring
+from sadik.kernels import digest, versions
+from sadik.node.data.items import EXCHANGE, encode_items
+from sadik.node.identity import FROM_BACKUP
+from tests.backup.stories import disk_of, exact_packets, restore_exact, restoring_at
+from tests.features.consistent.stories import (
+    at_rest,
+    bucket_at,
+    call,
+    exact_cluster,
+    owners_of,
+    records_at,
+    term_of,
+    until_served,
+)
+from tests.node.cluster import BUCKET, DIRECTORY, cluster, run
+
+MEMBERS = [b"m%02d" % number for number in range(25)]
+
+
+@pytest.fixture(autouse=True)
+def small_pieces(monkeypatch):
+    monkeypatch.setattr(exact_copies, "PACKET_RECORDS", 10)
+    monkeypatch.setattr(restoring, "_ENTRY_RECORDS", 4)
+    monkeypatch.setattr(restoring, "_PAGE_RECORDS", 7)
+
+
+async def backup_after(*commands, hours=0):
+    async with exact_cluster(1, engine="log") as one:
+        one.set_clocks(hours)
+        for words in commands:
+            assert not (await call(one, "n1", *words)).startswith(b"-")
+        return exact_packets(one)
+
+
+async def members(one, key="set"):
+    return sorted((await until_served(one, "n2", "SMEMBERS", key)).split()[2::2])
+
+
+def test_keys_that_exist_stay_although_the_backup_is_ahead_of_the_clock():
+    async def story():
+        writes = ("MSET", "{t}a", "old", "{t}b", "old"), ("INCRBY", "n", 5), ("SADD", "set", "old")
+        sent = await backup_after(*writes, ("HSET", "hash", "f", "old"), hours=5)
+        async with exact_cluster(3) as one:
+            await call(one, "n1", "SET", "{t}a", "new")
+            await call(one, "n1", "SADD", "set", "new")
+            assert await restore_exact(one, sent) == {"keys": 7, "kept": 2, "refused": 0}
+            assert await call(one, "n2", "MGET", "{t}a", "{t}b") == b"*2\r\n$3\r\nnew\r\n$3\r\nold\r\n"
+            assert await members(one) == [b"new"]
+            restored = max(map(versions.stamp_max, records_at(one, "n1").values()))
+            assert await call(one, "n2", "INCR", "n") == b":6\r\n"
+            assert await call(one, "n2", "SET", "{t}b", "later") == b"+OK\r\n"
+            assert await call(one, "n2", "HSET", "hash", "f", "later") == b":0\r\n"
+            assert term_of(one, b"hash").cursor.stamp > restored
+            await at_rest(one)
+            before = records_at(one, "n1")
+            assert (await restore_exact(one, sent, "n3"))["kept"] == 5
+            await at_rest(one)
+            assert [records_at(one, name) for name in one.names] == [before] * 3
+            # A delete must hide the elements, whose stamps are ahead.
+            await call(one, "n2", "DEL", "hash")
+            await call(one, "n2", "HSET", "hash", "g", "anew")
+            assert await call(one, "n2", "HLEN", "hash") == b":1\r\n"
+
+    run(story())
+
+
+@pytest.mark.parametrize(
+    "end", [("DEL", "set"), ("FLUSHDB",), ("PEXPIRE", "set", 1), ("SREM", "set", *range(30))]
+)
+def test_a_deleted_collection_comes_back_without_its_later_elements(end):
+    async def story():
+        sent = await backup_after(("SADD", "set", *MEMBERS), ("SREM", "set", MEMBERS[0]))
+        async with exact_cluster(3) as one:
+            await call(one, "n1", "SADD", "set", *range(30))
+            assert len(await members(one)) == 30
+            await call(one, "n1", *end)
+            await one.pass_s(0.01)
+            assert (await restore_exact(one, sent))["kept"] == 0
+            assert await members(one) == MEMBERS[1:]
+            one.crash(*owners_of(one, b"set"))
+            assert await until_served(one, next(iter(one.lives)), "SCARD", "set") == b":24\r\n"
+
+    run(story())
+
+
+def test_a_large_collection_goes_on_after_an_interruption_and_only_then():
+    async def story():
+        sent = await backup_after(("SADD", "set", *MEMBERS))
+        assert len(sent) == 3
+        async with exact_cluster(3) as one:
+            await restore_exact(one, sent[:2])
+            assert len(await members(one)) == 20
+            await call(one, "n1", "EXPIRE", "set", 5000)
+            await restore_exact(one, sent)
+            assert await members(one) == MEMBERS
+            assert await call(one, "n1", "TTL", "set") != b":-1\r\n"
+            await call(one, "n1", "SREM", "set", *MEMBERS[1:])
+            await one.collect(0)
+            await at_rest(one)
+            assert len(records_at(one, "n1")) == 2
+            assert (await restore_exact(one, sent))["kept"] == 1
+            assert await members(one) == MEMBERS[:1]
+
+    run(story())
+
+
+def test_a_new_collection_takes_no_pieces_of_a_deleted_one():
+    async def story():
+        sent = await backup_after(("SADD", "set", *MEMBERS))
+        async with exact_cluster(3) as one:
+            await restore_exact(one, sent[:1])
+            await call(one, "n1", "DEL", "set")
+            await call(one, "n1", "SADD", "set", "new")
+            await restore_exact(one, sent)
+            assert await members(one) == [b"new"]
+
+    run(story())
+
+
+def test_a_restore_needs_a_majority_and_outlives_the_owner():
+    async def story():
+        sent = await backup_after(("SET", "key", "value"))
+        async with exact_cluster(3) as one:
+            (owner,) = owners_of(one, b"key")
+            one.cut(owner)
+            with pytest.raises(Unavailable, match="majority"):
+                await restore_exact(one, sent, owner)
+            await one.heal()
+            await at_rest(one)
+            await restore_exact(one, sent, owner)
+            one.crash(owner)
+            assert await until_served(one, next(iter(one.lives)), "GET", "key") == b"$5\r\nvalue\r\n"
+
+    run(story())
+
+
+def test_a_client_that_writes_during_a_restore_keeps_its_values():
+    async def story():
+        keys = [b"{t}%d" % number for number in range(40)]
+        sent = await backup_after(*(("SET", key, "old") for key in keys))
+        async with exact_cluster(3) as one:
+            writes = (call(one, "n2", "SET", key, "new") for key in keys[::2])
+            await asyncio.gather(restore_exact(one, sent), *writes)
+            assert (await call(one, "n3", "MGET", *keys)).split()[2::2] == [b"new", b"old"] * 20
+
+    run(story())
+
+
+def packet(*sets, element=b""):
+    name = digest.address_name(BUCKET, b"key") + element
+    return encode_items([(b"x" * 16, name, one) for one in sets], EXCHANGE)
+
+
+def test_a_bucket_of_the_other_kind_is_refused_by_name():
+    async def story():
+        sent = packet(versions.event(b"", None, 1, 8, payload=b"v"))
+        async with exact_cluster(1) as one:
+            told = await restoring_at(one, "n1").merge(sent)
+            assert (told["refused"], told["reasons"]) == (
+                1,
+                ["bucket '0' is exact here, and plain in the backup"],
+            )
+            assert await call(one, "n1", "DBSIZE") == b":0\r\n"
+        async with cluster(1) as one:
+            told = await restoring_at(one, "n1").write_exact(sent)
+            assert (told["refused"], told["reasons"]) == (
+                1,
+                ["bucket '0' is plain here, and exact in the backup"],
+            )
+            assert await call(one, "n1", "DBSIZE") == b":0\r\n"
+
+    run(story())
+
+
+def test_records_that_no_exact_bucket_can_hold_are_refused():
+    async def story():
+        first, second = (versions.event(b"", None, actor, 8, payload=b"v") for actor in (1, 7))
+        async with exact_cluster(1) as one:
+            for sent, reason in [
+                (packet(versions.merge(first, second)), "has siblings"),
+                (packet(first, first), "comes twice"),
+                (packet(first, element=b"\x01member"), "without its key"),
+                (packet(versions.event(b"", None, 1, 2**64 - 1)), "stamp is too large"),
+                (packet(versions.encode([(1, 8)], [])), "has no value"),
+                (packet(b"nonsense"), "version set"),
+            ]:
+                with pytest.raises(InvalidRequest, match=reason):
+                    await restoring_at(one, "n1").write_exact(sent)
+            assert not records_at(one, "n1")
+
+    run(story())
+
+
+def from_backup(one, name):
+    disk = disk_of(one, name)
+    disk.open(f"{DIRECTORY}/{FROM_BACKUP}", create=True).close()
+    return disk
+
+
+def test_a_node_from_a_backup_does_not_vote_for_its_old_copy():
+    """It has confirmed a write since the backup. With a replica that lacks the write it is no majority."""
+
+    async def story():
+        async with exact_cluster(3, engine="log") as one:
+            await call(one, "n1", "SET", "key", "old")
+            await at_rest(one)
+            disk, life = from_backup(one, "n2"), bucket_at(one, "n2").hard_state.incarnation
+            one.crash("n3")
+            assert await until_served(one, "n1", "SET", "key", "new") == b"+OK\r\n"
+            one.crash("n1")
+            one.crash("n2")
+            await one.restart("n2", files=disk, agreed=False)
+            assert not disk.exists(f"{DIRECTORY}/{FROM_BACKUP}")
+            renewed = bucket_at(one, "n2").hard_state.incarnation
+            one.crash("n2")
+            for name in ("n2", "n3"):
+                await one.restart(name, agreed=False)
+            await one.pass_s(8)
+            assert (await call(one, "n3", "GET", "key")).startswith(b"-UNAVAILABLE")
+            assert bucket_at(one, "n2").hard_state.incarnation == renewed != life
+            await one.restart("n1")
+            assert await until_served(one, "n3", "GET", "key") == b"$3\r\nnew\r\n"
+            await at_rest(one)
+
+    run(story())
+
+
+def test_all_nodes_from_a_backup_go_on_from_the_newest_copy():
+    async def story():
+        async with exact_cluster(3, engine="log") as one:
+            await call(one, "n1", "SET", "gone", "old")
+            await at_rest(one)
+            disks = {"n1": from_backup(one, "n1")}
+            await call(one, "n1", "DEL", "gone")
+            await call(one, "n1", "SET", "key", "backed up")
+            await at_rest(one)
+            disks |= {name: from_backup(one, name) for name in ("n2", "n3")}
+            await call(one, "n1", "SET", "key", "later")
+            for name in disks:
+                one.crash(name)
+            for name, disk in disks.items():
+                await one.restart(name, files=disk, agreed=False)
+            await at_rest(one)
+            assert await call(one, "n1", "GET", "gone") == b"$-1\r\n"
+            assert await call(one, "n1", "GET", "key") == b"$9\r\nbacked up\r\n"
+
+    run(story())

@@ -1,0 +1,88 @@
+"""Exact buckets beside the machinery of plain ones."""
+
+from __future__ import annotations
+
+import pytest
+
+from sadik.errors import Unavailable
+from sadik.kernels import replica, versions
+from sadik.node.buckets.registry import BucketProperties
+from sadik.node.data.items import HashedKey
+from tests.api.resp_node import OK, bulk
+from tests.features.consistent.stories import at_rest, call, exact_cluster, records_at, until_served
+from tests.node.cluster import BUCKET, cluster, run
+
+
+def test_no_hint_repair_or_exchange_can_write_to_an_exact_bucket():
+    async def story():
+        async with exact_cluster(3) as one:
+            await call(one, "n1", "SET", "k", "v")
+            await at_rest(one)
+            node, before = one.node("n2"), records_at(one, "n2")
+            stray = versions.event(b"", None, 77, node.hybrid.mint(), payload=b"stray")
+            named = [HashedKey.of(node.buckets.get(bucket), b"k") for bucket in (BUCKET, b"plain")]
+            statuses = node.store.merge_items([(one.digest, one.name, stray) for one in named])
+            assert list(statuses) == [replica.INVALID, replica.MERGED]
+            await one.repair()
+            assert records_at(one, "n2") == before
+            assert await call(one, "n2", "GET", "k") == bulk(b"v")
+
+    run(story())
+
+
+def test_an_exchange_does_not_bring_back_a_key_that_the_owner_has_removed():
+    async def story():
+        async with exact_cluster(3) as one:
+            await call(one, "n1", "SET", "k", "v")
+            await at_rest(one)
+            digest = next(iter(records_at(one, "n1")))
+            one.node("n1").engine.remove(digest)
+            one.node("n1").trees.rebuild()
+            await one.repair()
+            assert not records_at(one, "n1")
+            assert digest in records_at(one, "n2")
+
+    run(story())
+
+
+def test_an_idle_exact_bucket_stores_nothing():
+    async def story():
+        async with exact_cluster(3) as one:
+            await call(one, "n1", "SET", "k", "v")
+            await at_rest(one)
+            tickets = [one.node(name).store.ticket_last for name in one.names]
+            await call(one, "n2", "MGET", "k", "a", "b")
+            await one.pass_s(10)
+            assert [one.node(name).store.ticket_last for name in one.names] == tickets
+
+    run(story())
+
+
+def test_a_bucket_stays_plain_while_a_member_without_data_is_down():
+    async def story():
+        async with cluster(4, spares=1, engine="log") as one:
+            one.crash("n4")
+            await one.pass_s(0.5)
+            with pytest.raises(Unavailable, match=r"n4 cannot be reached; nothing was done"):
+                await one.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(consistent=True))
+            assert await call(one, "n2", "SET", "k", "v") == OK
+            assert not any(one.node(name).buckets.is_exact(BUCKET) for name in one.lives)
+
+    run(story())
+
+
+def test_a_new_exact_bucket_names_the_member_that_it_waits_for():
+    """The member has died right after the change."""
+
+    async def story():
+        async with cluster(4, spares=1, engine="log") as one:
+            one.crash("n4")
+            node = one.node("n1")
+            node.buckets.set_properties(BUCKET, BucketProperties(consistent=True), node.store.stamp_above(0))
+            await one.pass_s(0.5)
+            for words in ("SET k v", "RPUSH l v"):
+                assert b"no owner now, and n4 cannot be reached" in await call(one, "n2", *words.split())
+            await one.restart("n4")
+            assert await until_served(one, "n2", "SET", "k", "v", within_s=2) == OK
+
+    run(story())

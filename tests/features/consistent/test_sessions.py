@@ -1,0 +1,45 @@
+"""A talk ends with a reason whenever it cannot go on."""
+
+from __future__ import annotations
+
+import pytest
+
+from sadik.features.consistent.messages import Ask, Copies, End, Round
+from tests.features.consistent.stories import bucket_at, exact_cluster, is_at_rest
+from tests.node.cluster import BUCKET, run
+
+
+@pytest.mark.parametrize(
+    ("message", "reason"),
+    [
+        (b"\xc1", "MessagePack"),
+        (Ask(b"plain", [0]), "takes no part"),
+        (Ask(BUCKET, [16]), "partitions must be 0 to 15"),
+        (Ask(BUCKET, []), "partitions must be"),
+        (Round(5, []), "the talk is over"),
+    ],
+)
+def test_a_message_that_makes_no_sense_is_refused_and_disturbs_nobody(message, reason):
+    async def story():
+        async with exact_cluster(3) as one:
+            heard = []
+            bucket_at(one, "n1").sessions.begin("n2", heard.append).send(message)
+            await one.wait_until(lambda: bool(heard))
+            assert isinstance(heard[0], End)
+            assert reason in heard[0].reason
+            assert is_at_rest(one)
+
+    run(story())
+
+
+def test_a_broken_link_ends_the_open_talks():
+    async def story():
+        async with exact_cluster(3) as one:
+            heard, talks = [], bucket_at(one, "n1").sessions
+            talks.begin("n2", heard.append).send(Ask(BUCKET, [0]))
+            await one.wait_until(lambda: bool(heard))
+            await one.isolate("n1", "n2")
+            assert [type(message) for message in heard] == [Copies, End]
+            assert not [node for node, _ in talks.open if node == "n2"]
+
+    run(story())

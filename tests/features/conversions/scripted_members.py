@@ -1,0 +1,154 @@
+"""A conversion driver with a real bucket registry. Its members are scripted, and log what they are asked."""
+
+from __future__ import annotations
+
+import asyncio
+from types import SimpleNamespace
+
+import msgspec
+import numpy as np
+from msgspec.structs import replace
+
+from sadik.env.listeners import Listeners
+from sadik.errors import InvalidRequest, Unavailable
+from sadik.features.conversions.driver import Conversions
+from sadik.features.conversions.messages import Action, ConvertReply
+from sadik.features.keyspace.messages import PauseReply
+from sadik.node import levels
+from sadik.node.buckets.facts import Conversion, ConversionPhase
+from sadik.node.buckets.properties import BucketProperties
+from sadik.node.room import Amount, Room, Usage
+from tests.clocks import HandClock
+from tests.network import pass_ms
+from tests.node.store import BUCKET, store_of
+
+NODES = ("n1", "n2", "n3", "n4")
+TAGS = BucketProperties(tags=True)
+
+
+def fail():
+    raise Unavailable("n2 does not answer")
+
+
+class Members:
+    """Everything around the driver on n1.
+
+    Attributes:
+        events: Steps in upper case. Announced phases and other calls are in lower case.
+        hooks: By event, the functions to call at its next occurrences.
+        told: The recipients of the last announcement.
+    """
+
+    node = "n1"
+    limits = SimpleNamespace(extra_ms=lambda trips: 0, extra_ns=lambda trips: 0)
+
+    def __init__(self, *, has_records=True):
+        self.has_records, self.has_hints, self.level, self.is_stopped = (
+            has_records,
+            False,
+            levels.GENERATIONS,
+            False,
+        )
+        self.events, self.hooks, self.steps, self.timeouts, self.told, self.changed = [], {}, {}, {}, [], []
+        self.present, self.up, self.copy_replies = {*NODES}, {*NODES[1:]}, []
+        self.rooms = dict.fromkeys(NODES, Room("log", 0, 0, None))
+        primaries = np.array([[0, 1, 2], [1, 2, 3], [2, 3, 0], [3, 0, 1]])
+        self.view = SimpleNamespace(
+            me=0,
+            nodes=NODES,
+            layout=SimpleNamespace(is_settled=True, mark=1),
+            targets=lambda n: SimpleNamespace(primaries=primaries),
+            effective_n=lambda n: 3,
+        )
+        self.store, self.endpoint, self.on_bucket = store_of(HandClock()), self, self.changed.append
+        self.buckets = self.store.buckets
+        self.bucket = self.buckets.for_write(BUCKET)
+        self.on_cancel = Listeners()
+        members = SimpleNamespace(view=self.view, present=lambda: self.present, check_level=self.check_level)
+        self.driver = Conversions(members, self.store, self, self, self, self, self)
+        self.buckets.on_change = self.driver.on_bucket
+
+    @property
+    def trace(self):
+        return " ".join(self.events)
+
+    @property
+    def phase(self):
+        return self.bucket.conversion.phase.name.lower()
+
+    def convert(self, target=TAGS):
+        return self.driver.run(BUCKET, target)
+
+    def hear(self, phase, **changes):
+        """Learn of a conversion, or of a change to the known one, as if by gossip."""
+        known = self.bucket.conversion or Conversion(5, 0, 0, "n2", False, msgspec.json.encode(TAGS), 1)
+        self.buckets.convert(BUCKET, replace(known, phase=ConversionPhase[phase.upper()], **changes))
+
+    async def tick(self, after_ms=1000):
+        self.store.clock.pass_ms(after_ms)
+        self.driver.on_tick(self.store.clock.monotonic_ns())
+        await pass_ms(100)
+
+    async def begin(self, event):
+        """Start a conversion, and return its task during an event."""
+        reached = asyncio.Event()
+        self.hooks[event] = [reached.set]
+        task = asyncio.ensure_future(self.convert())
+        await asyncio.wait_for(reached.wait(), 1)
+        return task
+
+    async def _log(self, event):
+        self.events.append(event)
+        assert len(self.events) < 200, "the driver loops"
+        if self.hooks.get(event) and (hook := self.hooks[event].pop(0)):
+            hook()
+        await pass_ms(1)
+
+    def _states(self, nodes):
+        return {
+            node: PauseReply(
+                b"", 1, self.has_records, self.has_hints, Usage(self.rooms[node], Amount(300, 300))
+            )
+            for node in sorted(nodes)
+        }
+
+    # The driver's collaborators.
+
+    def is_up(self, node):
+        return node in self.up
+
+    def check_level(self, level, what):
+        if self.level < level:
+            raise InvalidRequest("old version")
+
+    def stop(self):
+        self.is_stopped = True
+
+    async def hold(self, name, nodes):
+        await self._log("hold")
+        return self._states(nodes)
+
+    async def tell(self, name, nodes):
+        self.told = sorted(nodes)
+        await self._log(self.phase if self.bucket.conversion else "release")
+        return self._states(nodes)
+
+    async def ask_all(self, nodes, request, *, timeout_ms):
+        name = request.order.action.name
+        self.steps[name], self.timeouts[name] = request.order, timeout_ms
+        await self._log(name)
+        reply = (
+            self.copy_replies.pop(0) if name == "COPY" and self.copy_replies else ConvertReply(is_copied=True)
+        )
+        return {node: replace(reply, stamp=NODES.index(node)) for node in nodes}
+
+    async def call(self, node, request, *, timeout_ms):
+        assert (node, request.order.action) == (self.bucket.conversion.driver, Action.CANCEL)
+        self.on_cancel(request.bucket)
+
+    async def flush_paused(self, name):
+        assert not self.buckets.get(name).is_exact
+        await self._log("flush" if name == BUCKET else "flush-spare")
+
+    async def wait_until_open(self, name, options):
+        await self._log("open")

@@ -1,0 +1,353 @@
+"""The driver switches a bucket only after all members have confirmed each phase, and recovers from any."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import nullcontext
+from functools import partial
+
+import pytest
+
+from sadik.errors import InvalidRequest, LimitReached, Unavailable
+from sadik.features.conversions.messages import ConvertReply
+from sadik.node.buckets.facts import spare_of
+from sadik.node.buckets.properties import BucketProperties
+from sadik.node.room import Room
+from tests.features.conversions.scripted_members import NODES, TAGS, Members, fail
+from tests.network import in_virtual_time
+from tests.node.store import BUCKET
+
+EXACT = BucketProperties(consistent=True)
+COPY = "hold copying STAGE COPY copying CATCH_UP hold paused paused SEAL FINISH PREPARE switched over"
+EMPTY = "hold paused paused prepared"
+STEPS = ["copying", "STAGE", "COPY", "CATCH_UP", "paused", "SEAL", "FINISH", "PREPARE"]
+
+
+@pytest.mark.parametrize(("target", "trace", "floor"), [(TAGS, COPY, 9), (EXACT, f"{COPY} open", 0)])
+@in_virtual_time
+async def test_a_bucket_with_records_is_copied_and_switched(target, trace, floor, caplog):
+    members = Members()
+    members.buckets.truncate(BUCKET, 9)
+    await members.convert(target)
+    assert (members.trace, members.told) == (trace, [*NODES])
+    assert (members.bucket.generation, members.bucket.floor) == (1, floor)
+    assert (members.steps["PREPARE"].floor, members.steps["PREPARE"].stamp) == (9, len(NODES) - 1)
+    assert [step for step, limit in members.timeouts.items() if limit] == ["SEAL", "FINISH", "PREPARE"]
+    assert (caplog.messages, {*members.changed}) == ([], {BUCKET})
+
+
+@in_virtual_time
+async def test_an_empty_bucket_only_gets_its_properties():
+    members = Members(has_records=False)
+    members.hear("over", stamp=1 << 62)
+    await members.convert()
+    assert members.trace == f"{EMPTY} filling over"
+    assert (members.bucket.generation, members.bucket.properties) == (0, TAGS)
+    assert members.bucket.conversion.stamp > 1 << 62
+
+
+@in_virtual_time
+async def test_a_bucket_that_gets_its_first_key_meanwhile_is_copied():
+    members = Members(has_records=False)
+    members.hooks["prepared"] = [partial(setattr, members, "has_records", True)]
+    await members.convert()
+    assert members.trace == f"{EMPTY} {COPY}"
+
+
+@pytest.mark.parametrize("properties", [TAGS, EXACT])
+@pytest.mark.parametrize(("has_records", "flush"), [(True, " flush"), (False, "")])
+@in_virtual_time
+async def test_a_removal_flushes_any_records(properties, has_records, flush):
+    members = Members(has_records=has_records)
+    members.buckets.set_properties(BUCKET, properties)
+    await members.convert(None)
+    assert (members.trace, members.bucket.is_removed) == (f"{EMPTY} filling{flush} filling over", True)
+
+
+@pytest.mark.parametrize(
+    ("before", "during", "wanted", "after"),
+    [(None, "one", None, "one"), (None, "one", "spread", "spread"), ("one", "one", None, None), (None,) * 4],
+)
+@in_virtual_time
+async def test_a_single_coordinator_chosen_during_the_copy_is_kept(before, during, wanted, after):
+    members = Members()
+    members.buckets.set_properties(BUCKET, BucketProperties(updates=before))
+    members.hooks["COPY"] = [lambda: members.buckets.set_properties(BUCKET, BucketProperties(updates=during))]
+    await members.convert(BucketProperties(tags=True, updates=wanted))
+    assert (members.bucket.properties.updates or None) == after
+
+
+@in_virtual_time
+async def test_the_driver_waits_for_all_pages_and_reports_progress():
+    members, seen = Members(), []
+    members.copy_replies = [ConvertReply(sent=75), ConvertReply(sent=100, checked=25)]
+
+    def look():
+        seen.extend(progress.work.percent for progress in members.driver.progress())
+
+    members.hooks = {"COPY": [look] * 4, "SEAL": [look]}
+    await members.convert()
+    await members.convert(EXACT)
+    members.hear("copying", driver="n2")
+    look()
+    assert seen == [0, 50, 75, 99, 0]
+
+
+@pytest.mark.parametrize(("slow", "rounds"), [(2, 3), (20, 8)])
+@in_virtual_time
+async def test_clients_pause_only_after_a_quick_catch_up_or_too_many_slow_ones(slow, rounds):
+    members = Members()
+    members.hooks["CATCH_UP"] = [partial(members.store.clock.pass_ms, 50)] * slow
+    await members.convert()
+    assert members.events.count("CATCH_UP") == rounds
+
+
+# Refusals and failures.
+
+
+@in_virtual_time
+async def test_a_conversion_that_cannot_begin_pauses_nobody(monkeypatch):
+    members = Members()
+    monkeypatch.setattr("sadik.node.buckets.registry.BUCKETS_MAX", 1)
+    with pytest.raises(LimitReached):
+        await members.driver.run(b"new", TAGS)
+    members.up.remove("n3")
+    with pytest.raises(Unavailable, match="n3 cannot be reached; nothing was done"):
+        await members.convert()
+    members.hear("copying")
+    with pytest.raises(Unavailable, match="is being converted"):
+        await members.convert()
+    assert members.trace == ""
+
+
+@in_virtual_time
+async def test_a_copy_needs_upgraded_nodes_and_a_settled_layout():
+    members = Members()
+    members.level -= 1
+    with pytest.raises(InvalidRequest, match="old version"):
+        await members.convert()
+    assert members.trace == "hold release"
+    members = Members()
+    members.view.layout.is_settled = False
+    with pytest.raises(InvalidRequest, match="still moving"):
+        await members.convert()
+    asyncio.get_running_loop().call_later(0.1, setattr, members.view.layout, "is_settled", True)
+    await members.driver.wait_for_move()
+    assert members.view.layout.is_settled
+
+
+@pytest.mark.parametrize(
+    ("partition", "memory_bytes", "fits"),
+    [(None, 15_000, True), (None, 14_000, False), (0, 1, True), (1, 34_000, False), (1, 35_000, True)],
+)
+@in_virtual_time
+async def test_the_new_replicas_need_room_for_the_copy(partition, memory_bytes, fits):
+    members = Members()
+    members.rooms["n4"] = Room("log", 0, memory_bytes, None)
+    with nullcontext() if fits else pytest.raises(LimitReached, match="node n4 would need"):
+        await members.convert(
+            TAGS if partition is None else BucketProperties(together=True, partition=partition)
+        )
+
+
+@pytest.mark.parametrize("event", ["hold", "COPY", "CATCH_UP"])
+@in_virtual_time
+async def test_undelivered_hints_prevent_the_switch(event):
+    members = Members()
+    members.hooks[event] = [partial(setattr, members, "has_hints", True)]
+    with pytest.raises(Unavailable, match="has hints to deliver"):
+        await members.convert()
+    assert "SEAL" not in members.events
+
+
+@pytest.mark.parametrize("event", STEPS)
+@pytest.mark.parametrize("text", ["n2 does not answer", "called the conversion off"])
+@in_virtual_time
+async def test_a_failure_or_a_veto_before_the_switch_leaves_the_bucket_unchanged(event, text, caplog):
+    members = Members()
+    members.hooks[event] = [fail if text.startswith("n2") else partial(members.hear, "over")]
+    with pytest.raises(Unavailable, match=f"{text}; nothing was done"):
+        await members.convert()
+    assert {*members.events[members.events.index(event) + 1 :]} == {"over"}
+    assert (members.bucket.generation, members.driver.waits, caplog.messages) == (0, {}, [])
+
+
+@pytest.mark.parametrize(("event", "skipped"), [("hold", 0), ("COPY", 0), ("hold", 1)])
+@in_virtual_time
+async def test_a_rival_conversion_is_left_alone(event, skipped):
+    members = Members()
+    members.hooks[event] = [None] * skipped + [partial(members.hear, "copying", stamp=1 << 62, driver="n2")]
+    with pytest.raises(Unavailable, match="nothing was done"):
+        await members.convert()
+    assert (members.phase, members.bucket.conversion.driver) == ("copying", "n2")
+
+
+@pytest.mark.parametrize("flushes", [4, 5])
+@in_virtual_time
+async def test_a_flush_at_another_member_restarts_the_copy_up_to_four_times(flushes):
+    members = Members()
+    members.hooks["COPY"] = [fail] * flushes
+    members.hooks["over"] = [partial(members.buckets.truncate, BUCKET, 1 + stamp) for stamp in range(flushes)]
+    with nullcontext() if flushes == 4 else pytest.raises(Unavailable, match="flushed during each attempt"):
+        await members.convert()
+    assert members.events.count("STAGE") == 5
+
+
+@in_virtual_time
+async def test_a_decided_conversion_is_retried_every_second_and_logs_its_reason_once(caplog):
+    members = Members(has_records=False)
+    members.hooks["filling"] = [fail, fail]
+    with pytest.raises(Unavailable, match="does by itself") as raised:
+        await members.convert()
+    assert raised.value.maybe_applied
+    await members.tick()
+    await members.tick(999)
+    assert [progress.waits for progress in members.driver.progress()] == ["n2 does not answer"]
+    assert len(caplog.messages) == 1
+    await members.tick(1)
+    assert members.phase == "over"
+    await members.tick()
+    assert members.driver.waits == {}
+
+
+@in_virtual_time
+async def test_requests_are_refused_during_a_conversion_and_queued_behind_its_end():
+    members = Members()
+    first = await members.begin("COPY")
+    with pytest.raises(Unavailable, match="is being converted"):
+        await members.convert()
+    await members.tick()
+    await first
+    await asyncio.gather(await members.begin("over"), members.convert(), members.convert())
+    assert members.trace == " ".join([COPY] * 4)
+
+
+@pytest.mark.parametrize(("phase", "has_spare"), [("paused", False), ("over", False), ("copying", True)])
+@in_virtual_time
+async def test_an_operator_can_cancel_only_while_clients_write(phase, has_spare):
+    members = Members()
+    assert not await members.driver.cancel(BUCKET)
+    members.hear("copying")
+    assert await members.driver.cancel(BUCKET)
+    assert members.trace == "over"
+    members.hear(phase, has_spare=has_spare)
+    with pytest.raises(InvalidRequest, match="cannot be called off"):
+        members.on_cancel(BUCKET)
+
+
+@in_virtual_time
+async def test_a_shutdown_ends_all_work():
+    members = Members()
+    task = await members.begin("COPY")
+    members.driver.stop()
+    with pytest.raises(Unavailable):
+        await task
+    assert (members.is_stopped, members.events[-1]) == (True, "COPY")
+
+
+@pytest.mark.parametrize(
+    ("phase", "driver", "yields"),
+    [("paused", "n2", True), ("paused", "n1", False), ("switched", "n2", False)],
+)
+@in_virtual_time
+async def test_a_driver_stops_before_it_confirms_a_phase_of_another_one(phase, driver, yields):
+    members = Members()
+    task = await members.begin(phase)
+    members.hear(phase, driver=driver)
+    running = len(asyncio.all_tasks())
+    await members.on_told(BUCKET)
+    assert (len(asyncio.all_tasks()) < running) == yields
+    with pytest.raises(Unavailable, match="at the same time") if yields else nullcontext():
+        await task
+
+
+# Recovery.
+
+
+@pytest.mark.parametrize(
+    ("phase", "driver", "part", "trace", "after"),
+    [
+        ("copying", "this", "", "", "over"),
+        ("paused", "this", "", "", "over"),
+        ("prepared", "this", "", "prepared over", "over"),
+        ("filling", "this", "empty", "filling over", "over"),
+        ("switched", "this", "", "switched over", "over"),
+        ("paused", "up", "staged", "", "paused"),
+        ("prepared", "up", "staged", "", "prepared"),
+        ("switched", "up", "", "", "switched"),
+        ("paused", "down", "staged", "", "over"),
+        ("paused", "down", "empty", "", "over"),
+        ("paused", "down", "", "paused", "over"),
+        ("paused", "down", "joining", "", "paused"),
+        ("paused", "removed", "joining", "paused", "over"),
+        ("prepared", "down", "staged", "", "prepared"),
+        ("switched", "down", "", "switched over", "over"),
+        ("prepared", "removed", "staged", "prepared over", "over"),
+        ("prepared", "removed", "second", "", "prepared"),
+    ],
+)
+@in_virtual_time
+async def test_an_abandoned_conversion_is_ended_only_by_a_node_that_may_decide(
+    phase, driver, part, trace, after
+):
+    members = Members()
+    members.hear(phase, driver="n1" if driver == "this" else "n2", generation=int(part != "empty"))
+    if driver in ("down", "removed"):
+        members.up.remove("n2")
+    if driver == "removed":
+        members.present.remove("n2")
+    if part == "staged":
+        members.buckets.stage(BUCKET)
+    elif part == "joining":
+        members.view.me = -1
+    elif part == "second":
+        members.present.add("n0")
+    for _ in range(3):
+        await members.tick()
+    assert (members.trace, members.phase) == (trace, after)
+    assert {*members.told} <= {"n1", *members.up}
+
+
+@in_virtual_time
+async def test_a_restarted_driver_opens_the_bucket_that_it_has_switched():
+    members = Members()
+    members.buckets.set_properties(BUCKET, EXACT)
+    members.hear("switched", driver="n1")
+    await members.tick()
+    assert members.trace == "switched over open"
+
+
+@pytest.mark.parametrize(
+    ("phase", "driver", "later"), [("paused", "n9", "prepared"), ("prepared", "n1", "switched")]
+)
+@in_virtual_time
+async def test_recovery_cancels_nothing_if_a_member_knows_a_later_phase(phase, driver, later):
+    members = Members()
+    members.hear(phase, driver=driver)
+    members.hooks[phase] = [partial(members.hear, later)]
+    await members.tick()
+    assert members.phase == later
+
+
+@in_virtual_time
+async def test_keys_in_the_spare_bucket_of_an_earlier_version_are_copied_before_it_is_removed():
+    members = Members()
+    spare = members.buckets.for_write(spare_of(BUCKET))
+    members.hear("over")
+    await members.tick()
+    members.hear("filling", driver="n1", has_spare=True, generation=0)
+    for _ in range(3):
+        await members.tick()
+    assert (members.trace, spare.is_removed) == (f"filling {COPY.removeprefix('hold ')} flush-spare", True)
+
+
+@in_virtual_time
+async def test_removing_a_spare_bucket_needs_all_members_and_counts_as_a_write_to_its_bucket():
+    members, written = Members(), []
+    members.writing = lambda names: nullcontext(written.extend(names))
+    members.hear("paused")
+    await members.driver.remove_unused(spare_of(BUCKET))
+    members.up.clear()
+    with pytest.raises(Unavailable, match="cannot be reached"):
+        await members.driver.remove_unused(spare_of(BUCKET))
+    assert (members.trace, written) == ("flush-spare", [BUCKET])

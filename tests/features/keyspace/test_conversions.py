@@ -1,0 +1,267 @@
+"""A bucket with keys gets another placement or protocol, or is removed, beside clients and failures."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import random
+from collections import Counter
+
+import pytest
+
+from sadik.errors import SadikError
+from sadik.node.buckets.facts import ConversionPhase, spare_of
+from sadik.node.buckets.registry import ELEMENTS, BucketProperties
+from tests.commands.nodes import OK, Error, serving
+from tests.features.keyspace.stories import (
+    contents,
+    filled,
+    phase_at,
+    set_properties,
+    wait_for_phase,
+)
+from tests.node.cluster import BUCKET, run
+
+
+def is_at_rest(nodes):
+    spares = [nodes.node(name).buckets.get(spare_of(BUCKET)) for name in nodes.lives]
+    is_paused = any(nodes.node(name).buckets.converted for name in nodes.lives)
+    return not is_paused and all(one.is_removed or not one.stored for one in spares)
+
+
+CHANGES = [
+    {"together": True},
+    {"partition": 0},
+    {"consistent": True},
+    {"together": False},
+    {"slots": False, "tags": True},
+    {"consistent": False, "tags": False},
+    {"slots": True},
+]
+
+
+@pytest.mark.parametrize("count", [1, 3, 5])
+def test_each_change_keeps_every_kind_of_key_while_clients_read_and_count(count):
+    async def story():
+        async with serving(count, "plain") as nodes:
+            before, last = await filled(nodes), nodes.names[-1]
+            counts, is_over = [], False
+
+            async def count_up(name):
+                caller = nodes.caller(name)
+                while not is_over:
+                    counts.append(await caller("INCR", "turns"))
+
+            async def read():
+                caller = nodes.caller(last)
+                while not is_over:
+                    assert await caller.pipeline([["GET", "string"], ["LLEN", "list"]]) == ["text", 1301]
+                    phases.add(phase_at(nodes, last))
+
+            phases = set()
+            clients = asyncio.gather(read(), *map(count_up, nodes.names[:2]))
+            for properties in CHANGES:
+                shown = await set_properties(nodes.caller("n1"), **properties)
+                assert {name: shown.get(name, False) for name in properties} == properties, shown
+                assert await contents(nodes.caller(last)) == before, properties
+            is_over = True
+            await clients
+            assert sorted(counts) == list(range(1, len(counts) + 1))
+            assert count == 1 or ConversionPhase.COPYING in phases, "reads have waited"
+            caller = nodes.caller(last)
+            assert isinstance(await caller("XADD", "stream", "6-1", "f", "again"), Error)
+            assert await caller("HINCRBY", "{t}hash", "n", 1) == 6
+            await nodes.wait_until(lambda: is_at_rest(nodes), "the spare bucket is gone")
+            assert nodes.node(last).buckets.listed() == [BUCKET]
+
+    run(story())
+
+
+@pytest.mark.parametrize("seed", range(30))
+def test_nodes_that_die_in_any_phase_lose_nothing(seed):
+    rng = random.Random(seed)
+    phase = [
+        ConversionPhase.COPYING,
+        ConversionPhase.PAUSED,
+        ConversionPhase.PREPARED,
+        ConversionPhase.SWITCHED,
+        ConversionPhase.OVER,
+    ][seed % 5]
+    kind, properties = rng.choice(
+        [("plain", {"together": True}), ("plain", {"consistent": True}), ("exact", {"together": True})]
+    )
+
+    async def story():
+        async with serving(4, kind, seed) as nodes:
+            before = await filled(nodes, seed)
+            await nodes.pass_s(2)
+            await nodes.caller("n1").send(["SADIK.BUCKET", "SET", json.dumps(properties)])
+            await wait_for_phase(nodes, "n1", phase)
+            await nodes.pass_s(rng.choice([0, 0.002, 0.01]) * rng.random())
+            victims = rng.choice([["n1"], ["n3"], list(nodes.names)])
+            for name in victims:
+                nodes.crash(name).power_cut(rng)
+            await nodes.pass_s(rng.choice([0.1, 20]))
+            await nodes.rest()
+            for name in nodes.names:
+                nodes.server(name)
+            await nodes.wait_until(lambda: is_at_rest(nodes), "the conversion has ended", within_s=120)
+            assert len({nodes.node(name).buckets.properties(BUCKET) for name in nodes.names}) == 1
+            for name in ("n1", "n3"):
+                assert await contents(nodes.caller(name)) == before
+            assert await nodes.caller("n2")("INCR", "counter") == 8
+
+    run(story())
+
+
+@pytest.mark.parametrize("phase", [ConversionPhase.COPYING, ConversionPhase.PAUSED])
+def test_writes_go_on_when_the_driver_dies_before_the_bucket_is_touched(phase):
+    async def story():
+        async with serving(3, "plain") as nodes:
+            before = await filled(nodes)
+            await nodes.caller("n1").send(["SADIK.BUCKET", "SET", '{"together": true}'])
+            await wait_for_phase(nodes, "n2", phase)
+            await nodes.kill("n1")
+            assert await nodes.caller("n2")("SET", "turns", 1) == OK
+            assert await contents(nodes.caller("n3")) == before
+            assert not nodes.node("n3").buckets.properties(BUCKET).together
+
+    run(story())
+
+
+def test_a_key_that_only_one_replica_has_is_kept_and_so_are_siblings():
+    async def story():
+        async with serving(3, "plain") as nodes:
+            caller = nodes.caller("n1")
+            await caller.pipeline([["SET", "lone", "x"], *(["SADIK.PUT", "two", "", one] for one in "ab")])
+            await nodes.pass_s(1)
+            for name in ("n1", "n2"):
+                nodes.node(name).engine.remove(nodes.digest(b"lone"))
+            assert (await set_properties(caller, together=True))["together"]
+            assert await caller("GET", "lone") == "x"
+            assert sorted(nodes.values("n2", b"two")) == [b"a", b"b"]
+            assert (await set_properties(caller, consistent=True))["consistent"]
+            assert await caller("GET", "two") == "b"
+
+    run(story())
+
+
+def test_a_change_is_refused_by_name_while_a_node_is_down():
+    async def story():
+        async with serving(3, "plain") as nodes:
+            await nodes.kill("n3")
+            caller = nodes.caller("n1")
+            reply = await set_properties(caller, together=True)
+            assert "n3 cannot be reached; nothing was done" in reply.text
+            assert await caller("SET", "k", "v") == OK
+
+    run(story())
+
+
+def test_a_client_that_waits_for_an_element_gets_it_after_the_change():
+    async def story():
+        async with serving(5, "plain") as nodes:
+            waiter, caller = nodes.caller("n2"), nodes.caller("n1")
+            await caller("SET", "k", "v")
+            await waiter.send(["BLPOP", "jobs", 0])
+            await nodes.pass_s(0.1)
+            await set_properties(caller, together=True)
+            await caller("RPUSH", "jobs", "one")
+            assert await waiter.take(within_s=1) == [["jobs", "one"]]
+
+    run(story())
+
+
+@pytest.mark.parametrize("kind", ["plain", "exact"])
+def test_a_removed_bucket_leaves_no_key_and_no_property_and_can_be_used_again(kind):
+    async def story():
+        async with serving(4, kind) as nodes:
+            await filled(nodes)
+            caller, coordinator = nodes.caller("n2"), nodes.node("n2")
+            await set_properties(caller, ttl_ms=1_000_000)
+            assert await coordinator.bucket_changes.remove(BUCKET)
+            assert not await coordinator.bucket_changes.remove(BUCKET)
+            await nodes.pass_s(2)
+            await nodes.stop("n3")
+            await nodes.restart("n3")
+            for name in nodes.names:
+                node = nodes.node(name)
+                space = node.buckets.get(BUCKET).space
+                assert (node.buckets.listed(), node.exact.buckets) == ([], {})
+                assert node.buckets.properties(BUCKET) == BucketProperties(slots=True)
+                assert node.engine.count(space) == node.engine.count(space | ELEMENTS) == 0
+            assert await caller.pipeline([["KEYS", "*"], ["INCR", "counter"], ["TTL", "counter"]]) == [
+                [],
+                1,
+                -1,
+            ]
+            await nodes.pass_s(2)
+            assert all(nodes.node(name).buckets.listed() == [BUCKET] for name in nodes.names)
+            assert (await set_properties(caller, consistent=True))["consistent"]
+            assert await caller("KEYS", "*") == ["counter"]
+
+    run(story())
+
+
+def test_other_changes_are_refused_during_a_conversion():
+    async def story():
+        async with serving(3, "plain") as nodes:
+            before = await filled(nodes)
+            converting = asyncio.ensure_future(set_properties(nodes.caller("n1"), together=True))
+            await wait_for_phase(nodes, "n2", ConversionPhase.COPYING)
+            coordinator = nodes.node("n2")
+            for work in (
+                coordinator.bucket_changes.remove(BUCKET),
+                coordinator.bucket_changes.set_properties(BUCKET, BucketProperties(r=1)),
+            ):
+                with pytest.raises(SadikError, match="is being converted"):
+                    await work
+            assert (await converting)["together"]
+            assert await contents(nodes.caller("n2")) == before
+
+    run(story())
+
+
+def test_buckets_that_are_together_spread_evenly():
+    async def story():
+        async with serving(5, "plain") as nodes:
+            leads, holds = Counter(), Counter()
+            for number in range(20):
+                coordinator = nodes.node(nodes.names[number % 5])
+                await coordinator.bucket_changes.set_properties(
+                    b"b%d" % number, BucketProperties(together=True)
+                )
+                replicas = coordinator.batches.view.preference(
+                    coordinator.buckets.properties(b"b%d" % number).partition, 3
+                )
+                leads[replicas[0]] += 1
+                holds.update(replicas)
+            assert len(leads) == 5
+            assert set(leads.values()) <= {3, 4, 5}, leads
+            # With 16 partitions there are few sets of replicas to choose from.
+            assert set(holds.values()) <= {*range(9, 16)}, holds
+
+    run(story())
+
+
+def test_another_node_ends_the_commit_when_the_driver_is_removed_for_good():
+    async def story():
+        async with serving(4, "plain") as nodes:
+            before = await filled(nodes)
+            await nodes.caller("n4").send(["SADIK.BUCKET", "SET", '{"together": true}'])
+            await wait_for_phase(nodes, "n1", ConversionPhase.PREPARED)
+            await nodes.kill("n4")
+            reply = await nodes.caller("n2")("SADIK.PUT", "k", "", "v", "TIMEOUT_MS", 100)
+            assert reply.text.endswith("is being converted, as `sadik doctor` shows; nothing was done")
+            operator = nodes.node("n1").administration
+            await operator.commit(
+                (await operator.stage({"action": "leave", "node": "n4"}))["version"], force=False
+            )
+            await nodes.pass_s(5)
+            operator.remove("n4")
+            await nodes.wait_until(lambda: is_at_rest(nodes), "the conversion has ended", within_s=120)
+            await nodes.wait_until(lambda: nodes.node("n2").members.view.layout.is_settled, within_s=120)
+            assert (await set_properties(nodes.caller("n2"), together=True))["together"]
+            assert await contents(nodes.caller("n3")) == before
+
+    run(story())

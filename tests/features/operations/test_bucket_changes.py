@@ -1,0 +1,121 @@
+"""A bucket becomes exact while all nodes are up, and stays so until a change says otherwise."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from sadik.comms.messages import decoded, encode
+from sadik.errors import InvalidRequest, LimitReached, Unavailable
+from sadik.features.operations import bucket_changes
+from sadik.members.gossip import GossipMessage
+from sadik.node.buckets.registry import BucketProperties
+from tests.api.resp_node import OK, bulk
+from tests.features.consistent.stories import at_rest, call, exact_cluster, records_at
+from tests.node.cluster import BUCKET, cluster, run
+
+EXACT = BucketProperties(consistent=True)
+
+
+def test_a_bucket_with_keys_gets_another_n_and_becomes_exact_in_one_change():
+    async def story():
+        async with cluster(3) as one:
+            for name in one.names:
+                await call(one, name, "SET", "k", "v")
+            await one.node("n2").bucket_changes.set_properties(BUCKET, BucketProperties(n=2, consistent=True))
+            assert one.node("n1").buckets.properties(BUCKET) == replace(EXACT, n=2, slots=True)
+            assert await call(one, "n3", "GET", "k") == bulk(b"v")
+
+    run(story())
+
+
+def test_a_bucket_that_was_flushed_serves_as_soon_as_it_is_exact():
+    async def story():
+        async with cluster(3) as one:
+            await call(one, "n1", "SADD", "k", "old")
+            await call(one, "n1", "SMEMBERS", "k")
+            await call(one, "n1", "FLUSHDB")
+            await one.node("n2").bucket_changes.set_properties(BUCKET, EXACT)
+            assert [records_at(one, name) for name in one.names] == [{}] * 3
+            one.crash("n3")
+            await one.pass_s(1)
+            assert await call(one, "n1", "SADD", "k", "new") == b":1\r\n"
+            assert await call(one, "n1", "SMEMBERS", "k") == b"*1\r\n" + bulk(b"new")
+
+    run(story())
+
+
+def test_all_nodes_must_be_up():
+    async def story():
+        async with cluster(3) as one:
+            await one.isolate("n3")
+            with pytest.raises(Unavailable, match="n3 cannot be reached; nothing was done"):
+                await one.node("n1").bucket_changes.set_properties(BUCKET, EXACT)
+            assert not one.node("n1").buckets.is_exact(BUCKET)
+
+    run(story())
+
+
+@pytest.mark.parametrize(
+    ("change", "refusal"),
+    [
+        ({"w": 1}, "w does not go with consistent"),
+        ({"updates": "anywhere"}, "updates does not go with consistent"),
+    ],
+)
+def test_changes_that_would_break_an_exact_bucket_are_refused(change, refusal):
+    async def story():
+        async with exact_cluster(1) as one:
+            with pytest.raises(InvalidRequest, match=refusal):
+                await one.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(**change))
+
+    run(story())
+
+
+def test_other_changes_leave_it_exact_and_a_later_plain_one_by_gossip_loses():
+    async def story():
+        async with exact_cluster(3) as one, cluster(1) as other:
+            await one.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(ttl_ms=60_000))
+            await one.pass_s(1)
+            assert await call(one, "n2", "SET", "k", "v") == OK
+            plain = other.node("n1").buckets
+            plain.set_properties(BUCKET, BucketProperties(), 1 << 63)
+            plain.truncate(BUCKET, 1 << 63)
+            assert not one.node("n2").buckets.merge(plain.export())
+            await at_rest(one)
+            assert await call(one, "n3", "TTL", "k") == b":60\r\n"
+
+    run(story())
+
+
+def test_the_number_of_exact_buckets_is_limited(monkeypatch):
+    monkeypatch.setattr(bucket_changes, "BUCKETS_MAX", 1)
+
+    async def story():
+        async with exact_cluster(1) as one:
+            with pytest.raises(LimitReached, match="at most 1 exact buckets"):
+                await one.node("n1").bucket_changes.set_properties(b"second", EXACT)
+
+    run(story())
+
+
+@pytest.mark.parametrize("properties", [EXACT, BucketProperties(updates="anywhere"), BucketProperties(w=3)])
+def test_a_node_of_an_earlier_version_is_kept_out_while_it_cannot_read_a_bucket(properties, caplog):
+    async def story():
+        async with cluster(3) as one:
+            await one.node("n1").bucket_changes.set_properties(BUCKET, properties)
+            await one.pass_s(1)
+            one.crash("n3")
+            gossip = (await one.restart("n3", agreed=False)).members._gossip
+            message = gossip.message
+            gossip.message = lambda *given: encode(replace(decoded(message(*given), GossipMessage), level=2))
+            seen = set()
+            for _ in range(100):
+                await one.pass_s(0.02)
+                seen |= {one.sees("n1", "n3"), one.sees("n3", "n1")}
+            assert (True in seen) == (properties.w == 3)
+            one.crash("n3")
+            await one.restart("n3")
+
+    run(story())
+    assert ("node n3 needs a newer version of Sadik" in caplog.text) == (properties.w != 3)

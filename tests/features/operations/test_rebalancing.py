@@ -1,0 +1,68 @@
+"""A move as the cluster sees it: figures add up, who does not answer is named, a limit holds everywhere."""
+
+from __future__ import annotations
+
+import pytest
+
+from sadik.comms.messages import encode
+from sadik.errors import ProtocolError, Unavailable
+from sadik.features.operations.rebalancing import MovesRequest
+from sadik.ids import NodeId
+from sadik.node.rebalancing.statistics import MoveStatistics
+from tests.node.cluster import cluster, run
+
+N1, N2, N3 = map(NodeId, ("n1", "n2", "n3"))
+
+
+def test_parts_of_all_nodes_add_up() -> None:
+    async def story() -> None:
+        async with cluster(3) as one:
+            overview = one.node("n1").administration._overview
+            assert len(await overview.parts()) == 3
+            found = overview.document_of(
+                {
+                    N1: MoveStatistics(
+                        partitions_total=4, partitions_done=1, bytes=10, bytes_total=100, surplus=2
+                    ),
+                    N2: MoveStatistics(partitions_total=2, partitions_done=2, keys=7, bytes=5, bytes_total=5),
+                    N3: None,
+                }
+            )
+            wanted = {"partitions_total": 6, "partitions_done": 3, "keys": 7, "bytes": 15, "bytes_total": 105}
+            assert {name: found[name] for name in wanted} == wanted
+            # The layout is settled, and n1 has data to give back.
+            assert (found["running"], found["step"], found["left_ms"]) == (True, "settled", None)
+            assert [node["up"] for node in found["nodes"]] == [True, True, False]
+
+    run(story())
+
+
+def test_limit_holds_on_all_nodes_or_names_those_it_does_not_hold_on() -> None:
+    async def story() -> None:
+        async with cluster(3) as one:
+            overview = one.node("n1").administration._overview
+            free_ms = overview.takes_ms(1 << 30)
+            assert (await overview.limit(1000))["bytes_per_second_max"] == 1000
+            assert [part.bytes_per_second_max for part in (await overview.parts()).values()] == [1000] * 3
+            assert overview.takes_ms(5000) == 5000
+            await one.isolate("n3")
+            with pytest.raises(Unavailable, match="all nodes have the limit but n3") as missed:
+                await overview.limit(0)
+            assert missed.value.maybe_applied
+            assert overview.takes_ms(1 << 30) == free_ms
+            assert one.node("n3").moves.statistics().bytes_per_second_max == 1000
+            await one.heal()
+
+    run(story())
+
+
+def test_question_that_is_none_changes_nothing() -> None:
+    async def story() -> None:
+        async with cluster(1) as one:
+            overview = one.node("n1").administration._overview
+            for payload in (b"", b"\x91\xa1x", encode(MovesRequest(5))[:1]):
+                with pytest.raises(ProtocolError, match="a MovesRequest cannot be read"):
+                    overview._endpoint._serve(N2, payload)
+            assert one.node("n1").moves.statistics().bytes_per_second_max == 0
+
+    run(story())

@@ -1,0 +1,136 @@
+"""Commands that one node has another node run."""
+
+from __future__ import annotations
+
+import asyncio
+
+import msgspec
+import pytest
+
+from sadik.commands.values import Encoded, pack
+from sadik.comms.messages import Kind
+from sadik.errors import Misrouted, Unavailable
+from sadik.features.transactions.calls import CallRequest
+from tests.api.resp_node import bulk
+from tests.node.cluster import cluster, run
+
+
+def test_a_read_goes_to_a_holder_and_stays_if_that_fails() -> None:
+    calls = []
+
+    def fail(*arguments):
+        calls.append(arguments)
+        raise Unavailable("busy")
+
+    async def story() -> None:
+        async with cluster(5) as one:
+            assert await one.connect("n1").call(b"SADD", b"k", b"m") == b":1\r\n"
+            await one.wait_until(lambda: all(one.node(name).capabilities.takes_calls for name in one.names))
+            order = one.preference(b"k")
+            one.node(order[0]).forwarder.run_calls = fail
+            assert await one.connect(order[4]).call(b"SMEMBERS", b"k") == b"*1\r\n" + bulk(b"m")
+            assert len(calls) == 1
+
+    run(story())
+
+
+@pytest.mark.parametrize("payload", [pack([]), pack([1, 2]), b"garbage", pack([Encoded(b":1")])])
+def test_a_wrong_answer_leaves_the_outcome_unknown(payload: bytes) -> None:
+    async def story() -> None:
+        async with cluster(3) as one:
+            (key,), client = one.keys_of(["n2"]), one.connect("n1")
+            await one.wait_until(lambda: one.node("n1").capabilities.takes_calls)
+            one.node("n2").forwarder.run_calls = lambda clients, sent, answer: answer(payload)
+            reply = await client.call(b"EXPIRE", key, b"5")
+            assert reply.startswith(b"-UNAVAILABLE ")
+            assert reply.endswith(b"may have been applied\r\n")
+
+    run(story())
+
+
+def test_a_misrouted_attempt_is_repeated_while_a_tick_is_left() -> None:
+    left, end_s = [], 0.0
+
+    def refuse(bucket, protocol, arguments, options):
+        left.append(round(1000 * (end_s - asyncio.get_running_loop().time())))
+        raise Misrouted("not here")
+
+    async def story() -> None:
+        nonlocal end_s
+        async with cluster(2) as one:
+            one.node("n2").forwarder.run_command = refuse
+            end_s = asyncio.get_running_loop().time() + 0.12
+            with pytest.raises(Misrouted):
+                await one.node("n1").forwarder.forward_command("n2", b"0", 2, [b"GET", b"k"], 120)
+
+    run(story())
+    assert left == [120, 70, 20]
+
+
+def test_messages_beyond_the_limit_wait_for_their_turn() -> None:
+    async def story() -> None:
+        async with cluster(2) as one:
+            answers, replies = [], []
+            one.node("n2").forwarder.run_calls = lambda clients, sent, answer: answers.append(answer)
+            for _ in range(1500):
+                one.node("n1").forwarder.forward_calls("n2", [], 5000, (), replies.append)
+            for count in (512, 512, 476):
+                await one.pass_s(0.1)
+                assert len(answers) == count
+                while answers:
+                    answers.pop()(b"done")
+            await one.pass_s(0.1)
+            assert replies == [b"done"] * 1500
+
+    run(story())
+
+
+COMMANDS = """
+SET k v; GETSET k w; GETDEL none; EXPIRE k 100; MSET k 1 l 2 m 3; RENAME k n; COPY n k; TYPE n
+SADD s a; SMOVE s t a; SPOP t; SPOP t; SPOP t 2; SADD s 3 1 2; SORT s; SORT s BY k* GET l; SCARD s; EXISTS s t
+ZADD z 1 a 2.5 b 3 c 4 d; ZRANGE z 0 -1 WITHSCORES; ZPOPMIN z; ZPOPMAX z 1; BZPOPMIN z 1
+ZMPOP 1 z MIN; ZPOPMIN z; SETRANGE k -1 x
+RPUSH q a b c d; LPOP q; RPOP q 1; BLPOP q 1; LMPOP 1 q LEFT; LPOP q; RPUSH e x; LRANGE e 0 -1; LPOP z
+XADD x 1-1 f v; XRANGE x - +; XREAD STREAMS x 0; XREAD STREAMS x $; HSET h f v; HGETALL h; GET h; DEL h s
+WATCH k; MULTI; INCR k; HGET k f; EXEC; EVAL return(redis.call('GET',KEYS[1])) 1 k; EVAL error('x') 1 k
+"""
+
+
+@pytest.mark.parametrize("protocol", [b"2", b"3"])
+def test_commands_for_earlier_versions_have_the_same_replies(protocol: bytes) -> None:
+    """Nodes of level 2 take single commands and answer in RESP. Those of level 3 run MULTI in parts."""
+
+    async def story(level: int) -> list[bytes]:
+        async with cluster(5) as one:
+            client, coordinator = one.connect("n1"), one.node("n1")
+            coordinator.members.has_level = lambda needed, told_only=False: needed <= level
+            await one.pass_s(1)
+            await client.call(b"HELLO", protocol)
+            lines = COMMANDS.strip().replace("\n", ";").split(";")
+            return [await client.call(*words.encode().split()) for words in lines]
+
+    assert run(story(2)) == run(story(3)) == run(story(4))
+
+
+def test_a_command_that_was_routed_by_a_newer_layout_is_refused() -> None:
+    async def story() -> None:
+        async with cluster(2) as one:
+            one.server("n2")
+            node, (key,) = one.node("n1"), one.keys_of(["n2"])
+            request = CallRequest(b"0", 2, [b"SET", key, b"v"], 1000, node.batches.view.layout.mark + 1)
+            with pytest.raises(Misrouted, match="does not know the newest layout"):
+                await node.peers.call("n2", Kind.CALL, msgspec.msgpack.encode(request), timeout_ms=1000)
+            assert not one.holds("n2", key)
+
+    run(story())
+
+
+def test_the_longest_time_limit_works_at_every_node() -> None:
+    async def story() -> None:
+        async with cluster(4) as one:
+            for client in map(one.connect, one.names):
+                for words in ([b"SADIK.PUT", b"k", b"", b"v"], [b"SADIK.GET", b"k"]):
+                    reply = await client.call(*words, b"TIMEOUT_MS", b"%d" % 2**48)
+                    assert not reply.startswith(b"-"), reply
+
+    run(story())

@@ -1,0 +1,122 @@
+"""Conditions of writes: between nodes, and as the option ONLY of SADIK.PUT and SADIK.DEL."""
+
+from __future__ import annotations
+
+import msgspec
+import pytest
+
+from sadik.client.replies import Parser
+from sadik.comms.messages import Packed, decoded, encode
+from sadik.errors import Misrouted
+from sadik.features.transactions.calls import WriteReply, WriteRequest
+from sadik.features.transactions.conditions import ANY, Condition
+from sadik.node.quorums.options import RequestOptions
+from tests.features.consistent.stories import call, exact_cluster, replicas_of
+from tests.node.cluster import cluster, run
+
+
+def test_earlier_versions_and_this_one_read_each_other():
+    """Their messages end before ``condition`` and ``version``."""
+    request = WriteRequest(b"0", b"k", b"v", None, b"", None, None, 100, None, 7)
+    for message in (request, WriteReply(b"context")):
+        kind = type(message)
+        fields = [(one.name, one.type) for one in msgspec.structs.fields(kind)[:-1]]
+        earlier = decoded(encode(message), msgspec.defstruct("Earlier", fields, bases=(Packed,), frozen=True))
+        assert decoded(encode(earlier), kind) == message
+
+
+def test_node_that_takes_the_bucket_for_plain_writes_nothing():
+    async def story():
+        async with cluster(1) as one:
+            write = one.plain("n1").write
+            with pytest.raises(Misrouted, match="does not know of the exact bucket"):
+                await write(
+                    *(b"0", b"k", b"v"),
+                    context=None,
+                    metadata=b"",
+                    options=RequestOptions(),
+                    condition=Condition(none_of=(ANY,)),
+                )
+            assert await call(one, "n1", "EXISTS", "k") == b":0\r\n"
+
+    run(story())
+
+
+async def context_of(one, name, key="k"):
+    return Parser(1 << 20).feed(await call(one, name, "SADIK.GET", key))[0][0]
+
+
+def test_only_decides_at_every_node():
+    async def story():
+        async with exact_cluster(4) as one:
+            for name in one.names:
+
+                async def holds(command, context, only, name=name):
+                    value = ["7"] if command == "PUT" else []
+                    reply = await call(one, name, f"SADIK.{command}", "k", context, *value, "only", only)
+                    assert reply.startswith((b"$", b"-CONDITION ")), reply
+                    return reply.startswith(b"$")
+
+                assert not await holds("PUT", "", "known")
+                assert not await holds("DEL", "", "known")
+                assert await holds("PUT", "", "unchanged")
+                assert not await holds("PUT", "", "new")
+                assert not await holds("PUT", "", "unchanged")
+                seen = await context_of(one, name)
+                assert await holds("PUT", seen, "unchanged")
+                assert not await holds("PUT", seen, "unchanged")
+                seen = await context_of(one, name)
+                await call(one, name, "INCR", "k")
+                assert not await holds("DEL", seen, "unchanged")
+                assert await call(one, name, "GET", "k") == b"$1\r\n8\r\n"
+                seen = await context_of(one, name)
+                assert await holds("DEL", seen, "unchanged")
+                assert not await holds("PUT", seen, "unchanged")
+                assert await holds("PUT", "", "new")
+                assert await holds("DEL", "", "known")
+                assert await call(one, name, "EXISTS", "k") == b":0\r\n"
+
+    run(story())
+
+
+def test_wrong_conditions_write_nothing():
+    async def story():
+        async with exact_cluster(3) as one:
+            await call(one, "n1", "SADD", "set", "a")
+            for name in one.names:
+                for words, start in (
+                    (("SADIK.PUT", "k", "", "v", "ONLY", "old"), b"-ERR option only is given once"),
+                    (("SADIK.PUT", "k", "", "v", "ONLY", "new", "ONLY", "new"), b"-ERR option only is"),
+                    (("SADIK.PUT", "k", "", "v", "ONLY"), b"-ERR option 'ONLY' has no value"),
+                    (("SADIK.GET", "k", "ONLY", "new"), b"-ERR option only means nothing here"),
+                    (("SADIK.DEL", "set", "", "ONLY", "known"), b"-WRONGTYPE"),
+                    (("SADIK.PUT", "set", "", "v", "ONLY", "new"), b"-WRONGTYPE"),
+                ):
+                    assert (await call(one, name, *words)).startswith(start), words
+            assert await call(one, "n1", "EXISTS", "k", "set") == b":1\r\n"
+            plain = one.connect("n1")
+            await plain.call(b"SELECT", b"1")
+            assert b"needs an exact bucket" in await plain.call(
+                b"SADIK.PUT", b"k", b"", b"v", b"ONLY", b"NEW"
+            )
+            assert await plain.call(b"EXISTS", b"k") == b":0\r\n"
+
+    run(story())
+
+
+@pytest.mark.parametrize("words", [(b"SADIK.PUT", b"k", b"", b"v", b"ONLY", b"NEW"), (b"SETNX", b"k", b"v")])
+@pytest.mark.parametrize("has_noticed", [False, True])
+def test_old_copy_does_not_make_a_condition_fail(words, has_noticed):
+    """The connection asks for fast reads, and the majority may have deleted the key."""
+
+    async def story():
+        async with exact_cluster(3) as one:
+            owner = replicas_of(one, b"k")[0]
+            await call(one, owner, "SET", "k", "v")
+            client = one.connect(owner)
+            await client.call(b"SADIK.QUORUM", b"R", b"1")
+            one.cut(owner)
+            await one.pass_s(3 if has_noticed else 0)
+            assert (await client.call(*words)).startswith(b"-UNAVAILABLE")
+
+    run(story())

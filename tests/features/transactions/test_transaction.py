@@ -1,0 +1,164 @@
+"""What no client can see of a transaction: undoing, the end of a run, and the check before a commit."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+
+import pytest
+
+from sadik.features.transactions.transaction import Transaction
+from sadik.kernels import typed
+from tests.node.cluster import Cluster, cluster, run
+
+FIELDS = {b"a": b"1", b"b": b"2"}
+
+
+def play(story: Callable[[Cluster], Awaitable[None]]) -> None:
+    """Run a story on one node that has a string, a hash and a list. Both collections are in memory."""
+
+    async def whole() -> None:
+        async with cluster(1) as one:
+            for words in ("SET k old", "HSET h a 1 b 2", "HLEN h", "RPUSH q x y", "LLEN q"):
+                await call(one, words)
+            await story(one)
+
+    run(whole())
+
+
+async def call(one: Cluster, words: str) -> None:
+    assert not (await one.connect("n1").call(*words.encode().split())).startswith(b"-")
+
+
+def fields(transaction: Transaction) -> dict[bytes, bytes]:
+    members = transaction.members(transaction.key(b"h"), typed.HASH)
+    return {} if members is None else dict(members.items())
+
+
+def change_fields(transaction: Transaction) -> None:
+    owner = transaction.key(b"h")
+    transaction.element(owner, typed.HASH, b"a").put(b"changed")
+    transaction.element(owner, typed.HASH, b"b").delete()
+    transaction.element(owner, typed.HASH, b"c").put(b"new")
+    assert fields(transaction) == {b"a": b"changed", b"c": b"new"}
+
+
+def delete_hash(transaction: Transaction) -> None:
+    change_fields(transaction)
+    transaction.delete(transaction.key(b"h"))
+    assert fields(transaction) == {}
+
+
+def replace_hash(transaction: Transaction) -> None:
+    delete_hash(transaction)
+    owner = transaction.key(b"h")
+    owner.open(typed.HASH)
+    transaction.element(owner, typed.HASH, b"d").put(b"anew")
+    assert fields(transaction) == {b"d": b"anew"}
+
+
+CHANGES = pytest.mark.parametrize("change", [change_fields, delete_hash, replace_hash])
+
+
+@CHANGES
+def test_undo_takes_back_the_changes_since_a_mark(change: Callable[[Transaction], None]) -> None:
+    async def story(one: Cluster) -> None:
+        transaction = one.begin("n1")
+        transaction.key(b"k").put(b"kept")
+        mark = transaction.begin_step()
+        transaction.key(b"k").put(b"undone")
+        change(transaction)
+        transaction.undo(mark)
+        assert (transaction.key(b"k").payload, fields(transaction)) == (b"kept", FIELDS)
+        assert [record.key for record in transaction.changes()] == [b"k"]
+        transaction.close()
+        assert fields(one.begin("n1")) == FIELDS
+
+    play(story)
+
+
+def test_undo_of_some_keys_keeps_the_changes_of_others() -> None:
+    async def story(one: Cluster) -> None:
+        transaction = one.begin("n1")
+        change_fields(transaction)
+        transaction.key(b"k").put(b"kept")
+        transaction.undo(0, [transaction.key(b"h")])
+        assert (transaction.key(b"k").payload, fields(transaction)) == (b"kept", FIELDS)
+        assert [record.key for record in transaction.keys_written(0, len(transaction.log))] == [b"k"]
+
+    play(story)
+
+
+@CHANGES
+def test_a_closed_run_has_left_no_trace(change: Callable[[Transaction], None]) -> None:
+    async def story(one: Cluster) -> None:
+        node, transaction = one.node("n1"), one.begin("n1")
+        kept = [node.collections.cache.get(one.digest(key)).collection for key in (b"h", b"q")]
+
+        def state() -> object:
+            return one.holdings("n1"), [(members.fingerprint, dict(members.items())) for members in kept]
+
+        before = state()
+        change(transaction)
+        queue = transaction.key(b"q")
+        transaction.lend(queue, [transaction.members(queue, typed.LIST).entries(0, 1)[0][0]])
+        assert len(transaction.members(queue, typed.LIST)) == 1
+        transaction.close()
+        assert state() == before
+        assert not node.collections.loans.of(queue.digest)
+        assert transaction.is_valid()
+
+    play(story)
+
+
+@pytest.mark.parametrize(
+    ("meanwhile", "is_valid"),
+    [
+        ("SET other v", True),
+        ("HGETALL h", True),
+        ("SET k new", False),
+        ("DEL k", False),
+        ("SET missing v", False),
+        ("HSET h c 3", False),
+        ("HDEL h a", False),
+        ("SADIK.LEND q LEFT 1", False),
+        ("FLUSHDB", False),
+    ],
+)
+def test_a_run_is_valid_until_something_that_it_has_read_changes(meanwhile: str, is_valid: bool) -> None:
+    async def story(one: Cluster) -> None:
+        transaction = one.begin("n1")
+        transaction.key(b"missing").put(transaction.key(b"k").payload)
+        assert fields(transaction) == FIELDS
+        transaction.members(transaction.key(b"q"), typed.LIST)
+        transaction.close()
+        await call(one, meanwhile)
+        assert transaction.is_valid() is is_valid
+
+    play(story)
+
+
+def test_a_run_is_valid_until_a_key_that_it_has_read_expires() -> None:
+    async def story(one: Cluster) -> None:
+        await call(one, "PEXPIRE k 500")
+        transaction = one.begin("n1")
+        assert transaction.key(b"k").exists
+        transaction.close()
+        await one.pass_s(0.2)
+        assert transaction.is_valid()
+        await one.pass_s(0.4)
+        assert not transaction.is_valid()
+
+    play(story)
+
+
+def test_a_delete_of_a_collection_is_invalid_after_a_write_that_it_would_not_end() -> None:
+    """The new element has a later stamp than the delete, and the run has read no element."""
+
+    async def story(one: Cluster) -> None:
+        transaction = one.begin("n1")
+        transaction.key(b"h").delete()
+        transaction.close()
+        await call(one, "HSET h c 3")
+        assert not transaction.is_valid()
+
+    play(story)

@@ -1,8 +1,0 @@
-"""Fixtures of the cache tests."""
-
-import pytest
-
-
-@pytest.fixture(autouse=True)
-def moves_end_soon(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("sadik.node.moves.moves._LATE_S", 0.2)

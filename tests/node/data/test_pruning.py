@@ -1,0 +1,257 @@
+"""What collection leaves of counters, collections and elements reads as before, also beside late copies."""
+
+from __future__ import annotations
+
+import random
+import struct
+from contextlib import suppress
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from sadik.errors import WrongType
+from sadik.kernels import typed, versions
+from sadik.node.data.pruning import expired_head, prune_element, prune_key, reopen
+from sadik.node.data.records import DotSource, Record, RecordOwner
+from tests.kernels.typed_cases import NOW, stamp, typed_sets
+
+DAY = 86_400_000
+
+
+def reduced(data: bytes, now_ms: int = NOW, horizon: int = 0) -> bytes:
+    ages = {"tombstone_horizon": horizon, "entry_horizon": horizon}
+    return prune_key(data, *versions.decode(data), floor=0, now_ms=now_ms, **ages)
+
+
+def shown(data: bytes, now_ms: int = NOW) -> tuple:
+    """What a reader sees: of a key that is nothing, no expiry."""
+    view = typed.look(data, 0, now_ms)
+    is_there = view.kind or view.value is not None or view.total is not None
+    return view.kind, view.value, view.total, view.expires_at_ms if is_there else -1
+
+
+def is_possible(data: bytes) -> bool:
+    """A fold begins at its own stamp, and a collection is created above its head's floor."""
+    for one in versions.decode(data)[1]:
+        first, second = (int.from_bytes(one.payload[at : at + 8], "little") for at in (0, 8))
+        if (one.actor, one.kind) == (typed.FOLD, typed.TOTAL) and first != one.stamp:
+            return False
+        if one.kind == typed.HEAD and one.payload[16] and second <= first:
+            return False
+    return True
+
+
+@given(typed_sets().filter(is_possible))
+def test_a_reduced_key_reads_as_before(data: bytes) -> None:
+    left = reduced(data)
+    assert shown(left) == shown(data)
+    assert reduced(left) == left
+    assert typed.look(left, 0, NOW).bottom >= typed.look(data, 0, NOW).bottom or not versions.decode(data)[1]
+    # A replica that has reduced nothing yet brings nothing back.
+    assert shown(versions.merge(left, data)) == shown(data)
+
+
+@pytest.mark.parametrize("later", [0, 1, 1 << 20])
+def test_the_expiry_of_an_older_head_stays_beside_a_concurrent_creation(later: int) -> None:
+    """Two nodes have made the set, and only the first one has given it an expiry."""
+    first = (NOW - 1000) << 16
+    heads = [
+        versions.Value(actor, at, 0, typed.HEAD, expiry, b"", struct.pack("<QQB", first - 1, at, typed.SET))
+        for actor, at, expiry in ((10, first, NOW - 10), (11, first + later, -1))
+    ]
+    data = versions.encode([one[:2] for one in heads], heads)
+    left = reduced(data)
+    assert shown(data)[0] == shown(left)[0] == shown(versions.merge(left, data))[0] == 0
+    assert reduced(left) == left
+    assert not versions.decode(reduced(left, horizon=NOW << 16))[1]
+
+
+@given(typed_sets(), st.integers(-4, 4).map(stamp))
+def test_a_reduced_element_reads_as_before(data: bytes, bottom: int) -> None:
+    """Elements with a head or an expiry are pruned by ``field_heads.py``."""
+    entries, values = versions.decode(data)
+    lasting = [value._replace(expires_at_ms=-1) for value in values if value.kind != typed.HEAD]
+    data = versions.encode(entries, lasting)
+    ages = {"tombstone_horizon": 0, "entry_horizon": 0}
+    left = prune_element(data, *versions.decode(data), bottom=bottom, **ages)
+    before, after = (typed.look(one, bottom, NOW, True) for one in (data, left))
+    assert (after.value, after.total) == (before.value, before.total)
+    merged = typed.look(versions.merge(left, data), bottom, NOW, True)
+    assert (merged.value, merged.total) == (before.value, before.total)
+
+
+@given(typed_sets(), st.sampled_from([typed.SET, typed.HASH, typed.SORTED]))
+def test_a_reopened_key_gives_way_to_all_that_is_newer(data: bytes, kind: int) -> None:
+    last = max(versions.stamp_max(data), typed.look(data, 0, NOW).bottom)
+    deleted = versions.event(data, None, 99, last + 1, flags=versions.TOMBSTONE)
+    bottom = typed.look(deleted, 0, NOW).bottom
+    again = reopen(deleted, bottom, kind)
+    view = typed.look(again, 0, NOW)
+    assert (view.kind, view.bottom, view.value, view.total) == (kind, bottom, None, None)
+    assert reopen(again, bottom, kind) == again
+    # Others may not have done it yet, or do it at the same time.
+    assert versions.merge(again, deleted) == versions.merge(deleted, again) == again
+    assert shown(reduced(again)) == shown(again)
+    created = struct.pack("<QQB", bottom, bottom + 2, typed.SET)
+    for newer in (
+        versions.event(deleted, None, 5, bottom + 2, payload=b"v"),
+        versions.event(deleted, None, 5, bottom + 2, flags=versions.TOMBSTONE),
+        versions.event(deleted, None, 5, bottom + 2, kind=typed.HEAD, payload=created),
+    ):
+        assert shown(versions.merge(again, newer)) == shown(newer)
+
+
+@pytest.mark.parametrize("seed", range(15))
+def test_ended_series_become_one_total_everywhere(seed: int) -> None:
+    """Nodes fold by themselves, at any time, and hear of each other late; the sum stays what it was."""
+    chosen = random.Random(seed)
+    replicas, total, now_ms = [b""] * 3, 0, NOW
+    for run in range(60):
+        now_ms += chosen.randrange(2 * DAY)
+        node = chosen.randrange(3)
+        amount = chosen.randint(-5, 9)
+        # Each time another run of a node.
+        replicas[node] = typed.increment(replicas[node], 0, run + 1, now_ms << 16, amount)
+        total += amount
+        # Within ten days everybody has heard of everything: that is what the horizon promises.
+        replicas[:] = [versions.merge(one, replicas[node]) for one in replicas]
+        node = chosen.randrange(3)
+        replicas[node] = reduced(replicas[node], now_ms, (now_ms - 10 * DAY) << 16)
+    assert {typed.look(one, 0, now_ms).total for one in replicas} == {total}
+    horizon = (now_ms - 10 * DAY) << 16
+    assert len({reduced(one, now_ms, horizon) for one in replicas}) == 1
+    assert len(versions.decode(reduced(replicas[0], now_ms, horizon))[1]) < 40
+
+
+def test_an_expired_counter_stays_expired() -> None:
+    """A node was cut off while the counter lived; what it has added comes after collection."""
+    counted = typed.increment(b"", 0, 1, stamp(0), 7)
+    payload = (0).to_bytes(8, "little") + stamp(1).to_bytes(8, "little") + b"\0"
+    (total,) = versions.decode(counted)[1]
+    head = versions.Value(5, stamp(1), 0, typed.HEAD, NOW + 10, b"", payload)
+    values = sorted([total, head])
+    counted = versions.encode([(value.actor, value.stamp) for value in values], values)
+    late = typed.increment(counted, 0, 2, stamp(5), 1)
+    left = reduced(counted, NOW + 11)
+    assert versions.is_dead(left)
+    assert typed.look(versions.merge(left, late), 0, NOW + 11).total is None
+    # What is added after that counts.
+    again = typed.increment(left, typed.look(left, 0, NOW + 11).bottom, 2, stamp(12), 1)
+    assert typed.look(versions.merge(again, late), 0, NOW + 13).total == 1
+
+
+def test_a_delete_is_forgotten_once_it_is_older_than_the_horizon() -> None:
+    counted = typed.increment(b"", 0, 1, stamp(0), 7)
+    deleted = versions.event(counted, None, 1, stamp(5), flags=versions.TOMBSTONE)
+    assert versions.is_dead(deleted)
+    assert versions.decode(reduced(deleted, horizon=stamp(5)))[1]
+    assert not versions.decode(reduced(deleted, horizon=stamp(5) + 1))[1]
+    element = versions.event(b"", None, 1, stamp(5), flags=versions.TOMBSTONE)
+    for horizon, kept in ((stamp(5), 1), (stamp(5) + 1, 0)):
+        ages = {"tombstone_horizon": horizon, "entry_horizon": 0}
+        left = prune_element(element, *versions.decode(element), bottom=stamp(0), **ages)
+        assert len(versions.decode(left)[1]) == kept
+
+
+class Moment(DotSource):
+    """Gives the stamp of a moment to the one write that is made in it."""
+
+    def __init__(self, actor: int, at: int) -> None:
+        super().__init__(actor, 0)
+        self.at = at
+
+    def stamp_above(self, stored: int) -> int:
+        return max(self.at, stored + 1)
+
+
+class Elements(RecordOwner):
+    """Says of every collection that it is empty, or that it is not."""
+
+    def __init__(self, *, is_empty: bool) -> None:
+        self.is_empty = is_empty
+
+    def has_elements(self, record: Record) -> bool:
+        return not self.is_empty
+
+
+def key_of(stored: bytes, node: int, at: int) -> Record:
+    place = {"bucket": b"0", "key": b"k", "name": b"\x010\x00k", "digest": bytes(16)}
+    return Record(
+        **place,
+        stored=stored,
+        base=b"",
+        readable=True,
+        floor=0,
+        now_ms=at >> 16,
+        dot_source=Moment(node + 1, at),
+    )
+
+
+def change(record: Record, choice: int, amount: int) -> None:
+    """One command of a client, which may be refused."""
+    soon_ms = NOW + 100 * amount
+    record.journal = Elements(is_empty=amount <= 2)
+    with suppress(WrongType):
+        match choice:
+            case 0:
+                record.put(b"%d" % amount, soon_ms if amount > 2 else -1)
+            case 1:
+                record.delete()
+            case 2 | 3:
+                record.add(amount)
+            case 4 | 5:
+                record.open(typed.HASH, soon_ms if amount > 3 else -1)
+            case _:
+                record.expire(soon_ms if amount > 1 else -1)
+
+
+def seen(stored: bytes, now_ms: int) -> tuple:
+    """What clients see of a key, without its stamps."""
+    kind, value, total, expires_at_ms = shown(stored, now_ms)
+    return (kind, expires_at_ms) if kind else (value and value.payload, total, expires_at_ms)
+
+
+def heard_by_all(replicas: list[bytes]) -> list[bytes]:
+    return [versions.merge(versions.merge(*replicas[:2]), replicas[2])] * 3
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_a_cluster_that_collects_shows_what_one_without_collection_shows(seed: int) -> None:
+    """Nodes hear late of each other's writes; in one cluster they collect, and in its twin they do not."""
+    chosen = random.Random(seed)
+    for _ in range(40):
+        twin, collected = [b""] * 3, [b""] * 3
+        for now_ms in range(NOW, NOW + 10):
+            node, other = chosen.randrange(3), chosen.randrange(3)
+            choice, amount = chosen.randrange(8), chosen.randint(1, 5)
+            for replicas in (twin, collected):
+                record = key_of(replicas[node], node, now_ms << 16)
+                change(record, choice, amount)
+                replicas[node] = record.stored
+                replicas[other] = versions.merge(replicas[node], replicas[other])
+            if chosen.random() < 0.5 and typed.is_typed(collected[other]):
+                collected[other] = reduced(collected[other], now_ms)
+            assert [seen(one, now_ms) for one in collected] == [seen(one, now_ms) for one in twin]
+        twin, collected = heard_by_all(twin), heard_by_all(collected)
+        for now_ms in range(NOW + 50, NOW + 600, 100):
+            assert [seen(one, now_ms) for one in collected] == [seen(one, now_ms) for one in twin]
+            node = chosen.randrange(3)
+            if typed.is_typed(collected[node]):
+                collected[node] = reduced(collected[node], now_ms)
+
+
+def test_the_shortcut_for_an_expired_counter_spares_the_totals_of_other_replicas() -> None:
+    """Another replica may know a later expiry."""
+    first = (NOW - 1000) << 16
+
+    def head(at: int, expiry: int) -> bytes:
+        value = versions.Value(10, at, 0, typed.HEAD, expiry, b"", typed.head_payload(0, 0, 0))
+        return versions.encode([value[:2]], [value])
+
+    counter = typed.increment(b"", 0, 7, first, 5 * 10**17)
+    data = versions.merge(counter, head(first + 1, NOW - 10))
+    left = expired_head(data, *versions.decode(data), 0, NOW)
+    assert left == reduced(data)
+    prolonged = versions.merge(data, head(first + 2, NOW + DAY))
+    assert shown(versions.merge(left, prolonged)) == shown(prolonged) != shown(data)

@@ -1,0 +1,61 @@
+"""Giving up an unreadable region resurrects no value whose tombstone may have been purged."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+import pytest
+
+from sadik.ids import stamp_at
+from sadik.kernels import versions
+from sadik.members.proof_record import Proof
+from sadik.node.purging import doubted_keys
+from sadik.node.ranges import LAST_DIGEST
+from tests.network import run
+from tests.node.cluster import FaultyMemory
+from tests.node.purging.members import Member
+from tests.node.store import BUCKET, put
+
+
+class DoubtingEngine(FaultyMemory):
+    """Hides the values of keys named ``doubted`` until the loss is accepted."""
+
+    is_accepted = False
+
+    def scan(self, *bounds):
+        return [
+            entry._replace(value=None) if b"doubted" in entry.name and not self.is_accepted else entry
+            for entry in super().scan(*bounds)
+        ]
+
+    def accept_loss(self):
+        self.is_accepted = True
+        self.lost += 1
+
+
+@pytest.mark.parametrize("purge", ["none", "proof", "eviction"])
+def test_doubted_records_from_before_a_purge_are_removed(purge, monkeypatch):
+    monkeypatch.setattr(doubted_keys, "_PAGE_KEYS", 1)
+    member, rests = Member(DoubtingEngine()), []
+    store, actor = member.store, member.store.actor
+    for key in (b"doubted-1", b"doubted-2", b"repaired"):
+        put(store, key, key)
+    member.clock.pass_ms(1000)
+    if purge == "proof":
+        member.proofs.forgotten = Proof(1, stamp_at(member.clock.wall_ms()))
+    elif purge == "eviction":
+        member.participant.purged = {BUCKET: stamp_at(member.clock.wall_ms())}.copy
+    member.clock.pass_ms(1000)
+    put(store, b"doubted-new", b"new")
+
+    async def rest(worked_ns):
+        rests.append(worked_ns)
+
+    run(doubted_keys.end_doubt(store, member.proofs, member.participant, SimpleNamespace(rest=rest)))
+    left = {versions.decode(entry.value)[1][0].payload for entry in store.engine.scan(b"", LAST_DIGEST, 9)}
+    if purge == "none":
+        assert (len(left), rests) == (4, [])
+    else:
+        assert (left, len(rests)) == ({b"repaired", b"new"}, 4)
+        assert member.proofs.lost_ms == member.clock.wall_ms()
+        assert store.actor != actor

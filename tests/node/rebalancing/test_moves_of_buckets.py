@@ -1,0 +1,238 @@
+"""Random changes of the layout and of copies, with several unlike buckets that clients use meanwhile.
+
+In each step of a move buckets are made, changed, flushed and written, mostly while one node is cut off.
+Exchange is off, so only the move and the hints bring data to where it belongs.
+"""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from sadik.backup.merging import above
+from sadik.commands.error_replies import UNKNOWN
+from sadik.errors import Unavailable
+from sadik.features.keyspace.requests import NOTHING_DONE
+from sadik.kernels import versions
+from sadik.node.buckets.registry import BucketProperties
+from sadik.node.rebalancing import cleanup, copy_source, moves
+from tests.node.cluster import Cluster, cluster, run
+from tests.node.rebalancing.stories import change_layout
+
+BUCKETS = (b"0", b"1", b"2", b"3", b"4")
+KEYS = [b"k%d" % number for number in range(12)]
+Data = dict[bytes, dict[bytes, bytes]]
+"""What each bucket should hold, as ``GET`` and ``SMEMBERS`` answer."""
+
+
+def properties(rng: random.Random, n: int | None = None, tags: bool = False) -> BucketProperties:
+    n = n or rng.choice((1, 2, 3, 3, 3, 4, 5))
+    w = rng.choice((None, None, *range(1, min(n, 4) + 1)))
+    return BucketProperties(
+        n=n,
+        r=w and n - w + 1,
+        w=w,
+        lww=rng.random() < 0.2,
+        tags=tags,
+    )
+
+
+def layout_change(rng: random.Random, one: Cluster) -> list[dict[str, object]]:
+    inside = list(one.node("n1").members.state.layout.names)
+    outside = [name for name in one.names if name not in inside]
+    changes: list[list[dict[str, object]]] = [
+        [{"action": "weight", "node": rng.choice(inside), "capacity": rng.choice((10, 30, 300))}]
+    ]
+    if outside:
+        changes.append([{"action": "join", "node": rng.choice(outside)}])
+        changes.append([{"action": "replace", "node": rng.choice(inside), "with": rng.choice(outside)}])
+    if len(inside) > 4:
+        changes.append([{"action": "leave", "node": rng.choice(inside)}])
+    return rng.choice(changes)
+
+
+class Story:
+    """One client after the other, and what the buckets should hold then."""
+
+    def __init__(self, one: Cluster, rng: random.Random) -> None:
+        self.one = one
+        self.rng = rng
+        self.data: Data = {}
+        self.turn = 0
+        self.doubted: set[tuple[bytes, bytes]] = set()
+
+    async def call(self, entry: str, bucket: bytes, *words: bytes) -> bytes:
+        client = self.one.connect(entry)
+        if bucket != b"0":
+            assert await client.call(b"SELECT", bucket) == b"+OK\r\n"
+        return await client.call(*words)
+
+    async def act(self, entries: list[str]) -> None:
+        """One request, which may be refused while a node is away, and is not done then."""
+        is_absent = len(entries) < len(self.one.names)
+        self.turn += 1
+        rng, bucket, entry = self.rng, self.rng.choice(BUCKETS), self.rng.choice(entries)
+        held = self.data.setdefault(bucket, {})
+        action = rng.random()
+        if action < 0.1:
+            reply = await self.call(entry, bucket, b"FLUSHDB")
+            if is_absent and self.one.node(entry).buckets.get(bucket).properties.n < 3 and b"needs" in reply:
+                assert NOTHING_DONE.encode() in reply
+                return
+            assert reply == b"+OK\r\n"
+            held.clear()
+            self.doubted = {place for place in self.doubted if place[0] != bucket}
+        elif action < 0.2:
+            node = self.one.node(entry)
+            known = node.buckets.get(bucket).properties
+            tags = bool(known.tags) if any(held.values()) else rng.random() < 0.3
+            try:
+                await node.bucket_changes.set_properties(bucket, properties(rng, known.n, tags))
+            except Unavailable as error:
+                if not is_absent or NOTHING_DONE not in str(error):
+                    raise
+        else:
+            for key in rng.sample(KEYS, 5):
+                value = b"%d" % self.turn
+                kind = rng.random()
+                if kind < 0.6:
+                    words, after = [b"SET", key, value], value
+                elif kind < 0.8:
+                    words, after = [b"DEL", key], b""
+                else:
+                    key = b"set-" + key
+                    words, after = [b"SADD", key, value], held.get(key, b"") + b" " + value
+                reply = await self.call(entry, bucket, *words)
+                place = bucket, key
+                if is_absent and NOTHING_DONE.encode() in reply:
+                    continue
+                if is_absent and (reply == b":0\r\n" or UNKNOWN.encode() in reply):
+                    # A stand-in that has never heard of a key has nothing to delete.
+                    self.doubted.add(place)
+                    continue
+                if words[0] != b"SADD":
+                    self.doubted.discard(place)
+                assert reply[:1] != b"-", (entry, bucket, words, reply)
+                held[key] = after
+        await self.one.pass_s(0.002)
+
+    async def check(self) -> None:
+        """What clients see through any node is what they have written."""
+        for bucket, held in self.data.items():
+            for key in [*KEYS, *(b"set-" + key for key in KEYS)]:
+                entry = self.rng.choice(self.one.names)
+                if (bucket, key) in self.doubted:
+                    continue
+                if key.startswith(b"set-"):
+                    found = await self.call(entry, bucket, b"SMEMBERS", key)
+                    members = sorted(found.split(b"\r\n")[2::2])
+                    assert members == sorted(held.get(key, b"").split()), (entry, bucket, key)
+                else:
+                    found = await self.call(entry, bucket, b"GET", key)
+                    wanted = (
+                        b"$-1\r\n" if not held.get(key) else b"$%d\r\n%s\r\n" % (len(held[key]), held[key])
+                    )
+                    assert found == wanted, (entry, bucket, key)
+
+
+def misplaced(one: Cluster) -> list[str]:
+    """Records that some primary does not hold as the others do, or that somebody else still has."""
+    held: dict[tuple[bytes, bytes], dict[str, tuple[versions.Value, ...]]] = {}
+    for name in one.names:
+        node, after = one.node(name), b""
+        while page := node.engine.scan(after, b"\xff" * 16, 512):
+            after = page[-1].digest
+            for entry in page:
+                bucket = node.buckets.of(entry.name)
+                assert entry.value is not None
+                # Beside them a node may keep more that the last flush has hidden.
+                seen = above(bytes(entry.value), bucket.floor) if bucket.has(entry.space) else b""
+                if seen:
+                    values = held.setdefault((entry.digest, bytes(entry.name)), {})
+                    values[name] = tuple(versions.decode(seen)[1])
+    view, found = one.node("n1").members.view, []
+    for (digest, address), values in held.items():
+        n = one.node("n1").buckets.of(address).properties.n
+        partition = view.partition_of(digest)
+        primaries = sorted(map(str, view.preference(partition, view.effective_n(n), copies=n)))
+        if sorted(values) != primaries or len(set(values.values())) > 1:
+            found.append(f"{address!r} of partition {partition} belongs to {primaries}: {values}")
+    return found
+
+
+async def story(seed: int) -> None:
+    rng = random.Random(seed)
+    async with cluster(6, engine="log", partitions=16, spares=rng.choice((1, 2)), seed=seed) as one:
+        it = Story(one, rng)
+        for bucket in rng.sample(BUCKETS, 3):
+            await one.node("n1").bucket_changes.set_properties(bucket, properties(rng))
+        await one.wait_until(one.is_settled, "buckets have their copies", within_s=60)
+        for _ in range(10):
+            await it.act(one.names)
+        for _ in range(rng.randint(1, 2)):
+            if rng.random() < 0.3:
+                bucket = rng.choice(BUCKETS)
+                tags = bool(one.node("n2").buckets.get(bucket).properties.tags)
+                await one.node("n2").bucket_changes.set_properties(bucket, properties(rng, tags=tags))
+            else:
+                await begin(one, it, rng)
+            await during(one, it, rng)
+        await one.pass_s(2)
+        await one.wait_until(
+            lambda: all(life.node.moves.is_over() for life in one.lives.values()), "all is given back", 30
+        )
+        await one.wait_until(one.no_hints, "all hints are delivered")
+        assert misplaced(one) == []
+        await it.check()
+
+
+async def begin(one: Cluster, it: Story, rng: random.Random) -> None:
+    """Commit a change of the layout, sometimes while an old replica is away and misses the first steps."""
+    changes = layout_change(rng, one)
+    there = list(one.names)
+    if rng.random() < 0.5:
+        old = [str(name) for name in one.node("n1").members.state.layout.names if name != "n1"]
+        there.remove(absent := rng.choice(old))
+        await one.isolate(absent)
+        await it.act(there)
+    await change_layout(one, *changes, by=rng.choice(there))
+    if len(there) < len(one.names):
+        for _ in range(rng.randint(1, 6)):
+            await it.act(there)
+            await one.pass_s(rng.choice((0.01, 0.5)))
+        await one.heal()
+
+
+async def during(one: Cluster, it: Story, rng: random.Random) -> None:
+    """Clients work in each step of a move, while a node is cut off or all are there."""
+    seen: set[int] = set()
+    for _ in range(2000):
+        layout = one.node("n1").members.state.layout
+        if layout.step not in seen:
+            seen.add(layout.step)
+            await it.act(one.names)
+            if rng.random() < 0.6:
+                absent = rng.choice(one.names[1:])
+                await one.isolate(absent)
+                for _ in range(rng.randint(1, 5)):
+                    await it.act([name for name in one.names if name != absent])
+                await one.heal()
+            for _ in range(rng.randint(0, 4)):
+                await it.act(one.names)
+        if one.is_settled() and layout.is_settled:
+            return
+        await one.pass_s(0.02)
+    raise AssertionError("the move does not end")
+
+
+@pytest.mark.parametrize(
+    "seed", [*range(6), *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(6, 16))]
+)
+def test_each_bucket_is_whole_where_it_belongs_after_a_move(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(cleanup, "PAGE_KEYS", 3)
+    monkeypatch.setattr(copy_source, "PAGE_KEYS", 3)
+    monkeypatch.setattr(moves, "_LATE_S", 1.0)
+    run(story(seed))

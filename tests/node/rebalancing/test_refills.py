@@ -1,0 +1,124 @@
+"""A replica that lacks much gets pages, and no read relies on it meanwhile."""
+
+from __future__ import annotations
+
+import pytest
+
+from sadik.sim.files import SimFiles
+from tests.api.node_reports import overview_of
+from tests.commands.nodes import done, serving, slow_link
+from tests.node.cluster import BUCKET, run
+
+COUNT = 4000
+
+
+async def write(nodes, numbers, value="v"):
+    await done(nodes.caller("n1"), [["MSET", *(word for one in numbers for word in (f"k{one}", value))]])
+
+
+async def miss(nodes, numbers):
+    await write(nodes, range(COUNT), "old")
+    await nodes.wait_until(nodes.equal)
+    await nodes.cut_off("n3")
+    await write(nodes, numbers)
+    await nodes.heal_behind("n3")
+
+
+async def wipe(nodes, name):
+    await nodes.kill(name)
+    node = await nodes.restart(name, files=SimFiles())
+    # A node that joins by a seed finds this out by itself.
+    node.exchange.is_empty = True
+    return node
+
+
+@pytest.mark.parametrize("asker", ["n1", "n3"])
+@pytest.mark.parametrize("missed", [range(0, COUNT, 2), range(COUNT, 2 * COUNT)], ids=["changed", "new"])
+def test_a_replica_that_has_missed_much_gets_pages_whichever_side_asks(asker, missed):
+    async def story():
+        async with serving(3, "plain") as nodes:
+            await miss(nodes, missed)
+            await nodes.repair(asker)
+            total = nodes.node(asker).exchange.statistics().total
+            assert nodes.equal()
+            assert total.keys_repaired == len(missed)
+            assert total.keys_compared <= 512
+
+    run(story())
+
+
+def test_a_replica_that_has_missed_little_gets_only_that():
+    async def story():
+        async with serving(3, "plain") as nodes:
+            await miss(nodes, range(0, COUNT, 20))
+            await nodes.repair("n3")
+            assert nodes.equal()
+            assert nodes.node("n3").moves.statistics().keys_received_total == 0
+
+    run(story())
+
+
+def test_a_refill_shows_its_progress_and_goes_on_after_a_restart():
+    async def story():
+        async with serving(3, "plain") as nodes:
+            await write(nodes, range(2 * COUNT))
+            node = await wipe(nodes, "n3")
+            node.moves.limit(20_000)
+            node.exchange.repair(None)
+            await nodes.pass_s(2)
+            assert 0 < node.keyspace.keys_here(BUCKET) < 2 * COUNT
+            texts = [one["text"] for one in (await overview_of(nodes, "n3").document())["troubles"]]
+            assert any(
+                text.startswith("Node n3 lost data and is rebuilding from its peers: 0 of 16")
+                for text in texts
+            )
+            await nodes.kill("n3")
+            node = await nodes.restart("n3", agreed=False)
+            assert not node.exchange.is_complete
+            await nodes.wait_until(lambda: node.exchange.is_complete)
+            assert nodes.equal()
+            await nodes.kill("n3")
+            assert (await nodes.restart("n3", agreed=False)).exchange.is_complete
+
+    run(story())
+
+
+@pytest.mark.parametrize("reader", ["n2", "n3"])
+@pytest.mark.parametrize(
+    ("written", "read", "expected"),
+    [
+        ("SET # v", "GET #", "v"),
+        ("SADD # v", "SCARD #", 1),
+        ("INCRBY # 5", "INCR #", 6),
+        ("RPUSH # v", "LPOP #", "v"),
+        ("SET # v", "SETNX # w", 0),
+    ],
+)
+def test_a_write_that_only_one_replica_still_has_is_read(reader, written, read, expected):
+    async def story():
+        async with serving(3, "plain") as nodes:
+            key = nodes.keys_of(["n2"])[0].decode()
+            await nodes.cut_off("n2")
+            await nodes.caller("n1")(*written.replace("#", key).split())
+            await nodes.heal_behind("n2")
+            await nodes.node("n1").exchange.stop()
+            await wipe(nodes, "n3")
+            await nodes.pass_s(0.01)
+            assert not nodes.holds("n2", key.encode())
+            nodes.server("n3")
+            slow_link(nodes, "n1", "n2", 0.005)
+            slow_link(nodes, "n1", "n3", 0.005)
+            assert await nodes.caller(reader)(*read.replace("#", key).split()) == expected
+
+    run(story())
+
+
+def test_reads_go_on_if_another_node_dies_during_a_refill():
+    async def story():
+        async with serving(3, "plain") as nodes:
+            await write(nodes, [1])
+            await wipe(nodes, "n3")
+            await nodes.kill("n2")
+            assert [await nodes.caller(name)("GET", "k1") for name in ("n1", "n3")] == ["v", "v"]
+
+    run(story())

@@ -1,0 +1,140 @@
+"""An orderly stop of a coordinator costs the clients of other nodes no error, and no update counts twice."""
+
+from __future__ import annotations
+
+import asyncio
+from itertools import count
+from typing import Any
+
+import pytest
+
+from sadik.comms.messages import Kind
+from tests.commands.nodes import OK, Caller, Error, Nodes, serving
+from tests.node.cluster import run
+from tests.node.drawing import STEPS, Step, alone, check_each_once, in_a_script
+
+_ELEMENTS = 3000
+
+
+async def drawn_over_a_stop(nodes: Nodes, step: Step, key: bytes, names: list[str]) -> list[Any]:
+    """The replies of two clients at each of some nodes, which work on a key while n1 stops."""
+    drawn: list[Any] = []
+    is_over = False
+
+    async def work(client: Caller) -> None:
+        while not is_over:
+            drawn.extend(await step(client, key))
+
+    workers = [asyncio.ensure_future(work(nodes.caller(name))) for name in names * 2]
+    await nodes.wait_until(lambda: len(drawn) > 10)
+    await nodes.terminate("n1")
+    before = len(drawn)
+    await nodes.wait_until(lambda: len(drawn) > before + 20)
+    is_over = True
+    await asyncio.gather(*workers)
+    return drawn
+
+
+@pytest.mark.parametrize(("size", "seed"), [(3, 1), (5, 2)])
+@pytest.mark.parametrize("kind", STEPS)
+def test_clients_of_other_nodes_draw_each_number_once(kind: str, size: int, seed: int) -> None:
+    async def story() -> None:
+        async with serving(size, "plain", seed) as nodes:
+            (key,) = nodes.keys_of(["n1"])
+            if kind.endswith("pop"):
+                assert await nodes.caller("n2")("RPUSH", key, *range(1, _ELEMENTS + 1)) == _ELEMENTS
+            nodes.jitter(seed)
+            check_each_once(await drawn_over_a_stop(nodes, STEPS[kind], key, nodes.names[1:]))
+
+    run(story())
+
+
+def test_next_coordinator_begins_when_the_replicas_have_the_last_write() -> None:
+    async def story() -> None:
+        async with serving(5, "plain") as nodes:
+            (key,) = nodes.keys_of(["n1"])
+            _, *replicas, first, second = nodes.preference(key)
+            for name in replicas:
+                nodes.network.cut_one_way("n1", name)
+            writer = nodes.caller(first)
+            await writer.send(["INCR", key])
+            await nodes.wait_until(lambda: nodes.holds("n1", key))
+            stopping = asyncio.ensure_future(nodes.node("n1").hand_over.begin())
+            # After --takeover-ms the links would count as broken, and the write's outcome would be unknown.
+            nodes.loop.call_later(0.08, nodes.network.heal)
+            await nodes.pass_s(0.03)
+            assert await nodes.caller(second)("INCR", key) == 2
+            assert await writer.take() == [1]
+            await stopping
+
+    run(story())
+
+
+def test_write_that_needs_all_replicas_is_done_or_refused() -> None:
+    async def story() -> None:
+        async with serving(3, "plain") as nodes:
+            assert not isinstance(await nodes.caller("n2")("SADIK.BUCKET", "SET", '{"w": 3}'), Error)
+            (key,) = nodes.keys_of(["n2"])
+            nodes.jitter(1)
+            replies = await drawn_over_a_stop(nodes, alone("SET", "v"), key, ["n2", "n3"])
+            errors = {one.text for one in replies if one != OK}
+            assert errors
+            assert all("nothing was done" in text for text in errors), errors
+
+    run(story())
+
+
+def test_earlier_version_gets_no_error() -> None:
+    async def story() -> None:
+        async with serving(3, "plain") as nodes:
+            for name in ("n2", "n3"):
+                del nodes.node(name).peers._served_kinds[Kind.STOPPING]
+            (key,) = nodes.keys_of(["n1"])
+            nodes.jitter(3)
+            check_each_once(await drawn_over_a_stop(nodes, in_a_script, key, ["n2", "n3"]))
+
+    run(story())
+
+
+def test_node_is_not_ready_while_it_stops_and_coordinates_again_after_its_restart() -> None:
+    async def story() -> None:
+        async with serving(3, "plain") as nodes:
+            (key,) = nodes.keys_of(["n1"])
+            await nodes.node("n1").hand_over.begin()
+            assert not nodes.node("n1").readiness.ready()
+            assert await nodes.caller("n1")("INCR", key) == 1
+            await nodes.terminate("n1")
+            await nodes.restart("n1")
+            await nodes.wait_until(lambda: nodes.node("n2").routing.route(b"0", key) == "n1")
+
+    run(story())
+
+
+def test_last_coordinator_of_a_key_goes_on_lending() -> None:
+    async def story() -> None:
+        async with serving(3, "plain") as nodes:
+            client = nodes.caller("n2")
+            assert not isinstance(await client("SADIK.BUCKET", "SET", '{"n": 1}'), Error)
+            await nodes.wait_until(
+                lambda: nodes.is_settled() and nodes.node("n1").routing.effective_n(b"0") == 1
+            )
+            route = nodes.node("n2").routing.route
+            key = next(key for number in count() if route(b"0", key := b"%d" % number) == "n1")
+            assert await client("RPUSH", key, "x") == 1
+            await nodes.node("n1").hand_over.begin()
+            assert await client("BLPOP", key, 1) == [key.decode(), "x"]
+
+    run(story())
+
+
+@pytest.mark.parametrize("is_hanging", [False, True])
+def test_all_nodes_stop_at_once_within_their_time(is_hanging: bool) -> None:
+    async def story() -> None:
+        async with serving(3, "plain") as nodes:
+            if is_hanging:
+                nodes.node("n3").peers._served_kinds[Kind.STOPPING] = lambda *arguments: None
+            begun = nodes.loop.time()
+            await asyncio.gather(*map(nodes.terminate, nodes.names[: 3 - is_hanging]))
+            assert nodes.loop.time() - begun < (5.5 if is_hanging else 0.1)
+
+    run(story())
