@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from itertools import takewhile
+from itertools import dropwhile, takewhile
 
 import numpy as np
 
@@ -17,6 +17,7 @@ from sadik.ids import stamp_at
 from sadik.kernels import batch as columns
 from sadik.kernels import quorum, versions
 from sadik.members.view import View
+from sadik.node.buckets.properties import are_updates_anywhere
 from sadik.node.coordinator import refusals
 from sadik.node.coordinator.flight import Flight, ReplicaRequest
 from sadik.node.coordinator.merged_reads import find_deleted_collections, show_merged
@@ -52,9 +53,28 @@ class DivergentReads:
             flying: The batches under way, the oldest first.
         """
         flight, underway = request.flight, self._underway_before(request.flight, flying)
-        return learn_differences(
+        good = learn_differences(
             flight, request.node, request.index, payload, self._store, self._instruments, underway
         )
+        if flight.merged and flight.batch.writes:
+            self._adopt_counters(flight, flying)
+        return good
+
+    def _adopt_counters(self, flight: Flight, flying: Iterable[Flight]) -> None:
+        """Make all later increments count what an increment has learned from another replica.
+
+        That replica may be the only one with a failed increment. A quorum without it would repeat a number.
+        """
+        batch = flight.batch
+        news = {batch.digest(i): i for i in _increment_reads(flight) if i in flight.merged}
+        if not news:
+            return
+        repair_own(self._store, [(digest, batch.name(i), flight.merged[i]) for digest, i in news.items()])
+        for later in list(dropwhile(lambda other: other is not flight, flying))[1:]:
+            for i in _increment_reads(later):
+                if (source := news.get(later.batch.digest(i))) is not None:
+                    known = later.merged.get(i) or later.after(i)
+                    later.merged[i] = versions.merge(known, flight.merged[source])
 
     def _underway_before(self, flight: Flight, flying: Iterable[Flight]) -> int:
         """A stamp below the writes of earlier batches that are under way; 0 if there are no such writes."""
@@ -118,3 +138,17 @@ class DivergentReads:
             self._peers.send(
                 node, Kind.SETS, self._peers.next_request(), (encode_items(items, READ_REPAIR),), BULK
             )
+
+
+def _increment_reads(flight: Flight) -> list[int]:
+    """Find the reads that answer the increments of which this node is the only coordinator."""
+    batch, pair = flight.batch, bytes((columns.ADD, columns.GET))
+    if flight.is_fallback or pair not in batch.kinds:
+        return []
+    return [
+        i
+        for span in batch.spans
+        if not are_updates_anywhere(span.bucket.properties)
+        for i in range(span.first + 1, span.stop)
+        if batch.kinds[i - 1 : i + 1] == pair and batch.places[i] == columns.HERE
+    ]

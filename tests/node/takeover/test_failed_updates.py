@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
+from sadik.kernels import typed
+from sadik.node.data import amounts
 from tests.commands.nodes import OK, Nodes, done, serving, slow_link
 from tests.node.cluster import run
 
@@ -165,5 +169,31 @@ def test_updates_after_a_takeover_lose_to_a_blind_write_that_was_in_flight(write
             nodes.network.heal()
             assert await writer.take() in ([OK], [0])
             assert await done(client, commands(read, key)) == ["new"]
+
+    run(story())
+
+
+@pytest.mark.parametrize("gap_s", [0.02, 1], ids=["overlapping", "sequential"])
+@pytest.mark.parametrize(("count", "words"), [(3, ["INCR", b"k"]), (5, ["HINCRBY", b"k", "f", 1])])
+def test_a_failed_increment_on_one_replica_makes_no_number_repeat(count, words, gap_s):
+    async def story():
+        async with serving(count, "plain") as nodes:
+            await nodes.wait_until(nodes.are_all_in)
+            await done(nodes.caller("n1"), [words])
+            await nodes.pass_s(0.1)
+            first, ahead, behind = nodes.preference(b"k")[:3]
+            store = nodes.node(ahead).store
+            key = store.buckets.get(b"0"), b"k"
+            *_, record = store.records([key, *[(*key, bytes((typed.HASH,)) + b"f")] * (count > 3)]).values()
+            record.add(amounts.UNIT)
+            store.commit([record])
+            # The first increment hears from the replica that is ahead, and the second from the other one.
+            slow_link(nodes, first, behind, 0.03)
+            slow_link(nodes, first, ahead, 0.02)
+            earlier = asyncio.create_task(done(nodes.caller(first), [words]))
+            await nodes.pass_s(gap_s + 0.005)
+            slow_link(nodes, first, ahead, 0.045)
+            later = await done(nodes.caller(first), [words])
+            assert await earlier + later == [3, 4]
 
     run(story())
