@@ -104,6 +104,7 @@ EVENT_LOOP_FILES = (
     "node/rebalancing/copy_source.py",
     "node/rebalancing/copying.py",
     "node/rebalancing/moves.py",
+    "node/joining.py",
     "node/node.py",
     "node/pace.py",
     "node/repair/exchange_rounds.py",

@@ -17,12 +17,14 @@ import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from typing import Any
 
-from sadik.api.process import Outside, Serving, assemble, join_cluster
+from sadik.api.process import Serving, assemble
 from sadik.config import build
 from sadik.env.clock import SystemClock
 from sadik.env.entropy import SystemEntropy
 from sadik.env.files import SystemFiles
 from sadik.env.worker import ThreadWorker
+from sadik.node.environment import Environment
+from sadik.node.joining import join_cluster
 from sadik.settings import Address
 
 PIPELINE = 2000
@@ -103,9 +105,9 @@ class Nodes:
             )
             worker = ThreadWorker(self._loop.call_soon_threadsafe)
             self._cleanup.callback(worker.close)
-            joined = await join_cluster(config, files, clock, entropy)
-            outside = Outside(clock, entropy, files, worker)
-            self.serving.append(await assemble(config, outside, self._cleanup, joined=joined))
+            environment = Environment(worker=worker, clock=clock, entropy=entropy, files=files)
+            joined = await join_cluster(config, environment)
+            self.serving.append(await assemble(config, environment, self._cleanup, joined=joined))
 
     async def _bring_in(self) -> None:
         administration = self.serving[0].node.administration

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Mapping
 
+from sadik.config import NodeConfig
 from sadik.features.access.users import UserRegistry
 from sadik.features.caches.evictor import Evictor
 from sadik.features.capabilities import Capabilities
@@ -36,14 +37,22 @@ from sadik.features.operations.status_documents import StatusDocuments
 from sadik.features.transactions.calls import CommandForwarder
 from sadik.features.transactions.interface import Replication
 from sadik.features.transactions.quorum import QuorumReplication
+from sadik.node.directory import DataDirectory
+from sadik.node.environment import Environment
 from sadik.node.node import Node
 
 
 class FullNode(Node):
     """Builds each feature from the core's services and earlier features, and registers it with the hooks."""
 
-    def __init__(self, *arguments: Any, **parts: Any) -> None:
-        super().__init__(*arguments, **parts)
+    def __init__(
+        self,
+        config: NodeConfig,
+        environment: Environment,
+        directory: DataDirectory,
+        kept: Mapping[str, bytes],
+    ) -> None:
+        super().__init__(config, environment, directory, kept)
         self._timeout_ms = self.config.limits.request_timeout_ms
         self.capabilities = Capabilities(self.members, self.clock)
         self.limit_hits = LimitHits(self.clock)

@@ -14,12 +14,11 @@ import gc
 import logging
 import math
 import signal
-from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, TypeVar
 
-import msgspec
 import uvloop
 
 import sadik
@@ -39,31 +38,22 @@ from sadik.api.resp.information import ServerFacts
 from sadik.api.resp.server import RespServer
 from sadik.api.traces import Tracer
 from sadik.commands.instruments import RespInstruments
-from sadik.comms.links import Links
-from sadik.comms.peers import Peers
-from sadik.comms.streams import StreamLinks
-from sadik.comms.transport import Identity
 from sadik.comms.transports import transport_for
 from sadik.config import NodeConfig
 from sadik.env.certificates import Certificates
-from sadik.env.clock import Clock, SystemClock
-from sadik.env.entropy import Entropy, SystemEntropy, random_uint64
-from sadik.env.files import Files, SystemFiles
+from sadik.env.clock import SystemClock
+from sadik.env.entropy import SystemEntropy
+from sadik.env.files import SystemFiles
 from sadik.env.names import HostNames
 from sadik.env.service_manager import notify
 from sadik.env.slow_links import SlowLinks, cut_sites
-from sadik.env.worker import ThreadWorker, Worker
+from sadik.env.worker import ThreadWorker
 from sadik.features.access.quotas import Quotas
-from sadik.ids import NodeId
-from sadik.members.bootstrap import JoinAnswer, SeedLinks, join, open_members
-from sadik.members.state import MemberTable
 from sadik.metrics.registry import Registry
-from sadik.node import identity as births
-from sadik.node.directory import EngineOpener
-from sadik.node.identity import IdentityRecord
+from sadik.node.environment import Environment
+from sadik.node.joining import Joined, has_identity_record, join_cluster
 from sadik.settings import Address, doubt_about_secret
-from sadik.storage.engine import Engine
-from sadik.storage.installed import HINTS, EngineSetup, open_installed, opener_of
+from sadik.storage.installed import opener_of
 
 log = logging.getLogger("sadik.process")
 
@@ -82,15 +72,6 @@ Log rotation and closed terminals send them, and they would end the process.
 """
 _CERTIFICATES_S = 2.0
 """The interval at which the certificate files are checked for changes."""
-_HINT_TABLES = 65_536
-_FRAME_MARGIN = 1 << 20
-"""Room in a frame for names and headers, beside a version set of the greatest size."""
-_GOSSIP_BYTES_MAX = 64 << 20
-"""The largest gossip message.
-
-The most buckets with the longest names take 45 MB. A node must accept that even if its version sets are
-limited to less, or it would never come up.
-"""
 
 
 def run(
@@ -112,177 +93,6 @@ def run(
     return uvloop.run(serve(config, on_ready, events=events, drained=drained, shared=shared))
 
 
-def open_engine(
-    config: NodeConfig,
-    birth: IdentityRecord,
-    files: Files,
-    clock: Clock,
-    entropy: Entropy,
-    opener: Callable[[EngineSetup], Engine] = open_installed,
-) -> Engine:
-    """The configured storage engine on the node's directory."""
-    name, segment_bytes = config.storage.engine, config.storage.segment_bytes_max
-    directory = f"{config.data_directory}/{name}"
-    return opener(EngineSetup(name, directory, files, clock, entropy, birth.partitions, segment_bytes))
-
-
-def open_hint_engine(
-    config: NodeConfig,
-    birth: IdentityRecord,
-    files: Files,
-    clock: Clock,
-    entropy: Entropy,
-    tables: int = _HINT_TABLES,
-    opener: Callable[[EngineSetup], Engine] = open_installed,
-) -> Engine:
-    """The storage engine for hints, in a directory of its own.
-
-    Args:
-        tables: The number of tables in the engine's index. The hints of one owner share the first byte of
-            their place, so only many tables keep them in short runs.
-    """
-    segment_bytes = min(
-        config.storage.segment_bytes_max, max(16 << 20, config.limits.set_bytes_max + (2 << 20))
-    )
-    directory = f"{config.data_directory}/{HINTS}"
-    return opener(EngineSetup(config.storage.engine, directory, files, clock, entropy, tables, segment_bytes))
-
-
-def stream_links(
-    clock: Clock,
-    entropy: Entropy,
-    config: NodeConfig,
-    identity: Identity,
-    certificates: Certificates | None = None,
-    names: HostNames | None = None,
-) -> Links:
-    """Links to other nodes over the transports of their addresses."""
-    return StreamLinks(
-        config.peer,
-        identity,
-        config.secret,
-        config.peers,
-        clock=clock,
-        entropy=entropy,
-        payload_bytes_max=max(2 * config.limits.set_bytes_max, _GOSSIP_BYTES_MAX) + _FRAME_MARGIN,
-        certificates=certificates,
-        names=names,
-        ipv6_only=config.ipv6_only(config.peer),
-        old_secret=config.old_secret,
-    )
-
-
-class _JoinTransport(SeedLinks, StreamLinks):
-    """The links of a node that has no identity record yet."""
-
-
-async def join_cluster(
-    config: NodeConfig,
-    files: Files,
-    clock: Clock,
-    entropy: Entropy,
-    certificates: Certificates | None = None,
-    names: HostNames | None = None,
-) -> tuple[IdentityRecord | None, Mapping[str, bytes]]:
-    """Ask the seed nodes for the cluster of a new directory, until one knows it or this node founds it.
-
-    Returns:
-        The identity record, not written yet, and the cluster's shared state (members, layout, buckets), empty
-        for a founder; ``(None, {})`` for a directory that has a record, or without seed nodes.
-    """
-    # An engine that cannot be loaded must not leave its name in an identity record.
-    opener_of(config.storage.engine)
-    if not config.seed_nodes:
-        return None, {}
-    if config.storage.engine != "memory":
-        files.make_directory(config.data_directory)
-    if _has_identity_record(config, files):
-        return None, {}
-    record = births.found(
-        cluster=config.cluster,
-        node_id=config.member,
-        partitions=config.partitions,
-        engine=config.storage.engine,
-        clock=clock,
-        entropy=entropy,
-        slots=not config.without_slots,
-        hash=config.hash,
-    )
-    transport = _JoinTransport(
-        config.peer,
-        Identity(
-            config.cluster or "", "", NodeId(record.node_id), random_uint64(entropy), record.directory_id
-        ),
-        config.secret,
-        config.peers,
-        clock=clock,
-        entropy=entropy,
-        payload_bytes_max=_GOSSIP_BYTES_MAX + _FRAME_MARGIN,
-        certificates=certificates,
-        names=names,
-        ipv6_only=config.ipv6_only(config.peer),
-        old_secret=config.old_secret,
-    )
-    peers = Peers(transport)
-    await transport.start()
-    try:
-        log.info("asking %s which cluster to join", ", ".join(map(str, config.seed_nodes)))
-        answer = await join(
-            NodeId(record.node_id),
-            peers=peers,
-            transport=transport,
-            seeds=config.seed_nodes,
-            own=[config.advertise or config.peer],
-            entropy=entropy,
-            pause=asyncio.sleep,
-        )
-    finally:
-        await transport.stop()
-    if not isinstance(answer, JoinAnswer):
-        # The founder alone would acknowledge writes of which there is one copy.
-        return msgspec.structs.replace(record, await_layout=config.await_layout or bool(answer)), {}
-    record = births.joined(
-        record,
-        cluster=answer.cluster,
-        cluster_id=answer.cluster_id,
-        partitions=answer.partitions,
-        hash=answer.hash,
-        wanted_cluster=config.cluster,
-        wanted_partitions=config.partitions,
-        wanted_hash=config.hash,
-    )
-    stored = answer.stored()
-    if config.storage.engine != "memory":
-        warn_of_older_life(open_members(stored), NodeId(record.node_id), config.data_directory)
-    return record, stored
-
-
-def warn_of_older_life(members: MemberTable, node: NodeId, directory: str) -> None:
-    """Warn if a node starts on an empty directory, although the cluster knows it as a member.
-
-    Its disk may just not be mounted. The old data is refused once the node has served without it.
-    """
-    known = members.get(node)
-    if known is not None and known.state == "alive":
-        log.warning(
-            "%s is empty, and node %s has had data in another directory: the other nodes fill this one, and "
-            "the older one is refused from now on. If its disk is only not mounted, stop the node at once",
-            directory,
-            node,
-        )
-
-
-class Outside(NamedTuple):
-    """The environment of a process: clock, randomness, files and threads. The event loop has the network."""
-
-    clock: Clock
-    entropy: Entropy
-    files: Files
-    worker: Worker
-    certificates: Certificates | None = None
-    names: HostNames | None = None
-
-
 @dataclass(frozen=True, slots=True)
 class Serving:
     """A running node; addresses are the bound ones, and None where it does not listen."""
@@ -300,15 +110,13 @@ class Serving:
 
 async def assemble(
     config: NodeConfig,
-    outside: Outside,
+    environment: Environment,
     cleanup: contextlib.AsyncExitStack,
     *,
-    joined: tuple[IdentityRecord | None, Mapping[str, bytes]],
+    joined: Joined,
     with_http: bool = True,
     events: Sequence[LogEvent] = (),
     drained: Drained | None = None,
-    open_engine: EngineOpener = open_engine,
-    open_hint_engine: EngineOpener = open_hint_engine,
 ) -> Serving:
     """Open a node and its listeners, and start it.
 
@@ -320,27 +128,11 @@ async def assemble(
     Raises:
         SadikError, OSError: The node cannot start.
     """
-    clock, entropy, files, worker, certificates, names = outside
+    clock, entropy, files = environment.clock, environment.entropy, environment.files
+    worker, certificates, registry = environment.worker, environment.certificates, environment.registry
     started_ms = clock.wall_ms()
     grace_s = config.drain_timeout_ms / 1000
-    birth, shared_state = joined
-    # Metrics of the process are only read over HTTP.
-    registry = Registry(process=with_http)
-    node = FullNode.open(
-        config,
-        open_engine=open_engine,
-        open_hint_engine=open_hint_engine,
-        files=files,
-        clock=clock,
-        entropy=entropy,
-        worker=worker,
-        make_transport=lambda config, identity: stream_links(
-            clock, entropy, config, identity, certificates, names
-        ),
-        registry=registry,
-        identity=birth,
-        kept=shared_state,
-    )
+    node = FullNode.open(config, environment, joined)
     cleanup.push_async_callback(node.close)
     export_node(registry, node)
     export_disk(registry, partial(disk_of, config, files))
@@ -495,17 +287,27 @@ async def serve(
     budget = memory.budget_of(config.limits.memory_max)
     config = memory.fit(config, budget)
     certificates = _certificates(config)
-    if not _has_identity_record(config, files):
+    if not has_identity_record(config, files):
         await _unless_stopped(try_ports(config), stop)
-    joined = await _unless_stopped(join_cluster(config, files, clock, entropy, certificates, names), stop)
-    if joined is None:
-        return 0
+    # An engine that cannot be loaded must not leave its name in an identity record.
+    opener_of(config.storage.engine)
     # A failure, at the start or at the end, does not keep the remaining callbacks from running.
     async with contextlib.AsyncExitStack() as cleanup:
         worker = ThreadWorker(loop.call_soon_threadsafe)
         cleanup.callback(worker.close)
-        outside = Outside(clock, entropy, files, worker, certificates, names)
-        serving = await assemble(config, outside, cleanup, joined=joined, events=events, drained=drained)
+        environment = Environment(
+            worker=worker,
+            clock=clock,
+            entropy=entropy,
+            files=files,
+            registry=Registry(process=True),
+            certificates=certificates,
+            names=names,
+        )
+        joined = await _unless_stopped(join_cluster(config, environment), stop)
+        if joined is None:
+            return 0
+        serving = await assemble(config, environment, cleanup, joined=joined, events=events, drained=drained)
         node = serving.node
         node.members.on_fault.subscribe(lambda reason: stop.set())
         if node.members.fault:
@@ -557,13 +359,6 @@ def _certificates(config: NodeConfig) -> Certificates | None:
 
     refresh()
     return certificates
-
-
-def _has_identity_record(config: NodeConfig, files: Files) -> bool:
-    """True for a data directory that a node has used before."""
-    if config.storage.engine == "memory":
-        return False
-    return files.exists(f"{config.data_directory}/{births.FILE_NAME}")
 
 
 async def _unless_stopped(work: Coroutine[Any, Any, _Result], stop: asyncio.Event) -> _Result | None:

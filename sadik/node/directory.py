@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable
 from dataclasses import dataclass
 
 from sadik.config import NodeConfig
-from sadik.env.clock import Clock
-from sadik.env.entropy import Entropy
 from sadik.env.files import Files, Lock
 from sadik.errors import DirectoryLocked
+from sadik.node.environment import Environment
 from sadik.node.identity import (
     FROM_BACKUP,
     IdentityRecord,
@@ -20,8 +18,6 @@ from sadik.node.identity import (
     read_or_found,
 )
 from sadik.storage.engine import Engine
-
-EngineOpener = Callable[[NodeConfig, IdentityRecord, Files, Clock, Entropy], Engine]
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,14 +51,7 @@ class DataDirectory:
 
 
 def open_directory(
-    config: NodeConfig,
-    *,
-    open_engine: EngineOpener,
-    open_hint_engine: EngineOpener,
-    files: Files,
-    clock: Clock,
-    entropy: Entropy,
-    identity: IdentityRecord | None,
+    config: NodeConfig, environment: Environment, identity: IdentityRecord | None
 ) -> DataDirectory:
     """Lock the directory, check its identity record, and open the engines.
 
@@ -73,6 +62,7 @@ def open_directory(
         WrongFormat: It is not this node's, not Sadik's, of a newer format, or was away for too long.
         StorageError, OSError: It cannot be opened.
     """
+    files, clock, entropy = environment.files, environment.clock, environment.entropy
     with contextlib.ExitStack() as undo:
         lock: Lock | None = None
         if config.storage.engine == "memory":
@@ -99,9 +89,9 @@ def open_directory(
                 hash=config.hash,
                 fresh=identity,
             )
-        engine = open_engine(config, identity, files, clock, entropy)
+        engine = environment.open_engine(config, identity, files, clock, entropy)
         undo.callback(engine.close)
-        hint_engine = open_hint_engine(config, identity, files, clock, entropy)
+        hint_engine = environment.open_hint_engine(config, identity, files, clock, entropy)
         undo.callback(hint_engine.close)
         copy_to_engine(files, config.data_directory, identity)
         if config.storage.accept_loss:

@@ -26,7 +26,7 @@ from sadik.errors import CorruptRecord, InvalidRequest, StorageFull, WrongFormat
 from sadik.hashing.address_hash import DEFAULT, DEFAULT_LABEL, address_hash, hash_with, name_in
 from sadik.hashing.digest import BLAKE3
 from sadik.ids import NodeId, node_of
-from sadik.members.bootstrap import away_ms
+from sadik.members.bootstrap import NodeFacts, away_ms, chosen_placement
 from sadik.parts import ENGINES
 from sadik.storage.engine import Engine
 from sadik.storage.log_files import NO_ROOM
@@ -101,6 +101,24 @@ class IdentityRecord(msgspec.Struct, frozen=True):
         """The identity with which one run of the node introduces itself in handshakes."""
         node, hash_name = NodeId(self.node_id), name_in(self.hash_label)
         return Identity(self.cluster, self.cluster_id, node, actor, self.directory_id, hash_name)
+
+    def for_membership(self, config: NodeConfig, actor: int) -> NodeFacts:
+        return NodeFacts(
+            cluster=self.cluster,
+            cluster_id=self.cluster_id,
+            node=NodeId(self.node_id),
+            directory=self.directory_id,
+            actor=actor,
+            founder=self.founder,
+            await_layout=self.await_layout,
+            partitions=self.partitions,
+            hash=self.hash,
+            host=config.host_label or self.node_id,
+            zone=config.zone,
+            capacity=config.peers.capacity,
+            shared=config.shared,
+            placement=chosen_placement(config),
+        )
 
 
 def read_or_found(

@@ -1,9 +1,6 @@
 """The Dynamo node: it builds the core's services, passes events between them, and starts and stops them.
 
-Everything from outside, such as the clock, files and the network, is an argument. Features attach through
-``hooks.py``.
-
-Over 600 lines, because all services are connected in one place.
+The clock, files and the network come from ``environment.py``. Features attach through ``hooks.py``.
 """
 
 from __future__ import annotations
@@ -16,21 +13,13 @@ from typing import Self
 
 from sadik.causality.clock import HybridClock
 from sadik.causality.context import context_key
-from sadik.comms.links import Links
 from sadik.comms.peers import Peers
-from sadik.comms.transport import Identity
 from sadik.config import NodeConfig
-from sadik.env.clock import Clock
-from sadik.env.entropy import Entropy
-from sadik.env.files import Files
-from sadik.env.worker import Worker
 from sadik.errors import StorageError
 from sadik.hashing.address_hash import hash_with
 from sadik.ids import NodeId
-from sadik.members.bootstrap import NodeFacts, chosen_placement
 from sadik.members.membership import Membership
 from sadik.members.view import View
-from sadik.metrics.registry import Registry
 from sadik.node import levels, maintenance
 from sadik.node.background import BackgroundRunner, BackgroundWorker, WorkProgress
 from sadik.node.barrier import Barrier
@@ -47,15 +36,14 @@ from sadik.node.coordinator.routing import Routing
 from sadik.node.coordinator.waking import Waking
 from sadik.node.data.store import Store
 from sadik.node.data.trees import Trees
-from sadik.node.directory import DataDirectory, EngineOpener, open_directory
+from sadik.node.directory import DataDirectory, open_directory
+from sadik.node.environment import Environment
 from sadik.node.garbage_collection.collector import Collector
 from sadik.node.garbage_collection.confirming import ExpiryConfirmer
 from sadik.node.health import NodeHealth
 from sadik.node.hooks import Feature, Retention
-from sadik.node.identity import (
-    IdentityRecord,
-)
 from sadik.node.instruments import CoordinatorInstruments
+from sadik.node.joining import Joined
 from sadik.node.pace import AdmissionController, Pace
 from sadik.node.purging.doubted_keys import end_doubt
 from sadik.node.purging.horizon import Horizon
@@ -88,8 +76,6 @@ _HORIZON_ALONE = (1 << 64) - 1
 _REFILL = "refill"
 """The name of the stored value that keeps ``Exchanges.is_empty`` over a restart."""
 
-TransportMaker = Callable[[NodeConfig, Identity], Links]
-
 
 class Node:
     """A node without features or client listeners. ``open`` creates it on the running event loop."""
@@ -97,74 +83,36 @@ class Node:
     def __init__(
         self,
         config: NodeConfig,
+        environment: Environment,
         directory: DataDirectory,
-        *,
-        clock: Clock,
-        entropy: Entropy,
-        worker: Worker,
-        make_transport: TransportMaker,
-        registry: Registry,
-        kept: Mapping[str, bytes] | None,
+        kept: Mapping[str, bytes],
     ) -> None:
-        self.config, self.clock, self.entropy = config, clock, entropy
+        self.config, self.environment = config, environment
+        self.clock, self.entropy = environment.clock, environment.entropy
         self.identity, self.id = directory.identity, NodeId(directory.identity.node_id)
         self.engine, self.hint_engine = directory.engine, directory.hint_engine
-        self.instruments = CoordinatorInstruments(registry)
-        self.background = BackgroundRunner(clock)
-        self.admission = AdmissionController(clock, self.instruments.operations)
-        self._directory, self._worker, self._joins = directory, worker, bool(kept)
+        self.instruments = CoordinatorInstruments(environment.registry)
+        self.background = BackgroundRunner(self.clock)
+        self.admission = AdmissionController(self.clock, self.instruments.operations)
+        self._directory, self._worker, self._joins = directory, environment.worker, bool(kept)
         self._features: list[Feature] = []
         self._retentions: list[Retention] = []
         self._workers: list[BackgroundWorker] = []
         self._ticker: asyncio.TimerHandle | None = None
         self._build_storage()
-        self._build_membership(make_transport, kept)
+        self._build_membership(kept)
         self._build_request_path()
         self._build_repair()
         self._build_rebalancing()
         self._build_purging()
 
     @classmethod
-    def open(
-        cls,
-        config: NodeConfig,
-        *,
-        open_engine: EngineOpener,
-        open_hint_engine: EngineOpener,
-        files: Files,
-        clock: Clock,
-        entropy: Entropy,
-        worker: Worker,
-        make_transport: TransportMaker,
-        registry: Registry,
-        identity: IdentityRecord | None = None,
-        kept: Mapping[str, bytes] | None = None,
-    ) -> Self:
-        """Open the data directory, and build the node. Raises like ``open_directory``.
-
-        Args:
-            kept: Members and layout of the cluster that a new node joins, as its seed told them.
-        """
-        directory = open_directory(
-            config,
-            open_engine=open_engine,
-            open_hint_engine=open_hint_engine,
-            files=files,
-            clock=clock,
-            entropy=entropy,
-            identity=identity,
-        )
+    def open(cls, config: NodeConfig, environment: Environment, joined: Joined = (None, {})) -> Self:
+        """Build a node from the result of ``join_cluster``. Raises like ``open_directory``."""
+        identity, kept = joined
+        directory = open_directory(config, environment, identity)
         try:
-            node = cls(
-                config,
-                directory,
-                clock=clock,
-                entropy=entropy,
-                worker=worker,
-                make_transport=make_transport,
-                registry=registry,
-                kept=kept,
-            )
+            node = cls(config, environment, directory, kept)
             node._subscribe()
             node._check_disk()
         except BaseException:
@@ -219,27 +167,12 @@ class Node:
         )
         self.cluster_state = ClusterState(engine, self.sync, clock)
 
-    def _build_membership(self, make_transport: TransportMaker, kept: Mapping[str, bytes] | None) -> None:
+    def _build_membership(self, kept: Mapping[str, bytes]) -> None:
         config, identity = self.config, self.identity
-        self.transport = make_transport(config, identity.for_handshake(self.store.actor))
+        self.transport = self.environment.links(config, identity.for_handshake(self.store.actor))
         self.peers = Peers(self.transport)
         self.members = Membership(
-            NodeFacts(
-                cluster=identity.cluster,
-                cluster_id=identity.cluster_id,
-                node=self.id,
-                directory=identity.directory_id,
-                actor=self.store.actor,
-                founder=identity.founder,
-                await_layout=identity.await_layout,
-                partitions=identity.partitions,
-                hash=identity.hash,
-                host=config.host_label or identity.node_id,
-                zone=config.zone,
-                capacity=config.peers.capacity,
-                shared=config.shared,
-                placement=chosen_placement(config),
-            ),
+            identity.for_membership(config, self.store.actor),
             config.peers,
             peers=self.peers,
             transport=self.transport,
@@ -498,12 +431,9 @@ class Node:
         self.hint_sync.start()
         start, admission = self.background.start, self.admission
         if rate := self.config.storage.compaction_bytes_per_second:
-            start(maintenance.compaction_job("storage maintenance", self.engine, self.sync, admission, rate))
-            start(
-                maintenance.compaction_job(
-                    "hint maintenance", self.hint_engine, self.hint_sync, admission, rate
-                )
-            )
+            compaction = maintenance.compaction_job
+            start(compaction("storage maintenance", self.engine, self.sync, admission, rate))
+            start(compaction("hint maintenance", self.hint_engine, self.hint_sync, admission, rate))
         for job in maintenance.garbage_jobs(self.collector, self.hints, admission, self.update_horizon):
             start(job)
         start(maintenance.tree_job(self.trees, self.store, admission))

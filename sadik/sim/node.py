@@ -11,10 +11,13 @@ from functools import partial
 from typing import Any, Final
 
 from sadik.api.full_node import FullNode
-from sadik.api.process import Outside, Serving, assemble, join_cluster, open_engine, open_hint_engine
+from sadik.api.process import Serving, assemble
 from sadik.config import NodeConfig
 from sadik.errors import SadikError
+from sadik.metrics.registry import Registry
+from sadik.node.environment import Environment, open_engine, open_hint_engine
 from sadik.node.identity import IdentityRecord
+from sadik.node.joining import join_cluster
 from sadik.settings import Address
 from sadik.sim.disk import Keep
 from sadik.sim.effort import TurnCounter
@@ -165,26 +168,26 @@ class SimNode:
         self._stopping = asyncio.Event()
         entropy = SeededEntropy(f"{self._seed}/{self.name}/{self.runs}")
         worker = SimWorker(self._loop, self.sync_s)
-        outside = Outside(self.clock, entropy, self.disk, worker)
         config = self.config
         leftovers = contextlib.ExitStack()
         opener = partial(open_simulated, leftovers=leftovers)
+        environment = Environment(
+            worker=worker,
+            clock=self.clock,
+            entropy=entropy,
+            files=self.disk,
+            registry=Registry(process=self._with_http),
+            open_engine=partial(self._open_engine, opener),
+            open_hint_engine=partial(self._open_hint_engine, opener),
+        )
         if self.accepts:
             option: dict[str, Any] = {self.accepts: True}
             config = replace(config, storage=replace(config.storage, **option))
         try:
             async with contextlib.AsyncExitStack() as end:
-                joined = await join_cluster(config, self.disk, self.clock, entropy)
+                joined = await join_cluster(config, environment)
                 end.callback(worker.close)
-                serving = await assemble(
-                    config,
-                    outside,
-                    end,
-                    joined=joined,
-                    with_http=self._with_http,
-                    open_engine=partial(self._open_engine, opener),
-                    open_hint_engine=partial(self._open_hint_engine, opener),
-                )
+                serving = await assemble(config, environment, end, joined=joined, with_http=self._with_http)
                 serving.node.members.on_fault.subscribe(lambda reason: self._stop_with_failure(reason))
                 self._register_actors(serving.node)
                 if self._witness is not None:

@@ -27,6 +27,7 @@ from sadik.errors import StorageFailed
 from sadik.features.access.users import Account
 from sadik.metrics.registry import Registry
 from sadik.node.data.records import Record
+from sadik.node.environment import Environment
 from sadik.settings import Address
 from sadik.sim.files import SimFiles
 from sadik.sim.outside import EPOCH_MS, SeededEntropy
@@ -346,17 +347,16 @@ async def start_world(
             payload_bytes_max=64 << 20,
         )
 
-    node = FullNode.open(
-        config,
+    environment = Environment(
         open_engine=opener("log"),
         open_hint_engine=opener("hints"),
         files=files,
         clock=clock,
         entropy=entropy,
         worker=worker,
-        make_transport=make_transport,
-        registry=Registry(),
+        make_links=make_transport,
     )
+    node = FullNode.open(config, environment)
     peer = await node.listen()
     server, address = await start_server(node, config, clock)
     try:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import dataclasses
 import signal
 import socket
@@ -13,13 +14,13 @@ import pytest
 
 from sadik.api import process
 from sadik.config import HttpConfig, LogConfig, NodeConfig, RespConfig, TlsConfig
-from sadik.env.clock import SystemClock
-from sadik.env.entropy import SystemEntropy
-from sadik.env.files import SystemFiles
+from sadik.env.worker import ThreadWorker
 from sadik.errors import DirectoryLocked
 from sadik.ids import NodeId
 from sadik.members.state import Member, MemberTable
 from sadik.metrics import Registry
+from sadik.node.environment import Environment
+from sadik.node.joining import join_cluster, warn_of_older_life
 from sadik.settings import Address
 from tests.certificates import Authority
 
@@ -144,8 +145,9 @@ def test_node_whose_seeds_are_all_itself_founds_a_cluster(tmp_path, seeds) -> No
         advertise=Address("db1.invalid", 7381),
         seed_nodes=tuple(Address.parse(seed.replace("PORT", str(port))) for seed in seeds),
     )
-    birth = process.join_cluster(config, SystemFiles(), SystemClock(), SystemEntropy())
-    record, shared = asyncio.run(asyncio.wait_for(birth, 10))
+    with contextlib.closing(ThreadWorker(print)) as worker:
+        birth = join_cluster(config, Environment(worker=worker))
+        record, shared = asyncio.run(asyncio.wait_for(birth, 10))
     assert record is not None
     assert (record.founder, record.await_layout, shared) == (True, False, {})
 
@@ -167,11 +169,11 @@ def test_node_in_the_open_warns_that_nothing_is_encrypted(
 def test_node_that_begins_empty_says_so_where_it_has_had_data(caplog: pytest.LogCaptureFixture) -> None:
     """Its disk may only not be mounted: then the others would fill the system's disk without a word."""
     known = Member(NodeId("n3"), 1, 1, 1, host="h", zone="z")
-    process.warn_of_older_life(MemberTable([known]), NodeId("n4"), "/data")
+    warn_of_older_life(MemberTable([known]), NodeId("n4"), "/data")
     left = msgspec.structs.replace(known, state="left")
-    process.warn_of_older_life(MemberTable([left]), NodeId("n3"), "/data")
+    warn_of_older_life(MemberTable([left]), NodeId("n3"), "/data")
     assert caplog.messages == []
-    process.warn_of_older_life(MemberTable([known]), NodeId("n3"), "/data")
+    warn_of_older_life(MemberTable([known]), NodeId("n3"), "/data")
     (line,) = caplog.messages
     assert line.startswith("/data is empty, and node n3 has had data in another directory")
 

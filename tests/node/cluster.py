@@ -20,7 +20,6 @@ from types import SimpleNamespace
 from typing import Any, NamedTuple, TypeVar
 
 from sadik.api.full_node import FullNode
-from sadik.api.process import open_engine, open_hint_engine
 from sadik.api.resp.information import ServerFacts
 from sadik.api.resp.server import RespServer
 from sadik.commands.instruments import RespInstruments
@@ -37,6 +36,7 @@ from sadik.kernels import digest, replica, versions
 from sadik.metrics.registry import Registry
 from sadik.node import identity as births
 from sadik.node.data.records import Record
+from sadik.node.environment import Environment, open_engine, open_hint_engine
 from sadik.node.identity import IdentityRecord
 from sadik.node.quorums.options import ANY_ORDER, RequestOptions
 from sadik.settings import Address
@@ -312,15 +312,14 @@ class Cluster:
         disk = files or self.disks.get(name) or SimFiles()
         self.disks[name] = disk
         mortal = MortalFiles(disk)
-        node = FullNode.open(
-            config,
+        environment = Environment(
             open_engine=self._opener(name, self.engines, open_engine),
             open_hint_engine=self._opener(name, self.hint_engines, _open_hint_engine),
             files=mortal,  # type: ignore[arg-type]
             clock=clock,
             entropy=entropy,
             worker=worker,
-            make_transport=lambda config, identity: SimulatedLinks(
+            make_links=lambda config, identity: SimulatedLinks(
                 self.network,
                 config.peer,
                 identity,
@@ -331,8 +330,8 @@ class Cluster:
                 payload_bytes_max=64 << 20,
             ),
             registry=Registry(),
-            identity=self._birth(config, clock, entropy),
         )
+        node = FullNode.open(config, environment, (self._birth(config, clock, entropy), {}))
         if self._founder is None:
             self._founder = node.identity
         self.lives[name] = Life(node, mortal, disk, clock, worker)

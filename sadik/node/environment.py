@@ -1,0 +1,115 @@
+"""Everything that a node gets from outside: time, randomness, files, threads, storage and the network."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import TypeVar
+
+from sadik.comms.links import Links
+from sadik.comms.streams import StreamLinks
+from sadik.comms.transport import Identity
+from sadik.config import NodeConfig
+from sadik.env.certificates import Certificates
+from sadik.env.clock import Clock, SystemClock
+from sadik.env.entropy import Entropy, SystemEntropy
+from sadik.env.files import Files, SystemFiles
+from sadik.env.names import HostNames
+from sadik.env.worker import Worker
+from sadik.metrics.registry import Registry
+from sadik.node.identity import IdentityRecord
+from sadik.storage.engine import Engine
+from sadik.storage.installed import HINTS, EngineSetup, open_installed
+
+EngineOpener = Callable[[NodeConfig, IdentityRecord, Files, Clock, Entropy], Engine]
+_Links = TypeVar("_Links", bound=StreamLinks)
+
+_HINT_TABLES = 65_536
+_FRAME_MARGIN = 1 << 20
+"""Room in a frame for names and headers, beside a version set of the greatest size."""
+_GOSSIP_BYTES_MAX = 64 << 20
+"""The largest gossip message.
+
+The most buckets with the longest names take 45 MB. A node must accept that even if its version sets are
+limited to less, or it would never come up.
+"""
+
+
+def open_engine(
+    config: NodeConfig,
+    identity: IdentityRecord,
+    files: Files,
+    clock: Clock,
+    entropy: Entropy,
+    opener: Callable[[EngineSetup], Engine] = open_installed,
+) -> Engine:
+    """The configured storage engine on the node's directory."""
+    name, segment_bytes = config.storage.engine, config.storage.segment_bytes_max
+    directory = f"{config.data_directory}/{name}"
+    return opener(EngineSetup(name, directory, files, clock, entropy, identity.partitions, segment_bytes))
+
+
+def open_hint_engine(
+    config: NodeConfig,
+    identity: IdentityRecord,
+    files: Files,
+    clock: Clock,
+    entropy: Entropy,
+    tables: int = _HINT_TABLES,
+    opener: Callable[[EngineSetup], Engine] = open_installed,
+) -> Engine:
+    """The storage engine for hints, in a directory of its own.
+
+    Args:
+        tables: The number of tables in the engine's index. The hints of one owner share the first byte of
+            their place, so only many tables keep them in short runs.
+    """
+    segment_bytes = min(
+        config.storage.segment_bytes_max, max(16 << 20, config.limits.set_bytes_max + (2 << 20))
+    )
+    directory = f"{config.data_directory}/{HINTS}"
+    return opener(EngineSetup(config.storage.engine, directory, files, clock, entropy, tables, segment_bytes))
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Environment:
+    """The environment of one node. The defaults are the real ones; tests and the simulator replace them.
+
+    Attributes:
+        worker: Runs blocking calls. The node closes it.
+        make_links: Replaces the internode links, which otherwise run over byte streams.
+    """
+
+    worker: Worker
+    clock: Clock = field(default_factory=SystemClock)
+    entropy: Entropy = field(default_factory=SystemEntropy)
+    files: Files = field(default_factory=SystemFiles)
+    registry: Registry = field(default_factory=Registry)
+    certificates: Certificates | None = None
+    names: HostNames | None = None
+    open_engine: EngineOpener = open_engine
+    open_hint_engine: EngineOpener = open_hint_engine
+    make_links: Callable[[NodeConfig, Identity], Links] | None = None
+
+    def links(self, config: NodeConfig, identity: Identity) -> Links:
+        if self.make_links is not None:
+            return self.make_links(config, identity)
+        return self.stream_links(StreamLinks, config, identity, 2 * config.limits.set_bytes_max)
+
+    def stream_links(
+        self, kind: type[_Links], config: NodeConfig, identity: Identity, data_bytes_max: int = 0
+    ) -> _Links:
+        """Create links to other nodes over the transports of their addresses."""
+        return kind(
+            config.peer,
+            identity,
+            config.secret,
+            config.peers,
+            clock=self.clock,
+            entropy=self.entropy,
+            payload_bytes_max=max(data_bytes_max, _GOSSIP_BYTES_MAX) + _FRAME_MARGIN,
+            certificates=self.certificates,
+            names=self.names,
+            ipv6_only=config.ipv6_only(config.peer),
+            old_secret=config.old_secret,
+        )
