@@ -27,29 +27,31 @@ NOBODY: Final = 0xFFFF
 """Marks the absence of a node in arrays of node numbers."""
 
 
-@dataclass(frozen=True, slots=True, eq=False)
+@dataclass(frozen=True, slots=True, weakref_slot=True, eq=False)
 class Targets:
-    """The replicas, fallbacks and coordinator of each partition, for one N. All arrays are read-only.
+    """The replicas of each partition, for one N. All arrays are read-only.
+
+    ``node/quorums/selection.py`` chooses among them.
 
     Attributes:
         n: Replicas of a key, at most the nodes of the layout.
+        order: The preference lists: the primaries, and then the possible fallbacks.
         primaries: uint16, shape (Q, n): the nodes that should hold a key.
-        reachable: uint16, shape (Q, n): for each primary itself while it is up, else its fallback, else
-            ``NOBODY``. The j-th primary that is down gets the j-th live fallback, so each is used once.
-        coordinator: uint16, shape (Q,): this node if it is a primary; else a live primary, in another process
-            of this node or in the nearest site that has one; else, with all primaries down, this node if it
-            is a fallback, or the first fallback; ``NOBODY`` if there is none.
         live_primaries: uint8, shape (Q,): how many primaries are up.
         everywhere: Every node of the layout is a primary of every key.
+        nodes, up, me, sites: As in ``View``.
         also: While data moves, the nodes that writes must reach beside these; None where they are the same.
     """
 
     n: int
+    order: Order
     primaries: npt.NDArray[np.uint16]
-    reachable: npt.NDArray[np.uint16]
-    coordinator: npt.NDArray[np.uint16]
     live_primaries: npt.NDArray[np.uint8]
     everywhere: bool
+    nodes: Sequence[NodeId]
+    up: tuple[bool, ...]
+    me: int
+    sites: tuple[int, ...]
     also: Targets | None = None
 
 
@@ -180,17 +182,6 @@ class View:
             found = self._targets[wanted] = _make_targets(self.layout, self.up, self.me, self.sites, *wanted)
         return found
 
-    def coordinators(self, targets: Targets, degraded: Collection[NodeId]) -> npt.NDArray[np.uint16]:
-        """Return ``targets.coordinator``, with a healthy live primary for each degraded node if possible."""
-        is_degraded = np.array([node in degraded for node in self.nodes], dtype=np.bool_)
-        rows = np.flatnonzero(np.isin(targets.coordinator, np.flatnonzero(is_degraded)))
-        chosen, primaries = targets.coordinator.copy(), targets.primaries[rows]
-        eligible = np.array(self.up, dtype=np.bool_)[primaries] & ~is_degraded[primaries]
-        found = chosen[rows]
-        _take_nearest(found, primaries, eligible, self.me, _distances(self.nodes, self.me, self.sites))
-        chosen[rows] = found
-        return chosen
-
     def owners(self, partition: int, copies: Copies, bucket: bytes = b"") -> tuple[NodeId, ...]:
         """The primaries of a partition in a bucket. While data moves, they are those of both layouts."""
         targets = self.targets(copies, bucket)
@@ -248,11 +239,10 @@ def order_by(layout: Layout, copies: Copies, *, then: bool = False) -> tuple[Ord
 def _make_targets(
     layout: Layout, up: tuple[bool, ...], me: int, sites: tuple[int, ...], copies: Copies, also: Copies
 ) -> Targets:
-    distances = _distances(layout.everybody, me, sites)
-    targets = _targets_of(*order_by(layout, copies), up, me, sites, distances)
+    targets = _targets_of(*order_by(layout, copies), layout.everybody, up, me, sites)
     if layout.before is None:
         return targets
-    beside = _targets_of(*order_by(layout, also, then=True), up, me, sites, distances)
+    beside = _targets_of(*order_by(layout, also, then=True), layout.everybody, up, me, sites)
     if targets.n == beside.n and _have_same_replicas(layout, copies, also):
         return targets
     return replace(targets, also=beside)
@@ -265,120 +255,10 @@ def _have_same_replicas(layout: Layout, copies: Copies, also: Copies) -> bool:
     return bool((np.sort(order[:, :n]) == np.sort(other[:, :n])).all())
 
 
-def _distances(nodes: Sequence[NodeId], me: int, sites: Sequence[int]) -> npt.NDArray[np.int64]:
-    """The distance of each node: 0 for another process of this node, and more for each further site."""
-    distances = np.array(sites, dtype=np.int64) + 1
-    if me >= 0:
-        distances[
-            [at for at, name in enumerate(nodes) if at != me and node_of(name) == node_of(nodes[me])]
-        ] = 0
-    return distances
-
-
 def _targets_of(
-    order: Order,
-    n: int,
-    up: tuple[bool, ...],
-    me: int,
-    sites: tuple[int, ...],
-    distances: npt.NDArray[np.int64],
+    order: Order, n: int, nodes: Sequence[NodeId], up: tuple[bool, ...], me: int, sites: tuple[int, ...]
 ) -> Targets:
-    live = np.array(up, dtype=np.bool_)
     primaries = np.ascontiguousarray(order[:, :n])
-    alive = live[primaries]
-    reachable = np.where(alive, primaries, np.uint16(NOBODY))
-    live_primaries = np.zeros(len(order), dtype=np.uint8)
-    for column in range(n):
-        live_primaries += alive[:, column]
-    site_of = np.array(sites, dtype=np.int64)
-    _assign_fallbacks(reachable, order, live, site_of, me)
-    targets = Targets(
-        n,
-        primaries,
-        reachable,
-        _coordinators(primaries, alive, reachable, live_primaries, me, distances),
-        live_primaries,
-        0 < n == len(up),
-    )
-    for array in (targets.primaries, targets.reachable, targets.coordinator, targets.live_primaries):
-        array.flags.writeable = False
-    return targets
-
-
-def _assign_fallbacks(
-    reachable: Order, order: Order, live: npt.NDArray[np.bool_], site_of: npt.NDArray[np.int64], me: int
-) -> None:
-    """Replace the primaries that are down by live fallbacks, in the order of the preference list.
-
-    Fallbacks in the primary's site come first, then those in this node's site, then all others.
-
-    Without a live primary a fallback coordinates. All nodes must choose the same one, so this node's site
-    gets no preference then.
-
-    Cost: O(partitions with a primary down, times the fallbacks that each tries).
-    """
-    n = reachable.shape[1]
-    rows = np.flatnonzero((reachable == NOBODY).any(axis=1))
-    asked, owners, fallbacks = reachable[rows], order[rows, :n], order[rows, n:]
-    is_free = live[fallbacks]
-    has_primary = (asked != NOBODY).any(axis=1)
-    for rule in ("there", "here", "anywhere") if site_of.any() else ("anywhere",):
-        for column in range(fallbacks.shape[1]):
-            is_missing = asked == NOBODY
-            if not is_missing.any():
-                break
-            fallback = fallbacks[:, column]
-            for place in range(n):
-                eligible = is_missing[:, place] & is_free[:, column]
-                if rule == "there":
-                    eligible &= site_of[owners[:, place]] == site_of[fallback]
-                elif rule == "here":
-                    eligible &= has_primary & (site_of[fallback] == (site_of[me] if me >= 0 else -1))
-                asked[eligible, place] = fallback[eligible]
-                is_free[eligible, column] = False
-    reachable[rows] = asked
-
-
-def _coordinators(
-    primaries: Order,
-    alive: npt.NDArray[np.bool_],
-    reachable: Order,
-    live_primaries: npt.NDArray[np.uint8],
-    me: int,
-    distances: npt.NDArray[np.int64],
-) -> npt.NDArray[np.uint16]:
-    chosen = np.full(len(primaries), NOBODY, dtype=np.uint16)
-    if not primaries.shape[1]:
-        return chosen
-    # Without a live primary all are equal, and the first reachable one is the first fallback.
-    first = (reachable != NOBODY).argmax(axis=1)
-    chosen[:] = reachable[np.arange(len(reachable)), first]
-    _take_nearest(chosen, primaries, alive, me, distances)
-    # This node coordinates if it is a primary, or if it is a fallback and no primary is up.
-    mine = (reachable == me).any(axis=1)
-    if me >= 0:
-        mine &= (live_primaries == 0) | (primaries == me).any(axis=1)
-        chosen[mine] = me
-    return chosen
-
-
-def _take_nearest(
-    chosen: npt.NDArray[np.uint16],
-    primaries: Order,
-    eligible: npt.NDArray[np.bool_],
-    me: int,
-    distances: npt.NDArray[np.int64],
-) -> None:
-    """Choose the nearest eligible primary of each partition.
-
-    Among equally near ones, the next after this node in cyclic order wins. So each node forwards to few
-    others, and gets operations from few.
-    """
-    nearest = np.full(len(primaries), 1 << 32, dtype=np.int64)
-    for column in range(primaries.shape[1]):
-        # Wraps round; this node itself is the last of all.
-        distance = distances[primaries[:, column]] << 16
-        distance += primaries[:, column] - np.uint16((me + 1) % 0x10000)
-        is_nearer = eligible[:, column] & (distance < nearest)
-        np.copyto(chosen, primaries[:, column], where=is_nearer)
-        np.copyto(nearest, distance, where=is_nearer)
+    live_primaries = np.array(up, dtype=np.bool_)[primaries].sum(axis=1, dtype=np.uint8)
+    primaries.flags.writeable = live_primaries.flags.writeable = False
+    return Targets(n, order, primaries, live_primaries, 0 < n == len(up), nodes, up, me, sites)

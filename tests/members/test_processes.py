@@ -18,6 +18,7 @@ from sadik.members.layout_node import LayoutNode
 from sadik.members.processes import division
 from sadik.members.staging import LayoutState
 from sadik.members.view import NOBODY, View
+from sadik.node.quorums import selection
 from tests.members.layouts import changed, clusters, layout_of, nodes_of
 
 A, B, C, D = (NodeId(f"n00{number}") for number in range(4))
@@ -58,7 +59,7 @@ def test_no_key_has_two_copies_on_one_node(layout: Layout, data: st.DataObject) 
     for copies in (1, 3, 16, by_site):
         targets = view.targets(copies)
         assert targets.n == View(1, layout.by_node, layout.names[0], ()).targets(copies).n
-        for row in (*targets.primaries.tolist(), *targets.reachable.tolist()):
+        for row in (*targets.primaries.tolist(), *selection.reachable(targets).tolist()):
             nodes = [node_of(view.nodes[number]) for number in row if number != NOBODY]
             assert len(nodes) == len(set(nodes))
 
@@ -76,7 +77,7 @@ def test_no_process_stands_in_on_a_single_node() -> None:
     """A fallback would answer that the keys of the dead process do not exist."""
     layout = layout_of(nodes_of(1)).with_processes({A: 4})
     view = View(1, layout, A, {f"{A}~2", f"{A}~4"})
-    assert ((view.targets(3).coordinator == NOBODY) == (division(64, 4) == 2)).all()
+    assert ((selection.coordinators(view.targets(3)) == NOBODY) == (division(64, 4) == 2)).all()
     assert (view.has_one_node, view.holds_alone, view.alone, view.holders) == (
         True,
         True,
@@ -93,7 +94,11 @@ def test_equal_nodes_have_a_partition_in_the_same_process() -> None:
 def test_requests_are_passed_on_within_the_node() -> None:
     layout = layout_of(nodes_of(3)).with_processes(dict.fromkeys((A, B, C), 3))
     view = View(1, layout, NodeId(f"{B}~3"), layout.names)
-    assert {view.nodes[number] for number in view.targets(3).coordinator} == {B, f"{B}~2", f"{B}~3"}
+    assert {view.nodes[number] for number in selection.coordinators(view.targets(3))} == {
+        B,
+        f"{B}~2",
+        f"{B}~3",
+    }
 
 
 def test_changes_are_those_of_whole_nodes() -> None:

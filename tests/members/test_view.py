@@ -15,6 +15,7 @@ from sadik.kernels import digest as kernel
 from sadik.members.layout import COPYING, SETTLED, Layout
 from sadik.members.layout_node import LayoutNode
 from sadik.members.view import NOBODY, View
+from sadik.node.quorums import selection
 from tests import strategies
 from tests.members.layouts import clusters, layout_of, nodes_of, partition_digests
 
@@ -64,8 +65,8 @@ def test_targets_are_what_the_rules_say(
         assert (targets.primaries == layout.order[:, : targets.n]).all()
         for partition in range(partitions):
             reachable, coordinator, live = fast_row(view, partition, targets.n)
-            assert targets.reachable[partition].tolist() == reachable
-            assert targets.coordinator[partition] == coordinator
+            assert selection.reachable(targets)[partition].tolist() == reachable
+            assert selection.coordinators(targets)[partition] == coordinator
             assert targets.live_primaries[partition] == live
 
 
@@ -84,7 +85,7 @@ def test_lone_node_coordinates_everything() -> None:
     assert view.alone
     targets = view.targets(3)
     assert (targets.n, targets.everywhere) == (1, True)
-    assert targets.coordinator.tolist() == [0] * 8
+    assert selection.coordinators(targets).tolist() == [0] * 8
     assert not View(1, view.layout, NodeId("b"), []).alone
 
 
@@ -93,8 +94,8 @@ def test_node_without_a_layout_reaches_nobody() -> None:
     view = View(1, Layout.empty(8), NodeId("a"), [])
     targets = view.targets(3)
     assert (view.me, view.alone, targets.n, targets.everywhere) == (-1, False, 0, False)
-    assert targets.reachable.shape == (8, 0)
-    assert targets.coordinator.tolist() == [NOBODY] * 8
+    assert selection.reachable(targets).shape == (8, 0)
+    assert selection.coordinators(targets).tolist() == [NOBODY] * 8
     assert view.preference(0, 3) == ()
 
 
@@ -104,7 +105,12 @@ def test_targets_are_made_once_and_never_change() -> None:
     targets = view.targets(3)
     assert view.targets(3) is targets
     assert view.targets(9) is view.targets(4)
-    for array in (targets.primaries, targets.reachable, targets.coordinator, targets.live_primaries):
+    for array in (
+        targets.primaries,
+        selection.reachable(targets),
+        selection.coordinators(targets),
+        targets.live_primaries,
+    ):
         with pytest.raises(ValueError, match="read-only"):
             array[0] = 0
 
@@ -199,8 +205,8 @@ def test_another_live_primary_coordinates_for_an_unfit_one(
     up, degraded = (data.draw(st.sets(st.sampled_from(layout.names))) for _ in range(2))
     view = View(1, layout, data.draw(st.sampled_from(layout.names)), up)
     targets = view.targets(3)
-    for partition, number in enumerate(view.coordinators(targets, degraded).tolist()):
-        usual = int(targets.coordinator[partition])
+    for partition, number in enumerate(selection.coordinators(targets, degraded).tolist()):
+        usual = int(selection.coordinators(targets)[partition])
         fit = [
             one
             for one in targets.primaries[partition].tolist()

@@ -15,6 +15,7 @@ from sadik.node.data.items import Item, key_bytes
 from sadik.node.data.observer import WriteObserver
 from sadik.node.data.store import Store
 from sadik.node.garbage_collection import collector
+from sadik.node.quorums import selection
 from sadik.node.repair.hint_replay import HintReplay
 from tests.mutants.mutant import mutant, replaced
 
@@ -115,7 +116,7 @@ def any_replica_counts() -> Iterator[None]:
     and several of them are told that they were the first."""
 
     def anywhere(choice: Any, targets: Any, leader: Any = None) -> Any:
-        return targets.coordinator
+        return selection.coordinators(targets)
 
     with replaced(routing.Choice, "coordinators", anywhere):
         yield

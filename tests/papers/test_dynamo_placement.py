@@ -13,6 +13,7 @@ from sadik.members.layout import Layout
 from sadik.members.layout_change import LayoutChange
 from sadik.members.staging import LayoutState
 from sadik.members.view import NOBODY, View
+from sadik.node.quorums import selection
 from tests.members.layouts import changed, distinct, layout_of, nodes_of
 
 TEN = layout_of(nodes_of(10), 1024)
@@ -69,7 +70,7 @@ def test_operations_go_to_the_first_n_healthy_nodes() -> None:
     """4.6: not necessarily the first N of the list. With A down its replica goes to D, the next one."""
     view = view_of(TEN, "n000", down=("n003",))
     targets = view.targets(3)
-    for row, reachable in zip(TEN.order.tolist(), targets.reachable.tolist(), strict=True):
+    for row, reachable in zip(TEN.order.tolist(), selection.reachable(targets).tolist(), strict=True):
         healthy = [number for number in row if number != 3][:3]
         assert sorted(reachable) == sorted(healthy)
         if 3 in row[:3]:
@@ -79,7 +80,7 @@ def test_operations_go_to_the_first_n_healthy_nodes() -> None:
 def test_each_stand_in_keeps_the_writes_of_one_node() -> None:
     """4.6: the replica's metadata names the node it was meant for, so who stands in for whom is fixed."""
     targets = view_of(TEN, "n000", down=("n002", "n003", "n004")).targets(3)
-    for reachable in targets.reachable.tolist():
+    for reachable in selection.reachable(targets).tolist():
         assert len(set(reachable)) == 3
         assert NOBODY not in reachable
 
@@ -88,13 +89,13 @@ def test_every_node_chooses_the_same_stand_ins() -> None:
     """4.6: two coordinators that see the same failures put the replica at the same place."""
     down = ("n002", "n003")
     one, other = (view_of(TEN, me, down=down).targets(3) for me in ("n000", "n008"))
-    assert (one.reachable == other.reachable).all()
+    assert (selection.reachable(one) == selection.reachable(other)).all()
 
 
 def test_work_of_a_failed_node_is_spread_over_all_others() -> None:
     """4.2, 4.6: no single node takes over; each of the nine stands in for about a ninth."""
     targets = view_of(TEN, "n000", down=("n003",)).targets(3)
-    stands_in = Counter(targets.reachable[targets.primaries == 3].tolist())
+    stands_in = Counter(selection.reachable(targets)[targets.primaries == 3].tolist())
     mean = sum(stands_in.values()) / 9
     assert len(stands_in) == 9
     assert all(0.6 * mean < count < 1.5 * mean for count in stands_in.values())
@@ -104,8 +105,8 @@ def test_write_is_rejected_only_if_all_nodes_are_unavailable() -> None:
     """4.6: with W = 1 one node, any node, is enough."""
     for alive in TEN.names:
         view = view_of(TEN, alive, down=tuple(name for name in TEN.names if name != alive))
-        assert (view.targets(3).coordinator == view.me).all()
-        assert ((view.targets(3).reachable == view.me).sum(axis=1) == 1).all()
+        assert (selection.coordinators(view.targets(3)) == view.me).all()
+        assert ((selection.reachable(view.targets(3)) == view.me).sum(axis=1) == 1).all()
 
 
 def test_lists_span_data_centres_so_that_one_may_fail_whole() -> None:
@@ -116,7 +117,7 @@ def test_lists_span_data_centres_so_that_one_may_fail_whole() -> None:
         (me, *_) = [name for name in ZONES.names if name not in down]
         targets = view_of(ZONES, me, down=down).targets(3)
         assert targets.live_primaries.min() >= 1
-        assert ((targets.reachable != NOBODY).sum(axis=1) >= 2).all()
+        assert ((selection.reachable(targets) != NOBODY).sum(axis=1) >= 2).all()
 
 
 # ---- 4.8 membership, 4.9 adding and removing nodes, 6.2 placement ----

@@ -13,6 +13,7 @@ import numpy.typing as npt
 
 from sadik.members.view import NOBODY, Targets, View
 from sadik.node.buckets.registry import BucketProperties
+from sadik.node.quorums import selection
 from sadik.node.quorums.sizes import quorum_sizes_of
 
 _Flags = npt.NDArray[np.bool_]
@@ -59,7 +60,8 @@ def health_of(view: View, buckets: Iterable[tuple[BucketProperties, bytes]]) -> 
             for need, primaries in ((needs.r, needs.pr), (needs.w, needs.pw)):
                 is_short |= _lacks_quorum(view, one, up, need) | (one.live_primaries < primaries)
                 refused[-1].append(
-                    _lacks_quorum(view, one, one.reachable, need) | (one.live_primaries < primaries)
+                    _lacks_quorum(view, one, selection.reachable(one), need)
+                    | (one.live_primaries < primaries)
                 )
         # Reads ask one side of a move, and writes both.
         reads.append(refused[0][0].mean())

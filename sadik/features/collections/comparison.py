@@ -22,12 +22,13 @@ from sadik.features.collections.remote_copies import CollectionRef
 from sadik.ids import NodeId
 from sadik.kernels import digest, replica, typed
 from sadik.kernels.buffers import Hasher
-from sadik.members.view import NOBODY, Targets, View
+from sadik.members.view import Targets, View
 from sadik.node.buckets.facts import Bucket
 from sadik.node.data.items import CollectionKind, Digest, Item
 from sadik.node.data.records import Record
 from sadik.node.data.store import Store
-from sadik.node.quorums.sizes import QuorumSizes, replies_needed
+from sadik.node.quorums import selection
+from sadik.node.quorums.sizes import QuorumSizes
 
 log = logging.getLogger("sadik.coordinator")
 
@@ -96,7 +97,8 @@ class OtherReplicas:
         partition = (place[0] << 8 | place[1]) >> self._shift
         found = self._by_partition[partition]
         if found is None:
-            found = _replicas_of(self._view, self._targets, partition, self._quorum_sizes)
+            sizes = self._quorum_sizes
+            found = selection.comparison_quorum(self._targets, partition, sizes.r, sizes.pr)
             found = self._by_partition[partition] = self._distinct.setdefault(found, found)
         return found
 
@@ -376,15 +378,6 @@ def is_element(key: bytes, place: bytes, name: bytes, hasher: Hasher | None) -> 
     """Whether ``name`` is an element of the key with the name ``key``, and has the digest ``place``."""
     # The first half of the digest is that of the key, and may depend on the key's tag.
     return name.startswith(key) and digest.name_digest(name, b"", hasher)[8:] == place[8:]
-
-
-def _replicas_of(view: View, targets: Targets, partition: int, quorum_sizes: QuorumSizes) -> Replicas:
-    numbers, need = targets.primaries[partition].tolist(), quorum_sizes.r
-    others = [one for one in numbers if one not in (view.me, NOBODY) and view.up[one] and view.me in numbers]
-    if need < 0:
-        need, among = replies_needed(need, view, targets, partition)
-        others = [one for one in others if one in among]
-    return max(need, quorum_sizes.pr) - 1, tuple([view.nodes[one] for one in others])
 
 
 def _ignore(peer: Identity) -> None:

@@ -42,7 +42,8 @@ from sadik.node.data.items import READ_REPAIR, CollectionKind, HashedKey, Item, 
 from sadik.node.data.records import Record
 from sadik.node.data.store import Store
 from sadik.node.hooks import Feature
-from sadik.node.quorums.sizes import QuorumSizes, replies_needed
+from sadik.node.quorums import selection
+from sadik.node.quorums.sizes import QuorumSizes
 from sadik.node.repair.hints import HintStore
 
 log = logging.getLogger("sadik.coordinator")
@@ -277,7 +278,7 @@ class CollectionReader(Feature):
         targets = view.targets(properties.n, named.bucket.name)
         partition = view.partition_of(named.digest)
         local = await self._local_copy(named, kind, floor)
-        need, live = replies_needed(quorum_sizes.r, view, targets, partition)
+        need, live = selection.read_quorum(targets, partition, quorum_sizes.r)
         got = int(view.me in live and local.shown.is_whole)
         if got < need:
             timeout_ms = max(1, (deadline_ns - self._batches.now_ns()) // 1_000_000)

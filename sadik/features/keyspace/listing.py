@@ -38,6 +38,7 @@ from sadik.node.coordinator.batches import Batches
 from sadik.node.data.items import HashedKey, digest_in_bucket
 from sadik.node.data.store import Store
 from sadik.node.data.trees import digest_range
+from sadik.node.quorums import selection
 from sadik.node.ranges import partition_ranges
 from sadik.node.repair.exchange_messages import pack, unpack
 from sadik.storage.engine import DIGEST_BYTES, Entry
@@ -225,8 +226,7 @@ class BucketLister:
         empty if no node can list the first partition.
         """
         targets = view.targets(self._buckets.get(bucket).properties.n, bucket)
-        # A fallback cannot list the keys of primaries that are down.
-        numbers = np.where(targets.live_primaries, targets.coordinator, np.uint16(NOBODY))[wanted]
+        numbers = selection.listers(targets)[wanted]
         if bucket in self._exact:
             # An owner has all acknowledged writes.
             known: dict[PartitionRoute, int] = {None: NOBODY} | {
@@ -246,11 +246,10 @@ class BucketLister:
 
     def _all_replicas(self, view: View, bucket: bytes, shares: Shares) -> Shares:
         """Assign the partitions of some shares to all of their live primaries."""
-        primaries = view.targets(self._buckets.get(bucket).properties.n, bucket).primaries
+        targets = view.targets(self._buckets.get(bucket).properties.n, bucket)
         wider: Shares = {}
         for partition, first in sorted((one, node) for node, some in shares.items() for one in some):
-            live = [number for number in primaries[partition].tolist() if view.up[number]]
-            for number in live or [first]:
+            for number in selection.live_primaries(targets, partition) or [first]:
                 wider.setdefault(number, []).append(partition)
         return wider
 

@@ -38,6 +38,7 @@ from sadik.node.coordinator.batches import Batches
 from sadik.node.data.items import HashedKey, digest_in_bucket
 from sadik.node.data.records import Record
 from sadik.node.data.store import Store
+from sadik.node.quorums import selection
 from sadik.node.quorums.options import RequestOptions
 from sadik.node.quorums.sizes import quorum_sizes_of
 from sadik.node.repair.hints import HintStore
@@ -133,7 +134,7 @@ class BucketRequests:
             } | roles
         else:
             # The next two fallbacks are asked, too, and all fallbacks in use.
-            asked = [one.reachable[partition].tolist() for one in (targets, targets.also) if one]
+            asked = [selection.reachable(one)[partition].tolist() for one in (targets, targets.also) if one]
             fallbacks = [view.nodes[number] for number in chain(*asked) if number != NOBODY]
             for node in (*view.preference(partition, targets.n + 2, copies), *fallbacks):
                 roles.setdefault(node, "fallback")

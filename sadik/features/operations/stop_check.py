@@ -22,6 +22,7 @@ from sadik.ids import NodeId, node_of
 from sadik.members.layout import Layout
 from sadik.members.view import NOBODY, Targets, View
 from sadik.node.buckets.registry import BucketProperties
+from sadik.node.quorums import selection
 from sadik.node.quorums.sizes import quorum_sizes_of
 
 _Counts = npt.NDArray[np.int64]
@@ -141,7 +142,7 @@ def _up_to_date(view: View, lacking: Collection[NodeId]) -> npt.NDArray[np.bool_
 
 
 def _answering(targets: Targets) -> _Counts:
-    count: _Counts = (targets.reachable != NOBODY).sum(axis=1)
+    count: _Counts = (selection.reachable(targets) != NOBODY).sum(axis=1)
     return count
 
 
@@ -149,7 +150,7 @@ def _sites_with_majority(view: View, targets: Targets) -> _Counts:
     """By partition, the number of sites that have a live majority of their replicas, or no replica."""
     # The last entry is the site of NOBODY.
     sites = np.array([*view.sites, -1])
-    asked, held = sites[np.minimum(targets.reachable, len(view.sites))], sites[targets.primaries]
+    asked, held = sites[np.minimum(selection.reachable(targets), len(view.sites))], sites[targets.primaries]
     count: _Counts = np.zeros(len(held), dtype=np.int64)
     for site in set(view.sites):
         replicas = (held == site).sum(axis=1)

@@ -24,6 +24,7 @@ from sadik.node.coordinator.refusals import end, leave
 from sadik.node.data.items import Item
 from sadik.node.data.records import DotSource, Record, draw_actor
 from sadik.node.data.store import Store
+from sadik.node.quorums import selection
 from sadik.node.repair.hints import HintStore
 from sadik.storage.engine import ABSENT, ERROR, STORED, ReadBatch
 from sadik.storage.service import SyncService
@@ -170,7 +171,10 @@ class FallbackCoordinator(DotSource):
     def _keep(self, view: View, digest: bytes, name: bytes, one: bytes, targets: Targets) -> int:
         """Keep a set for each primary in whose place this node is asked, or for the first one."""
         partition = view.partition_of(digest)
-        owners, asked = targets.primaries[partition].tolist(), targets.reachable[partition].tolist()
+        owners, asked = (
+            targets.primaries[partition].tolist(),
+            selection.reachable(targets)[partition].tolist(),
+        )
         mine = [owner for owner, number in zip(owners, asked, strict=True) if number == view.me]
         ticket: int = 0
         for owner in mine or owners[:1]:

@@ -15,6 +15,7 @@ from sadik.node.buckets.registry import Bucket
 from sadik.node.coordinator.routing import Routes
 from sadik.node.data.batch_store import BatchSpan
 from sadik.node.quorums.options import RequestOptions
+from sadik.node.quorums.selection import Share
 from sadik.storage.engine import STORED, ReadBatch
 
 Done = Callable[[columns.Batch, Sequence[int]], None]
@@ -23,9 +24,6 @@ Done = Callable[[columns.Batch, Sequence[int]], None]
 It may be called several times, and names each run once. ``Batch.errors`` has the errors of operations with
 status FAILED.
 """
-
-Share = tuple[int, int, int, int, bytes]
-"""The operations of a batch for one node (``quorum.Tally.ask``)."""
 
 
 class DeferredReads(NamedTuple):

@@ -32,13 +32,14 @@ from sadik.kernels import packets, quorum, replica
 from sadik.node.coordinator import refusals
 from sadik.node.coordinator.differences import DivergentReads
 from sadik.node.coordinator.fallback import MissedWrites
-from sadik.node.coordinator.flight import DeferredReads, Flight, ReplicaRequest, Share
-from sadik.node.coordinator.relays import Relayed, by_relay, pass_on
+from sadik.node.coordinator.flight import DeferredReads, Flight, ReplicaRequest
+from sadik.node.coordinator.relays import pass_on
 from sadik.node.coordinator.routing import Routes
 from sadik.node.coordinator.unanswered import UnansweredRequests
 from sadik.node.data import items
 from sadik.node.health import NodeHealth
 from sadik.node.instruments import CoordinatorInstruments
+from sadik.node.quorums.selection import Relayed, Share, by_relay
 from sadik.storage.service import SyncService
 
 log = logging.getLogger("sadik.coordinator")

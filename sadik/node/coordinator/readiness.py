@@ -7,6 +7,7 @@ import numpy as np
 from sadik.members.view import NOBODY
 from sadik.node.buckets.registry import BucketProperties
 from sadik.node.coordinator.batches import Batches
+from sadik.node.quorums import selection
 
 
 class Readiness:
@@ -39,7 +40,7 @@ class Readiness:
             return False
         targets = self._batches.view.targets(BucketProperties().n)
         return targets.n > 0 and all(
-            int(np.min((one.reachable != NOBODY).sum(axis=1))) >= one.n // 2 + 1
+            int(np.min((selection.reachable(one) != NOBODY).sum(axis=1))) >= one.n // 2 + 1
             for one in (targets, targets.also)
             if one
         )

@@ -28,6 +28,7 @@ from sadik.node.coordinator.flight import Flight
 from sadik.node.coordinator.routing import Routes
 from sadik.node.data.batch_store import NO_MEMORY, NOT_STORED
 from sadik.node.health import NodeHealth, is_refusal
+from sadik.node.quorums import selection
 from sadik.node.quorums.options import RequestOptions
 from sadik.node.quorums.sizes import QuorumSizes, quorum_sizes_of
 
@@ -176,7 +177,7 @@ def _shortage(
     targets: Targets, partition: int, view: View, quorum_sizes: QuorumSizes, *, write: bool
 ) -> QuorumMissed | None:
     """The error of an operation that lacks replicas; None if there are enough."""
-    primaries, asked = targets.primaries[partition].tolist(), targets.reachable[partition].tolist()
+    primaries, asked = targets.primaries[partition].tolist(), selection.reachable(targets)[partition].tolist()
     need, need_primary = (quorum_sizes.w, quorum_sizes.pw) if write else (quorum_sizes.r, quorum_sizes.pr)
     if need < 0:
         if (short := _shortage_of_site(targets, partition, view, need)) is not None:
@@ -201,13 +202,17 @@ def _shortage(
 def _shortage_of_site(targets: Targets, partition: int, view: View, need: int) -> QuorumMissed | None:
     """The error of an operation that lacks replicas in a site; None if there are enough."""
     pairs = list(
-        zip(targets.primaries[partition].tolist(), targets.reachable[partition].tolist(), strict=True)
+        zip(
+            targets.primaries[partition].tolist(),
+            selection.reachable(targets)[partition].tolist(),
+            strict=True,
+        )
     )
     copies = Counter(view.sites[owner] for owner, _ in pairs)
     live = Counter(
         view.sites[owner] for owner, node in pairs if node != NOBODY and view.sites[node] == view.sites[owner]
     )
-    coordinator = int(targets.coordinator[partition])
+    coordinator = int(selection.coordinators(targets)[partition])
     named = {view.sites[coordinator]} if need == quorum.LOCAL and coordinator != NOBODY else copies
     for site in sorted(named):
         wanted = copies[site] // 2 + 1
@@ -233,7 +238,7 @@ def leave_to_others(batch: columns.Batch, index: bytes | Sequence[int], routes: 
     view, avoided = routes.view, routes.avoided | {node}
     for span in batch.spans:
         bucket = span.bucket
-        coordinators = view.coordinators(view.targets(bucket.properties.n, bucket.name), avoided)
+        coordinators = selection.coordinators(view.targets(bucket.properties.n, bucket.name), avoided)
         for i in refused:
             if span.first <= i < span.stop:
                 number = int(coordinators[view.partition_of(batch.digest(i))])

@@ -17,10 +17,11 @@ from sadik.comms.transport import Frame
 from sadik.errors import ProtocolError
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
-from sadik.kernels import packets, quorum, replica
+from sadik.kernels import packets, replica
 from sadik.members.view import View
-from sadik.node.coordinator.flight import Flight, ReplicaRequest, Share
+from sadik.node.coordinator.flight import Flight, ReplicaRequest
 from sadik.node.data.items import HINT, READ_REPAIR, WRITE
+from sadik.node.quorums.selection import Relayed
 
 log = logging.getLogger("sadik.coordinator")
 
@@ -48,39 +49,6 @@ class Passed(Packed, array_like=True, frozen=True):
 
     origin: str
     packet: bytes
-
-
-Relayed = tuple[Share, bytes]
-"""A share that a relay passes on, and the places of its sets in the relay's packet."""
-
-
-def by_relay(shares: Sequence[Share], sites: Sequence[int]) -> tuple[list[Share], dict[int, list[Relayed]]]:
-    """Split shares into direct ones and relayed ones. The latter are keyed by their relay's index.
-
-    Args:
-        sites: The site of each node, by its number. This node's site is 0.
-    """
-    direct: list[Share] = []
-    passed: dict[int, list[Relayed]] = {}
-    # By site: the places of the shares so far.
-    there: dict[int, list[int]] = {}
-    for what, number, owner, sets, index in shares:
-        if what == quorum.WRITE and sites[number]:
-            left = np.frombuffer(index, np.int32)
-            for place in there.get(sites[number], ()):
-                common, places, _ = np.intersect1d(
-                    np.frombuffer(direct[place][4], np.int32), left, assume_unique=True, return_indices=True
-                )
-                if len(common) and direct[place][1] != number:
-                    share = (what, number, owner, sets, common.tobytes())
-                    passed.setdefault(place, []).append((share, places.astype(np.int32).tobytes()))
-                    left = np.setdiff1d(left, common, assume_unique=True)
-            if not len(left):
-                continue
-            index = left.tobytes()
-            there.setdefault(sites[number], []).append(len(direct))
-        direct.append((what, number, owner, sets, index))
-    return direct, passed
 
 
 def pass_on(

@@ -13,7 +13,6 @@ from dataclasses import dataclass, field
 from typing import Literal, NamedTuple
 
 import numpy as np
-import numpy.typing as npt
 
 from sadik.causality.context import decode_hint
 from sadik.errors import InvalidRequest
@@ -23,10 +22,11 @@ from sadik.members.view import NOBODY, Targets, View
 from sadik.node.buckets.properties import are_updates_anywhere
 from sadik.node.buckets.registry import Bucket, BucketRegistry
 from sadik.node.data.items import HashedKey
+from sadik.node.quorums import selection
 from sadik.node.quorums.options import RequestOptions
+from sadik.node.quorums.selection import Mask, Numbers, mask_of
 from sadik.node.quorums.sizes import QuorumSizes
 
-Numbers = npt.NDArray[np.uint16]
 Mode = Literal["one", "anywhere"]
 
 
@@ -52,9 +52,9 @@ class Topology(NamedTuple):
     demoted: frozenset[NodeId] = frozenset()
     broken: frozenset[frozenset[NodeId]] = frozenset()
 
-    def links(self, view: View) -> npt.NDArray[np.bool_]:
+    def links(self, view: View) -> Mask:
         """Whether two running nodes are linked, by their numbers. A link without a report counts as up."""
-        is_live = np.array(view.up, dtype=np.bool_) | _among(view.nodes, self.indirect)
+        is_live = np.array(view.up, dtype=np.bool_) | mask_of(view.nodes, self.indirect)
         links = is_live[:, None] & is_live
         numbers = {node: number for number, node in enumerate(view.nodes)}
         for first, second in self.broken:
@@ -95,32 +95,19 @@ class Choice(NamedTuple):
     def coordinators(self, targets: Targets, leader: int | None = None) -> Numbers:
         """The coordinator of each partition's updates. That is a fallback if no primary is left."""
         if leader is not None:
-            return np.full_like(targets.coordinator, leader)
-        return self._best(targets.primaries, targets.coordinator)
+            return np.full_like(selection.coordinators(targets), leader)
+        return self._best(targets.primaries, selection.coordinators(targets))
 
     def linked(self) -> Choice:
         """The choice among the nodes that this node has links to."""
         return self._replace(missing=frozenset(), topology=Topology())
 
     def _best(self, primaries: Numbers, otherwise: Numbers) -> Numbers:
-        """The first running primary of each row that is not demoted.
-
-        If all are demoted, one that is linked to a majority of its row is preferred.
-        """
         nodes, topology = self.view.nodes, self.topology
-        if not primaries.size:
-            return otherwise
-        is_live = np.array(self.view.up, dtype=np.bool_) | _among(nodes, self.missing | topology.indirect)
-        ranks = (is_live * np.where(_among(nodes, self.passed_over | topology.demoted), 1, 3))[primaries]
-        if topology.broken:
-            counts = topology.links(self.view)[primaries[:, :, None], primaries[:, None, :]].sum(axis=2)
-            ranks[(ranks == 1) & (2 * counts > primaries.shape[1])] = 2
-        best = primaries[np.arange(len(primaries)), ranks.argmax(axis=1)]
-        return np.where(ranks.any(axis=1), best, otherwise)
-
-
-def _among(nodes: Collection[NodeId], some: Collection[NodeId]) -> npt.NDArray[np.bool_]:
-    return np.array([node in some for node in nodes], dtype=np.bool_)
+        is_running = np.array(self.view.up, dtype=np.bool_) | mask_of(nodes, self.missing | topology.indirect)
+        is_demoted = mask_of(nodes, self.passed_over | topology.demoted)
+        links = topology.links(self.view) if topology.broken else None
+        return selection.update_coordinators(primaries, is_running, is_demoted, links, otherwise)
 
 
 class Updaters(NamedTuple):
@@ -133,7 +120,7 @@ class Updaters(NamedTuple):
     """
 
     chosen: Numbers
-    waits: npt.NDArray[np.bool_]
+    waits: Mask
     relays: Numbers
 
 
@@ -199,12 +186,12 @@ class Routes:
             if missing or indirect:
                 for side in (targets, targets.also or targets):
                     # A quorum with fallbacks would miss the updates that such a primary runs for other nodes.
-                    has_indirect = _among(view.nodes, indirect)[side.primaries].any(axis=1)
+                    has_indirect = mask_of(view.nodes, indirect)[side.primaries].any(axis=1)
                     waits |= (chosen == view.me) & has_indirect & (side.live_primaries <= side.n // 2)
-                for number in np.flatnonzero(_among(view.nodes, indirect - missing)):
-                    peers = np.flatnonzero(self.choice.topology.links(view)[number] & view.up)
-                    relays[chosen == number] = peers[0] if len(peers) else NOBODY
-                is_unlinked = np.isin(chosen, np.flatnonzero(_among(view.nodes, missing | indirect)))
+                for number in np.flatnonzero(mask_of(view.nodes, indirect - missing)):
+                    links = self.choice.topology.links(view)
+                    relays[chosen == number] = selection.update_relay(targets, links, int(number))
+                is_unlinked = np.isin(chosen, np.flatnonzero(mask_of(view.nodes, missing | indirect)))
                 waits |= is_unlinked
                 linked = self.choice.linked()
                 chosen = np.where(is_unlinked, linked.coordinators(targets, linked.rule(bucket)[1]), chosen)
@@ -224,18 +211,17 @@ class Routes:
                 chosen, waits, _ = self.updaters(bucket)
                 updaters = np.where(waits, np.uint16(NOBODY), chosen).tobytes()
             also = targets.also
-            holders = view.coordinators(targets, self.avoided) if self.avoided else targets.coordinator
             self._tables[rules, forwards_updates] = quorum.Table(
                 targets.n,
                 view.me,
                 len(view.nodes),
                 view.partition_bits,
                 targets.primaries.tobytes(),
-                targets.reachable.tobytes(),
-                holders.tobytes(),
+                selection.reachable(targets).tobytes(),
+                selection.coordinators(targets, self.avoided).tobytes(),
                 also.n if also else 0,
                 also.primaries.tobytes() if also else None,
-                also.reachable.tobytes() if also else None,
+                selection.reachable(also).tobytes() if also else None,
                 bytes([min(site, quorum.SITES_MAX - 1) for site in view.sites]),
                 updaters,
                 forwards_updates,
@@ -298,14 +284,14 @@ class Routing:
             return None
         partition = view.partition_of(HashedKey.of(found, key).digest)
         targets = view.targets(found.properties.n, bucket)
-        live = [number for number in targets.primaries[partition].tolist() if view.up[number]]
-        for unfit in (refusers, routes.avoided):
-            live = [number for number in live if view.nodes[number] not in unfit] or live
         hint = decode_hint(context) if context else None
-        fastest = [number for number in live if hint is not None and node_hint(view.nodes[number]) == hint]
-        if not fastest and view.me in live:
-            return None
-        number = next(iter(fastest or live), int(targets.coordinator[partition]))
+        number = selection.command_replica(
+            targets,
+            partition,
+            refusers,
+            routes.avoided,
+            lambda node: hint is not None and node_hint(node) == hint,
+        )
         return None if number in (view.me, NOBODY) else view.nodes[number]
 
     def check_options(self, bucket: bytes, options: RequestOptions) -> None:

@@ -1,1 +1,1 @@
-"""The quorums of requests, and the staleness that they allow."""
+"""The quorums of requests: their sizes, their replicas, and the staleness that they allow."""

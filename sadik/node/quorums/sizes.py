@@ -5,12 +5,9 @@ Quorums of sites are numbers below 0 here (``kernels.quorum``).
 
 from __future__ import annotations
 
-from collections import Counter
 from typing import NamedTuple
 
-from sadik.kernels import quorum
 from sadik.members.copies import count_of
-from sadik.members.view import NOBODY, Targets, View
 from sadik.node.buckets.quorum_names import OF_SITES, Quorum
 from sadik.node.buckets.registry import BucketProperties
 from sadik.node.quorums.options import DEFAULT, RequestOptions
@@ -53,18 +50,3 @@ def quorum_sizes_of(properties: BucketProperties, options: RequestOptions | None
         min(pr or 0, n),
         min(pw or 0, n),
     )
-
-
-def replies_needed(need: int, view: View, targets: Targets, partition: int) -> tuple[int, list[int]]:
-    """The number of replies that a read of a collection needs, and the nodes that may give them.
-
-    For ``each`` the number is high enough to include a majority of every site.
-    """
-    live = [number for number in targets.reachable[partition].tolist() if number != NOBODY]
-    if need >= 0:
-        return need, live
-    sites = Counter(view.sites[number] for number in targets.primaries[partition].tolist())
-    if need == quorum.EACH:
-        return targets.n - min((count - 1) // 2 for count in sites.values()), live
-    home = view.sites[int(targets.coordinator[partition])]
-    return sites[home] // 2 + 1, [number for number in live if view.sites[number] == home]

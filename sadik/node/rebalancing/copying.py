@@ -19,12 +19,13 @@ from sadik.comms.messages import BULK, Kind, encode
 from sadik.comms.peers import Peers
 from sadik.env.clock import Clock
 from sadik.errors import ProtocolError, SadikError, Unavailable
-from sadik.ids import NodeId, node_of
+from sadik.ids import NodeId
 from sadik.kernels import packets, replica
 from sadik.members.copies import Copies
 from sadik.node.data.items import Item
 from sadik.node.data.store import Store
 from sadik.node.pace import Pace
+from sadik.node.quorums import selection
 from sadik.node.ranges import digest_range
 from sadik.node.rebalancing.arrivals import Arrivals, ArrivedShare
 from sadik.node.rebalancing.copy_messages import PARTITIONS_MAX, CopyPage, CopyRequest, decode_page
@@ -156,17 +157,12 @@ class PartitionFetcher:
         failed: set[NodeId],
     ) -> None:
         """Fetch pages of each partition from one node that is up, and from another one where that fails."""
-        own = node_of(self._me)
         while True:
-            loads: dict[NodeId, list[int]] = {}
-            for partition in partitions:
-                if partition in share.copied:
-                    continue
-                up = [node for node in sources[partition] if node not in failed and self._peers.is_up(node)]
-                if up:
-                    # Another process of this node is asked first, because that needs no network.
-                    least = min(up, key=lambda node: (node_of(node) != own, len(loads.get(node, ()))))
-                    loads.setdefault(least, []).append(partition)
+            loads = selection.copy_sources(
+                self._me,
+                {partition: sources[partition] for partition in partitions if partition not in share.copied},
+                lambda node: node not in failed and self._peers.is_up(node),
+            )
             if not loads:
                 return
             try:

@@ -17,7 +17,6 @@ from functools import partial
 from typing import Final
 
 import numpy as np
-import numpy.typing as npt
 
 from sadik.comms.messages import BULK, Kind
 from sadik.comms.peers import Peers
@@ -27,11 +26,12 @@ from sadik.env.entropy import Entropy, random_uint64
 from sadik.env.listeners import Listeners
 from sadik.errors import SadikError, Unavailable
 from sadik.ids import NodeId
-from sadik.members.copies import Copies, Order
+from sadik.members.copies import Copies
 from sadik.members.view import View
 from sadik.node.background import BackgroundWorker, WorkProgress
 from sadik.node.data.items import Item
 from sadik.node.pace import Pace
+from sadik.node.quorums import selection
 from sadik.node.repair import exchange_messages as messages
 from sadik.node.repair.exchange_answers import ExchangeResponder
 from sadik.node.repair.exchange_comparison import ExchangeProgress, MerkleComparison, PageCopier
@@ -405,21 +405,12 @@ def shared_partitions(view: View, node: NodeId, n: Copies, *, whole: bool = True
     Args:
         whole: False leaves out the partitions that other replicas of the two sites compare.
     """
-    primaries, number = view.targets(n).primaries, view.nodes.index(node)
-    both = (primaries == view.me).any(axis=1) & (primaries == number).any(axis=1)
+    targets, number = view.targets(n), view.nodes.index(node)
+    both = (targets.primaries == view.me).any(axis=1) & (targets.primaries == number).any(axis=1)
     if view.sites[number] and not whole:
-        both &= _is_first_of_site(view, primaries, view.me) & _is_first_of_site(view, primaries, number)
+        both &= selection.is_first_of_site(targets, view.me) & selection.is_first_of_site(targets, number)
     found: list[int] = np.flatnonzero(both).tolist()
     return found
-
-
-def _is_first_of_site(view: View, primaries: Order, number: int) -> npt.NDArray[np.bool_]:
-    """A mask of the partitions in which a node is the first live replica of its site."""
-    sites, up = np.array(view.sites), np.array(view.up)
-    there = (sites[primaries] == view.sites[number]) & up[primaries]
-    first = primaries[np.arange(len(primaries)), there.argmax(axis=1)]
-    speaks: npt.NDArray[np.bool_] = there.any(axis=1) & (first == number)
-    return speaks
 
 
 def _sum(first: ExchangeProgress, second: ExchangeProgress) -> ExchangeProgress:

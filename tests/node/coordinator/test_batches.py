@@ -27,6 +27,7 @@ from sadik.node.coordinator.fallback import FallbackCoordinator
 from sadik.node.data.store import Store
 from sadik.node.health import NodeHealth
 from sadik.node.instruments import CoordinatorInstruments
+from sadik.node.quorums import selection
 from sadik.node.repair.hints import HintStore
 from sadik.sim.outside import EPOCH_MS
 from sadik.storage.memory_engine import MemoryEngine
@@ -133,7 +134,7 @@ def value_of(batch: columns.Batch, index: int) -> bytes:
 def key_elsewhere(batches: Batches) -> int:
     """A key that another node coordinates."""
     view = batches.view
-    places = view.targets(3).coordinator
+    places = selection.coordinators(view.targets(3))
     return next(
         key for key in range(1000) if places[view.partition_of(digest.digest(name_of(key)))] != view.me
     )

@@ -8,7 +8,7 @@ import numpy as np
 
 from sadik.kernels import quorum
 from sadik.node.buckets.registry import BucketProperties
-from sadik.node.coordinator.relays import by_relay
+from sadik.node.quorums.selection import by_relay
 from sadik.sim.latency import Exponential, Shifted
 from sadik.sim.testbed import Testbed, measure, steady
 from tests.node.cluster import BUCKET, SET, cluster, run

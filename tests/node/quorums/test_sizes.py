@@ -7,8 +7,9 @@ import pytest
 from sadik.kernels import quorum
 from sadik.members.view import View
 from sadik.node.buckets.registry import BucketProperties
+from sadik.node.quorums import selection
 from sadik.node.quorums.options import RequestOptions
-from sadik.node.quorums.sizes import QuorumSizes, quorum_sizes_of, replies_needed
+from sadik.node.quorums.sizes import QuorumSizes, quorum_sizes_of
 from tests.members.layouts import layout_of, nodes_of
 
 
@@ -47,7 +48,7 @@ def test_a_whole_collection_needs_a_majority_of_its_own_site_or_of_each() -> Non
     layout = layout_of(nodes_of(6, zones=2), replicas=6)
     view = View(1, layout, layout.names[0], layout.names, ("z0", "z1"))
     targets = view.targets(6)
-    need, nodes = replies_needed(quorum.LOCAL, view, targets, 0)
+    need, nodes = selection.read_quorum(targets, 0, quorum.LOCAL)
     assert (need, sorted(nodes)) == (2, [0, 2, 4])
-    need, nodes = replies_needed(quorum.EACH, view, targets, 0)
+    need, nodes = selection.read_quorum(targets, 0, quorum.EACH)
     assert (need, sorted(nodes)) == (5, [0, 1, 2, 3, 4, 5])
