@@ -212,7 +212,7 @@ class Executor:
         is_in_exec = pipeline.is_ordered and pipeline.session.id
         if is_in_exec or _has_begun(job):
             return False
-        return self._server.has_given_up(pipeline.session, pipeline.begun_ns)
+        return self._server.drop_if_timed_out(pipeline.session, pipeline.begun_ns)
 
     def enqueue(self, pipeline: Pipeline) -> None:
         """Like ``submit``, for a caller that calls ``flush`` itself. This saves a turn of the event loop."""

@@ -242,6 +242,8 @@ class Batcher:
             awaited = None if runs.is_far else runs
             self.window.on_answered(awaited, buffers, runs.arrived_ns, monotonic_ns(self._clock))
         for connection in needing:
+            if connection.ended:
+                connection.server.drop_if_timed_out(connection.session, runs.arrived_ns)
             connection.resume()
 
     # Fast-path commands that a batch does not finish.
@@ -266,7 +268,7 @@ class Batcher:
         first, stop = runs.stops[number - 1] if number else 0, runs.stops[number]
         buffer = runs.lanes[number]
         if buffer.owner.ended:
-            buffer.owner.server.has_given_up(buffer.owner.session, runs.arrived_ns)
+            buffer.owner.server.drop_if_timed_out(buffer.owner.session, runs.arrived_ns)
         leftovers = Leftovers(batch, first, stop, resp3=buffer.resp3, now_ms=wall_ms(self._clock))
         if leftovers.rest:
             buffer.owner.defer(leftovers.rest, first=True)
@@ -316,6 +318,7 @@ class Batcher:
             if result == _ASIDE:
                 if buffer.waiting:
                     buffer.needs_attention = True
+                    connection.note_input(runs.arrived_ns)
                     connection.limit_backlog()
                     continue
                 if connection.closing:

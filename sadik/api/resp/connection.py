@@ -70,7 +70,7 @@ class ConnectionOwner(Protocol):
 
     def on_close(self, connection: RespConnection) -> None: ...
 
-    def has_given_up(self, session: Session, begun_ns: int) -> bool: ...
+    def drop_if_timed_out(self, session: Session, begun_ns: int) -> bool: ...
 
     def allowance_of(self, session: Session) -> Allowance | None: ...
 
@@ -95,6 +95,7 @@ class RespConnection(asyncio.BaseProtocol):
         ended: The client has closed its side, or sent a protocol error: the connection closes once earlier
             input has run.
         eof_ns: The time at which the client has closed its side, or 0.
+        input_ns, input_bytes: The time of the latest input that had to wait, and all bytes received by then.
         backlogged: Input beyond the limit waits to run, so no more is read.
         blocked: The client does not read its replies, so none of its input runs.
         buffer: The input, its parser, and a direct way to the socket. The event loop calls its ``receive``.
@@ -116,6 +117,8 @@ class RespConnection(asyncio.BaseProtocol):
         "eof_ns",
         "has_given_up",
         "held",
+        "input_bytes",
+        "input_ns",
         "is_metered",
         "linger_ticks",
         "lingering",
@@ -144,7 +147,7 @@ class RespConnection(asyncio.BaseProtocol):
         self.is_metered = False
         self.rests = False
         self.ended = self.has_given_up = False
-        self.eof_ns = 0
+        self.eof_ns = self.input_ns = self.input_bytes = 0
         self.blocked = False
         self.backlogged = False
         self.closing = False
@@ -368,6 +371,11 @@ class RespConnection(asyncio.BaseProtocol):
         self.lingering = False
         self.update_buffer()
         self._finish()
+
+    def note_input(self, now_ns: int) -> None:
+        """Record the arrival time of new input that has not run yet."""
+        if self.input_bytes != self.buffer.received and self.buffer.buffered():
+            self.input_ns, self.input_bytes = now_ns, self.buffer.received
 
     def give_up(self) -> None:
         """Drop the input of a client that has timed out."""

@@ -339,7 +339,7 @@ class Pipelines:
                     awaited, round_.buffers, round_.arrived_ns, monotonic_ns(self._clock)
                 )
         if session.has_ended and not _ends_blocking(pipeline):
-            connection.server.has_given_up(session, pipeline.begun_ns)
+            connection.server.drop_if_timed_out(session, pipeline.begun_ns)
         if session.close_after_reply:
             connection.close_after_replies()
         elif round_.in_flight and buffer.needs_attention:

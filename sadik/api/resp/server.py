@@ -267,17 +267,26 @@ class RespServer:
     def on_eof(self, connection: RespConnection) -> None:
         """Note that a client has closed its side."""
         connection.eof_ns = self._clock.monotonic_ns()
+        connection.note_input(connection.eof_ns)
         if self.node.waking.is_holding():
             connection.give_up()
 
-    def has_given_up(self, session: Session, begun_ns: int) -> bool:
-        """Check whether a client has timed out on its request from ``begun_ns``, and drop its input if so."""
+    def drop_if_timed_out(self, session: Session, begun_ns: int) -> bool:
+        """Drop the input of a client that has timed out on its request from ``begun_ns``; True if it has."""
         connection = self._connections.get(session.id)
         if connection is None:
             return session.is_lost and self.node.batches.has_others
-        if self.node.waking.is_timeout(connection.eof_ns - begun_ns):
+        if self._has_timed_out(connection, begun_ns):
             connection.give_up()
         return connection.has_given_up
+
+    def _has_timed_out(self, connection: RespConnection, begun_ns: int) -> bool:
+        """Distinguish a timeout from the half-close that directly follows a client's last input."""
+        waking = self.node.waking
+        # A multiplexing client sends until it times out, so recent input proves nothing after a fault.
+        is_disturbed = waking.has_paused_since(begun_ns) or self.node.takeover.has_changed_since(begun_ns)
+        since_ns = begun_ns if is_disturbed else max(begun_ns, connection.input_ns)
+        return waking.is_timeout(connection.eof_ns - since_ns)
 
     def on_close(self, connection: RespConnection) -> None:
         """Forget a connection."""

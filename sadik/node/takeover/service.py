@@ -134,6 +134,10 @@ class Takeover:
     def is_passed_over(self) -> bool:
         return self._agreement.terms.is_passed_over(self._me)
 
+    def has_changed_since(self, begun_ns: int) -> bool:
+        """Return True if coordinators may have changed since a request arrived."""
+        return begun_ns <= self._changed_ns
+
     @property
     def has_earlier_version(self) -> bool:
         """Whether a node is up that tells no view."""

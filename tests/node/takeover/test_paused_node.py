@@ -139,3 +139,61 @@ def test_a_single_node_runs_all_input_after_a_pause():
         assert await ask(node, "INCR k") == b":1\r\n"
 
     play(story, 1)
+
+
+async def slow_cluster(bed):
+    """Return a node of a healthy cluster in which each write takes longer than a pause."""
+    coordinator, _ = await coordinator_and_peer(bed)
+    for node in bed.nodes:
+        bed.slow(node, link_ms=200)
+    await bed.sleep(10)
+    assert not coordinator.node.health.degraded
+    return coordinator
+
+
+@pytest.mark.parametrize("first", ["SET {k} 1", "GETSET {k} 1"])
+@pytest.mark.parametrize(("silence_s", "is_served"), [(0, True), (0.02, True), (0.28, False)])
+def test_a_timeout_on_slow_links_counts_from_the_last_input(first, silence_s, is_served):
+    async def story(bed):
+        node = await slow_cluster(bed)
+        reader, writer = await send(node, first)
+        await bed.sleep(0.3 - silence_s)
+        writer.write(b"RPUSH {k}list last\r\n")
+        await bed.sleep(silence_s)
+        writer.write_eof()
+        await reader.read()
+        writer.close()
+        assert await ask(node, "LLEN {k}list") == b":%d\r\n" % is_served
+
+    play(story)
+
+
+def test_a_pipeline_longer_than_the_input_buffer_is_served_on_slow_links():
+    async def story(bed):
+        reader, writer = await send(await slow_cluster(bed), "GETSET {k} 1")
+        for _ in range(30):
+            writer.write(b"SET {k} %s\r\n" % (b"v" * 50_000))
+            await bed.sleep(0.01)
+        writer.write_eof()
+        assert await reader.read() == b"$-1\r\n" + b"+OK\r\n" * 30
+        writer.close()
+
+    play(story)
+
+
+@pytest.mark.parametrize("is_consistent", [False, True])
+def test_a_client_that_sends_until_it_times_out_on_a_paused_coordinator_is_dropped(is_consistent):
+    async def story(bed):
+        paused, peer = await coordinator_and_peer(bed, is_consistent=is_consistent)
+        await ask(peer, "INCR {k}other")
+        paused.pause()
+        _, writer = await send(peer, "GETSET {k} old")
+        await bed.sleep(0.3)
+        writer.write(b"GETSET {k} old\r\n")
+        writer.close()
+        await bed.sleep(0.3)
+        paused.resume()
+        await bed.sleep(1)
+        assert await ask(peer, "EXISTS {k}") == b":0\r\n"
+
+    play(story)
