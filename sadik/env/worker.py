@@ -66,7 +66,7 @@ class ThreadWorker:
 
     def compute(self, work: Work, done: Done) -> None:
         def run() -> None:
-            error = _attempt(work)
+            error = attempt(work)
             # The event loop may have ended meanwhile.
             with contextlib.suppress(RuntimeError):
                 self._deliver(done, error)
@@ -80,10 +80,10 @@ class ThreadWorker:
     def _run(self) -> None:
         while (item := self._queue.get()) is not None:
             work, done = item
-            self._deliver(done, _attempt(work))
+            self._deliver(done, attempt(work))
 
 
-def _attempt(work: Work) -> OSError | None:
+def attempt(work: Work) -> OSError | None:
     """Run work and return its error, so that a bug does not end the thread."""
     try:
         work()

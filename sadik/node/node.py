@@ -392,7 +392,7 @@ class Node:
             self.members.proofs.accepts_old_copy = True
             self.exchange.is_empty = view.me >= 0 and not view.has_one_node
         # The next start has no other evidence of the old disk.
-        self.engine.sync()
+        self.sync.sync_now()
         if is_backup:
             self._directory.remove_backup_mark()
 

@@ -325,7 +325,7 @@ class Engine(Protocol):
         ...
 
     def sync(self) -> None:
-        """Make all earlier writes durable, and block until they are.
+        """Make all earlier writes durable, and block until they are. No sync request may be pending.
 
         Raises:
             StorageFailed: The sync failed; the engine refuses writes until reopened.

@@ -22,12 +22,40 @@ from typing import Literal
 
 from sadik.env.awaiting import result_of
 from sadik.env.clock import Clock
-from sadik.env.worker import Worker
+from sadik.env.worker import Mutex, Worker, attempt
 from sadik.errors import StorageFailed
 from sadik.storage.engine import Engine, SyncRequest
 
 SyncMode = Literal["always", "interval", "never"]
 Waiter = Callable[[StorageFailed | None], None]
+
+
+class _PendingSync:
+    """A sync request that runs once, on the first thread that needs it."""
+
+    def __init__(self, engine: Engine, request: SyncRequest) -> None:
+        self._engine, self._request = engine, request
+        self._mutex = Mutex()
+        self._has_run = self._is_reported = False
+        self._error: Exception | None = None
+
+    def run(self) -> None:
+        """Run the request, or wait for the thread that does. Every caller gets its error."""
+        with self._mutex:
+            if not self._has_run:
+                try:
+                    self._request.run()
+                except Exception as error:  # noqa: BLE001
+                    self._error = error
+                self._has_run = True
+        if self._error is not None:
+            raise self._error
+
+    def report(self, error: OSError | None) -> None:
+        """Tell the engine the outcome, once."""
+        if not self._is_reported:
+            self._is_reported = True
+            self._engine.sync_done(self._request, error)
 
 
 class SyncService:
@@ -47,7 +75,7 @@ class SyncService:
         self._mode = mode
         self.is_awaited = mode == "always"
         self._interval_s = interval_ms / 1000
-        self._running: SyncRequest | None = None
+        self._running: _PendingSync | None = None
         self._began_ns = 0
         self._needs_another_sync = False
         self._waiters: deque[tuple[int, Waiter]] = deque()
@@ -141,6 +169,19 @@ class SyncService:
         """Begin a sync now, or right after the one that runs."""
         self._begin()
 
+    def sync_now(self) -> None:
+        """Block the event loop until all earlier writes are durable. Raises ``StorageFailed``.
+
+        Use this instead of ``Engine.sync``, which must not overlap a background sync.
+        """
+        if self._running is not None:
+            self._running.report(attempt(self._running.run))
+        try:
+            self._engine.sync()
+        except StorageFailed as error:
+            self._failed = StorageFailed(str(error), maybe_applied=True)
+            raise
+
     def _tick(self) -> None:
         self._timer = asyncio.get_running_loop().call_later(self._interval_s, self._tick)
         self._begin()
@@ -154,20 +195,21 @@ class SyncService:
         request = self._engine.sync_begin()
         if request is None:
             return
-        self._running = request
+        self._running = _PendingSync(self._engine, request)
         self._needs_another_sync = False
         self._idle.clear()
         self._began_ns = self._clock.monotonic_ns()
-        self._worker.submit(request.run, self._finished)
+        self._worker.submit(self._running.run, self._finished)
 
     def _finished(self, error: OSError | None) -> None:
         request, self._running = self._running, None
         assert request is not None, "a sync finished that nobody began"
-        self._engine.sync_done(request, error)
+        request.report(error)
         self.on_sync((self._clock.monotonic_ns() - self._began_ns) / 1e9, error)
         self._idle.set()
         if error is not None:
             self._failed = StorageFailed(f"sync failed: {error}; the outcome is unknown", maybe_applied=True)
+        if self._failed is not None:
             waiting, self._waiters = self._waiters, deque()
             for _, waiter in waiting:
                 waiter(self._failed)

@@ -6,14 +6,17 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import threading
 
 import pytest
 
 from sadik.env.clock import SystemClock
-from sadik.env.worker import Done, Work
+from sadik.env.worker import Done, Work, attempt
 from sadik.errors import StorageFailed
+from sadik.sim.files import SimFiles
 from sadik.storage.engine import SyncRequest
 from sadik.storage.service import SyncMode, SyncService
+from tests.storage.log_story import digest, open_log
 
 
 class FakeEngine:
@@ -35,6 +38,11 @@ class FakeEngine:
         if error is None:
             self.durable_ticket = request.ticket
         self.failed = error
+
+    def sync(self) -> None:
+        if self.failed:
+            raise StorageFailed(str(self.failed))
+        self.durable_ticket = self.written
 
 
 class HandWorker:
@@ -147,3 +155,56 @@ def test_stop_waits_for_the_running_sync_and_then_syncs_the_rest() -> None:
         return engine.durable_ticket
 
     assert asyncio.run(run()) == 2
+
+
+def test_a_blocking_sync_completes_the_background_sync_first() -> None:
+    engine, worker, answers = open_log(SimFiles()), HandWorker(), []
+    sync = SyncService(engine, worker, SystemClock(), "always", 1)
+    for number in (1, 2, 3):
+        ticket = engine.put(digest(number), b"n", b"v")
+        sync.wait(ticket, answers.append)
+        sync.sync_now()
+        assert engine.durable_ticket == ticket
+    sync.wait(engine.put(digest(4), b"n", b"v"), answers.append)
+    worker.run()
+    assert answers == [None] * 3
+    worker.run()
+    assert answers == [None] * 4
+
+
+def test_a_blocking_sync_gets_the_error_of_the_worker_thread() -> None:
+    """A second fsync would report success although the data is lost."""
+    engine, worker, sync = service("always")
+    started, calls = threading.Event(), []
+
+    def fail() -> None:
+        calls.append(threading.current_thread())
+        started.set()
+        raise OSError(errno.EIO, "bad disk")
+
+    engine.sync_begin = lambda: SyncRequest(1, fail)
+    sync.sync_soon()
+    thread = threading.Thread(target=attempt, args=worker.waiting[0][:1])
+    thread.start()
+    started.wait()
+    with pytest.raises(StorageFailed, match="bad disk"):
+        sync.sync_now()
+    thread.join()
+    assert (calls, engine.durable_ticket) == ([thread], 0)
+
+
+def test_a_failed_blocking_sync_fails_the_waiting_writes() -> None:
+    engine, worker, sync = service("always")
+    answers = []
+
+    def fail() -> None:
+        raise StorageFailed("bad disk")
+
+    engine.write()
+    sync.sync_soon()
+    sync.wait(engine.write(), answers.append)
+    engine.sync = fail
+    with pytest.raises(StorageFailed):
+        sync.sync_now()
+    worker.run()
+    assert [error.maybe_applied for error in answers] == [True]

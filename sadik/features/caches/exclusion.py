@@ -13,7 +13,7 @@ from typing import Final
 import msgspec
 
 from sadik.comms.messages import LEVEL
-from sadik.errors import StorageError, Unavailable
+from sadik.errors import SadikError, Unavailable
 from sadik.features.caches.messages import Exclusion
 from sadik.ids import NodeId, node_of
 from sadik.members.persistence import reading
@@ -98,11 +98,12 @@ class Exclusions:
         core.exchange.note_gap()
         try:
             core.hints.discard_sets(names)
+            core.hint_sync.sync_now()
             for name in names:
                 core.buckets.truncate(name, 0)
             # A power cut would turn a lost entry into a flush on all nodes.
-            core.engine.sync()
-        except StorageError as error:
+            core.sync.sync_now()
+        except SadikError as error:
             core.members.on_fault(f"the outdated copy of a cache cannot be dropped: {error}")
             raise
         core.trees.drop_leaving(core.engine)

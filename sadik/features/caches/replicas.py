@@ -424,7 +424,13 @@ class EvictionProtocol(Feature):
                 log.warning("a notice of node %s on its caches is not taken: %s", node, error)
 
     def _catch_up(self, node: NodeId, past: Past) -> None:
-        self._buckets.merge(past.facts)
+        try:
+            self._buckets.merge(past.facts)
+        finally:
+            # Gossip repeats the facts, but nothing repeats this notice.
+            self._drop_outdated(node, past)
+
+    def _drop_outdated(self, node: NodeId, past: Past) -> None:
         if past.exclusion is not None and self.exclusions.is_news(past.exclusion):
             self.exclusions.take(past.exclusion)
             self._record(_SETTLED, past.exclusion.stamp)

@@ -91,7 +91,7 @@ class ExactService(Feature):
             # The operator gives the option only once, so the new incarnations must survive a power cut.
             for bucket in self.buckets.values():
                 bucket.hard_state.save()
-            store.engine.sync()
+            sync.sync_now()
 
     def on_bucket(self, name: bytes) -> None:
         """The properties of a bucket have changed."""

@@ -486,14 +486,13 @@ class HintStore:
         return self._end(keeper, places, "delivered")
 
     def discard_sets(self, buckets: Collection[bytes]) -> None:
-        """Durably remove the hints with version sets of some buckets. Raises ``StorageError``."""
+        """Remove the hints with version sets of some buckets. Raises ``StorageError``."""
         for owner in list(self._owners.values()):
             after = owner.first
             while page := self._engine.scan(after, owner.last, _PAGE_HINTS, _READ_BYTES_MAX, owner.set_space):
                 after = page[-1].digest
                 places = [one.digest for one in page if one.name and one.name[1 : 1 + one.name[0]] in buckets]
                 self._end(owner, places, "dropped")
-        self._engine.sync()
 
     def expire(self) -> bool:
         """Remove hints that are too old, a page at a time; False when there is nothing to do.

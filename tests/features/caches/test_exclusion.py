@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import pytest
 
+from sadik.comms.messages import encode
 from sadik.errors import Unavailable
-from sadik.features.caches.messages import EvictRequest, Exclusion
+from sadik.features.caches.messages import EvictRequest, Exclusion, Notice, Past
 from sadik.kernels import digest
 from sadik.node.buckets.registry import BucketProperties
 from tests.features.caches.harness import cache_on
@@ -71,5 +74,28 @@ def test_an_exclusion_voids_hints_and_survives_restarts_until_a_later_settlement
             assert (exclusions.is_news(own), exclusions.is_news(Exclusion("n2", 7, ()))) == (True, False)
             exclusions.take(own)
             assert (exclusions.is_news(own), dropped) == (False, [b"a"])
+
+    run(story())
+
+
+@pytest.mark.parametrize("obstacle", ["data sync", "hint sync", "bucket table"])
+def test_an_excluded_node_durably_drops_its_copy_despite_an_obstacle(obstacle):
+    """The notice comes only once per link, and a copy that stays brings deleted keys back."""
+
+    async def story():
+        async with cache_on(3) as cache:
+            one, node = cache.one, cache.one.node("n1")
+            await one.set("n1", b"k", b"deleted", w=3)
+            tickets = {log: log.system_put(b"test", b"1") for log in (node.engine, node.hint_engine)}
+            facts = node.buckets.export([])
+            if obstacle == "bucket table":
+                facts = b"cannot be merged"
+            else:
+                (node.sync if obstacle == "data sync" else node.hint_sync).sync_soon()
+            notice = Notice(Past(facts, 0, Exclusion("n1", 7, (BUCKET,))))
+            node.evictor._replicas._on_notices([("n2", SimpleNamespace(payload=encode(notice)))])
+            assert node.engine.count(node.buckets.get(BUCKET).space) == 0
+            assert node.evictor.exclusions.latest.stamp == 7
+            assert all(log.durable_ticket >= ticket for log, ticket in tickets.items())
 
     run(story())
