@@ -198,3 +198,17 @@ def test_eviction_waits_at_its_limits_of_pending_work(monkeypatch):
             assert evictor.evicted
 
     run(story())
+
+
+def test_headroom_is_kept_only_before_its_deadline():
+    async def story():
+        async with cache_on(1) as cache:
+            evictor, state = await stopped(cache)
+            await load(cache, 97)
+            evictor._clock = SimpleNamespace(monotonic_ns=lambda: 5, wall_ms=evictor._clock.wall_ms)
+            for deadline_ns, evicts in ((4, False), (5, False), (6, True)):
+                state.pressed_until_ns = deadline_ns
+                await evictor._evict(state)
+                assert bool(evictor.evicted.total()) == evicts
+
+    run(story())

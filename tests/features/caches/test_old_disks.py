@@ -177,3 +177,18 @@ def test_only_an_allkeys_cache_is_flushed_when_tombstones_fill_it(policy, is_flu
             assert cache.was_emptied() == is_flushed
 
     run(story())
+
+
+def test_a_linked_node_is_told_of_earlier_evictions_when_it_enters_the_layout():
+    async def story():
+        async with cache_on(4, spares=1) as cache:
+            one, told = cache.one, []
+            await evict(cache)
+            node = one.node("n1")
+            node.evictor._replicas.tell = lambda peer, news: told.append((peer, news))
+            staged = await node.administration.stage({"action": "join", "node": "n4"})
+            await node.administration.commit(staged["version"], force=False)
+            await one.wait_until(lambda: "n4" in node.batches.view.nodes)
+            assert [(peer, news.stamp > 0) for peer, news in told if isinstance(news, Past)] == [("n4", True)]
+
+    run(story())

@@ -118,3 +118,12 @@ def test_revoking_keeps_a_concurrent_increment():
     cache.store.merge_items([(record.digest, record.name, record.stored)])
     cache.tombstones.revoke(items, {record.digest: before})
     assert cache.record("k").stored == record.stored
+
+
+def test_the_purge_timestamp_stays_strictly_above_each_purged_tombstone():
+    cache = LocalCache()
+    cache.put("k")
+    ((_, _, dead),) = bury(cache)
+    stamp = cache.tombstones.forgotten[cache.bucket.name] = versions.stamp_max(dead)
+    cache.tombstones.forget("n1", 1)
+    assert cache.tombstones.forgotten[cache.bucket.name] > stamp

@@ -82,3 +82,7 @@ def test_a_change_under_a_wrong_clock_leaves_no_trace_after_the_next() -> None:
     for wall.offset_ms in (3_600_000, 0):
         backdating.raise_fence([])
     assert (backdating.fence, hybrid.mint()) == (NOW + STEP, NOW)
+
+
+def test_a_cache_without_evictions_is_fenced_like_any_bucket() -> None:
+    assert least(after_a_change()[0], KNOWN, is_cache=True) == KNOWN + STEP

@@ -450,3 +450,17 @@ async def test_a_node_reports_only_its_own_demotion():
     node.hear("b", {"c": 1})
     node.hear("b", {"a": 3})
     assert reports == ["ac"]
+
+
+@in_virtual_time
+async def test_a_view_that_arrives_while_routes_are_published_is_adopted_at_once():
+    node = await healthy("abcde")
+
+    def on_routes(routes):
+        del node.on_routes
+        node.on_routes(routes)
+        node.hear("b", {"d": 1})
+
+    node.on_routes = on_routes
+    node.hear("b", {"c": 1})
+    assert node.demoted == "cd"
