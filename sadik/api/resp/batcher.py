@@ -242,7 +242,7 @@ class Batcher:
             awaited = None if runs.is_far else runs
             self.window.on_answered(awaited, buffers, runs.arrived_ns, monotonic_ns(self._clock))
         for connection in needing:
-            if connection.ended:
+            if connection.ended and (connection.pending or connection.buffer.buffered()):
                 connection.server.drop_if_timed_out(connection.session, runs.arrived_ns)
             connection.resume()
 
